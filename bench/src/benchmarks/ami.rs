@@ -1,20 +1,16 @@
 //! `cargo xtask bench ami`: compares the AMI hub with Asterisk's own manager in alternating runs on a real Asterisk.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
 use pbx_tests::ami::fanout::{self, Load};
 use pbx_tests::ami::{DIRECT, Door, HUB, Stand, abuse, crash, ping};
-use pbx_tests::measure::markdown_table;
 use pbx_tests::measure::{Figure, Goal};
 
 use super::measured::chosen;
-use pbx_tests::results::{ensure_met, write_json, write_table};
+use super::output::Output;
 
-const DOCUMENT: &str = "docs/benchmarks.md";
-const MARKERS: (&str, &str) = ("<!-- bench:ami:begin -->", "<!-- bench:ami:end -->");
 const CLIENTS: usize = 30;
 const PINGS: usize = 5_000;
 /// Pings per client in `ami.oneByOne`.
@@ -32,12 +28,8 @@ const NAMES: [&str; 7] = [
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
+    #[command(flatten)]
+    output: Output,
     /// This figure only, such as ami.ping; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -70,13 +62,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         };
         figures.extend(measured.with_context(|| (*name).to_owned())?);
     }
-    let table = markdown_table(&figures);
-    println!("{table}");
-    write_json(arguments.json.as_deref(), &figures)?;
-    if arguments.docs {
-        write_table(DOCUMENT, MARKERS, &table)?;
-    }
-    ensure_met(&figures)
+    arguments.output.publish("ami", &figures)
 }
 
 fn figure(name: &str, what: &str, unit: &str, goal: Goal, values: &[f64]) -> Figure {

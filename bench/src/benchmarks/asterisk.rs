@@ -10,27 +10,22 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::care::kubernetes::Exchange;
 use pbx_tests::care::load::Carried;
 use pbx_tests::care::{Hang, drain_floating, floating_settings, hang, reload, settings};
-use pbx_tests::measure::markdown_table;
 use pbx_tests::office;
 
 use super::asterisk_rows::ROWS;
 use super::measured::{Measured, Values, chosen, earlier, together};
-use pbx_tests::results::{ensure_met, write_json, write_table};
+use super::output::Output;
 
 /// The number of concurrent calls that the goals specify.
 const CALLS: u32 = 50;
 /// A group is abandoned after this many failed runs.
 const MOST_FAILURES: usize = 3;
-const DOCUMENT: &str = "docs/benchmarks.md";
-const BEGIN: &str = "<!-- bench:asterisk:begin -->";
-const END: &str = "<!-- bench:asterisk:end -->";
 
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// Run this group only: hung, drain, reload, or on the cluster `pod_drain`, `pod_reload`, upgrade; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -43,9 +38,6 @@ pub(crate) struct Arguments {
     /// Take the figures not measured now from this file, written by an earlier run of the same code; may be repeated
     #[arg(long)]
     with: Vec<PathBuf>,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// Repeated runs of one scenario.
@@ -119,13 +111,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     let figures = together(&ROWS, &measured.figures(&ROWS), &earlier, |_| false);
-    let table = markdown_table(&figures);
-    println!("{table}");
-    write_json(arguments.json.as_deref(), &figures)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &table)?;
-    }
-    ensure_met(&figures)
+    arguments.output.publish("asterisk", &figures)
 }
 
 fn run_group(measured: &mut Measured, group: &Group, runs: usize, end: Instant) -> Result<()> {

@@ -1,6 +1,5 @@
 //! `cargo xtask bench calls`: what two people who talk notice of the death of their Asterisk, and of a planned move.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,6 +8,7 @@ use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{End, Recovery};
 
 use super::measured::{Definition, Measured, count, figure};
+use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
@@ -126,9 +126,8 @@ const FIGURES: [Definition; 18] = [
 /// Command-line options.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// Single calls
     #[arg(long, default_value_t = 20)]
     runs: usize,
@@ -141,9 +140,6 @@ pub(crate) struct Arguments {
     /// Runs with a thousand calls, with 24 kills in a row, of the cost, and (three times as many) with a power loss and with two kills
     #[arg(long, default_value_t = 1)]
     long: usize,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -203,11 +199,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             ("calls.thousand.all_ms", all),
         ])
     });
-    measured.publish(
-        &FIGURES,
-        arguments.json.as_deref(),
-        arguments.docs.then_some("calls"),
-    )
+    arguments
+        .output
+        .publish("calls", &measured.figures(&FIGURES))
 }
 
 /// The calls that were lost, and the milliseconds until half and until all of the others went on.

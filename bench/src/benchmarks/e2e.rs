@@ -6,26 +6,21 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use clap::Args;
 use pbx_tests::images::Profile;
-use pbx_tests::measure::markdown_table;
 use pbx_tests::office::{Office, ready_from};
 
 use super::figures::FIGURES;
 use super::groups::{GROUPS, Group};
 use super::measured::{Measured, earlier, together};
-use pbx_tests::results::{ensure_met, write_json, write_table};
+use super::output::Output;
 
 /// A group is abandoned after this many failed runs.
 const MOST_FAILURES: usize = 3;
-const DOCUMENT: &str = "docs/benchmarks.md";
-const BEGIN: &str = "<!-- bench:e2e:begin -->";
-const END: &str = "<!-- bench:e2e:end -->";
 
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// Run this group only, such as kill or steady; may be repeated, and an unknown name lists the valid ones
     #[arg(long)]
     only: Vec<String>,
@@ -41,9 +36,6 @@ pub(crate) struct Arguments {
     /// Measure the release build, which takes minutes longer to compile
     #[arg(long)]
     release: bool,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long, alias = "readme")]
-    docs: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -60,13 +52,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
     let now = measured.figures(&FIGURES);
     let figures = together(&FIGURES, &now, &earlier, is_of_several_groups);
-    let table = markdown_table(&figures);
-    println!("{table}");
-    write_json(arguments.json.as_deref(), &figures)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &table)?;
-    }
-    ensure_met(&figures)
+    arguments.output.publish("e2e", &figures)
 }
 
 /// Whether more than one group contributes to the figure `name`.

@@ -1,7 +1,6 @@
 //! `cargo xtask bench latency`: splits failover time into phases using the flight recorders, and checks that they add up to the total.
 
 use std::fmt::Write;
-use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -9,11 +8,9 @@ use pbx_tests::measure::{Figure, Goal, markdown_table};
 use pbx_tests::office::{self, Office};
 use pbx_tests::scenario::latency::{Budget, of_kill, of_node_off};
 
-use pbx_tests::results::{ensure_met, write_json, write_table};
+use super::output::Output;
+use pbx_tests::results::ensure_met;
 
-const BEGIN: &str = "<!-- bench:latency:begin -->";
-const END: &str = "<!-- bench:latency:end -->";
-const DOCUMENT: &str = "docs/benchmarks.md";
 /// How far the sum of the phases may differ from the total.
 const TOLERANCE_PERCENT: f64 = 10.0;
 /// The benchmark aborts after this many failed runs of one cause.
@@ -22,15 +19,11 @@ const MOST_FAILURES: usize = 3;
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// Failovers of each cause
     #[arg(long, default_value_t = 10)]
     runs: usize,
-    /// Write the tables into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// A cause of failovers.
@@ -70,11 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         .expect("a text can grow");
         figures.extend(of_cause);
     }
-    println!("{text}");
-    write_json(arguments.json.as_deref(), &figures)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &text)?;
-    }
+    arguments.output.write("latency", &text, &figures)?;
     ensure_met(&figures)
 }
 

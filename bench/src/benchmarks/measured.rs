@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use pbx_tests::measure::{Figure, Goal, markdown_table};
-use pbx_tests::results::{ensure_met, write_json, write_table};
+use pbx_tests::measure::{Figure, Goal};
 
 /// Values of some rows, from one run.
 pub(super) type Values = Vec<(&'static str, f64)>;
@@ -129,25 +128,6 @@ impl Measured {
                 }
             }
         }
-    }
-
-    /// Prints the table, writes it to a file and to its `section` of docs/benchmarks.md where asked, and fails when a goal is missed.
-    pub(super) fn publish(
-        &self,
-        definitions: &[Definition],
-        json: Option<&Path>,
-        section: Option<&str>,
-    ) -> Result<()> {
-        let figures = self.figures(definitions);
-        let table = markdown_table(&figures);
-        println!("{table}");
-        write_json(json, &figures)?;
-        if let Some(section) = section {
-            let [begin, end] =
-                ["begin", "end"].map(|side| format!("<!-- bench:{section}:{side} -->"));
-            write_table("docs/benchmarks.md", (&begin, &end), &table)?;
-        }
-        ensure_met(&figures)
     }
 
     /// The figures with at least one attempted run, in definition order.

@@ -16,6 +16,7 @@ mod figures;
 mod groups;
 mod latency;
 mod measured;
+mod output;
 mod state;
 
 /// What to measure.

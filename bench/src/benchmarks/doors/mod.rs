@@ -1,6 +1,5 @@
 //! `cargo xtask bench doors`: client latency at the doors, the effect of many clients on a node, and a comparison with Linux-HA heartbeat.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -11,18 +10,15 @@ use pbx_tests::doors::deaths::{Ours, Peer};
 use pbx_tests::doors::moves::{DOORS, Moves};
 use pbx_tests::doors::{kinds, round_trips};
 use pbx_tests::linux_ha;
-use pbx_tests::measure::{Figure, Goal, markdown_table};
+use pbx_tests::measure::{Figure, Goal};
 
 use super::failover::responder;
 use super::measured::chosen;
+use super::output::Output;
 use crate::fuzz;
-use pbx_tests::results::{ensure_met, write_json, write_table};
 
 mod crowd;
 
-const BEGIN: &str = "<!-- bench:doors:begin -->";
-const END: &str = "<!-- bench:doors:end -->";
-const DOCUMENT: &str = "docs/benchmarks.md";
 /// Name of the network namespaces, at most 8 bytes.
 const HOSTS: &str = "dooBench";
 const PEER: &str = "dooPeer";
@@ -48,9 +44,8 @@ const SECTIONS: [(&str, Section); 6] = [
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// These figures only, such as doors.crowd; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -66,9 +61,6 @@ pub(crate) struct Arguments {
     /// Begin no figure after this many minutes
     #[arg(long, default_value_t = 22)]
     limit: u64,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 type Section = fn(&Arguments) -> Result<Vec<Figure>>;
@@ -99,13 +91,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             )]
         }));
     }
-    let table = markdown_table(&figures);
-    println!("{table}");
-    write_json(arguments.json.as_deref(), &figures)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &table)?;
-    }
-    ensure_met(&figures)
+    arguments.output.publish("doors", &figures)
 }
 
 /// Calls `once` `count` times and returns the values and the errors. Stops after `MOST_FAILURES` errors.

@@ -3,7 +3,6 @@
 mod plan;
 mod table;
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -18,11 +17,8 @@ pub(super) use self::plan::responder;
 use self::plan::{BEATS, CONTROL, DEFAULTS, FIGURES, Figure, SYSTEMS, System};
 use self::table::{Measured, Row, markdown};
 use super::measured::chosen;
-use pbx_tests::results::{write_json, write_table};
+use super::output::Output;
 
-const BEGIN: &str = "<!-- bench:failover:begin -->";
-const END: &str = "<!-- bench:failover:end -->";
-const DOCUMENT: &str = "docs/benchmarks.md";
 const COST_TIME: Duration = Duration::from_secs(15);
 /// The heartbeat interval of `COST_PEER`.
 const BEAT: Duration = Duration::from_millis(100);
@@ -34,9 +30,8 @@ const TRIES: usize = 3;
 /// Command-line options of the benchmark.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// This system only; may be repeated, and an unknown name lists the valid ones
     #[arg(long)]
     system: Vec<String>,
@@ -52,9 +47,6 @@ pub(crate) struct Arguments {
     /// Measure the release build, which takes minutes longer to compile
     #[arg(long)]
     release: bool,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -80,12 +72,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn report(arguments: &Arguments, rows: &[Row]) -> Result<()> {
-    let table = markdown(rows);
-    println!("{table}");
-    write_json(arguments.json.as_deref(), rows)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &table)?;
-    }
+    arguments.output.write("failover", &markdown(rows), rows)?;
     let missed: Vec<String> = rows
         .iter()
         .filter(|row| row.met == Some(false))

@@ -8,7 +8,7 @@ mod table;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -20,11 +20,8 @@ use pbx_tests::office::{Office, ready_from};
 
 use self::plan::{Fault, Steps};
 use self::table::{Row, markdown};
-use pbx_tests::results::{write_json, write_table};
+use super::output::Output;
 
-const BEGIN: &str = "<!-- bench:faults:begin -->";
-const END: &str = "<!-- bench:faults:end -->";
-const DOCUMENT: &str = "docs/benchmarks.md";
 /// Name of the hosts' network namespaces.
 const HOSTS_NAME: &str = "faults";
 /// Cluster sizes on Kubernetes. Two comes first, as the installed size.
@@ -33,9 +30,8 @@ const CLUSTER_NODES: [usize; 2] = [2, 3];
 /// Command-line options.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the rows to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// This fault only, by its name; may be repeated, and a wrong name is answered with all of them
     #[arg(long)]
     only: Vec<String>,
@@ -54,9 +50,6 @@ pub(crate) struct Arguments {
     /// Measure what is released: it takes minutes more to compile
     #[arg(long)]
     release: bool,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// Where faults are injected.
@@ -143,12 +136,7 @@ fn together(now: Vec<Row>, earlier: Vec<Row>) -> Vec<Row> {
 }
 
 fn report(arguments: &Arguments, rows: &[Row]) -> Result<()> {
-    let table = markdown(rows);
-    println!("{table}");
-    write_json(arguments.json.as_deref().map(Path::new), rows)?;
-    if arguments.docs {
-        write_table(DOCUMENT, (BEGIN, END), &table)?;
-    }
+    arguments.output.write("faults", &markdown(rows), rows)?;
     let missed = rows.iter().filter(|row| !row.missed.is_empty());
     let missed: Vec<String> = missed
         .map(|row| format!("{} ({})", row.fault, row.place))

@@ -1,6 +1,5 @@
 //! `cargo xtask bench state`: how soon and how completely the active's data is on the other nodes.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -8,6 +7,7 @@ use clap::Args;
 use pbx_tests::measure::Goal;
 
 use super::measured::{Definition, Measured, Values, chosen, figure};
+use super::output::Output;
 
 mod files;
 mod keys;
@@ -126,18 +126,14 @@ const FIGURES: [Definition; 17] = [
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Write the figures to this file as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
+    #[command(flatten)]
+    output: Output,
     /// Only these groups
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Runs of each group
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// Write the table into docs/benchmarks.md, between its markers
-    #[arg(long)]
-    docs: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -146,9 +142,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for (name, measure) in chosen(&GROUPS, &arguments.only, |group| group.0)? {
         measured.repeat(&FIGURES, &format!("state.{name}."), arguments.runs, measure);
     }
-    measured.publish(
-        &FIGURES,
-        arguments.json.as_deref(),
-        arguments.docs.then_some("state"),
-    )
+    arguments
+        .output
+        .publish("state", &measured.figures(&FIGURES))
 }
