@@ -30,6 +30,9 @@ const NAMES: [&str; 7] = [
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
+    /// Measure the first release instead of the working tree, for a comparison on the same machine
+    #[arg(long, conflicts_with = "docs")]
+    first_release: bool,
     /// This figure only, such as ami.ping; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -46,6 +49,9 @@ pub(crate) struct Arguments {
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    if arguments.first_release {
+        pbx_tests::images::use_first_release();
+    }
     let names = chosen(&NAMES, &arguments.only, |name| name)?;
     let mut stand = Stand::start("amibench")?;
     let mut figures = Vec::new();

@@ -26,6 +26,9 @@ const MOST_FAILURES: usize = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
+    /// Measure the first release instead of the working tree, for a comparison on the same machine
+    #[arg(long, conflicts_with = "docs")]
+    first_release: bool,
     /// Run this group only: hung, drain, reload, or on the cluster `pod_drain`, `pod_reload`, upgrade; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -100,6 +103,9 @@ const GROUPS: [Group; 6] = [
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    if arguments.first_release {
+        pbx_tests::images::use_first_release();
+    }
     let groups = chosen(&GROUPS, &arguments.only, |group| group.name)?;
     let earlier = earlier(&arguments.with)?;
     let end = Instant::now() + Duration::from_secs(arguments.limit * 60);

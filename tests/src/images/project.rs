@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::{Context, Result, anyhow};
@@ -25,6 +26,8 @@ const PASSWD: &[u8] =
 pub const FIRST_RELEASE: &str = "8d6c154";
 
 const NFT: &str = "/usr/sbin/nft";
+
+static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
 
 /// How the programs are compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +75,19 @@ impl ProjectImages {
     }
 }
 
+/// Makes every fixture of this process run the programs and the chart of [`FIRST_RELEASE`].
+pub fn use_first_release() {
+    USES_FIRST_RELEASE.store(true, Ordering::Relaxed);
+}
+
+/// The sources that the programs are compiled from.
+pub fn sources() -> Result<PathBuf> {
+    if USES_FIRST_RELEASE.load(Ordering::Relaxed) {
+        return Ok(target_folder()?.join("first-release/sources"));
+    }
+    Ok(REPOSITORY.into())
+}
+
 /// Compiles operator, sidecar and guard and makes their images and that of Asterisk, the archives
 /// below `target/images`. Quick when nothing changed.
 pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
@@ -93,6 +109,9 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 
 /// Compiles operator, sidecar and guard, and returns the folder that holds them: static programs, which run on the machine as well.
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
+    if USES_FIRST_RELEASE.load(Ordering::Relaxed) {
+        return build_first_release(profile);
+    }
     let target = target_folder()?;
     compile(profile, &target)?;
     Ok(target.join(TARGET).join(profile.name()))
@@ -133,8 +152,7 @@ pub fn build_ami_hub(profile: Profile) -> Result<PathBuf> {
 
 /// Builds the operator and sidecar images.
 fn build_own_images(profile: Profile, target: &Path) -> Result<(Image, Image)> {
-    compile(profile, target)?;
-    let programs = target.join(TARGET).join(profile.name());
+    let programs = build_programs(profile)?;
     let archives = target.join("images");
     std::fs::create_dir_all(&archives).with_context(|| format!("create {}", archives.display()))?;
     let operator = small_image("operator", &programs, &["pbx-operator"]);
