@@ -10,7 +10,8 @@ use crate::node::Node;
 use crate::observation::Observation;
 use crate::rule::{Rule, holds};
 use crate::{
-    ApiAnswer, ApiCall, BootTime, CallId, Effect, Epoch, LeaseContent, LeaseView, LeaseWrite,
+    ApiAnswer, ApiCall, BootTime, CallId, Effect, Epoch, Holder, LeaseContent, LeaseView,
+    LeaseWrite,
 };
 
 /// A node's view of the Lease, and the outstanding API call.
@@ -203,6 +204,7 @@ impl Node {
         match call.purpose {
             Purpose::Read => self.witness.note_read(now),
             Purpose::Take { epoch, hold } if is_stored => {
+                self.note_written_holder(lease.content.holder);
                 self.count_hold(call.sent_at, epoch, hold);
             }
             Purpose::Take { .. } => self.on_call_failed(now, call),
@@ -229,6 +231,15 @@ impl Node {
         match &mut self.witness.seen {
             Some(seen) => seen.update(now, lease),
             None => self.witness.seen = Some(Observation::new(now, lease)),
+        }
+    }
+
+    /// R13: the incarnation may have been raised while this node's take was on its way. The holder that the take wrote is no rival.
+    fn note_written_holder(&mut self, holder: Holder) {
+        if let Holder::Node { incarnation, .. } = holder
+            && incarnation != self.incarnation
+        {
+            self.former_incarnation = Some(incarnation);
         }
     }
 

@@ -80,3 +80,10 @@ fn who_rose_twice_knows_its_own_name_in_the_lease() {
 fn three_nodes_with_the_shortest_timing_never_serve_together_and_recover() {
     soak(hasty_world, 3, 300);
 }
+
+/// Two pods in one seat raise their incarnations above each other, the active's while its renewal is on the way.
+#[test]
+fn an_active_does_not_take_its_own_renewal_for_a_rivals() {
+    let result = run_world(random_world, 4, 2_330_247_782_050_411, false);
+    assert!(result.is_ok(), "{result:?}");
+}
