@@ -15,10 +15,8 @@ use super::{Configured, config, configure};
 use crate::clock::alarm::rest;
 use crate::config::Checked;
 
-/// Polling interval on hosts, where an administrator is waiting for the edit to apply.
-pub const LOOK_ON_HOST: Duration = Duration::from_secs(5);
-/// Polling interval in pods, where kubelet takes a minute to deliver a change anyway.
-pub const LOOK_IN_POD: Duration = Duration::from_secs(10);
+/// The polling interval.
+pub const LOOK_EVERY: Duration = Duration::from_secs(5);
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// As deep as the files of a snapshot.
 const DEPTH: usize = 4;
@@ -26,23 +24,18 @@ const DEPTH: usize = 4;
 /// The result of building the user's files.
 pub type Built = Box<Result<Configured, config::ConfigError>>;
 
-/// Polls every `interval` and sends an `event` for each change, until the receiver is dropped.
-pub async fn watch<E>(
-    checked: Arc<Checked>,
-    interval: Duration,
-    listener: mpsc::Sender<E>,
-    event: fn(Built) -> E,
-) {
+/// Polls, and sends an `event` for each change, until the receiver is dropped.
+pub async fn watch<E>(checked: Arc<Checked>, listener: mpsc::Sender<E>, event: fn(Built) -> E) {
     let user_dirs = &checked.file.asterisk.user_dirs;
     let mut known = look(user_dirs).await;
     let mut seen = known.clone();
-    let mut pause = interval;
+    let mut pause = LOOK_EVERY;
     loop {
         rest(pause).await;
         let now = look(user_dirs).await;
         let is_settled = now == seen;
         seen = now;
-        pause = if is_settled { interval } else { SETTLE_TIME };
+        pause = if is_settled { LOOK_EVERY } else { SETTLE_TIME };
         if !is_settled || seen == known {
             continue;
         }

@@ -272,20 +272,14 @@ impl Services {
                 Done::Asked,
             ));
         }
-        let interval = if is_asked_by_resource {
-            files::LOOK_IN_POD
-        } else {
-            files::LOOK_ON_HOST
-        };
         spawn_local(files::watch(
             self.checked.clone(),
-            interval,
             self.done.clone(),
             Done::Files,
         ));
         spawn_local(key_files::watch(
             self.checked.file.heartbeat.key_file.clone(),
-            interval,
+            files::LOOK_EVERY,
             self.checked.keys.clone(),
             self.channels.to_core.clone(),
             ToCore::Keys,
