@@ -65,6 +65,11 @@ pub fn labels(cluster: &str) -> BTreeMap<String, String> {
     .collect()
 }
 
+/// Name of the Lease that carries the heartbeats of `cluster` while their port is blocked.
+pub fn detour(cluster: &str) -> String {
+    format!("{cluster}-detour")
+}
+
 /// Name of the witness Lease of `cluster`.
 pub fn lease(cluster: &str) -> String {
     format!("{cluster}-witness")

@@ -252,7 +252,7 @@ fn spawn_core(
         let result = runtime().and_then(|runtime| {
             runtime.block_on(async {
                 let daemon = Daemon::start(&checked, records, metrics, channels, gate).await?;
-                daemon.run().await;
+                Box::pin(daemon.run()).await;
                 Ok(())
             })
         });

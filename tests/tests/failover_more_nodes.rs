@@ -1,6 +1,9 @@
 //! Scales from two nodes to three and back on Kubernetes under a SIP probe. The role stays unless its node is removed, and
-//! failover works at each size. With three, one node also returns after being off long enough for its pod to be replaced.
+//! failover works at each size. With three, the heartbeats are also blocked, and one node returns after being off long enough for its pod to be replaced.
 
+use std::time::Duration;
+
+use pbx_tests::scenario::blocked::{Harm, Lost, heartbeats_alone};
 use pbx_tests::scenario::resize::resize;
 use pbx_tests::scenario::{kills, nodes};
 use support::office;
@@ -15,11 +18,13 @@ const LAST: &str = "office-2";
 #[test]
 fn two_nodes_become_three_and_two_again_while_they_serve() {
     let more = resize(office(), 3).unwrap();
+    let unheard = heartbeats_alone(office(), Lost::BothWays, Duration::from_secs(10));
     let returned = nodes::return_after_eviction(office());
     let failed_over = kills::kill_asterisk(office());
     let fewer = resize(office(), 2);
     assert_eq!((more.dual, more.moves), (0, 0), "{more:?}");
     assert!(more.gap_ms <= BUSY_PROXY_MS, "{more:?}");
+    assert_eq!(unheard.unwrap(), Harm::default());
     returned.unwrap();
     failed_over.unwrap();
     let fewer = fewer.unwrap();

@@ -17,12 +17,7 @@ fn blocked_heartbeats_are_named_and_move_nothing() {
 fn a_loss_of_the_heartbeats_alone_moves_nothing_and_ends_no_call() {
     for lost in [Lost::BothWays, Lost::OneWay] {
         let harm = blocked::heartbeats_alone(office(), lost, Duration::from_secs(12)).unwrap();
-        let none = Harm {
-            dual: 0,
-            moves: 0,
-            calls_lost: 0,
-        };
-        assert_eq!(harm, none, "{lost:?}");
+        assert_eq!(harm, Harm::default(), "{lost:?}");
     }
 }
 

@@ -64,6 +64,8 @@ pub enum ToCore {
     Closed(bool),
     /// A peer's address, read from its pod.
     PeerAddress(Seat, SocketAddr),
+    /// A datagram that came through the API server.
+    Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
     Keys(Vec<ClusterKey>),
     /// Tell a peer parts of the ledger.
@@ -89,6 +91,8 @@ pub enum ToCore {
 pub enum FromCore {
     /// The core calls the API.
     Call(CallId, Box<ApiCall>),
+    /// Send a datagram through the API server.
+    Detour(Seat, Vec<u8>),
     /// The core tells what happened.
     Notice(Notice),
     /// Close Asterisk to new work, and answer with [`ToCore::Closed`].
@@ -299,6 +303,10 @@ impl Daemon {
             }
             ToCore::Closed(is_closed) => self.driver.on_closed(is_closed, &mut self.work.orders),
             ToCore::PeerAddress(seat, address) => self.network.note(seat, address),
+            ToCore::Detoured(mut datagram) => {
+                let message = self.network.open_from_detour(now(), &mut datagram);
+                self.work.inputs.extend(message.map(Input::Message));
+            }
             ToCore::Addresses(addresses) => self.addresses = addresses,
             ToCore::Keys(keys) => self.network.set_keys(keys),
             ToCore::SendLedger(seat, parts) => {
@@ -408,6 +416,9 @@ impl Daemon {
         // Read the clock first: on one machine the datagram arrives before the send returns.
         let leaves_at = matches!(message.body, Body::Handover { .. }).then(self::now);
         self.network.send(now, message);
+        for datagram in self.network.seal_for_detour(now, message) {
+            self.tell(FromCore::Detour(message.to, datagram));
+        }
         alarm::note_sent(now);
         if let Some(at) = leaves_at {
             let mark = Mark::HandoverSent { to: message.to };

@@ -1,8 +1,9 @@
-//! The cluster's objects in Kubernetes as a sidecar uses them: the [`witness`] Lease, the EndpointSlice ([`slice`]),
+//! The cluster's objects in Kubernetes as a sidecar uses them: the [`witness`] Lease, the heartbeats' [`detour`], the EndpointSlice ([`slice`]),
 //! and its [`ports`], the peers' [`pods`], the configuration that served last ([`last_good`]), and the resource's status as a source of history ([`resource`]).
 //!
 //! Every call has a deadline, and its error names the action and the object. Changes are watched with [`follow`].
 
+pub mod detour;
 pub mod last_good;
 pub mod pods;
 pub mod ports;

@@ -1,9 +1,10 @@
 //! Heartbeats between nodes. Reading order: [`plan`] (which links there are), [`network`] (their sockets), [`key`] and [`keyring`] (the
 //! cluster's keys, and their rotation), [`seal`] and [`open`] (datagrams and replay windows), [`codec`] (bytes), [`meter`] (link state),
-//! [`book`] (where the peers are).
+//! [`book`] (where the peers are), [`detour`] (when the links are blocked).
 
 pub mod book;
 pub mod codec;
+mod detour;
 mod header;
 pub mod key;
 pub mod key_files;

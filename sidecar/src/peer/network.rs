@@ -16,6 +16,7 @@ use thiserror::Error;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
+use super::detour::Detour;
 use super::key::{KeyError, KeyId};
 use super::meter::{Meter, Probe, slowest};
 use super::open::{Moment, OpenError, Opened};
@@ -26,6 +27,9 @@ use crate::metrics::Metrics;
 
 /// How long an undecryptable datagram suggests a key mismatch. Peers send several times a second, so this spans many messages.
 const OTHER_KEY_LASTS: Duration = Duration::from_secs(5);
+
+/// The link number in the header of a datagram on the detour. Only pods use the detour, and they have one link.
+const DETOUR_LINK: usize = MAX_LINKS - 1;
 
 /// Why heartbeats cannot be exchanged.
 #[derive(Debug, Error)]
@@ -81,6 +85,7 @@ pub struct Arrival {
 /// All links of this node.
 pub struct Network {
     links: Vec<Link>,
+    detour: Detour,
     sealer: Sealer,
     opener: Opener,
     ring: Keyring,
@@ -131,6 +136,7 @@ impl Network {
         });
         Ok(Self {
             links: links.collect::<Result<_, NetworkError>>()?,
+            detour: Detour::new(settings.timing),
             sealer: Sealer::new(keys, settings.seat, settings.occupant, started_us)?,
             opener: Opener::new(keys.to_vec()),
             ring: Keyring::new(settings.seat, &ids(keys)),
@@ -174,14 +180,9 @@ impl Network {
         arrival: Arrival,
         buffer: &mut [u8],
     ) -> Option<(Seat, Payload)> {
-        let moment = Moment {
-            now,
-            incarnation: self.incarnation,
-        };
-        let opened = match self.opener.open(moment, &mut buffer[..arrival.length]) {
+        let opened = match self.decrypt(now, &mut buffer[..arrival.length]) {
             Ok(opened) => opened,
             Err(error) => {
-                Metrics::count(&self.metrics.dropped, error.reason());
                 if error == OpenError::WrongKey {
                     self.note_unopened(now, arrival);
                 }
@@ -203,6 +204,9 @@ impl Network {
             return None;
         }
         self.metrics.received.inc();
+        if let Payload::Core { message, .. } = &opened.payload {
+            self.detour.on_heard(now, opened.seat, message.body);
+        }
         Some((opened.seat, opened.payload))
     }
 
@@ -213,6 +217,40 @@ impl Network {
         self.send_to(message.to, |meter, out| {
             codec::encode_core(message, digest, meter.probe(now), out);
         });
+    }
+
+    /// The datagrams of a message that has to take the detour as well, one for each key in use; usually none.
+    pub fn seal_for_detour(&mut self, now: BootTime, message: &Message) -> Vec<Vec<u8>> {
+        let measured = self.meters[usize::from(message.to.0)][0].round_trip();
+        let round_trip = measured.map_or(Duration::ZERO, |measured| measured.time);
+        if !self
+            .detour
+            .takes(now, message.to, message.body, self.nodes, round_trip)
+        {
+            return Vec::new();
+        }
+        // A message of its own: a beat that arrived over a link must be answered again if the answer was lost.
+        self.sealer.begin();
+        let mut datagrams = Vec::new();
+        for key in self.ring.spoken_to(message.to) {
+            self.sealer
+                .seal(DETOUR_LINK, key, &mut self.datagram, |out| {
+                    codec::encode_core(message, 0, Probe::default(), out);
+                });
+            datagrams.push(self.datagram.clone());
+        }
+        datagrams
+    }
+
+    /// The message in a new, authentic datagram from the detour. The links stay down, so the status names the blocked port.
+    pub fn open_from_detour(&mut self, now: BootTime, datagram: &mut [u8]) -> Option<Message> {
+        let opened = self.decrypt(now, datagram).ok()?;
+        let Payload::Core { message, .. } = opened.payload else {
+            return None;
+        };
+        self.ring
+            .on_heard(opened.seat, opened.key, opened.is_new_session);
+        (!opened.is_copy && self.detour.admits(now, opened.seat, message.body)).then_some(message)
     }
 
     /// Sends a part of the ledger over every link.
@@ -286,6 +324,15 @@ impl Network {
             }
         }
         views
+    }
+
+    fn decrypt(&mut self, now: BootTime, datagram: &mut [u8]) -> Result<Opened, OpenError> {
+        let moment = Moment {
+            now,
+            incarnation: self.incarnation,
+        };
+        let opened = self.opener.open(moment, datagram);
+        opened.inspect_err(|error| Metrics::count(&self.metrics.dropped, error.reason()))
     }
 
     fn send_to(&mut self, seat: Seat, write: impl Fn(&Meter, &mut Vec<u8>)) {

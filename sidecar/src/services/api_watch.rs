@@ -171,7 +171,9 @@ fn silent_peers(checked: &Checked, view: &CoreView) -> Vec<Seat> {
         .map(Seat)
         .filter(|seat| {
             let at = usize::from(seat.0);
-            *seat != checked.settings.seat && !view.is_peer_up[at] && !has_address(at)
+            // A peer that is heard only by the detour may have a new address.
+            let is_heard = view.is_peer_up[at] && view.links[at].iter().any(|link| link.is_up);
+            *seat != checked.settings.seat && !is_heard && !has_address(at)
         })
         .collect()
 }

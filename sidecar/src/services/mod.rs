@@ -9,6 +9,7 @@ mod actions;
 mod api_watch;
 mod awaited;
 mod configuration;
+mod detour;
 mod ending;
 mod health;
 mod host;
@@ -167,6 +168,7 @@ pub struct Channels {
 pub struct Services {
     checked: Arc<Checked>,
     objects: Option<Objects>,
+    detour: Option<detour::Outbox>,
     host: Option<Host>,
     channels: Channels,
     jobs: Jobs,
@@ -241,6 +243,7 @@ impl Services {
             keeping: Keeping::default(),
             files: Configuration::new(&checked.node),
             pbx: Pbx::default(),
+            detour: detour::open(objects.as_ref(), &checked, &channels),
             checked,
             objects,
             host,
@@ -356,6 +359,12 @@ impl Services {
     fn on_core(&mut self, message: FromCore) {
         match message {
             FromCore::Call(id, call) => self.call_api(id, call),
+            FromCore::Detour(to, datagram) => {
+                // A full queue loses the datagram, as a network may.
+                if let Some(outbox) = &self.detour {
+                    let _ = outbox.try_send((to, datagram));
+                }
+            }
             FromCore::Notice(notice) => self.on_notice(notice),
             FromCore::Guard(note) => self.on_guard(note),
             FromCore::GuardLost => self.on_guard_lost(),

@@ -59,7 +59,7 @@ pub enum Lost {
 }
 
 /// The effects of losing only the heartbeats. All counts should be zero.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Harm {
     /// Answers by another node than the active.
     pub dual: usize,
@@ -99,6 +99,11 @@ pub fn heartbeats_alone(office: &Office, lost: Lost, length: Duration) -> Result
     let log = probe.finish()?;
     let calls_lost = usize::from(call.hang_up().is_err());
     done?;
+    let told = condition(&after, "Redundant");
+    ensure!(
+        matches!(told, Some(("False", "HeartbeatsBlocked", _))),
+        "during the cut, Redundant is {told:?}"
+    );
     let counts = |view: &View| view.status.counts.failovers + view.status.counts.switchovers;
     let has_begun_anew = after.status.active_since != before.status.active_since;
     office.wait_whole()?;

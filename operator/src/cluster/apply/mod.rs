@@ -129,39 +129,29 @@ pub async fn apply(
     cluster: &ValidatedCluster,
     resources: Resources,
 ) -> Result<Applied, ApplyError> {
-    let Resources {
-        service_account,
-        role,
-        role_binding,
-        last_good,
-        sidecar_config,
-        traffic,
-        disruption_budget,
-        claims,
-        stateful_set,
-    } = resources;
     let objects = Objects { context, cluster };
     objects.take_lead().await?;
-    objects.apply(&service_account).await?;
-    objects.apply(&role).await?;
-    objects.apply(&role_binding).await?;
-    objects.apply(&sidecar_config).await?;
+    objects.apply(&resources.service_account).await?;
+    objects.apply(&resources.role).await?;
+    objects.apply(&resources.role_binding).await?;
+    objects.apply(&resources.sidecar_config).await?;
     let mut of_service = None;
-    if let Some(traffic) = &traffic {
+    if let Some(traffic) = &resources.traffic {
         of_service = objects.apply_service(&traffic.service).await?;
         objects.apply_slice(&traffic.endpoint_slice).await?;
     }
-    objects.apply(&disruption_budget).await?;
+    objects.apply(&resources.disruption_budget).await?;
     let is_waiting = context.observers.has_waiting_pod(&ClusterKey {
         namespace: cluster.namespace.clone(),
         name: cluster.name.clone(),
     });
     objects.ensure_key(is_waiting).await?;
-    objects.apply_last_good(&last_good).await?;
+    objects.apply_last_good(&resources.last_good).await?;
     objects.ensure_lease().await?;
+    objects.apply(&resources.detour).await?;
     let mut of_claims = None;
-    if let Some(pods) = &stateful_set {
-        of_claims = objects.apply_pods(pods, &claims).await?;
+    if let Some(pods) = &resources.stateful_set {
+        of_claims = objects.apply_pods(pods, &resources.claims).await?;
     }
     let is_refused = of_service.is_some() || of_claims.is_some();
     let refused_retry = is_refused.then_some(REFUSED_RETRY);

@@ -16,6 +16,7 @@ mod stateful_set;
 mod storage;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -35,6 +36,8 @@ pub struct Resources {
     pub role_binding: RoleBinding,
     /// The sidecars' permission to save the last good configuration.
     pub last_good: LastGood,
+    /// Carries heartbeats while their port is blocked; its annotations are the sidecars'.
+    pub detour: Lease,
     /// The sidecars' file.
     pub sidecar_config: ConfigMap,
     /// Where phones and trunks go; `None`: to floating addresses.
@@ -72,6 +75,10 @@ pub fn build(cluster: &ValidatedCluster) -> Resources {
         role: rbac::role(cluster),
         role_binding: rbac::role_binding(cluster),
         last_good: last_good::build(cluster),
+        detour: Lease {
+            metadata: metadata(cluster, names::detour(&cluster.name)),
+            spec: None,
+        },
         sidecar_config: config_map::build(cluster, sidecar_yaml),
         traffic: cluster.floating.is_none().then(|| Traffic {
             service: service::build(cluster),
@@ -153,6 +160,7 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
             role,
             role_binding,
             last_good,
+            detour,
             sidecar_config,
             traffic,
             disruption_budget,
@@ -168,6 +176,7 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
             serde_yaml::to_string(&role_binding),
             serde_yaml::to_string(&last_good.role),
             serde_yaml::to_string(&last_good.role_binding),
+            serde_yaml::to_string(&detour),
             serde_yaml::to_string(&sidecar_config),
             serde_yaml::to_string(&service),
             serde_yaml::to_string(&endpoint_slice),

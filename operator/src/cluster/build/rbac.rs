@@ -26,6 +26,12 @@ pub fn role(cluster: &ValidatedCluster) -> Role {
             &["get", "patch", "update"],
         ),
         rule(
+            "coordination.k8s.io",
+            "leases",
+            vec![names::detour(name)],
+            &["list", "watch", "patch"],
+        ),
+        rule(
             names::GROUP,
             "pbxclusters",
             vec![name.clone()],
