@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CallsSpec {
-    /// Answered calls over UDP go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences,
-    /// parking spaces and menus. With false they end, and
-    /// the phones are told at once. Needs floating addresses (network.mode Host). Not every phone takes it: try yours first. A change
-    /// replaces the pods one after the other. Default: false.
+    /// Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
+    /// spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
+    /// directly. Not every phone takes it: try yours first. A change replaces the pods one after the other. Default: false.
     #[serde(default)]
     pub recover: bool,
 }

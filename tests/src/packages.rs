@@ -70,6 +70,12 @@ pub const SOFTPHONE: PackageSet = PackageSet {
     packages: &["baresip-core"],
 };
 
+/// A softphone that takes `Replaces`.
+pub const LINPHONE: PackageSet = PackageSet {
+    purpose: "a second softphone",
+    packages: &["linphone-cli"],
+};
+
 /// A browser for WebRTC phones.
 pub const BROWSER: PackageSet = PackageSet {
     purpose: "a phone in a browser",

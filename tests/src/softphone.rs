@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, SocketAddrV4, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::thread;
@@ -62,14 +62,28 @@ impl Softphone {
         target: SocketAddrV4,
         answer_mode: &str,
     ) -> Result<Self> {
+        Self::start_as(
+            namespace,
+            address,
+            address.into(),
+            &format!("<sip:{number}@{target}>;answermode={answer_mode}"),
+        )
+    }
+
+    /// A phone with a line of baresip's file `accounts`. It is controlled at `address`, and speaks SIP at `sip`.
+    pub fn start_as(
+        namespace: &Path,
+        address: Ipv4Addr,
+        sip: IpAddr,
+        account: &str,
+    ) -> Result<Self> {
         packages::ensure(&[SOFTPHONE])?;
         let name = format!("pbxha-softphone-{}-{address}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-        let account =
-            format!("<sip:{number}@{target}>;auth_pass=none;answermode={answer_mode};regint=600\n");
+        let account = format!("{account};auth_pass=none;regint=600\n");
         for (file, text) in [
-            ("config", config(address)),
+            ("config", config(address, (sip, 5060).into())),
             ("accounts", account),
             ("contacts", String::new()),
         ] {
@@ -81,6 +95,7 @@ impl Softphone {
         let child = command_in(namespace, "stdbuf")
             .args(["-oL", "baresip", "-s", "-f"])
             .arg(&folder)
+            .args(sip.is_ipv6().then_some("-6"))
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
@@ -138,9 +153,7 @@ impl Softphone {
 
     /// Whether the phone is receiving audio.
     pub fn hears(&self) -> Result<bool> {
-        let before = self.received()?;
-        thread::sleep(LISTENING);
-        Ok(self.received()? - before >= SOUND)
+        has_sound(&self.namespace)
     }
 
     /// Waits for audio if `something` is true, otherwise for silence.
@@ -203,11 +216,6 @@ impl Softphone {
     fn latest(&self) -> String {
         tail(&self.folder.join("log"), 60)
     }
-
-    /// The number of UDP datagrams received in the phone's namespace.
-    fn received(&self) -> Result<u64> {
-        udp_counter(&self.namespace, "InDatagrams")
-    }
 }
 
 impl Drop for Softphone {
@@ -222,9 +230,26 @@ impl Drop for Softphone {
     }
 }
 
-fn config(address: Ipv4Addr) -> String {
+/// Whether a network namespace is receiving audio.
+pub fn has_sound(namespace: &Path) -> Result<bool> {
+    let received = || -> Result<u64> {
+        let six = run_in(namespace, || {
+            fs::read_to_string("/proc/thread-self/net/snmp6")
+        })?
+        .context("read the counters of IPv6")?;
+        let six = six
+            .lines()
+            .find_map(|line| line.strip_prefix("Udp6InDatagrams")?.trim().parse().ok());
+        Ok(udp_counter(namespace, "InDatagrams")? + six.unwrap_or(0))
+    };
+    let before = received()?;
+    thread::sleep(LISTENING);
+    Ok(received()? - before >= SOUND)
+}
+
+fn config(address: Ipv4Addr, sip: SocketAddr) -> String {
     format!(
-        "sip_listen {address}:5060\n\
+        "sip_listen {sip}\n\
          net_interface {HOST_LINK}\n\
          audio_source ausine,400\n\
          ausrc_srate 48000\n\

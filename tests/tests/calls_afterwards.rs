@@ -57,19 +57,7 @@ impl Stage {
         let active = self.hosts.wait_whole(PATIENCE).unwrap();
         self.wait_known(calls);
         self.hosts.kill_asterisk(active).unwrap();
-        self.wait_back(active, calls)
-    }
-
-    /// Waits until `calls` calls of the dead host are recovered; returns the new active.
-    fn wait_back(&self, dead: usize, calls: u32) -> usize {
-        let heir = wait_for_other(&self.hosts, dead, AT_ONCE).unwrap();
-        wait_until("the calls to be back", DECIDED, || {
-            let history = self.hosts.report(heir)?.ledger.history();
-            let counted = history.first().and_then(|record| record.calls_recovered);
-            Ok(counted == Some(calls))
-        })
-        .unwrap();
-        heir
+        self.hosts.wait_recovered(active, calls).unwrap()
     }
 
     /// Waits until every host tracks the given number of calls.
@@ -191,7 +179,7 @@ fn keys_told_by_sip_in_a_call_that_was_taken_over_reach_the_other_phone() {
     stage.hosts.kill_asterisk(active).unwrap();
     call.wait_moved(AT_ONCE).unwrap();
     // A key that is pressed before the other phone is back reaches nobody.
-    stage.wait_back(active, 1);
+    stage.hosts.wait_recovered(active, 1).unwrap();
     let mark = bob.mark().unwrap();
     call.press('7').unwrap();
     bob.wait_said("\nINFO ", mark).unwrap();

@@ -1,5 +1,5 @@
 //! A WebRTC phone in a real browser, on the configuration of `examples/webrtc.yaml`: it registers over wss, calls, hears itself, and
-//! registers again where the role has moved. On servers with a floating address, and through the Service of a cluster.
+//! registers again and goes on with its call where the role has moved. On servers with a floating address, and through the Service of a cluster.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
@@ -8,6 +8,7 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::PbxCluster;
 use pbx_tests::bare_hosts::{ARI_PATH, BareHosts, BareSettings, VIP};
 use pbx_tests::browser_phone::{Account, BrowserPhone};
@@ -37,6 +38,7 @@ fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
         has_vip: true,
         clients: 1,
         has_webrtc: true,
+        calls: CallsSpec { recover: true },
         files: files(),
         ..BareSettings::plain("webrtc", 3)
     })
@@ -50,7 +52,7 @@ fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
         echo: "600",
     };
     let phone = BrowserPhone::start(client, account, &hosts.certificate()).unwrap();
-    for step in ["registered", "answered", "heard", "ended"] {
+    for step in ["registered", "answered", "heard", "ended", "heard"] {
         phone.wait_for(step, STEP).unwrap();
     }
     what_is_not_listed_is_refused(client, &VIP.to_string());
@@ -89,7 +91,10 @@ fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
     kubectl(&["create", "secret", "tls", "webrtc-tls", &certificate, &key]);
     let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
     cluster
-        .apply_text(&["--namespace", NAMESPACE], EXAMPLE)
+        .apply_text(
+            &["--namespace", NAMESPACE],
+            &format!("{EXAMPLE}  calls: {{recover: true}}\n"),
+        )
         .unwrap();
     let wait_whole = || {
         let whole = |view: &View| is_whole(&view.status);
@@ -112,7 +117,7 @@ fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
     };
     let client = cluster.nodes()[0].host();
     let phone = BrowserPhone::start(&client, account, &made.certificate).unwrap();
-    for step in ["registered", "answered", "heard", "ended"] {
+    for step in ["registered", "answered", "heard", "ended", "heard"] {
         phone.wait_for(step, STEP).unwrap();
     }
     let pod = cluster.running_pod(NAMESPACE, &active).unwrap();
@@ -130,10 +135,12 @@ fn connects_again(phone: &BrowserPhone) {
     phone.wait_for("disconnected", STEP).unwrap();
     let noticed = begun.elapsed();
     phone.wait_for("registered", STEP).unwrap();
+    assert_eq!(phone.wait_for("replaced", STEP).unwrap()["shown"], "600");
     println!(
-        "noticed after {noticed:?}, registered after {:?}",
+        "noticed after {noticed:?}, back in the call after {:?}",
         begun.elapsed()
     );
+    phone.wait_for("heard", STEP).unwrap();
 }
 
 /// The files of Asterisk that the example brings, and ARI with a user.

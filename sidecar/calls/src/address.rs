@@ -32,6 +32,12 @@ pub fn uri(value: &str) -> &str {
     inner.unwrap_or(address).trim()
 }
 
+/// The user part of a URI.
+pub fn user(uri: &str) -> Option<&str> {
+    let (_, rest) = uri.split_once(':')?;
+    Some(rest.split_once('@')?.0)
+}
+
 /// The socket address of a URI whose host is an IP address.
 pub fn place(uri: &str) -> Option<SocketAddr> {
     let (_, rest) = uri.split_once(':')?;

@@ -1,13 +1,16 @@
 //! All legs that this node knows, and the changes still to be sent to each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
+use crate::connection::Transport;
 use crate::leg::Leg;
+use crate::record::{self, Record};
 use crate::station::Station;
 
 /// Limit on mirrored legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
@@ -183,9 +186,28 @@ pub struct Book {
     is_full: bool,
     /// The epoch of this node's PBX.
     epoch: u64,
+    /// The Unix time in seconds.
+    clock: u64,
 }
 
 impl Book {
+    /// Sets the Unix time in seconds.
+    pub fn set_clock(&mut self, clock: u64) {
+        self.clock = clock;
+    }
+
+    /// The records of the calls of these legs, which end now.
+    pub fn records(&self, names: &[Arc<str>]) -> Vec<Record> {
+        record::of(names.iter().filter_map(|name| self.get(name)), self.clock)
+    }
+
+    /// Whether a phone at this address has a leg over TCP.
+    pub fn has_tcp_leg(&self, phone: IpAddr) -> bool {
+        self.entries
+            .values()
+            .any(|entry| entry.leg.hop.ip() == phone && entry.leg.uses(Transport::Tcp))
+    }
+
     /// Sets the epoch of this node's PBX.
     pub fn begin_epoch(&mut self, epoch: u64) {
         self.epoch = epoch;
@@ -230,6 +252,9 @@ impl Book {
     pub fn take(&mut self, mut leg: Leg, is_here: bool) {
         if is_here {
             leg.epoch = self.epoch;
+            if leg.answered_at == 0 && leg.is_answered() {
+                leg.answered_at = self.clock;
+            }
             if leg.ringing.is_none()
                 && let Some(joined) = self.early.remove(&leg.call_id)
             {
@@ -370,6 +395,8 @@ impl Book {
     pub fn claim(&mut self, name: &Arc<str>) {
         if let Some(entry) = self.entries.get_mut(name) {
             (entry.leg.is_lost, entry.leg.passage) = (false, None);
+            // The next part has a record of its own.
+            entry.leg.answered_at = 0;
             self.note(name);
         }
     }

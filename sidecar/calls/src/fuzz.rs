@@ -14,7 +14,7 @@ const PHONE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 21
 /// The messages of the call, in order: INVITE and answer, the new PBX's INVITE and its answer, a transfer.
 pub const SAMPLES: [&[u8]; 5] = [
     b"INVITE sip:5@p SIP/2.0\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>\r\ni: 1\r\nCSeq: 7 INVITE\r\nm: <sip:a@192.0.2.21>\r\nRecord-Route: <sip:r;lr>\r\n\r\n",
-    b"SIP/2.0 200 OK\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>;tag=p\r\ni: 1\r\nCSeq: 7 INVITE\r\n\r\nv=0\r\no=- 1 2 IN IP4 p\r\nm=audio 4 RTP/AVP 0\r\n",
+    b"SIP/2.0 200 OK\r\nv: SIP/2.0/TCP h\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>;tag=p\r\ni: 1\r\nCSeq: 7 INVITE\r\n\r\nv=0\r\no=- 1 2 IN IP4 p\r\nm=audio 4 RTP/AVP 0\r\n",
     b"INVITE sip:a@h SIP/2.0\r\nv: SIP/2.0/UDP p;branch=z9hG4bK1\r\nRoute: <sip:p@r;lr>\r\nf: <sip:n>;tag=n\r\nt: <sip:a>\r\ni: 2\r\nCSeq: 1 INVITE\r\n\
       m: <sip:n>\r\n\r\nv=0\r\no=- 5 5 IN IP4 p\r\nm=audio 6 RTP/AVP 0\r\n",
     b"SIP/2.0 200 OK\r\nv: SIP/2.0/UDP r\r\nv: SIP/2.0/UDP p\r\nf: <sip:5@p>;tag=p\r\nt: <sip:a@p>;tag=a\r\ni: 1\r\nCSeq: 1000 INVITE\r\n\r\nv=0\r\nm=audio 8 RTP/AVP 0\r\n",
@@ -28,6 +28,11 @@ const TRYING: &[u8] =
 /// Panics if the input breaks the tracker, or makes it send to an address that is neither the phone's nor the PBX's.
 pub fn fuzz_one(bytes: &[u8]) {
     hep::decode(bytes).ok();
+    assert_ne!(
+        crate::message::first_length(bytes),
+        Some(0),
+        "a connection's reader would never end"
+    );
     // A mutated sample is most likely the one of about its length.
     let mut messages = SAMPLES;
     if let Some(nearest) = messages
@@ -36,18 +41,26 @@ pub fn fuzz_one(bytes: &[u8]) {
     {
         *nearest = bytes;
     }
-    for to in destinations(messages) {
+    let is_udp = bytes.len().is_multiple_of(2);
+    for to in destinations(messages, is_udp) {
         assert!([PBX.ip(), PHONE.ip()].contains(&to.ip()), "sent to {to}");
     }
 }
 
-fn destinations([invite, answer, new_invite, new_answer, transfer]: [&[u8]; 5]) -> Vec<SocketAddr> {
+fn destinations(
+    [invite, answer, new_invite, new_answer, transfer]: [&[u8]; 5],
+    is_udp: bool,
+) -> Vec<SocketAddr> {
     let (now, mut tracker, mut sent) = (BootTime(1), Tracker::new(vec![PBX.ip()]), Vec::new());
     let mut drain = |tracker: &mut Tracker| {
         while let Some(step) = tracker.next_step(now) {
             match step {
                 Step::Send(message) | Step::Replay(message) => sent.push(message.to),
                 Step::Farewell(leg) => sent.push(leg.hop),
+                Step::Probe(_, to) => {
+                    sent.push(to);
+                    tracker.on_probed(to, true);
+                }
                 _ => {}
             }
         }
@@ -68,7 +81,7 @@ fn destinations([invite, answer, new_invite, new_answer, transfer]: [&[u8]; 5]) 
         tracker.on_copy(
             now,
             &Copied {
-                is_udp: true,
+                is_udp,
                 from,
                 to,
                 message,
@@ -100,6 +113,7 @@ mod tests {
 
     #[test]
     fn the_samples_pass_the_relay() {
-        assert_eq!(destinations(SAMPLES), [PHONE, PBX, PBX]);
+        assert_eq!(destinations(SAMPLES, true), [PHONE, PBX, PBX]);
+        assert_eq!(destinations(SAMPLES, false), [PHONE, PHONE, PBX, PBX]);
     }
 }

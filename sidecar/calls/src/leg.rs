@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::address::{place, uri};
+use crate::connection::{Connection, Transport};
 use crate::message::to_bytes;
 use crate::relay::Passage;
 use crate::ringing::Ringing;
@@ -43,6 +45,15 @@ pub struct Leg {
     pub routes: Vec<Box<str>>,
     /// Whether the transport is UDP. Other transports lose their connection when the PBX dies.
     pub is_udp: bool,
+    /// The connection, if the transport is not UDP. A node of an older release does not tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<Connection>,
+    /// The phone began the dialog.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_caller: bool,
+    /// The Unix time, in seconds, since which the present PBX carries the leg; zero if that is not known.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub answered_at: u64,
     /// Where the next request goes: an address that messages of this dialog went to or came from.
     pub hop: SocketAddr,
     /// The IP address that the PBX advertised to the phone, with the PBX's source port.
@@ -90,6 +101,9 @@ impl Leg {
             target: "".into(),
             routes: Vec::new(),
             is_udp: true,
+            connection: None,
+            is_caller: false,
+            answered_at: 0,
             hop,
             own,
             origin: "".into(),
@@ -107,6 +121,40 @@ impl Leg {
     /// Whether the leg belongs to an answered call: it neither rings nor is a subscription.
     pub fn is_answered(&self) -> bool {
         self.event.is_none() && self.ringing.is_none()
+    }
+
+    /// Whether the leg has a connection with this transport.
+    pub fn uses(&self, transport: Transport) -> bool {
+        self.connection
+            .is_some_and(|connection| connection.transport == transport)
+    }
+
+    /// Where the phone may accept a new connection. An IP address that it was not seen at is not trusted.
+    pub fn listens_at(&self) -> Option<SocketAddr> {
+        self.connection
+            .filter(|connection| connection.transport != Transport::Websocket)?;
+        let next = self
+            .routes
+            .first()
+            .map_or(&*self.target, |route| uri(route));
+        place(next).filter(|told| told.ip() == self.hop.ip())
+    }
+
+    /// Where the sidecar's own requests go; `None` if the sidecar cannot reach the phone.
+    pub fn destination(&self) -> Option<SocketAddr> {
+        if self.is_udp {
+            return Some(self.hop);
+        }
+        self.listens_at().filter(|_| self.uses(Transport::Tcp))
+    }
+
+    /// The protocol in the Via of the sidecar's own requests.
+    pub(crate) fn protocol(&self) -> &'static str {
+        if self.is_udp {
+            "SIP/2.0/UDP"
+        } else {
+            "SIP/2.0/TCP"
+        }
     }
 
     /// The leg's unique key. It starts with the Call-ID and a space.
@@ -166,7 +214,7 @@ impl Leg {
             .map(|route| format!("Route: {route}\r\n"));
         let text = format!(
             "{method} {target} SIP/2.0\r\n\
-             Via: SIP/2.0/UDP {source};rport;branch=z9hG4bKpbxha{local_tag}\r\n\
+             Via: {protocol} {source};rport;branch=z9hG4bKpbxha{local_tag}\r\n\
              {routes}Max-Forwards: 70\r\n\
              From: {local};tag={local_tag}\r\n\
              To: {remote};tag={remote_tag}\r\n\
@@ -175,6 +223,7 @@ impl Leg {
              {reason}Content-Length: 0\r\n\r\n",
             routes = routes.collect::<String>(),
             number = self.number.saturating_add(STEP),
+            protocol = self.protocol(),
             target = self.target,
             local = self.local,
             local_tag = self.local_tag,
@@ -187,8 +236,8 @@ impl Leg {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks in this way")]
-fn is_zero(epoch: &u64) -> bool {
-    *epoch == 0
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The key of the leg with this Call-ID and PBX tag.

@@ -10,9 +10,10 @@ use crate::address::entries;
 const MAX_HEADERS: usize = 256;
 const LENGTH: &str = "content-length";
 /// The short names of RFC 3261 and its extensions, as far as a dialog depends on them.
-const SHORT: [(&str, &str); 8] = [
+const SHORT: [(&str, &str); 9] = [
     ("f", "from"),
     ("i", "call-id"),
+    ("k", "supported"),
     ("l", LENGTH),
     ("m", "contact"),
     ("o", "event"),
@@ -186,6 +187,18 @@ impl Message {
         let (number, method) = self.get("cseq")?.split_once([' ', '\t'])?;
         Some((number.parse().ok()?, method.trim()))
     }
+}
+
+/// The length of the first message in the bytes of a connection, once its headers are complete (RFC 3261, 18.3). A keepalive counts as a message.
+pub fn first_length(bytes: &[u8]) -> Option<usize> {
+    if bytes.starts_with(b"\r\n") {
+        return Some(2);
+    }
+    let head = bytes.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
+    let body = Message::parse(&bytes[..head])
+        .ok()
+        .and_then(|message| message.get(LENGTH)?.parse().ok());
+    Some(head.saturating_add(body.unwrap_or(0)))
 }
 
 /// Converts text with one character per byte, as in [`Message`], back to bytes.

@@ -7,6 +7,7 @@ use pbx_core::BootTime;
 
 use crate::address::{entries, place, tag, uri, without_tag};
 use crate::book::Book;
+use crate::connection::{Connection, Transport, takes_replaces};
 use crate::leg::{Leg, STEP, name};
 use crate::message::{Message, Start};
 use crate::ringing::Ringing;
@@ -36,6 +37,7 @@ pub struct Heard {
 #[derive(Debug)]
 struct Invite {
     is_out: bool,
+    takes_replaces: bool,
     number: u32,
     contact: Option<Box<str>>,
     routes: Vec<Box<str>>,
@@ -104,7 +106,7 @@ impl Mirror {
                 let is_spent = |known: &Leg| {
                     known.is_lost || known.ringing.iter().any(|one| one.invite.is_none())
                 };
-                if !self.replays || book.get(&leg.name()).is_some_and(is_spent) {
+                if book.get(&leg.name()).is_some_and(is_spent) {
                     ringing.invite = None;
                 }
                 (leg.number, leg.ringing) = (number, Some(Box::new(ringing)));
@@ -114,7 +116,9 @@ impl Mirror {
             }
             (Start::Request(_), "INVITE" | "SUBSCRIBE") if tag(to).is_none() => {
                 let may_ring = method == "INVITE" && heard.is_udp;
-                let ringing = may_ring.then(|| Ringing::of(now, message, heard.is_out));
+                // Only an IPv4 packet can be given its sender's address.
+                let replays = self.replays && heard.other.is_ipv4();
+                let ringing = may_ring.then(|| Ringing::of(now, message, heard.is_out, replays));
                 self.remember(begun, invite(heard, number, ringing.flatten()));
             }
             (Start::Answer(200..300), "INVITE" | "SUBSCRIBE")
@@ -171,6 +175,7 @@ fn end_ringing(book: &mut Book, message: &Message, call_id: &str, (number, metho
 fn invite(heard: &Heard, number: u32, ringing: Option<Ringing>) -> Invite {
     Invite {
         ringing,
+        takes_replaces: takes_replaces(heard),
         is_out: heard.is_out,
         number,
         contact: heard.message.get("contact").map(|value| uri(value).into()),
@@ -212,6 +217,14 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
         remote_tag: tag(sides.remote)?.into(),
         number: if invite.is_out { invite.number } else { 0 },
         is_udp: heard.is_udp,
+        connection: Transport::of(&heard.message)
+            .filter(|_| !heard.is_udp)
+            .map(|transport| Connection {
+                transport,
+                remote: heard.other,
+                takes_replaces: invite.takes_replaces || takes_replaces(heard),
+            }),
+        is_caller: !invite.is_out,
         target,
         routes,
         event: invite.event.clone(),

@@ -1,6 +1,7 @@
 //! Which calls of a dead PBX the new one takes over, how many at a time, and which it gives up.
 //!
-//! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings.
+//! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings. A call with a
+//! [connection](crate::connection) waits until its phones are found.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -10,15 +11,18 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use crate::address::{uri, user};
 use crate::book::Book;
+use crate::connection::{Reach, Search, replacing};
 use crate::leg::Leg;
-use crate::message::Message;
-use crate::relay::{Passage, RELAY_PORT, dialled, token};
+use crate::message::{Message, Start};
+use crate::mirror::Heard;
+use crate::relay::{Passage, RELAY_PORT, Relayed, dialled, is_plain, token};
 use crate::station::Station;
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
 const WINDOW: usize = 16;
-/// Time limit for both phones of a call to answer.
+/// Time limit for a phone to connect again, and then for both phones of a call to answer.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Names of legs.
@@ -31,6 +35,8 @@ pub struct Redial {
     pub phone: String,
     /// Where that phone is connected once it has answered.
     pub goal: Goal,
+    /// The numbers that the first and the second phone show, where a new dialog may replace the old one.
+    pub shown: [Option<Box<str>>; 2],
     /// The old linkedid. As the first channel's ID it becomes the new call's too, which joins their records.
     pub channel_id: Option<Box<str>>,
 }
@@ -57,14 +63,22 @@ pub enum Due {
 struct Attempt {
     legs: Names,
     is_back: Vec<bool>,
+    /// For each leg, the Call-ID of the INVITE that replaces it.
+    successors: Vec<Option<Box<str>>>,
     until: BootTime,
 }
 
 /// The calls that are being taken over.
 #[derive(Debug, Default)]
 pub struct Recovery {
-    /// The floating addresses. Empty disables recovery.
-    floating: Vec<IpAddr>,
+    /// The relay's addresses. Empty disables recovery.
+    addresses: Vec<IpAddr>,
+    /// The addresses are those that the dead PBX had.
+    are_floating: bool,
+    search: Search,
+    /// Calls with a phone that is not found yet.
+    sought: Vec<Names>,
+    sought_until: BootTime,
     waiting: VecDeque<Names>,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
     linked: BTreeSet<Box<str>>,
@@ -75,17 +89,18 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// `floating` are the addresses that phones use.
-    pub fn new(floating: Vec<IpAddr>) -> Self {
+    /// Phones reach the relay at `addresses`.
+    pub fn new(addresses: Vec<IpAddr>, are_floating: bool) -> Self {
         Self {
-            floating,
+            addresses,
+            are_floating,
             ..Self::default()
         }
     }
 
     /// Whether an address is the PBX's, as phones know it.
     pub fn is_own(&self, address: SocketAddr) -> bool {
-        self.floating.contains(&address.ip())
+        self.addresses.contains(&address.ip())
     }
 
     /// Where the relay of a leg is: at the address that its phone knows, or at one of the same family.
@@ -95,15 +110,33 @@ impl Recovery {
         known.or_else(|| self.any_relay(leg.hop))
     }
 
+    /// A leg that was taken over, at its relay. Datagrams leave from the PBX's port where the phone knows the address, or NAT and firewalls stop them.
+    pub fn relayed<'a>(&self, leg: &'a Leg) -> Option<Relayed<'a>> {
+        let relay = self.relay_of(leg)?;
+        let port = if self.are_floating && leg.is_udp {
+            leg.own.port()
+        } else {
+            RELAY_PORT
+        };
+        Some(Relayed {
+            leg,
+            passage: leg.passage.as_deref()?,
+            relay,
+            source: SocketAddr::new(relay.ip(), port),
+        })
+    }
+
     /// The relay's address in the address family of `other`.
     pub fn any_relay(&self, other: SocketAddr) -> Option<SocketAddr> {
-        let mut floating = self.floating.iter();
-        let ip = floating.find(|ip| ip.is_ipv4() == other.is_ipv4())?;
+        let ip = self
+            .addresses
+            .iter()
+            .find(|ip| ip.is_ipv4() == other.is_ipv4())?;
         Some(SocketAddr::new(*ip, RELAY_PORT))
     }
 
     /// Queues the lost legs that can be recovered; returns the others.
-    pub fn begin(&mut self, book: &mut Book, lost: Vec<Arc<str>>) -> Vec<Arc<str>> {
+    pub fn begin(&mut self, now: BootTime, book: &mut Book, lost: Vec<Arc<str>>) -> Vec<Arc<str>> {
         book.fix_order_of_queues();
         self.linked.clear();
         let (calls, others) = self.group(book, lost);
@@ -112,10 +145,61 @@ impl Recovery {
             legs.sort_by_key(|name| book.get(name).map(|leg| leg.number));
             for name in &legs {
                 book.claim(name);
+                if book.get(name).is_some_and(|leg| !leg.is_udp) {
+                    self.search.begin(name.clone());
+                }
             }
-            self.waiting.push_back(legs);
+            self.sought.push(legs);
         }
+        self.sought_until = now.after(PATIENCE);
+        self.queue_found();
         others
+    }
+
+    /// A connection to a phone's own port was accepted, or failed.
+    pub fn on_probed(&mut self, book: &Book, place: SocketAddr, listens: bool) {
+        self.search.on_probed(book, place, listens);
+        self.queue_found();
+    }
+
+    /// Follows the registrations of phones that are sought, and the INVITEs that replace their dialogs.
+    pub fn on_heard(&mut self, now: BootTime, book: &mut Book, heard: &Heard) -> Option<()> {
+        if heard.is_udp || self.is_over() {
+            return None;
+        }
+        let message = &heard.message;
+        let call_id = message.get("call-id")?;
+        let mut legs = self
+            .under_way
+            .iter_mut()
+            .flat_map(|one| one.legs.iter().zip(&mut one.successors));
+        match (&message.start, message.sequence()?.1, heard.is_out) {
+            (_, "REGISTER", _) => {
+                self.search.on_register(book, heard);
+                self.queue_found();
+            }
+            (Start::Request(_), "INVITE", true) => {
+                let old = message.get("replaces")?.split(';').next();
+                *legs.find(|(name, _)| name.split(' ').next() == old)?.1 = Some(call_id.into());
+            }
+            (Start::Answer(status @ 200..), "INVITE", false) => {
+                let name = legs
+                    .find(|(_, new)| new.as_deref() == Some(call_id))?
+                    .0
+                    .clone();
+                if *status < 300 {
+                    book.end(&name);
+                }
+                self.on_answered(now, &name, *status);
+            }
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn queue_found(&mut self) {
+        let is_decided = |legs: &mut Names| !legs.iter().any(|name| self.search.is_open(name));
+        self.waiting.extend(self.sought.extract_if(.., is_decided));
     }
 
     /// Calls that could be taken over.
@@ -129,7 +213,7 @@ impl Recovery {
         let mut joined = BTreeMap::<&str, Names>::new();
         let (mut single, mut others) = (Vec::new(), Vec::new());
         for name in legs {
-            match book.get(&name).filter(|leg| self.dialled(leg).is_some()) {
+            match book.get(&name).filter(|leg| self.may_recover(leg)) {
                 Some(Leg {
                     station: Some(station),
                     ..
@@ -157,6 +241,12 @@ impl Recovery {
         Some(Redial {
             phone: self.dialled(first)?,
             goal,
+            shown: [0, 1].map(|at| {
+                let leg = book.get(legs.get(at)?).filter(|leg| !leg.is_udp)?;
+                user(uri(&leg.local))
+                    .filter(|number| is_plain(number))
+                    .map(Into::into)
+            }),
             channel_id: first
                 .call
                 .clone()
@@ -165,12 +255,23 @@ impl Recovery {
     }
 
     fn dialled(&self, leg: &Leg) -> Option<String> {
-        dialled(leg, self.relay_of(leg).filter(|_| leg.is_udp)?)
+        match self.search.reach(&leg.name()) {
+            None | Some(Reach::Relayed) => dialled(leg, self.relay_of(leg)?),
+            Some(Reach::At(place)) => replacing(leg, *place),
+            Some(_) => None,
+        }
+    }
+
+    fn may_recover(&self, leg: &Leg) -> bool {
+        let relayed = leg
+            .destination()
+            .and_then(|_| dialled(leg, self.relay_of(leg)?));
+        relayed.is_some() || (!self.addresses.is_empty() && replacing(leg, leg.hop).is_some())
     }
 
     /// Whether there is nothing left to take over.
     pub fn is_over(&self) -> bool {
-        self.waiting.is_empty() && self.under_way.is_empty()
+        self.sought.is_empty() && self.waiting.is_empty() && self.under_way.is_empty()
     }
 
     /// Returns and resets the number of recovered calls.
@@ -180,6 +281,8 @@ impl Recovery {
 
     /// Abandons all recoveries: the PBX has exited, or another node is active.
     pub fn clear(&mut self) {
+        self.search = Search::default();
+        self.sought.clear();
         self.waiting.clear();
         self.under_way.clear();
         self.legs.clear();
@@ -187,9 +290,15 @@ impl Recovery {
 
     /// The next due action, if any.
     pub fn next(&mut self, now: BootTime, book: &Book) -> Option<Due> {
+        if now >= self.sought_until
+            && let Some(legs) = self.sought.pop()
+        {
+            return Some(Due::GiveUp(legs));
+        }
         let is_over = |one: &Attempt| {
-            let mut legs = one.legs.iter();
-            one.until <= now || legs.any(|name| book.get(name).is_none())
+            // A phone ends the dialog that is being replaced, and stays in the call.
+            let mut legs = one.legs.iter().zip(&one.successors);
+            one.until <= now || legs.any(|(name, new)| new.is_none() && book.get(name).is_none())
         };
         if let Some(at) = self.under_way.iter().position(is_over) {
             let Attempt { legs, is_back, .. } = self.under_way.swap_remove(at);
@@ -209,6 +318,7 @@ impl Recovery {
         };
         self.under_way.push(Attempt {
             is_back: vec![false; legs.len()],
+            successors: vec![None; legs.len()],
             legs,
             until: now.after(PATIENCE),
         });
@@ -217,14 +327,26 @@ impl Recovery {
 
     /// When the next action is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        self.under_way.iter().map(|one| one.until).min()
+        let search = self.sought.first().map(|_| self.sought_until);
+        self.under_way
+            .iter()
+            .map(|one| one.until)
+            .chain(search)
+            .min()
     }
 
     /// The leg that a message from the PBX belongs to. The first INVITE creates the leg's passage.
     pub fn leg_of(&mut self, book: &mut Book, pbx: SocketAddr, message: &Message) -> Option<Leg> {
         let call_id = message.get("call-id")?;
         if let Some(name) = self.legs.get(call_id) {
-            return book.get(name).cloned();
+            let mut leg = book.get(name)?.clone();
+            let passage = leg.passage.as_mut()?;
+            // The response has to take the request's connection.
+            if !leg.is_udp && passage.pbx != pbx && matches!(message.start, Start::Request(_)) {
+                passage.pbx = pbx;
+                book.take(leg.clone(), true);
+            }
+            return Some(leg);
         }
         let ending = format!(" {}", token(message)?);
         let mut names = self.under_way.iter().flat_map(|one| &one.legs);

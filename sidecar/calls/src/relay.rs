@@ -11,10 +11,11 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::{entries, tag, uri};
+use crate::address::{entries, place, tag, uri};
 use crate::leg::{Leg, STEP};
 use crate::message::{Message, Start};
 use crate::session;
+use crate::transfer::encoded;
 
 /// Where the relay listens, on the address that phones know.
 pub const RELAY_PORT: u16 = 15061;
@@ -30,6 +31,8 @@ pub struct Sent {
     pub from: SocketAddr,
     /// Destination address.
     pub to: SocketAddr,
+    /// Over UDP; otherwise over a TCP connection with `to`.
+    pub is_udp: bool,
     /// The SIP message.
     pub message: Message,
 }
@@ -94,18 +97,26 @@ pub fn token(message: &Message) -> Option<&str> {
 /// The dial string that routes the PBX's INVITE through the relay. It names the phone's own address, which trunks use in digest authentication. None if a
 /// name or address contains a character that is special to the PBX.
 pub fn dialled(leg: &Leg, relay: SocketAddr) -> Option<String> {
-    let is_plain = |text: &str| {
-        let mut bytes = text.bytes();
-        bytes.all(|byte| byte.is_ascii_alphanumeric() || b"@:.;=_-+*~[]".contains(&byte))
-    };
     let endpoint = leg.endpoint.as_deref()?;
     let is_sound = is_plain(endpoint) && is_plain(&leg.target) && is_plain(&leg.local_tag);
     is_sound.then_some(())?;
-    let token = &leg.local_tag;
+    let (token, transport) = (&leg.local_tag, encoded(transport(leg)));
+    let relay = relay.to_string().replace('[', "%5B").replace(']', "%5D");
     Some(format!(
-        "PJSIP/{endpoint}/{}?Route=%3Csip:{token}%40{relay}%3Blr%3E",
+        "PJSIP/{endpoint}/{}?Route=%3Csip:{token}%40{relay}{transport}%3Blr%3E",
         leg.target
     ))
+}
+
+/// Whether a text has no character that is special in a dial string.
+pub fn is_plain(text: &str) -> bool {
+    text.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"@:.;=_-+*~[]".contains(&byte))
+}
+
+/// The parameter of the relay's URI. The PBX uses the phone's transport too, since an endpoint may allow no other.
+fn transport(leg: &Leg) -> &'static str {
+    if leg.is_udp { "" } else { ";transport=tcp" }
 }
 
 /// One leg at its relay.
@@ -117,12 +128,18 @@ pub struct Relayed<'a> {
     pub passage: &'a Passage,
     /// The relay's address, as advertised to both sides.
     pub relay: SocketAddr,
+    /// Where requests to the phone come from.
+    pub source: SocketAddr,
 }
 
 impl Relayed<'_> {
-    /// The PBX's address and port, as the phone knows it: what goes to the phone has to come from there, or NAT and firewalls stop it.
-    fn source(&self) -> SocketAddr {
-        SocketAddr::new(self.relay.ip(), self.leg.own.port())
+    fn own_uri(&self) -> String {
+        format!(
+            "sip:{}@{}{}",
+            self.leg.local_tag,
+            self.relay,
+            transport(self.leg)
+        )
     }
 
     /// Translates a message from the PBX into the phone's dialog.
@@ -132,21 +149,32 @@ impl Relayed<'_> {
             (self.relay, self.answer_of_pbx(&mut message)?)
         } else {
             self.request_of_pbx(&mut message)?;
-            (self.source(), self.leg.hop)
+            (self.source, self.leg.destination()?)
         };
-        Some(Sent { from, to, message })
+        Some(Sent {
+            from,
+            to,
+            is_udp: self.leg.is_udp,
+            message,
+        })
     }
 
     /// Translates a message from the phone into the PBX's dialog.
     pub fn from_phone(&self, phone: SocketAddr, mut message: Message) -> Option<Sent> {
+        let mut to = self.passage.pbx;
         if let Start::Answer(_) = message.start {
             self.answer_of_phone(&mut message)?;
         } else {
             self.request_of_phone(phone, &mut message)?;
+            // The PBX's own connection to the relay is gone after a restart of the sidecar.
+            if !self.leg.is_udp {
+                to.set_port(place(&self.passage.contact).unwrap_or(self.leg.own).port());
+            }
         }
         Some(Sent {
             from: self.relay,
-            to: self.passage.pbx,
+            to,
+            is_udp: self.leg.is_udp,
             message,
         })
     }
@@ -170,8 +198,8 @@ impl Relayed<'_> {
         for route in leg.routes.iter().rev() {
             message.put_first("route", route.clone());
         }
-        let source = self.source();
-        let via = format!("SIP/2.0/UDP {source};rport;branch={MAGIC}{branch}");
+        let (protocol, source) = (leg.protocol(), self.source);
+        let via = format!("{protocol} {source};rport;branch={MAGIC}{branch}");
         message.put_first("via", via);
         self.show_to_phone(message);
         Some(())
@@ -204,7 +232,7 @@ impl Relayed<'_> {
         message.set("cseq", cseq);
         message.remove("record-route");
         if is_invite && message.get("contact").is_some() {
-            let route = format!("<sip:{}@{};lr>", self.leg.local_tag, self.relay);
+            let route = format!("<{};lr>", self.own_uri());
             message.put_first("record-route", route);
         }
         if !message.body.is_empty() {
@@ -223,7 +251,11 @@ impl Relayed<'_> {
         message.set_request(&method, &self.passage.contact);
         message.remove_first("via");
         message.put_first("via", format!("{via};received={ip};rport={port}"));
-        let via = format!("SIP/2.0/UDP {};branch={MAGIC}{branch}", self.relay);
+        let via = format!(
+            "{} {};branch={MAGIC}{branch}",
+            self.leg.protocol(),
+            self.relay
+        );
         message.put_first("via", via);
         message.set("from", self.phone_in_new());
         message.set("to", self.passage.from.clone());
@@ -241,7 +273,7 @@ impl Relayed<'_> {
             let mut parts = via.split(';').map(str::trim);
             parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
         };
-        let ip = value("received")?.parse().ok()?;
+        let ip = value("received")?.trim_matches(['[', ']']).parse().ok()?;
         let to = SocketAddr::new(ip, value("rport")?.parse().ok()?);
         let leg = &self.leg;
         message.set("from", format!("{};tag={}", leg.remote, leg.remote_tag));
@@ -254,7 +286,7 @@ impl Relayed<'_> {
     /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines.
     fn show_to_phone(&self, message: &mut Message) {
         if message.get("contact").is_some() {
-            let contact = format!("<sip:{}@{}>", self.leg.local_tag, self.relay);
+            let contact = format!("<{}>", self.own_uri());
             message.set("contact", contact);
         }
         let (origin, media) = (&self.leg.origin, &self.leg.media);

@@ -31,8 +31,8 @@ pub struct Ringing {
 }
 
 impl Ringing {
-    /// `is_out`: the PBX sent the INVITE. `None` if the INVITE is malformed or too large.
-    pub fn of(now: BootTime, invite: &Message, is_out: bool) -> Option<Self> {
+    /// `is_out`: the PBX sent the INVITE. `replays`: a caller's INVITE is kept. `None` if the INVITE is malformed or too large.
+    pub fn of(now: BootTime, invite: &Message, is_out: bool, replays: bool) -> Option<Self> {
         let farewell = if is_out {
             cancel(invite)?
         } else {
@@ -45,7 +45,7 @@ impl Ringing {
         let has_key = body
             .lines()
             .any(|line| KEY_LINES.iter().any(|key| line.starts_with(key)));
-        let text = (!is_out && !has_key).then(|| invite.text());
+        let text = (replays && !is_out && !has_key).then(|| invite.text());
         Some(Self {
             farewell: farewell.into(),
             invite: text.filter(|text| text.len() <= room).map(Into::into),

@@ -22,8 +22,9 @@ use crate::hep::Copied;
 use crate::leg::{Leg, name};
 use crate::message::{Message, Start, to_bytes};
 use crate::mirror::{Heard, Mirror};
+use crate::record::Record;
 use crate::recovery::{self, Recovery};
-use crate::relay::{Passage, RELAY_PORT, Relayed, Sent};
+use crate::relay::{Passage, RELAY_PORT, Sent};
 use crate::transfer;
 
 /// A leg changes several times while it is answered. This delay merges the changes into one update.
@@ -67,7 +68,7 @@ pub enum Ending {
     Answered,
     /// The phone has not answered.
     Silent,
-    /// The phone was not notified: its connection closed when the PBX died.
+    /// The connection closed when the PBX died. Only a phone that listens on TCP was sent a BYE.
     Connection,
 }
 
@@ -95,6 +96,12 @@ pub enum Step {
     Farewell(Box<Leg>),
     /// Have the PBX take a call over.
     Dial(Box<recovery::Redial>),
+    /// Make the phone notice that this leg's connection is dead.
+    Reset(Box<Leg>),
+    /// Connect from the first address to a phone's port, then call [`Tracker::on_probed`].
+    Probe(IpAddr, SocketAddr),
+    /// Have the PBX write the records that the dead one did not.
+    Record(Vec<Record>),
     /// Send a SIP message.
     Send(Box<Sent>),
     /// Give a caller's INVITE to this node's PBX, with the caller's source address.
@@ -115,6 +122,8 @@ pub struct Tracker {
     recovery: Recovery,
     /// A loss that is not reported yet, because calls are still being taken over.
     loss: Option<Loss>,
+    /// The records of that loss. Writing them would slow the takeover.
+    records: Vec<Record>,
     /// Addresses of this machine.
     own: BTreeSet<IpAddr>,
     /// Ports of the PBX.
@@ -137,9 +146,37 @@ impl Tracker {
     pub fn new(floating: Vec<IpAddr>) -> Self {
         Self {
             mirror: Mirror::new(!floating.is_empty()),
-            recovery: Recovery::new(floating),
+            recovery: Recovery::new(floating, true),
             ..Self::default()
         }
+    }
+
+    /// Takes calls over at an address that the dead PBX did not have, such as a pod's.
+    pub fn at_own_address(own: IpAddr) -> Self {
+        Self {
+            recovery: Recovery::new(vec![own], false),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a port on which the PBX serves clients of this machine.
+    pub fn add_port(&mut self, port: u16) {
+        self.ports.insert(port);
+    }
+
+    /// Sets the Unix time in seconds, for the records.
+    pub fn set_clock(&mut self, clock: u64) {
+        self.book.set_clock(clock);
+    }
+
+    /// Whether the relay has a use for a TCP connection with this address.
+    pub fn expects(&self, other: IpAddr) -> bool {
+        self.office.is_active && (self.own.contains(&other) || self.book.has_tcp_leg(other))
+    }
+
+    /// The result of [`Step::Probe`].
+    pub fn on_probed(&mut self, place: SocketAddr, listens: bool) {
+        self.recovery.on_probed(&self.book, place, listens);
     }
 
     /// The role or the epoch may have changed.
@@ -204,6 +241,10 @@ impl Tracker {
         if let Some(loss) = self.loss.take_if(|_| self.recovery.is_over()) {
             let recovered = self.recovery.take_recovered().min(loss.calls);
             self.steps.push_back(Step::Lost(Loss { recovered, ..loss }));
+            if !self.records.is_empty() {
+                self.steps
+                    .push_back(Step::Record(std::mem::take(&mut self.records)));
+            }
         }
     }
 
@@ -228,7 +269,7 @@ impl Tracker {
         if is_relay(copied.from) || is_relay(copied.to) {
             return true;
         }
-        let Some(is_out) = self.is_out(copied.from, copied.to) else {
+        let Some(is_out) = self.is_out(copied) else {
             return false;
         };
         let (own, other) = if is_out {
@@ -253,6 +294,7 @@ impl Tracker {
             if !is_out && is_for_relay {
                 self.pass_on(now, other, &heard.message);
             }
+            self.recovery.on_heard(now, &mut self.book, &heard);
             self.on_heard(now, &heard);
         }
         true
@@ -260,6 +302,15 @@ impl Tracker {
 
     /// Handles a datagram on the relay's port.
     pub fn on_datagram(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
+        self.on_relayed(now, from, true, bytes);
+    }
+
+    /// Handles a message on one of the relay's TCP connections.
+    pub fn on_streamed(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
+        self.on_relayed(now, from, false, bytes);
+    }
+
+    fn on_relayed(&mut self, now: BootTime, from: SocketAddr, is_udp: bool, bytes: &[u8]) {
         let Ok(message) = Message::parse(bytes) else {
             return;
         };
@@ -278,12 +329,12 @@ impl Tracker {
             is_known
         };
         if !is_known {
-            self.refuse(now, from, &message);
+            self.refuse(now, from, is_udp, &message);
         }
     }
 
     /// Handles a request for an unknown call, or for one not recovered yet. The latter must not get a 481, which would make the phone hang up.
-    fn refuse(&mut self, now: BootTime, from: SocketAddr, message: &Message) {
+    fn refuse(&mut self, now: BootTime, from: SocketAddr, is_udp: bool, message: &Message) {
         let Start::Request(method) = &message.start else {
             return;
         };
@@ -306,6 +357,7 @@ impl Tracker {
             self.steps.push_back(Step::Send(Box::new(Sent {
                 from: relay,
                 to: from,
+                is_udp,
                 message: answer,
             })));
         }
@@ -325,11 +377,7 @@ impl Tracker {
     /// Relays a message from this node's PBX to a phone.
     fn on_pbx(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
         let mut leg = self.recovery.leg_of(&mut self.book, pbx, message)?;
-        let relayed = Relayed {
-            passage: leg.passage.as_deref()?,
-            relay: self.recovery.relay_of(&leg)?,
-            leg: &leg,
-        };
+        let relayed = self.recovery.relayed(&leg)?;
         let sent = relayed.from_pbx(message.clone())?;
         let mut passage = leg.passage.take();
         let is_described = |passage: &mut Box<Passage>| passage.on_described(&message.body);
@@ -354,11 +402,7 @@ impl Tracker {
     /// Relays a message from a phone's old dialog to this node's PBX.
     fn pass_on(&mut self, now: BootTime, phone: SocketAddr, message: &Message) -> Option<()> {
         let leg = self.leg_of_phone(message)?;
-        let relayed = Relayed {
-            passage: leg.passage.as_deref()?,
-            relay: self.recovery.relay_of(leg)?,
-            leg,
-        };
+        let relayed = self.recovery.relayed(leg)?;
         let name = leg.name();
         let mut message = message.clone();
         let replaced = transfer::replaced(&message).and_then(|name| self.book.get(&name));
@@ -550,6 +594,7 @@ impl Tracker {
         let invite = leg.ringing.as_ref()?.replay(now)?;
         Some(Sent {
             from: leg.hop,
+            is_udp: true,
             to: SocketAddr::new(self.recovery.relay_of(leg)?.ip(), leg.own.port()),
             message: Message::parse(&to_bytes(invite)).ok()?,
         })
@@ -611,7 +656,9 @@ impl Tracker {
             is_promotion,
         };
         self.loss = (loss.legs > 0).then_some(loss);
-        let mut others = self.recovery.begin(&mut self.book, orphaned);
+        self.records = self.book.records(&orphaned);
+        let mut others = self.recovery.begin(now, &mut self.book, orphaned.clone());
+        self.seek(&orphaned);
         self.tell_loss();
         // After a restart in place these are being told already.
         others.extend(known.into_iter().filter(|_| is_promotion));
@@ -619,11 +666,31 @@ impl Tracker {
         self.settle(now);
     }
 
+    /// Resets the dead connections of these legs, and tries the ports of the phones whose calls may be recovered.
+    fn seek(&mut self, names: &[Arc<str>]) {
+        let mut reset = BTreeSet::new();
+        for leg in names.iter().filter_map(|name| self.book.get(name)) {
+            if leg
+                .connection
+                .is_some_and(|connection| reset.insert(connection.remote))
+            {
+                self.steps.push_back(Step::Reset(Box::new(leg.clone())));
+            }
+            if let (false, Some(place), Some(relay)) =
+                (leg.is_lost, leg.listens_at(), self.recovery.relay_of(leg))
+            {
+                self.steps.push_back(Step::Probe(relay.ip(), place));
+            }
+        }
+    }
+
     /// Schedules the messages that end these calls and subscriptions.
     fn part_from(&mut self, now: BootTime, names: Vec<Arc<str>>) {
         let (mut calls, mut subscriptions) = (Vec::new(), Vec::new());
         for name in names {
             if !self.book.give_up(&name) {
+                let bye = self.book.get(&name).and_then(bye_over_tcp);
+                self.steps.extend(bye.map(Box::new).map(Step::Send));
                 self.end(&name, Ending::Connection);
             } else if self.book.get(&name).is_some_and(|leg| leg.event.is_some()) {
                 subscriptions.push(name);
@@ -652,9 +719,16 @@ impl Tracker {
     }
 
     /// Whether the PBX sent a message; `None` if neither address is local.
-    fn is_out(&mut self, from: SocketAddr, to: SocketAddr) -> Option<bool> {
+    fn is_out(
+        &mut self,
+        &Copied {
+            from, to, is_udp, ..
+        }: &Copied,
+    ) -> Option<bool> {
         let is_own = |address: SocketAddr| self.own.contains(&address.ip());
         match (is_own(from), is_own(to)) {
+            // The port of a connection may be an ephemeral one, which a local client gets later.
+            (true, false) | (false, true) if !is_udp => {}
             (true, false) => drop(self.ports.insert(from.port())),
             (false, true) => drop(self.ports.insert(to.port())),
             (false, false) => return None,
@@ -665,6 +739,15 @@ impl Tracker {
         }
         Some(is_own(from))
     }
+}
+
+fn bye_over_tcp(leg: &Leg) -> Option<Sent> {
+    Some(Sent {
+        from: leg.own,
+        to: leg.destination().filter(|_| leg.is_answered())?,
+        is_udp: false,
+        message: Message::parse(&leg.farewell(leg.own)).ok()?,
+    })
 }
 
 #[cfg(test)]

@@ -840,3 +840,132 @@ fn an_invite_with_a_final_response_is_not_replayed() {
     alice_rings(&mut tracker, "SIP/2.0 486 Busy Here", "");
     assert_eq!(restart_pbx(&mut tracker, at(1)), []);
 }
+
+/// A copy of a message over TLS between the PBX and `phone`, which is its receiver if `is_out`.
+fn over_tls(tracker: &mut Tracker, phone: &str, is_out: bool, text: &str) -> Vec<Step> {
+    let text = text.replacen("\r\n", "\r\nVia: SIP/2.0/TLS h;branch=z9hG4bK1\r\n", 1);
+    let [from, to] =
+        if is_out { [PBX, phone] } else { [phone, PBX] }.map(|end| end.parse().unwrap());
+    tracker.on_copy(
+        at(0),
+        &Copied {
+            is_udp: false,
+            from,
+            to,
+            message: text.as_bytes(),
+        },
+    );
+    steps(tracker, at(0))
+}
+
+/// Alice is behind NAT and hears an echo over TLS for a minute; then the PBX dies.
+fn cut_off() -> Tracker {
+    let own = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut tracker = Tracker::new(vec![own]);
+    tracker.set_own([own].into());
+    tracker.on_office(at(0), active(1));
+    tracker.set_clock(1000);
+    let (alice, more) = (
+        "<sip:alice@h>;tag=a",
+        "CSeq: 1 INVITE\r\nk: timer, replaces\r\nm: <sip:desk@10.0.0.5>",
+    );
+    over_tls(
+        &mut tracker,
+        ALICE,
+        false,
+        &message("INVITE sip:5@h SIP/2.0", alice, "<sip:5@h>", "1", more),
+    );
+    over_tls(
+        &mut tracker,
+        ALICE,
+        true,
+        &message(
+            "SIP/2.0 200 OK",
+            alice,
+            "<sip:5@h>;tag=p",
+            "1",
+            "CSeq: 1 INVITE",
+        ),
+    );
+    let echo = crate::station::Station::of_step("Echo", "", ("in", "5", 1)).unwrap();
+    tracker.on_joined(
+        at(0),
+        "1",
+        &Joined {
+            call: "x.1".into(),
+            way: Way::At("alice".into(), Box::new(echo)),
+        },
+    );
+    tracker.set_clock(1060);
+    assert!(matches!(
+        restart_pbx(&mut tracker, at(0))[..],
+        [Step::Reset(_)]
+    ));
+    tracker
+}
+
+#[test]
+fn a_call_goes_only_to_an_accepted_registration_of_its_own_phone() {
+    let mut tracker = cut_off();
+    let mut register = |phone, account, device, status| {
+        let (to, more) = (
+            format!("<sip:{account}@h>"),
+            format!("CSeq: 1 REGISTER\r\nm: <sip:{device}@10.0.0.5>"),
+        );
+        over_tls(
+            &mut tracker,
+            phone,
+            false,
+            &message("REGISTER sip:h SIP/2.0", &to, &to, "r", &more),
+        );
+        over_tls(
+            &mut tracker,
+            phone,
+            true,
+            &message(&format!("SIP/2.0 {status} X"), &to, &to, "r", &more),
+        )
+    };
+    assert_eq!(register("192.0.2.21:1", "alice", "desk", 401), []);
+    assert_eq!(register("192.0.2.21:1", "mallory", "desk", 200), []);
+    assert_eq!(register("192.0.2.21:2", "alice", "mobile", 200), []);
+    assert_eq!(register("192.0.2.99:3", "alice", "desk", 200), []);
+    let [Step::Dial(redial)] = &register("192.0.2.21:4", "alice", "desk", 200)[..] else {
+        panic!("not dialled")
+    };
+    assert_eq!(
+        redial.phone,
+        "PJSIP/alice/sip:desk@192.0.2.21:4;transport=tls?Replaces=1%3Bto-tag%3Da%3Bfrom-tag%3Dp"
+    );
+}
+
+#[test]
+fn a_phone_that_does_not_connect_again_loses_its_call_and_the_call_gets_its_record() {
+    let mut tracker = cut_off();
+    assert_eq!(tracker.next_deadline(), Some(at(5000)));
+    let [
+        Step::Ended(Ending::Connection),
+        Step::Lost(loss),
+        Step::Record(records),
+    ] = &steps(&mut tracker, at(5000))[..]
+    else {
+        panic!("not given up")
+    };
+    assert_eq!((loss.calls, loss.recovered), (1, 0));
+    let record = Record {
+        call: Some("x.1".into()),
+        from: "alice".into(),
+        to: "5".into(),
+        answered_at: 1000,
+        seconds: 60,
+    };
+    assert_eq!(records, &[record]);
+}
+
+#[test]
+fn the_messages_of_a_connection_are_told_apart() {
+    use crate::message::first_length;
+    let one = "SIP/2.0 200 OK\r\nl: 4\r\n\r\n\r\n\r\n";
+    assert_eq!(first_length(one.repeat(2).as_bytes()), Some(one.len()));
+    assert_eq!(first_length(&one.as_bytes()[..20]), None);
+    assert_eq!(first_length(b"\r\n\r\nBYE"), Some(2));
+}

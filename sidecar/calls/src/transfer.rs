@@ -58,7 +58,7 @@ fn decoded(text: &str) -> String {
     })
 }
 
-fn encoded(text: &str) -> String {
+pub(crate) fn encoded(text: &str) -> String {
     text.chars().fold(String::new(), |mut text, letter| {
         if letter.is_ascii_alphanumeric() || "-_.~".contains(letter) {
             text.push(letter);

@@ -75,6 +75,7 @@ impl Capture {
     /// Passes received datagrams to the tracker.
     pub fn read(&mut self, now: BootTime, tracker: &mut Tracker) {
         let Some(socket) = &self.socket else { return };
+        tracker.set_clock(super::redial::unix_seconds());
         for _ in 0..TURN {
             let Ok(length) = socket.try_recv(&mut self.buffer) else {
                 return;

@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use pbx_calls::record::Record;
 use pbx_calls::recovery::Redial;
 use pbx_calls::{Joined, Way};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::records;
 use super::redial::Dialler;
 use super::whereabouts::{self, Whereabouts};
 use crate::asterisk::Configured;
@@ -43,6 +45,8 @@ pub enum Heard {
 pub enum Asked {
     /// To take a call over.
     Dial(Box<Redial>),
+    /// To write the records of a dead Asterisk.
+    Record(Vec<Record>),
     /// To flush all pending events.
     Settle,
 }
@@ -63,6 +67,7 @@ pub async fn listen(
         recovers,
         whereabouts: Whereabouts::default(),
         call_ids: BTreeMap::new(),
+        records: Vec::new(),
     };
     loop {
         let Err(error) = shell.session().await;
@@ -79,6 +84,8 @@ struct Shell<'a> {
     /// Calls are taken over, so each step of the dialplan counts.
     recovers: bool,
     whereabouts: Whereabouts,
+    /// Not written yet.
+    records: Vec<Record>,
     /// By channel.
     call_ids: BTreeMap<Box<str>, Box<str>>,
 }
@@ -106,13 +113,17 @@ impl Shell<'_> {
         };
         ami.action("Events", &[("EventMask", classes)]).await?;
         let mut dialler = Dialler::default();
-        let mut list_at = Instant::now();
+        let (mut list_at, mut record_at) = (Instant::now(), Instant::now());
         loop {
             tokio::select! {
                 // Redials come first: callers are waiting.
                 biased;
                 Some(asked) = self.asked.recv() => match asked {
                     Asked::Dial(redial) => dialler.dial(&ami, &redial).await?,
+                    Asked::Record(more) => {
+                        self.records.extend(more);
+                        record_at = Instant::now() + records::DELAY;
+                    }
                     Asked::Settle => {
                         // Asterisk sends the events that wait before it answers.
                         ami.action("Ping", &[]).await?;
@@ -126,6 +137,10 @@ impl Shell<'_> {
                     Some(event) => self.on_event(&ami, &event).await?,
                     None => return Err(AmiError::Lost { action: "an event".to_owned() }),
                 },
+                () = sleep_until(record_at), if !self.records.is_empty() => {
+                    records::write(&ami, &self.records.swap_remove(0)).await?;
+                    record_at = Instant::now() + records::PACE;
+                }
                 () = due(&mut self.is_active, list_at) => {
                     self.list(&ami).await?;
                     list_at = Instant::now() + LIST_INTERVAL;

@@ -7,11 +7,14 @@
 //! All decisions are made in `pbx-calls`. Around it: [`capture`] (copies of SIP messages), [`channels`] and [`whereabouts`] (which legs are one call,
 //! and where a single caller is), [`redial`] (how Asterisk
 //! takes a call over), [`stream`] (from
-//! node to node), [`voice`] (what phones are told), [`passage`] (what comes for calls that were taken over), and this file's loop. If any of these fails, everything else is as without them.
+//! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
+//! and this file's loop. If any of these fails, everything else is as without them.
 
 mod capture;
 mod channels;
+mod connections;
 mod passage;
+mod records;
 mod redial;
 mod stream;
 mod voice;
@@ -26,13 +29,16 @@ use pbx_calls::tracker::{self, Ending, Loss, Outlook};
 use pbx_calls::{Office, Step, Tracker};
 use pbx_core::Role;
 use pbx_doors::channel::{Channel, Incoming};
+use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
 use self::capture::Capture;
 use self::channels::{Asked, Heard};
+use self::connections::Connections;
 use self::passage::Passage;
 use self::voice::Voice;
+use crate::asterisk::config::HTTP_PORT;
 use crate::clock::now;
 use crate::daemon::CoreView;
 use crate::health::Life;
@@ -64,6 +70,8 @@ pub struct Inputs {
     pub seats: Vec<usize>,
     /// The floating addresses.
     pub floating: Vec<IpAddr>,
+    /// This pod's address, in mode Pod.
+    pub pod: Option<IpAddr>,
     /// Whether calls are taken over; otherwise they are only ended.
     pub recovers: bool,
     pub metrics: Metrics,
@@ -88,6 +96,12 @@ pub enum Event {
     Heard(u64, Heard),
     /// The user's capture server has been resolved.
     Server(u64, SocketAddr),
+    /// A connection has come to the relay's TCP port.
+    Accepted(TcpStream, SocketAddr),
+    /// Whether the relay's connection to this address was accepted.
+    Probed(SocketAddr, bool),
+    /// A SIP message on one of the relay's connections.
+    Streamed(SocketAddr, Vec<u8>),
 }
 
 /// Tracks calls until the sidecar exits.
@@ -102,13 +116,23 @@ pub async fn run(mut inputs: Inputs) {
         tokio::spawn(stream::tell(channel, seat, role, to_tell, events));
         tellers.push((seat, parts));
     }
-    // The relay speaks IPv4 alone.
-    let is_relayed = |ip: &&IpAddr| inputs.recovers && ip.is_ipv4();
-    let taken_over = inputs.floating.iter().filter(is_relayed).copied().collect();
-    let passage = Passage::open(inputs.recovers);
+    let addresses = inputs
+        .floating
+        .iter()
+        .chain(&inputs.pod)
+        .filter(|_| inputs.recovers);
+    let addresses: Vec<IpAddr> = addresses.copied().collect();
+    let mut tracker = match inputs.pod {
+        Some(own) if inputs.recovers => Tracker::at_own_address(own),
+        _ => Tracker::new(addresses.clone()),
+    };
+    // Websockets come through the sidecar's proxy.
+    tracker.add_port(HTTP_PORT);
     let mut keeper = Keeper {
-        tracker: Tracker::new(taken_over),
-        passage,
+        tracker,
+        passage: Passage::open(&addresses),
+        connections: Connections::open(&addresses, events.clone()),
+        is_in_pod: inputs.pod.is_some(),
         recovers: inputs.recovers,
         capture: Capture::open(),
         voice: Voice::new(inputs.floating),
@@ -155,6 +179,9 @@ struct Keeper {
     tracker: Tracker,
     capture: Capture,
     passage: Passage,
+    connections: Connections,
+    /// A pod has no raw sockets.
+    is_in_pod: bool,
     recovers: bool,
     voice: Voice,
     is_active: watch::Sender<bool>,
@@ -192,6 +219,10 @@ impl Keeper {
         if is_active && !*self.is_active.borrow() {
             self.tracker.set_own(capture::own_addresses());
         }
+        if !is_active {
+            self.connections.keep(|_| false);
+        }
+        self.tracker.set_clock(redial::unix_seconds());
         self.tracker.on_office(now(), Office { is_active, epoch });
         self.is_active.send_if_modified(|before| {
             let is_new = *before != is_active;
@@ -205,10 +236,12 @@ impl Keeper {
         let number = life.as_ref().map(|life| life.number);
         if before.is_some() && before != number {
             self.tracker.on_pbx_ended();
+            self.connections.keep(|_| false);
             self.capture.set_server(None);
         }
         let Some(life) = life else { return };
         if before != number {
+            self.tracker.set_clock(redial::unix_seconds());
             self.tracker.on_pbx_started(now());
         }
         let number = life.number;
@@ -243,6 +276,11 @@ impl Keeper {
         let is_present = |number| self.life.as_ref().is_some_and(|life| life.number == number);
         match event {
             Event::Opened(seat, known) => self.tracker.on_opened(now(), seat, known),
+            Event::Accepted(stream, other) if self.tracker.expects(other.ip()) => {
+                self.connections.adopt(stream, other)
+            }
+            Event::Probed(place, listens) => self.tracker.on_probed(place, listens),
+            Event::Streamed(from, bytes) => self.tracker.on_streamed(now(), from, &bytes),
             Event::Told(seat) => self.tracker.on_told(seat),
             Event::Closed(seat) => self.tracker.on_closed(seat),
             // The requester may have stopped waiting.
@@ -256,14 +294,17 @@ impl Keeper {
                     joined.call = redial::original_id(&joined.call).into();
                     self.tracker.on_joined(now(), &call_id, &joined);
                 }
-                Heard::Living(call_ids) => self.tracker.on_living(now(), &call_ids),
+                Heard::Living(call_ids) => {
+                    self.tracker.on_living(now(), &call_ids);
+                    self.connections.keep(|other| self.tracker.expects(other));
+                }
                 Heard::Settled => self.on_settled(),
             },
             Event::Server(number, server) if is_present(number) => {
                 self.capture.set_server(Some(server));
             }
-            // Messages from an earlier Asterisk process are ignored.
-            Event::Heard(..) | Event::Server(..) => {}
+            // Messages from an earlier Asterisk process are ignored, and connections of strangers closed.
+            Event::Accepted(..) | Event::Heard(..) | Event::Server(..) => {}
         }
     }
 
@@ -306,6 +347,14 @@ impl Keeper {
                     }
                 }
                 Step::Farewell(leg) => self.voice.say_farewell(&leg),
+                Step::Probe(from, to) => self.connections.reach(from, to),
+                // The phone notices at its next keepalive instead.
+                Step::Reset(leg) => drop(self.voice.reset(&leg)),
+                Step::Record(records) => {
+                    self.ask(Asked::Record(records));
+                }
+                Step::Send(sent) if !sent.is_udp => self.connections.send(&sent),
+                Step::Send(sent) if self.is_in_pod => self.passage.send(&sent),
                 Step::Send(sent) => self.voice.say(&sent),
                 Step::Replay(sent) => self.voice.replay(&sent),
                 // Without an Asterisk the redial times out.

@@ -1,11 +1,12 @@
 //! The relay's UDP port, which receives from Asterisk and from the phones of recovered calls.
 
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pbx_calls::Tracker;
-use pbx_calls::relay::RELAY_PORT;
+use pbx_calls::relay::{RELAY_PORT, Sent};
 use pbx_core::BootTime;
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 
 const MAX_BYTES: usize = 1 << 16;
@@ -19,14 +20,22 @@ pub struct Passage {
 }
 
 impl Passage {
-    pub fn open(is_wanted: bool) -> Self {
-        let opened = is_wanted.then(open).transpose().inspect_err(|error| {
+    pub fn open(addresses: &[IpAddr]) -> Self {
+        let open = || UdpSocket::from_std(bind(addresses, Type::DGRAM)?.into());
+        let opened = (!addresses.is_empty()).then(open).transpose().inspect_err(|error| {
             tracing::error!(port = RELAY_PORT, %error, "no calls are taken over: end what uses this UDP port, and restart the sidecar");
         });
         let socket = opened.ok().flatten();
         Self {
             buffer: vec![0; if socket.is_some() { MAX_BYTES } else { 0 }],
             socket,
+        }
+    }
+
+    /// Sends from the relay's own port. A datagram that cannot leave is lost, and SIP repeats it.
+    pub fn send(&self, sent: &Sent) {
+        if let Some(socket) = &self.socket {
+            let _ = SockRef::from(socket).send_to(&sent.message.bytes(), &sent.to.into());
         }
     }
 
@@ -45,13 +54,31 @@ impl Passage {
             let Ok((length, from)) = socket.try_recv_from(&mut self.buffer) else {
                 return;
             };
-            tracker.on_datagram(now, from, &self.buffer[..length]);
+            tracker.on_datagram(now, canonical(from), &self.buffer[..length]);
         }
     }
 }
 
-fn open() -> io::Result<UdpSocket> {
-    let socket = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, RELAY_PORT))?;
-    socket.set_nonblocking(true)?;
-    UdpSocket::from_std(socket)
+/// A socket on the relay's port, for the families of `addresses`. A machine may have IPv6 turned off.
+pub fn bind(addresses: &[IpAddr], kind: Type) -> io::Result<Socket> {
+    let has_six = addresses.iter().any(IpAddr::is_ipv6);
+    let any: IpAddr = if has_six {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
+    };
+    let place = SocketAddr::new(any, RELAY_PORT);
+    let socket = Socket::new(Domain::for_address(place), kind.nonblocking(), None)?;
+    if has_six {
+        socket.set_only_v6(false)?;
+    }
+    // The connections of a restarted sidecar linger.
+    socket.set_reuse_address(kind == Type::STREAM)?;
+    socket.bind(&place.into())?;
+    Ok(socket)
+}
+
+/// An IPv4 address as such, also when an IPv6 socket reports it.
+pub fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }

@@ -24,9 +24,18 @@ pub struct Dialler {
 impl Dialler {
     /// A refusal is no error: the tracker notices that the phone does not come back.
     pub async fn dial(&mut self, ami: &Ami, redial: &Redial) -> Result<(), AmiError> {
-        let mut variables = Vec::new();
+        let mut variables: Vec<_> = redial.shown[0]
+            .iter()
+            .map(|number| assignment("CONNECTEDLINE(num,i)", number))
+            .collect();
         let (application, data) = match &redial.goal {
-            Goal::Partner(partner) => ("Dial", format!("{partner},{}", PATIENCE.as_secs())),
+            Goal::Partner(partner) => {
+                let shown = redial.shown[1]
+                    .as_ref()
+                    .map(|number| format!(",f({number})"))
+                    .unwrap_or_default();
+                ("Dial", format!("{partner},{}{shown}", PATIENCE.as_secs()))
+            }
             Goal::Station(station) => {
                 variables.extend(
                     station
@@ -45,14 +54,9 @@ impl Dialler {
         };
         variables.push(assignment("PBXHA_DATA", &data));
         // A new call may have come in between the promotion and the first redial.
-        let second_ago = || {
-            UNIX_EPOCH
-                .elapsed()
-                .unwrap_or_default()
-                .as_secs()
-                .saturating_sub(1)
-        };
-        let since = *self.serves_since.get_or_insert_with(second_ago);
+        let since = *self
+            .serves_since
+            .get_or_insert_with(|| unix_seconds().saturating_sub(1));
         let channel_id = redial.channel_id.as_deref().map(|id| unused_id(id, since));
         let wait = PATIENCE.as_millis().to_string();
         let mut headers = vec![
@@ -84,26 +88,45 @@ impl Dialler {
             return Ok(true);
         }
         let steps = [
-            ("1", application, "${PBXHA_DATA}"),
-            ("2", "GotoIf", "${LEN(${PBXHA_NEXT})}?${PBXHA_NEXT}"),
+            (application, "${PBXHA_DATA}"),
+            ("GotoIf", "${LEN(${PBXHA_NEXT})}?${PBXHA_NEXT}"),
         ];
         // The step after the old Dial is not known.
-        for (priority, name, data) in &steps[..if application == "Dial" { 1 } else { 2 }] {
-            let step = [
-                ("Context", CONTEXT),
-                ("Extension", application),
-                ("Priority", priority),
-                ("Application", name),
-                ("ApplicationData", data),
-                ("Replace", "yes"),
-            ];
-            if !is_done(ami.action("DialplanExtensionAdd", &step).await)? {
-                return Ok(false);
-            }
+        let steps = &steps[..if application == "Dial" { 1 } else { 2 }];
+        if !add_extension(ami, CONTEXT, application, steps).await? {
+            return Ok(false);
         }
         self.written_at.insert(application.into(), Instant::now());
         Ok(true)
     }
+}
+
+/// Writes applications and their arguments into the running dialplan; false if Asterisk refuses.
+pub async fn add_extension(
+    ami: &Ami,
+    context: &str,
+    extension: &str,
+    steps: &[(&str, &str)],
+) -> Result<bool, AmiError> {
+    for (priority, (name, data)) in (1..).zip(steps) {
+        let priority = format!("{priority}");
+        let step = [
+            ("Context", context),
+            ("Extension", extension),
+            ("Priority", &priority),
+            ("Application", name),
+            ("ApplicationData", data),
+            ("Replace", "yes"),
+        ];
+        if !is_done(ami.action("DialplanExtensionAdd", &step).await)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+pub fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Asterisk names its channels `[SYSTEM-]SECOND.COUNTER`, and refuses to dial under an ID that is taken. So an old ID from a second in which this
@@ -138,7 +161,8 @@ fn assignment(name: &str, value: &str) -> String {
     text
 }
 
-fn is_done(answer: Result<Response, AmiError>) -> Result<bool, AmiError> {
+/// Whether Asterisk has accepted an action.
+pub fn is_done(answer: Result<Response, AmiError>) -> Result<bool, AmiError> {
     match answer {
         Ok(_) => Ok(true),
         Err(AmiError::Refused { .. }) => Ok(false),

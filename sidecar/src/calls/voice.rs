@@ -14,6 +14,7 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
 const MAX_ANSWER_BYTES: usize = 1 << 16;
+const TCP: u8 = 6;
 const UDP: u8 = 17;
 const UDP_HEAD_BYTES: usize = 8;
 /// A filter that drops everything: a raw socket would otherwise get a copy of each incoming datagram.
@@ -102,10 +103,35 @@ impl Voice {
         }
     }
 
+    /// A phone does not notice that its PBX's machine is gone until it sends something. It answers a segment with a wrong number by an ACK (RFC 9293,
+    /// 3.10.7.4), and this machine, which does not know the connection, answers that by a reset.
+    pub fn reset(&self, leg: &Leg) -> io::Result<()> {
+        /// Sequence and acknowledgement numbers, header length, the flag ACK, window, checksum and urgent pointer.
+        const REST: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 0, 0x50, 0x10, 4, 0, 0, 0, 0, 0];
+        let remote = leg.connection.map(|connection| connection.remote);
+        // A websocket's other end is the sidecar's proxy.
+        let Some(to) = remote.filter(|to| !self.floating.is_empty() && !to.ip().is_loopback())
+        else {
+            return Ok(());
+        };
+        let from = self.source(leg)?;
+        let mut segment = [
+            &leg.own.port().to_be_bytes()[..],
+            &to.port().to_be_bytes(),
+            &REST,
+        ]
+        .concat();
+        let sum = checksum_between(from, to.ip(), TCP, &segment);
+        segment[16..18].copy_from_slice(&sum);
+        open_raw(from, Protocol::TCP)?
+            .send_to(&segment, &SocketAddr::new(to.ip(), 0).into())
+            .map(drop)
+    }
+
     fn raw_from(&mut self, ip: IpAddr) -> io::Result<&Socket> {
         let open = match self.raw.take() {
             Some((known, socket)) if known == ip => socket,
-            _ => open_raw(ip)?,
+            _ => open_raw(ip, Protocol::UDP)?,
         };
         Ok(&self.raw.insert((ip, open)).1)
     }
@@ -148,13 +174,13 @@ fn route_to(hop: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-fn open_raw(source: IpAddr) -> io::Result<Socket> {
+fn open_raw(source: IpAddr, protocol: Protocol) -> io::Result<Socket> {
     let domain = if source.is_ipv4() {
         Domain::IPV4
     } else {
         Domain::IPV6
     };
-    let socket = Socket::new(domain, Type::RAW, Some(Protocol::UDP))?;
+    let socket = Socket::new(domain, Type::RAW, Some(protocol))?;
     socket.attach_filter(&NOTHING)?;
     socket.bind(&SocketAddr::new(source, 0).into())?;
     socket.set_nonblocking(true)?;
@@ -168,8 +194,12 @@ fn send(socket: &Socket, from: SocketAddr, to: SocketAddr, text: &[u8]) -> io::R
     socket.send_to(&datagram, &place.into()).map(drop)
 }
 
-/// IPv4 only, like the relay. The kernel fills in length, identification and checksum (raw(7)).
-fn send_with_ip_header(Sent { from, to, message }: &Sent) -> io::Result<()> {
+/// IPv4 only. The kernel fills in length, identification and checksum (raw(7)).
+fn send_with_ip_header(
+    Sent {
+        from, to, message, ..
+    }: &Sent,
+) -> io::Result<()> {
     const HEADER: [u8; 12] = [0x45, 0, 0, 0, 0, 0, 0, 0, 64, UDP, 0, 0];
     let socket = Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::UDP))?;
     socket.set_header_included_v4(true)?;
@@ -193,13 +223,25 @@ fn datagram(from: SocketAddr, to: SocketAddr, text: &[u8]) -> Vec<u8> {
     datagram.extend(length.to_be_bytes());
     datagram.extend([0, 0]);
     datagram.extend(text);
-    let mut summed = bytes_of(from.ip());
-    summed.extend(bytes_of(to.ip()));
-    summed.extend([0, UDP]);
-    summed.extend(length.to_be_bytes());
-    summed.extend(&datagram);
-    datagram[6..8].copy_from_slice(&checksum(&summed).to_be_bytes());
+    let sum = checksum_between(from.ip(), to.ip(), UDP, &datagram);
+    datagram[6..8].copy_from_slice(&sum);
     datagram
+}
+
+/// The checksum of a UDP or TCP packet, with its pseudo-header.
+fn checksum_between(from: IpAddr, to: IpAddr, protocol: u8, packet: &[u8]) -> [u8; 2] {
+    let length = (packet.len() as u16).to_be_bytes();
+    checksum(
+        &[
+            &bytes_of(from)[..],
+            &bytes_of(to),
+            &[0, protocol],
+            &length,
+            packet,
+        ]
+        .concat(),
+    )
+    .to_be_bytes()
 }
 
 fn bytes_of(ip: IpAddr) -> Vec<u8> {

@@ -159,7 +159,7 @@ fn check(
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
     let plan = plan_host(&file, &mut problems);
-    if file.calls.recover && file.network.is_none() {
+    if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(
             "calls.recover: needs floating addresses: add network.vip, or leave it out".into(),
         );

@@ -154,6 +154,11 @@ async fn run(
         incoming: routes.take(Service::Calls),
         seats: others.clone(),
         floating: floating.collect(),
+        pod: inputs
+            .checked
+            .endpoint
+            .as_ref()
+            .and_then(|own| own.address.parse().ok()),
         recovers: inputs.checked.file.calls.recover,
         metrics: inputs.metrics.clone(),
         losses: inputs.losses.clone(),

@@ -410,7 +410,7 @@ fn moved(outlook: Option<Outlook>) -> String {
             format!("the role has moved; the new active takes over all calls: {calls}")
         }
         Some(Outlook { calls, ending }) => format!(
-            "the role has moved; of {calls} calls the new active ends {ending}, which cannot be taken along: AGI programs and the like, phones that use no UDP"
+            "the role has moved; of {calls} calls the new active ends {ending}, which cannot be taken along: AGI programs and the like, phones that cannot be reached again"
         ),
     }
 }

@@ -1,5 +1,6 @@
 // A phone in a browser's page, made with the library JsSIP, unmodified: registers, calls an extension that echoes, listens until sound
-// has come back, hangs up, and stays registered. Each step is a line of JSON in the console, after "phone: ".
+// has come back, hangs up, calls again, and stays in that call, also when an INVITE replaces it.
+// Each step is a line of JSON in the console, after "phone: ".
 // The page's address has the server, the user and the password after its "#".
 "use strict";
 
@@ -22,20 +23,29 @@ phone.on("registered", () => {
   tell({step: "registered"});
   if (!hasCalled) {
     hasCalled = true;
-    call();
+    call((session) => { session.terminate(); call(() => {}); });
   }
 });
 phone.start();
 
-function call() {
+function follow(session) {
+  session.on("replaces", ({accept}) => accept((next) => {
+    follow(next);
+    next.on("confirmed", () => { tell({step: "replaced", shown: next.remote_identity.uri.user}); listen(next); });
+    next.answer({mediaConstraints: {audio: true, video: false}});
+  }));
+}
+
+function call(afterwards) {
   const session = phone.call(`sip:${extension}@${domain}`, {
     mediaConstraints: {audio: true, video: false},
     eventHandlers: {
-      confirmed: () => { tell({step: "answered"}); listen(session); },
+      confirmed: () => { tell({step: "answered"}); listen(session).then(() => afterwards(session)); },
       failed: ({cause}) => tell({step: "failed", cause}),
       ended: ({cause}) => tell({step: "ended", cause}),
     },
   });
+  follow(session);
 }
 
 async function listen(session) {
@@ -49,7 +59,6 @@ async function listen(session) {
     if (sound && sound.packetsReceived > 50 && sound.totalAudioEnergy > 0) {
       const codec = stats.find(({id}) => id === sound.codecId);
       tell({step: "heard", packets: sound.packetsReceived, codec: codec && codec.mimeType});
-      session.terminate();
       return;
     }
     await new Promise((resolve) => setTimeout(resolve, 100));

@@ -10,6 +10,7 @@ use pbx_crds::report::Report;
 use pbx_crds::status::LinkState;
 
 use super::{BareHosts, name_of};
+use crate::care::wait_for_other;
 use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::http;
@@ -19,6 +20,17 @@ use crate::sidecar_log::notice_in;
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 impl BareHosts {
+    /// Waits until another host than `dead` serves and has recovered `calls` calls; returns that host.
+    pub fn wait_recovered(&self, dead: usize, calls: u32) -> Result<usize> {
+        let heir = wait_for_other(self, dead, Duration::from_secs(5))?;
+        let waited = wait_until("the calls to be back", Duration::from_secs(12), || {
+            let history = self.report(heir)?.ledger.history();
+            Ok(history.first().and_then(|record| record.calls_recovered) == Some(calls))
+        });
+        waited.with_context(|| self.latest(heir))?;
+        Ok(heir)
+    }
+
     /// The status report of a host's sidecar.
     pub fn report(&self, index: usize) -> Result<Report> {
         serde_json::from_str(&self.ask(index, "/status")?).context("read the report")

@@ -1,0 +1,270 @@
+//! Calls over TCP, TLS and IPv6, and calls of pods, outlive their Asterisk; and each part of a call has its record. WebRTC is in `door_webrtc.rs`.
+
+#![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+use std::fs;
+use std::net::SocketAddrV4;
+use std::time::{Duration, Instant};
+
+use pbx_crds::calls::CallsSpec;
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, VIP6, phone_section};
+use pbx_tests::call::Call;
+use pbx_tests::certificate::self_signed;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::linphone::Linphone;
+use pbx_tests::netns::HOST_LINK;
+use pbx_tests::office::{NAME, SIP_PORT, create_namespace, is_whole, remove_namespace};
+use pbx_tests::progress::output_of;
+use pbx_tests::softphone::{Softphone, has_sound};
+use pbx_tests::watcher::Watcher;
+use rustix::process::Signal;
+use support::office;
+
+mod support;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+const SOON: Duration = Duration::from_secs(10);
+const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
+const RECORDS: &str = "[general]\nenable=yes\n[csv]\nloguserfield=yes\nloguniqueid=yes\n";
+
+/// Three hosts, and the endpoints 100, with `more` in it, and 101.
+fn hosts(name: &str, recover: bool, more: &str) -> BareHosts {
+    let folder = std::env::temp_dir().join(format!("pbxha-{name}-certificate"));
+    fs::create_dir_all(&folder).unwrap();
+    let made = self_signed(&folder, VIP.into()).unwrap();
+    let both = [made.certificate, made.key].map(|file| fs::read_to_string(file).unwrap());
+    fs::remove_dir_all(folder).unwrap();
+    let transports = format!(
+        "[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n\
+         [tls]\ntype=transport\nprotocol=tls\nbind={VIP}:5061\nmethod=tlsv1_2\ncert_file=/etc/asterisk/tls.pem\npriv_key_file=/etc/asterisk/tls.pem\n"
+    );
+    let hosts = BareHosts::start_with(BareSettings {
+        calls: CallsSpec { recover },
+        clients: 2,
+        has_vip: true,
+        files: vec![
+            ("extensions.conf".into(), DIALPLAN.into()),
+            ("cdr.conf".into(), RECORDS.into()),
+            ("tls.pem".into(), both.concat()),
+            (
+                "phones.conf".into(),
+                transports + &phone_section("100", more) + &phone_section("101", ""),
+            ),
+        ],
+        ..BareSettings::plain(name, 3)
+    })
+    .unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    hosts
+}
+
+/// The phone 100 or 101.
+fn baresip(hosts: &BareHosts, client: usize, transport: &str) -> Softphone {
+    let place = hosts.host(hosts.count() + client);
+    let account = format!("<sip:10{client}@{PBX};transport={transport}>;answermode=auto");
+    Softphone::start_as(&place.path(), place.address, place.address.into(), &account).unwrap()
+}
+
+/// The active, once all hosts know the one call.
+fn active_with_call(hosts: &BareHosts) -> usize {
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    hosts
+        .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], SOON)
+        .unwrap();
+    active
+}
+
+fn fail_over(hosts: &BareHosts) -> usize {
+    let (active, killed_at) = (active_with_call(hosts), Instant::now());
+    hosts.kill_asterisk(active).unwrap();
+    let heir = hosts.wait_recovered(active, 1).unwrap();
+    println!("recovered after {:?}", killed_at.elapsed());
+    heir
+}
+
+fn hold_and_resume(phone: &Softphone) {
+    phone.wait_hears(true).unwrap();
+    phone.ask("hold").unwrap();
+    phone.wait_hears(false).unwrap();
+    phone.ask("resume").unwrap();
+    phone.wait_hears(true).unwrap();
+}
+
+/// The lines of a host's Master.csv, once there are `count`.
+fn records(hosts: &BareHosts, index: usize, count: usize) -> Vec<String> {
+    let file = format!(
+        "/proc/{}/root/var/log/asterisk/cdr-csv/Master.csv",
+        hosts.asterisk(index).unwrap().pid
+    );
+    let read = || fs::read_to_string(&file).unwrap_or_default();
+    let waited = wait_until("the records", SOON, || Ok(read().lines().count() == count));
+    assert!(waited.is_ok(), "{}\n{}", read(), hosts.latest(index));
+    read().lines().map(Into::into).collect()
+}
+
+#[test]
+fn a_phone_that_listens_on_tcp_keeps_its_call_through_two_failovers_and_a_restart_of_the_sidecar() {
+    let hosts = hosts("tcp", true, "transport=tcp\nrewrite_contact=yes\n");
+    let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
+    alice
+        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+        .unwrap();
+    fail_over(&hosts);
+    hold_and_resume(&bob);
+    let heir = fail_over(&hosts);
+    active_with_call(&hosts);
+    hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
+    assert_eq!(active_with_call(&hosts), heir);
+    hold_and_resume(&alice);
+    bob.ask("hangup").unwrap();
+    alice.wait_calls(0).unwrap();
+}
+
+#[test]
+fn a_lost_call_ends_for_a_phone_on_tcp_and_has_one_record() {
+    let hosts = hosts("tcplost", false, "");
+    let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
+    alice
+        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+        .unwrap();
+    let active = active_with_call(&hosts);
+    std::thread::sleep(Duration::from_secs(2));
+    hosts.kill_asterisk(active).unwrap();
+    alice.wait_said("The PBX has failed", 0).unwrap();
+    bob.wait_calls(0).unwrap();
+    let record = records(&hosts, hosts.wait_whole(PATIENCE).unwrap(), 1).remove(0);
+    assert!(
+        record.starts_with(r#""","100","101","pbxha-records""#),
+        "{record}"
+    );
+    let seconds: u32 = record
+        .rsplit("billsec=")
+        .next()
+        .unwrap()
+        .trim_end_matches('"')
+        .parse()
+        .unwrap();
+    assert!((2..10).contains(&seconds), "{record}");
+}
+
+#[test]
+fn a_call_over_ipv6_goes_on_and_its_two_records_share_the_linkedid() {
+    const OWN: &str = "fd00:65::100";
+    let hosts = hosts("six", true, "");
+    let place = hosts.host(hosts.count());
+    output_of(place.command("ip").args([
+        "addr",
+        "add",
+        &format!("{OWN}/64"),
+        "dev",
+        HOST_LINK,
+        "nodad",
+    ]))
+    .unwrap();
+    let alice = Softphone::start_as(
+        &place.path(),
+        place.address,
+        OWN.parse().unwrap(),
+        &format!("<sip:100@[{VIP6}]>"),
+    )
+    .unwrap();
+    let bob = baresip(&hosts, 1, "udp");
+    alice.ask(&format!("dial sip:101@[{VIP6}]")).unwrap();
+    alice.wait_hears(true).unwrap();
+    let heir = fail_over(&hosts);
+    hold_and_resume(&alice);
+    let first = records(&hosts, heir, 1).remove(0);
+    alice.ask("hangup").unwrap();
+    bob.wait_calls(0).unwrap();
+    let second = records(&hosts, heir, 2).remove(1);
+    let linkedid = first
+        .split("linkedid=")
+        .nth(1)
+        .unwrap()
+        .split(' ')
+        .next()
+        .unwrap();
+    assert!(
+        second.contains(&format!("\"{linkedid}")),
+        "{first}\n{second}"
+    );
+}
+
+#[test]
+fn linphone_keeps_an_encrypted_call_when_asterisk_dies_and_when_its_machine_does() {
+    let mut hosts = hosts("tls", true, "rewrite_contact=yes\nmedia_encryption=sdes\n");
+    let place = hosts.host(hosts.count()).clone();
+    let alice = Linphone::start(
+        &place,
+        "100",
+        &format!("{VIP}:5061;transport=tls"),
+        "media_encryption=srtp",
+    )
+    .unwrap();
+    let bob = baresip(&hosts, 1, "udp");
+    let wait_talk = || {
+        alice.wait_answer("calls", "StreamsRunning").unwrap();
+        wait_until("sound", SOON, || has_sound(&place.path())).unwrap();
+        bob.wait_hears(true).unwrap();
+    };
+    alice.ask("call 101").unwrap();
+    wait_talk();
+    fail_over(&hosts);
+    wait_talk();
+    let active = active_with_call(&hosts);
+    hosts.crash(active).unwrap();
+    hosts.wait_recovered(active, 1).unwrap();
+    wait_talk();
+    alice.ask("terminate").unwrap();
+    bob.wait_calls(0).unwrap();
+}
+
+#[test]
+fn a_call_through_the_service_goes_on_at_the_other_pod() {
+    const NAMESPACE: &str = "pbx-calls";
+    let cluster = &office().cluster;
+    remove_namespace(cluster, NAMESPACE).unwrap();
+    create_namespace(cluster, NAMESPACE).unwrap();
+    let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
+    let example = include_str!("../../examples/office.yaml")
+        .replace("\nspec:\n", "\nspec:\n  calls: {recover: true}\n");
+    cluster
+        .apply_text(&["--namespace", NAMESPACE], &example)
+        .unwrap();
+    let wait_whole = || {
+        watcher
+            .wait_until("a whole system", PATIENCE, |view| is_whole(&view.status))
+            .unwrap()
+            .status
+            .active
+            .unwrap()
+    };
+    let active = cluster.running_pod(NAMESPACE, &wait_whole()).unwrap();
+    let service = cluster
+        .kubectl(&[
+            "--namespace",
+            NAMESPACE,
+            "get",
+            "service",
+            NAME,
+            "--output=jsonpath={.spec.clusterIP}",
+        ])
+        .unwrap();
+    // A phone in the pods' network: kube-proxy leaves its source address as it is.
+    let place = office().active_pod().unwrap().network_namespace();
+    let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
+    let mut call =
+        Call::begin_talk(&place, office().serving_address().unwrap(), service, "100").unwrap();
+    wait_until("the echo", SOON, || Ok(call.take_pause().is_some())).unwrap();
+    std::thread::sleep(Duration::from_millis(500));
+    active.processes_of("asterisk").unwrap()[0]
+        .signal(Signal::KILL)
+        .unwrap();
+    call.wait_moved(SOON).unwrap();
+    std::thread::sleep(Duration::from_secs(2));
+    let pause = call.take_pause().unwrap();
+    println!("the sound paused for {pause:?}");
+    assert!(pause < Duration::from_secs(2), "the echo has not come back");
+    call.hang_up().unwrap();
+    remove_namespace(cluster, NAMESPACE).unwrap();
+}
