@@ -76,6 +76,12 @@ pub const LINPHONE: PackageSet = PackageSet {
     packages: &["linphone-cli"],
 };
 
+/// The programs in the commands of the manual.
+pub const MANUAL: PackageSet = PackageSet {
+    purpose: "the commands of the manual",
+    packages: &["curl", "jq", "nftables", "systemd"],
+};
+
 /// A browser for WebRTC phones.
 pub const BROWSER: PackageSet = PackageSet {
     purpose: "a phone in a browser",

@@ -158,10 +158,10 @@ impl Search {
             }
             match (&heard.message.start, heard.is_out) {
                 (Start::Request(_), false) if user(&leg.target) == contact => {
-                    *reach = Reach::Registering(heard.other)
+                    *reach = Reach::Registering(heard.other);
                 }
                 (Start::Answer(200), true) if *reach == Reach::Registering(heard.other) => {
-                    *reach = Reach::At(heard.other)
+                    *reach = Reach::At(heard.other);
                 }
                 _ => {}
             }

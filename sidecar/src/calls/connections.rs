@@ -35,7 +35,7 @@ impl Connections {
         match (!addresses.is_empty()).then(|| listen(addresses)) {
             Some(Ok(listener)) => drop(tokio::spawn(accept(listener, events.clone()))),
             Some(Err(error)) => {
-                tracing::error!(port = RELAY_PORT, %error, "no calls over TCP are taken over: end what uses this TCP port, and restart the sidecar")
+                tracing::error!(port = RELAY_PORT, %error, "no calls over TCP are taken over: end what uses this TCP port, and restart the sidecar");
             }
             None => {}
         }

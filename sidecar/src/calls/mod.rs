@@ -277,7 +277,7 @@ impl Keeper {
         match event {
             Event::Opened(seat, known) => self.tracker.on_opened(now(), seat, known),
             Event::Accepted(stream, other) if self.tracker.expects(other.ip()) => {
-                self.connections.adopt(stream, other)
+                self.connections.adopt(stream, other);
             }
             Event::Probed(place, listens) => self.tracker.on_probed(place, listens),
             Event::Streamed(from, bytes) => self.tracker.on_streamed(now(), from, &bytes),
