@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::certificate::self_signed;
 use crate::cluster::wait_until;
 use crate::netns::Host;
 use crate::packages::{self, LINPHONE};
@@ -29,9 +30,11 @@ impl Linphone {
         let folder = std::env::temp_dir().join(format!("pbxha-linphone-{}", host.namespace));
         fs::create_dir_all(folder.join(".local/share/linphone"))
             .context("make the phone's folder")?;
+        // Asterisk asks for a certificate, and without one linphonec waits for a password.
+        self_signed(&folder, host.address.into())?;
         let domain = server.split(':').next().unwrap_or(server);
         let config = format!(
-            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\ndefault_proxy=0\n{settings}\n\
+            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\ndefault_proxy=0\nclient_cert_chain=certificate.pem\nclient_cert_key=key.pem\n{settings}\n\
              [proxy_0]\nreg_proxy=<sip:{server}>\nreg_route=<sip:{server};lr>\nreg_identity=sip:{number}@{domain}\nreg_sendregister=1\n"
         );
         fs::write(folder.join("config"), config).context("write the phone's settings")?;
@@ -49,6 +52,7 @@ impl Linphone {
             .context("start linphonec")?;
         let phone = Self { child, folder };
         phone.ask("soundcard use files")?;
+        phone.ask("play /usr/share/sounds/linphone/toy-mono.wav")?;
         phone.wait_answer("status register", "registered, identity")?;
         Ok(phone)
     }

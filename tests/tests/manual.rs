@@ -111,20 +111,23 @@ fn the_curl_commands_of_the_manual_work() {
     })
     .unwrap();
     let folder = tempfile::tempdir().unwrap();
+    let mut transaction = 0;
     for line in commands_of("curl") {
         let line = line
             .replace("HASH", hash.as_ref().unwrap())
             .replace("office-2026-12-01T08-00-00Z", "*")
-            .replace("actions/7", "actions/1")
+            .replace("actions/7", &format!("actions/{transaction}"))
             .replace("office-1", &format!("pbx-{}", (active + 1) % 3));
         let mut shell = hosts.host(active).command("bash");
-        output_of(
+        let answer = output_of(
             shell
                 .args(["-c", &format!("{CURL}{line}")])
                 .current_dir(&folder)
                 .env("TOKEN", TOKEN),
         )
         .unwrap();
+        let answer: serde_json::Value = serde_json::from_str(&answer).unwrap_or_default();
+        transaction = answer["id"].as_u64().unwrap_or(transaction);
     }
 }
 
@@ -146,8 +149,11 @@ fn the_kubectl_commands_of_the_manual_work() {
         .collect();
     assert!(commands.len() >= 30, "{commands:#?}");
     let failures = commands.iter().filter_map(|line| {
-        let script =
-            KUBECTL.to_owned() + &line.replace("NAMESPACE", NAMESPACE).replace("NODE", &node);
+        let script = KUBECTL.to_owned()
+            + &line
+                .replace("NAMESPACE", NAMESPACE)
+                .replace("NODE", &node)
+                .replace("phones-0", "office-0");
         let mut shell = Command::new("bash");
         shell.args(["-c", &script]).current_dir(&folder);
         shell

@@ -14,7 +14,7 @@ use pbx_crds::report::Report;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::images::{Profile, build_programs};
-use pbx_tests::netns::{Host, Lan};
+use pbx_tests::netns::{HOST_LINK, Host, Lan};
 use pbx_tests::office::repository;
 use pbx_tests::progress::{output_of, tail};
 use pbx_tests::{asterisk_chroot, http, packages};
@@ -33,6 +33,12 @@ struct Server {
 impl Server {
     /// A server on which the page's steps 1 to 3 are done, with `yaml` as the sidecar's file.
     fn boot(host: &Host, yaml: &str) -> Self {
+        let six = format!("2001:db8::{}/64", host.address.octets()[3]);
+        output_of(
+            host.command("ip")
+                .args(["addr", "add", &six, "dev", HOST_LINK, "nodad"]),
+        )
+        .unwrap();
         let folder = tempfile::tempdir().unwrap();
         let files = folder.path().join("files");
         let yaml = yaml

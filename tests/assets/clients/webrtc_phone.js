@@ -26,11 +26,11 @@ phone.on("registered", () => {
     call((session) => { session.terminate(); call(() => {}); });
   }
 });
+phone.on("newRTCSession", ({session}) => follow(session));
 phone.start();
 
 function follow(session) {
   session.on("replaces", ({accept}) => accept((next) => {
-    follow(next);
     next.on("confirmed", () => { tell({step: "replaced", shown: next.remote_identity.uri.user}); listen(next); });
     next.answer({mediaConstraints: {audio: true, video: false}});
   }));
@@ -45,7 +45,6 @@ function call(afterwards) {
       ended: ({cause}) => tell({step: "ended", cause}),
     },
   });
-  follow(session);
 }
 
 async function listen(session) {

@@ -2824,10 +2824,9 @@ spec:
                   recover:
                     default: false
                     description: |-
-                      Answered calls over UDP go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences,
-                      parking spaces and menus. With false they end, and
-                      the phones are told at once. Needs floating addresses (network.mode Host). Not every phone takes it: try yours first. A change
-                      replaces the pods one after the other. Default: false.
+                      Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
+                      spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
+                      directly. Not every phone takes it: try yours first. A change replaces the pods one after the other. Default: false.
                     type: boolean
                 type: object
               doors:
@@ -4128,8 +4127,6 @@ spec:
           rule: self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')
         - message: 'deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime'
           rule: self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')
-        - message: 'calls.recover needs floating addresses: set network.mode to Host, or leave it out'
-          rule: self.spec.network.mode == 'Host' || !has(self.spec.calls) || !self.spec.calls.recover
         - message: 'the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy'
           rule: (has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))
     served: true
