@@ -166,7 +166,17 @@ impl Services {
     pub(super) fn take_step(&mut self, step: Step) {
         match step {
             Step::CountCalls => self.count_calls(),
-            Step::Unregister => self.unregister_for_move(),
+            Step::Unregister => {
+                // WhenIdle does not wait: a call that begins meanwhile would be cut.
+                let waits = |wish: &Wish| {
+                    wish.cause == Cause::PodDeleted && wish.strategy != SwitchoverStrategy::WhenIdle
+                };
+                let waits = self
+                    .mover
+                    .progress()
+                    .is_some_and(|progress| waits(&progress.wish));
+                self.prepare_handover(waits, Done::Unregistered);
+            }
             Step::TellCalls => self.tell_calls(),
             Step::Register => self.register_trunks_again(),
             Step::Move {
@@ -401,17 +411,6 @@ impl Services {
             if let Ok(calls) = calls::count(&booted.ami).await {
                 let _ = done.send(Done::Calls(calls)).await;
             }
-        });
-    }
-
-    fn unregister_for_move(&mut self) {
-        self.end_trunks_task();
-        let (asterisk, done) = (self.serving_asterisk(), self.done.clone());
-        spawn_local(async move {
-            if let Some((configured, booted)) = asterisk {
-                configured.unregister_trunks(&booted).await;
-            }
-            let _ = done.send(Done::Unregistered).await;
         });
     }
 }

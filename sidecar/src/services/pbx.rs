@@ -246,23 +246,24 @@ impl Services {
     /// Leaves once no planned move keeps calls here any more; the guard ends them all before the grace period is over.
     pub(super) fn tend_end(&mut self) {
         if self.ending.on_tick(self.mover.is_busy()) {
-            self.leave();
+            self.prepare_handover(true, Done::MayLeave);
         }
     }
 
-    fn leave(&mut self) {
+    /// Unregisters the trunks, then sends `event`. A pod's active that `waits` first lets the load of its deletion pass.
+    pub(super) fn prepare_handover(&mut self, waits: bool, event: Done) {
         self.end_trunks_task();
         let (asterisk, done) = (self.serving_asterisk(), self.done.clone());
         let is_active = self.active_epoch.is_some();
         let moves_traffic = self.road.is_some();
         spawn_local(async move {
-            if is_active && moves_traffic {
+            if waits && is_active && moves_traffic {
                 tokio::time::sleep(CALM_AFTER_DELETION).await;
             }
             if let Some((configured, booted)) = asterisk {
                 configured.unregister_trunks(&booted).await;
             }
-            let _ = done.send(Done::MayLeave).await;
+            let _ = done.send(event).await;
         });
     }
 
