@@ -30,7 +30,7 @@ pub enum Transport {
     Websocket,
 }
 
-/// The connection over which a dialog began.
+/// The connection that a phone uses for a dialog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Connection {
@@ -38,6 +38,8 @@ pub struct Connection {
     pub transport: Transport,
     /// The phone's end.
     pub remote: SocketAddr,
+    /// The port of the other end: the PBX's, or the relay's.
+    pub port: u16,
     /// The phone has announced `Supported: replaces`.
     pub takes_replaces: bool,
 }

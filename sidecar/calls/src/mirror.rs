@@ -222,6 +222,7 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
             .map(|transport| Connection {
                 transport,
                 remote: heard.other,
+                port: heard.own.port(),
                 takes_replaces: invite.takes_replaces || takes_replaces(heard),
             }),
         is_caller: !invite.is_out,
@@ -282,6 +283,13 @@ fn go_on(
             leg.number = leg.number.max(number);
         }
         leg.hop = heard.other;
+    }
+    if let Some(connection) = leg
+        .connection
+        .as_mut()
+        .filter(|_| is_request && !heard.is_out)
+    {
+        (connection.remote, connection.port) = (heard.other, heard.own.port());
     }
     if let Some((origin, media)) = described(heard) {
         (leg.origin, leg.media) = (origin, media);

@@ -5,7 +5,9 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
+use pbx_calls::connection::Connection;
 use pbx_calls::hep::Copied;
 use pbx_calls::relay::Sent;
 use pbx_calls::{Leg, Tracker};
@@ -14,6 +16,8 @@ use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 
 const MAX_ANSWER_BYTES: usize = 1 << 16;
+/// The first ACK may go to the dead machine, and Linux sends one such ACK in half a second.
+const RESET_AGAIN: Duration = Duration::from_millis(600);
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const UDP_HEAD_BYTES: usize = 8;
@@ -108,24 +112,26 @@ impl Voice {
     pub fn reset(&self, leg: &Leg) -> io::Result<()> {
         /// Sequence and acknowledgement numbers, header length, the flag ACK, window, checksum and urgent pointer.
         const REST: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 0, 0x50, 0x10, 4, 0, 0, 0, 0, 0];
-        let remote = leg.connection.map(|connection| connection.remote);
         // A websocket's other end is the sidecar's proxy.
-        let Some(to) = remote.filter(|to| !self.floating.is_empty() && !to.ip().is_loopback())
-        else {
+        let is_outside = |connection: &Connection| {
+            !self.floating.is_empty() && !connection.remote.ip().is_loopback()
+        };
+        let Some(Connection { remote, port, .. }) = leg.connection.filter(is_outside) else {
             return Ok(());
         };
-        let from = self.source(leg)?;
-        let mut segment = [
-            &leg.own.port().to_be_bytes()[..],
-            &to.port().to_be_bytes(),
-            &REST,
-        ]
-        .concat();
-        let sum = checksum_between(from, to.ip(), TCP, &segment);
+        let (from, to) = (self.source(leg)?, remote.ip());
+        let mut segment = [&port.to_be_bytes()[..], &remote.port().to_be_bytes(), &REST].concat();
+        let sum = checksum_between(from, to, TCP, &segment);
         segment[16..18].copy_from_slice(&sum);
-        open_raw(from, Protocol::TCP)?
-            .send_to(&segment, &SocketAddr::new(to.ip(), 0).into())
-            .map(drop)
+        let send = move || {
+            open_raw(from, Protocol::TCP)?.send_to(&segment, &SocketAddr::new(to, 0).into())
+        };
+        send()?;
+        tokio::spawn(async move {
+            tokio::time::sleep(RESET_AGAIN).await;
+            send()
+        });
+        Ok(())
     }
 
     fn raw_from(&mut self, ip: IpAddr) -> io::Result<&Socket> {
