@@ -12,7 +12,7 @@ if [ $$ != 1 ]; then
     (echo $BASHPID > "$own/cgroup.procs" && exec unshare --pid --mount --uts --ipc --cgroup --kill-child bash "$0" "$@") < /dev/null &
     # The server runs until the test closes this input, or dies.
     cat > /dev/null
-    kill -9 $! || true
+    { kill -9 $! && wait $!; } 2> /dev/null || true
     for _ in $(seq 100); do find "$own" -depth -type d -delete 2> /dev/null && break; sleep 0.1; done
     exit
 fi

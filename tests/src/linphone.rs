@@ -33,8 +33,9 @@ impl Linphone {
         // Asterisk asks for a certificate, and without one linphonec waits for a password.
         self_signed(&folder, host.address.into())?;
         let domain = server.split(':').next().unwrap_or(server);
+        // Its own monitor takes a network without a default route for none.
         let config = format!(
-            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\ndefault_proxy=0\nclient_cert_chain=certificate.pem\nclient_cert_key=key.pem\n{settings}\n\
+            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\nauto_net_state_mon=0\ndefault_proxy=0\nclient_cert_chain=certificate.pem\nclient_cert_key=key.pem\n{settings}\n\
              [proxy_0]\nreg_proxy=<sip:{server}>\nreg_route=<sip:{server};lr>\nreg_identity=sip:{number}@{domain}\nreg_sendregister=1\n"
         );
         fs::write(folder.join("config"), config).context("write the phone's settings")?;

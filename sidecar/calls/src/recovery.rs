@@ -12,7 +12,7 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use crate::address::{uri, user};
-use crate::book::Book;
+use crate::book::{Book, Joined, Way};
 use crate::connection::{Reach, Search, replacing};
 use crate::leg::Leg;
 use crate::message::{Message, Start};
@@ -35,10 +35,19 @@ pub struct Redial {
     pub phone: String,
     /// Where that phone is connected once it has answered.
     pub goal: Goal,
-    /// The numbers that the first and the second phone show, where a new dialog may replace the old one.
-    pub shown: [Option<Box<str>>; 2],
+    /// The caller for the first and for the second phone, where a new dialog replaces the old one.
+    pub shown: [Option<Shown>; 2],
     /// The old linkedid. As the first channel's ID it becomes the new call's too, which joins their records.
     pub channel_id: Option<Box<str>>,
+}
+
+/// The caller in an INVITE with `Replaces`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shown {
+    /// The number that the phone has shown so far.
+    pub number: Box<str>,
+    /// Linphone is busy for the address that it already talks to. A trunk, which is found at its own port, may insist on its domain.
+    pub has_new_domain: bool,
 }
 
 /// The other end of a call.
@@ -180,7 +189,22 @@ impl Recovery {
             }
             (Start::Request(_), "INVITE", true) => {
                 let old = message.get("replaces")?.split(';').next();
-                *legs.find(|(name, _)| name.split(' ').next() == old)?.1 = Some(call_id.into());
+                let (name, successor) = legs.find(|(name, _)| name.split(' ').next() == old)?;
+                *successor = Some(call_id.into());
+                // The PBX reports no station for a channel that was taken over.
+                let Leg {
+                    call,
+                    endpoint,
+                    station,
+                    ..
+                } = book.get(name)?.clone();
+                book.join(
+                    call_id,
+                    &Joined {
+                        call: call?,
+                        way: Way::At(endpoint?, station?),
+                    },
+                );
             }
             (Start::Answer(status @ 200..), "INVITE", false) => {
                 let name = legs
@@ -241,12 +265,7 @@ impl Recovery {
         Some(Redial {
             phone: self.dialled(first)?,
             goal,
-            shown: [0, 1].map(|at| {
-                let leg = book.get(legs.get(at)?).filter(|leg| !leg.is_udp)?;
-                user(uri(&leg.local))
-                    .filter(|number| is_plain(number))
-                    .map(Into::into)
-            }),
+            shown: [0, 1].map(|at| self.shown(book.get(legs.get(at)?)?)),
             channel_id: first
                 .call
                 .clone()
@@ -260,6 +279,17 @@ impl Recovery {
             Some(Reach::At(place)) => replacing(leg, *place),
             Some(_) => None,
         }
+    }
+
+    fn shown(&self, leg: &Leg) -> Option<Shown> {
+        let Reach::At(place) = self.search.reach(&leg.name())? else {
+            return None;
+        };
+        let number = user(uri(&leg.local)).filter(|number| is_plain(number));
+        Some(Shown {
+            number: number.unwrap_or("anonymous").into(),
+            has_new_domain: leg.listens_at() != Some(*place),
+        })
     }
 
     fn may_recover(&self, leg: &Leg) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use pbx_calls::recovery::{Goal, PATIENCE, Redial};
+use pbx_calls::recovery::{Goal, PATIENCE, Redial, Shown};
 
 use crate::asterisk::ami::{Ami, AmiError, Response};
 
@@ -24,16 +24,14 @@ pub struct Dialler {
 impl Dialler {
     /// A refusal is no error: the tracker notices that the phone does not come back.
     pub async fn dial(&mut self, ami: &Ami, redial: &Redial) -> Result<(), AmiError> {
-        let mut variables: Vec<_> = redial.shown[0]
-            .iter()
-            .map(|number| assignment("CONNECTEDLINE(num,i)", number))
-            .collect();
+        let mut variables = Vec::new();
+        if let Some(shown) = &redial.shown[0] {
+            variables.push(assignment("CONNECTEDLINE(num,i)", &shown.number));
+            variables.extend(shown.has_new_domain.then(new_domain));
+        }
         let (application, data) = match &redial.goal {
             Goal::Partner(partner) => {
-                let shown = redial.shown[1]
-                    .as_ref()
-                    .map(|number| format!(",f({number})"))
-                    .unwrap_or_default();
+                let shown = dial_options(ami, redial.shown[1].as_ref()).await?;
                 ("Dial", format!("{partner},{}{shown}", PATIENCE.as_secs()))
             }
             Goal::Station(station) => {
@@ -99,6 +97,36 @@ impl Dialler {
         self.written_at.insert(application.into(), Instant::now());
         Ok(true)
     }
+}
+
+/// Dial's options that name the caller. A variable that the dialled channel inherited would also reach the targets of later transfers.
+async fn dial_options(ami: &Ami, shown: Option<&Shown>) -> Result<String, AmiError> {
+    let Some(Shown {
+        number,
+        has_new_domain,
+    }) = shown
+    else {
+        return Ok(String::new());
+    };
+    if *has_new_domain
+        && add_extension(
+            ami,
+            CONTEXT,
+            "domain",
+            &[("Set", &new_domain()), ("Return", "")],
+        )
+        .await?
+    {
+        return Ok(format!(",f({number})b({CONTEXT}^domain^1)"));
+    }
+    Ok(format!(",f({number})"))
+}
+
+fn new_domain() -> String {
+    format!(
+        "SIPFROMDOMAIN=pbx{}.invalid",
+        UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()
+    )
 }
 
 /// Writes applications and their arguments into the running dialplan; false if Asterisk refuses.
