@@ -12,7 +12,7 @@ use crate::certificate::self_signed;
 use crate::cluster::wait_until;
 use crate::netns::Host;
 use crate::packages::{self, LINPHONE};
-use crate::progress::tail;
+use crate::progress::{output_of, tail};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
@@ -33,9 +33,12 @@ impl Linphone {
         // Asterisk asks for a certificate, and without one linphonec waits for a password.
         self_signed(&folder, host.address.into())?;
         let domain = server.split(':').next().unwrap_or(server);
-        // Its own monitor takes a network without a default route for none.
+        // Without a default route Linphone goes offline. No machine has this gateway's address.
+        let [a, b, c, _] = host.address.octets();
+        let route = format!("route replace default via {a}.{b}.{c}.253");
+        output_of(host.command("ip").args(route.split(' ')))?;
         let config = format!(
-            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\nauto_net_state_mon=0\ndefault_proxy=0\nclient_cert_chain=certificate.pem\nclient_cert_key=key.pem\n{settings}\n\
+            "[sip]\nverify_server_certs=0\nverify_server_cn=0\nuse_ipv6=0\ndefault_proxy=0\nclient_cert_chain=certificate.pem\nclient_cert_key=key.pem\n{settings}\n\
              [proxy_0]\nreg_proxy=<sip:{server}>\nreg_route=<sip:{server};lr>\nreg_identity=sip:{number}@{domain}\nreg_sendregister=1\n"
         );
         fs::write(folder.join("config"), config).context("write the phone's settings")?;

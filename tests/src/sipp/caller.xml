@@ -27,10 +27,10 @@
 
     ]]>
   </send>
-  <recv response="100" optional="true"></recv>
-  <recv response="180" optional="true"></recv>
-  <recv response="183" optional="true"></recv>
-  <recv response="503" optional="true" next="1"></recv>
+  <recv response="100" optional="true" timeout="10000" ontimeout="2"></recv>
+  <recv response="180" optional="true" timeout="10000" ontimeout="2"></recv>
+  <recv response="183" optional="true" timeout="10000" ontimeout="2"></recv>
+  <recv response="503" optional="true" timeout="10000" ontimeout="2" next="1"></recv>
   <recv response="200" rrs="true" timeout="10000" ontimeout="2">
     <action>
       <ereg regexp="sip:([^@>]*@)?([0-9.]+):([0-9]+)" search_in="hdr" header="Contact:" check_it="true" assign_to="1,2,3,4"/>
