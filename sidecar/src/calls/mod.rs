@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_calls::book::{MAX_LEGS, Part};
+use pbx_calls::record::Record;
 use pbx_calls::tracker::{self, Ending, Loss, Outlook};
 use pbx_calls::{Office, Step, Tracker};
 use pbx_core::Role;
@@ -139,6 +140,7 @@ pub async fn run(mut inputs: Inputs) {
         is_active,
         tellers,
         life: None,
+        records: Vec::new(),
         events,
         metrics: inputs.metrics,
         losses: inputs.losses,
@@ -187,6 +189,8 @@ struct Keeper {
     is_active: watch::Sender<bool>,
     tellers: Vec<(usize, mpsc::Sender<Part>)>,
     life: Option<Listening>,
+    /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
+    records: Vec<Record>,
     events: mpsc::Sender<Event>,
     metrics: Metrics,
     losses: watch::Sender<Option<Loss>>,
@@ -350,9 +354,7 @@ impl Keeper {
                 Step::Probe(from, to) => self.connections.reach(from, to),
                 // The phone notices at its next keepalive instead.
                 Step::Reset(leg) => drop(self.voice.reset(&leg)),
-                Step::Record(records) => {
-                    self.ask(Asked::Record(records));
-                }
+                Step::Record(records) => self.records = records,
                 Step::Send(sent) if !sent.is_udp => self.connections.send(&sent),
                 Step::Send(sent) if self.is_in_pod => self.passage.send(&sent),
                 Step::Send(sent) => self.voice.say(&sent),
@@ -366,6 +368,10 @@ impl Keeper {
                     Metrics::count(&self.metrics.calls.ended_legs, name_of(ending));
                 }
             }
+        }
+        if self.life.is_some() && !self.records.is_empty() {
+            let records = std::mem::take(&mut self.records);
+            self.ask(Asked::Record(records));
         }
         if self.tracker.has_told()
             && let Some(parting) = self.parting.take()
