@@ -13,7 +13,7 @@ const PHONE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 21
 
 /// The messages of the call, in order: INVITE and answer, the new PBX's INVITE and its answer, a transfer.
 pub const SAMPLES: [&[u8]; 5] = [
-    b"INVITE sip:5@p SIP/2.0\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>\r\ni: 1\r\nCSeq: 7 INVITE\r\nm: <sip:a@192.0.2.21>\r\nRecord-Route: <sip:r;lr>\r\n\r\n",
+    b"INVITE sip:5@p SIP/2.0\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>\r\ni: 1\r\nCSeq: 7 INVITE\r\nm: <sip:a@192.0.2.21>\r\nRecord-Route: <sip:192.0.2.21;lr>\r\n\r\n",
     b"SIP/2.0 200 OK\r\nv: SIP/2.0/TCP h\r\nf: <sip:a@p>;tag=a\r\nt: <sip:5@p>;tag=p\r\ni: 1\r\nCSeq: 7 INVITE\r\n\r\nv=0\r\no=- 1 2 IN IP4 p\r\nm=audio 4 RTP/AVP 0\r\n",
     b"INVITE sip:a@h SIP/2.0\r\nv: SIP/2.0/UDP p;branch=z9hG4bK1\r\nRoute: <sip:p@r;lr>\r\nf: <sip:n>;tag=n\r\nt: <sip:a>\r\ni: 2\r\nCSeq: 1 INVITE\r\n\
       m: <sip:n>\r\n\r\nv=0\r\no=- 5 5 IN IP4 p\r\nm=audio 6 RTP/AVP 0\r\n",
