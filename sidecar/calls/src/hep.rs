@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use thiserror::Error;
 
+use crate::message::first_length;
+
 const MAGIC: &[u8] = b"HEP3";
 const HEAD_BYTES: usize = 6;
 /// Vendor ID of the generic chunks.
@@ -24,6 +26,21 @@ pub struct Copied<'a> {
     pub to: SocketAddr,
     /// The raw SIP message.
     pub message: &'a [u8],
+}
+
+impl<'a> Copied<'a> {
+    /// The whole messages in the copy. For each message on a connection, Asterisk copies all the bytes that it has read at once.
+    pub fn messages(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let (mut rest, is_udp) = (self.message, self.is_udp);
+        std::iter::from_fn(move || {
+            let length = if is_udp {
+                rest.len()
+            } else {
+                first_length(rest)?
+            };
+            rest.split_off(..length).filter(|first| !first.is_empty())
+        })
+    }
 }
 
 /// Why a HEP packet cannot be decoded.

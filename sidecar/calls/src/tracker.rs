@@ -278,7 +278,7 @@ impl Tracker {
             (copied.to, copied.from)
         };
         // A malformed message starts no call; Asterisk rejects it too.
-        if let Ok(message) = Message::parse(copied.message) {
+        for message in copied.messages().flat_map(Message::parse) {
             let heard = Heard {
                 is_out,
                 is_udp: copied.is_udp,

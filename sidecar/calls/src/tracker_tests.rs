@@ -969,3 +969,19 @@ fn the_messages_of_a_connection_are_told_apart() {
     assert_eq!(first_length(&one.as_bytes()[..20]), None);
     assert_eq!(first_length(b"\r\n\r\nBYE"), Some(2));
 }
+
+#[test]
+fn an_answer_that_is_read_together_with_the_ringing_begins_a_leg() {
+    let mut tracker = tracker(active(1));
+    let of = |start, to| message(start, "<sip:5@h>;tag=p", to, "1", "CSeq: 1 INVITE");
+    over_tls(
+        &mut tracker,
+        BOB,
+        true,
+        &of("INVITE sip:bob@h SIP/2.0", "<sip:bob@h>"),
+    );
+    let both =
+        ["SIP/2.0 180 Ringing", "SIP/2.0 200 OK"].map(|start| of(start, "<sip:bob@h>;tag=b"));
+    over_tls(&mut tracker, BOB, false, &both.concat());
+    assert_eq!(tracker.legs(), 1);
+}
