@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use pbx_crds::calls::CallsSpec;
-use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
@@ -151,6 +151,43 @@ fn either_phone_of_a_call_that_was_taken_over_can_transfer_it() {
     transfer(alice, &replaced);
     wait_talk([bob, carol]);
     stage.end(bob, carol);
+}
+
+#[test]
+fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_get_no_481() {
+    // Without the setup for a drain, phones send their later requests to the floating address.
+    let stage = Stage::start(
+        "gap",
+        &format!(
+            "transport=udp\n[udp](+)\nexternal_signaling_address={VIP}\nexternal_media_address={VIP}\n"
+        ),
+    );
+    let [alice, bob, carol] = &stage.phones;
+    let dies_under = |command: &str, request: &str| {
+        let active = stage.hosts.wait_whole(PATIENCE).unwrap();
+        talk(alice, bob, "101");
+        stage.wait_known(1);
+        let (asterisk, mark) = (stage.hosts.asterisk(active).unwrap(), alice.mark().unwrap());
+        asterisk.signal(Signal::STOP).unwrap();
+        alice.ask(command).unwrap();
+        alice.wait_said(request, mark).unwrap();
+        asterisk.signal(Signal::KILL).unwrap();
+        active
+    };
+    let dead = dies_under("hold", "\nINVITE ");
+    stage.hosts.wait_recovered(dead, 1).unwrap();
+    alice.ask("resume").unwrap();
+    wait_talk([alice, bob]);
+    stage.end(alice, bob);
+
+    dies_under(&format!("transfer sip:102@{PBX}"), "\nREFER ");
+    wait_talk([carol, bob]);
+    alice.wait_calls(0).unwrap();
+    stage.end(carol, bob);
+    assert_eq!(alice.times_said("SIP/2.0 481 ", 0).unwrap(), 0);
+
+    dies_under("hangup", "\nBYE ");
+    bob.wait_calls(0).unwrap();
 }
 
 #[test]

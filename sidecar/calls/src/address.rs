@@ -99,6 +99,13 @@ fn outside(value: &str, wanted: char) -> impl Iterator<Item = usize> {
     })
 }
 
+/// The address of the first route, or else of the target: a phone may listen on another port than it sends from. An IP address that the phone was not
+/// seen at is not trusted: behind NAT it is unreachable, and it could be forged.
+pub fn next_hop(routes: &[Box<str>], target: &str, seen: SocketAddr) -> Option<SocketAddr> {
+    let next = routes.first().map_or(target, |route| uri(route));
+    place(next).filter(|told| told.ip() == seen.ip())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::{place, uri};
+use crate::address::next_hop;
 use crate::connection::{Connection, Transport};
 use crate::message::to_bytes;
 use crate::relay::Passage;
@@ -133,11 +133,7 @@ impl Leg {
     pub fn listens_at(&self) -> Option<SocketAddr> {
         self.connection
             .filter(|connection| connection.transport != Transport::Websocket)?;
-        let next = self
-            .routes
-            .first()
-            .map_or(&*self.target, |route| uri(route));
-        place(next).filter(|told| told.ip() == self.hop.ip())
+        next_hop(&self.routes, &self.target, self.hop)
     }
 
     /// Where the sidecar's own requests go; `None` if the sidecar cannot reach the phone.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use pbx_core::BootTime;
 
-use crate::address::{entries, place, tag, uri, without_tag};
+use crate::address::{entries, next_hop, place, tag, uri, without_tag};
 use crate::book::Book;
 use crate::connection::{Connection, Transport, takes_replaces};
 use crate::leg::{Leg, STEP, name};
@@ -207,7 +207,7 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
     let (origin, media) = described(heard)
         .or_else(|| invite.session.clone())
         .unwrap_or_default();
-    let hop = hop(&routes, &target, heard.other);
+    let hop = next_hop(&routes, &target, heard.other).unwrap_or(heard.other);
     Some(Leg {
         origin,
         media,
@@ -237,14 +237,6 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
 fn described(heard: &Heard) -> Option<(Box<str>, Vec<Box<str>>)> {
     let body = &heard.message.body;
     heard.is_out.then(|| outline(body)).flatten()
-}
-
-/// A phone may listen on another port than it sends from. An IP address that it was not seen at is not trusted: behind NAT it is unreachable, and it could
-/// be forged.
-fn hop(routes: &[Box<str>], target: &str, seen: SocketAddr) -> SocketAddr {
-    let next = routes.first().map_or(target, |route| uri(route));
-    let told = place(next).filter(|told| told.ip() == seen.ip());
-    told.unwrap_or(seen)
 }
 
 /// Handles an in-dialog message.
@@ -304,7 +296,7 @@ fn go_on(
         contact.filter(|found| !heard.is_out && may_move && **found != *leg.target)
     {
         leg.target = contact.into();
-        leg.hop = hop(&leg.routes, contact, heard.other);
+        leg.hop = next_hop(&leg.routes, contact, heard.other).unwrap_or(heard.other);
     }
     if leg != *known && leg.is_sound() {
         book.take(leg, true);

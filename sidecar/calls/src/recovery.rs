@@ -114,9 +114,14 @@ impl Recovery {
 
     /// Where the relay of a leg is: at the address that its phone knows, or at one of the same family.
     pub fn relay_of(&self, leg: &Leg) -> Option<SocketAddr> {
-        let known = SocketAddr::new(leg.own.ip(), RELAY_PORT);
+        self.relay_near(leg.own, leg.hop)
+    }
+
+    /// The relay at the IP address of `own`, or else one in the address family of `other`.
+    pub fn relay_near(&self, own: SocketAddr, other: SocketAddr) -> Option<SocketAddr> {
+        let known = SocketAddr::new(own.ip(), RELAY_PORT);
         let known = Some(known).filter(|known| self.is_own(*known));
-        known.or_else(|| self.any_relay(leg.hop))
+        known.or_else(|| self.any_relay(other))
     }
 
     /// A leg that was taken over, at its relay. Datagrams leave from the PBX's port where the phone knows the address, or NAT and firewalls stop them.
@@ -297,6 +302,17 @@ impl Recovery {
             .destination()
             .and_then(|_| dialled(leg, self.relay_of(leg)?));
         relayed.is_some() || (!self.addresses.is_empty() && replacing(leg, leg.hop).is_some())
+    }
+
+    /// Whether a leg is to be taken over, and its phone has not agreed yet.
+    pub fn awaits(&self, name: &str) -> bool {
+        let dialled = self
+            .under_way
+            .iter()
+            .flat_map(|one| one.legs.iter().zip(&one.is_back));
+        let dialled = dialled.filter_map(|(leg, is_back)| (!is_back).then_some(leg));
+        let queued = self.sought.iter().chain(&self.waiting).flatten();
+        dialled.chain(queued).any(|leg| **leg == *name)
     }
 
     /// Whether there is nothing left to take over.

@@ -22,6 +22,8 @@ pub const RELAY_PORT: u16 = 15061;
 /// Suffix of a request's branch, so that branches differ on the two sides of the relay.
 const TO_PHONE: &str = "r";
 const TO_PBX: &str = "p";
+/// Takes the place of [`TO_PBX`] for a request that came to the PBX's port, from which its response has to leave.
+const COPY_TO_PBX: &str = "c";
 const MAGIC: &str = "z9hG4bK";
 
 /// An outgoing message.
@@ -75,6 +77,15 @@ impl Passage {
             version: session::version(&message.body).unwrap_or_default(),
             media: session::media(&message.body),
         })
+    }
+
+    /// Makes the PBX's next retransmission a new request for the phone: `ahead` goes into both its `CSeq` and its branch.
+    pub fn ask_again(&mut self) {
+        self.ahead = self.ahead.wrapping_add(1);
+    }
+
+    fn branch_suffix(&self) -> String {
+        format!("{TO_PHONE}{}", self.ahead)
     }
 
     /// Records the version and media count of the PBX's SDP; returns whether `body` is an SDP.
@@ -145,8 +156,9 @@ impl Relayed<'_> {
     /// Translates a message from the PBX into the phone's dialog.
     pub fn from_pbx(&self, mut message: Message) -> Option<Sent> {
         let (from, to) = if let Start::Answer(_) = message.start {
-            // The request came to the relay's own port.
-            (self.relay, self.answer_of_pbx(&mut message)?)
+            let was_copied = branch(&message)?.ends_with(COPY_TO_PBX);
+            let from = if was_copied { self.source } else { self.relay };
+            (from, self.answer_of_pbx(&mut message)?)
         } else {
             self.request_of_pbx(&mut message)?;
             (self.source, self.leg.destination()?)
@@ -159,13 +171,39 @@ impl Relayed<'_> {
         })
     }
 
-    /// Translates a message from the phone into the PBX's dialog.
-    pub fn from_phone(&self, phone: SocketAddr, mut message: Message) -> Option<Sent> {
+    /// Whether a response belongs to this passage's present attempt, and not to an earlier one or to a dead PBX.
+    pub fn has_asked(&self, response: &Message) -> bool {
+        branch(response).is_some_and(|branch| branch.ends_with(&self.passage.branch_suffix()))
+    }
+
+    /// The ACK for a final response that the PBX does not get (RFC 3261, 17.1.1.3 and 13.2.2.4).
+    pub fn acknowledge(&self, response: &Message) -> Option<Sent> {
+        let mut message = response.with_only(&["from", "to", "call-id"]);
+        message.set_request("ACK", &self.leg.target);
+        message.set("cseq", format!("{} ACK", response.sequence()?.0));
+        message.set("max-forwards", "70");
+        // The ACK of a success is a transaction of its own.
+        let suffix = if matches!(response.start, Start::Answer(..300)) {
+            "a"
+        } else {
+            ""
+        };
+        self.route_to_phone(&mut message, &(branch(response)? + suffix));
+        Some(Sent {
+            from: self.source,
+            to: self.leg.destination()?,
+            is_udp: self.leg.is_udp,
+            message,
+        })
+    }
+
+    /// Translates a message that the phone has sent to `port` into the PBX's dialog.
+    pub fn from_phone(&self, phone: SocketAddr, port: u16, mut message: Message) -> Option<Sent> {
         let mut to = self.passage.pbx;
         if let Start::Answer(_) = message.start {
             self.answer_of_phone(&mut message)?;
         } else {
-            self.request_of_phone(phone, &mut message)?;
+            self.request_of_phone(phone, port, &mut message)?;
             // The PBX's own connection to the relay is gone after a restart of the sidecar.
             if !self.leg.is_udp {
                 to.set_port(place(&self.passage.contact).unwrap_or(self.leg.own).port());
@@ -183,7 +221,7 @@ impl Relayed<'_> {
         let (number, method) = message.sequence()?;
         let number = number.wrapping_add(self.passage.ahead);
         let method = method.to_owned();
-        let branch = format!("{}{TO_PHONE}", branch(message)?);
+        let branch = branch(message)? + &self.passage.branch_suffix();
         let leg = &self.leg;
         message.set_request(&method, &leg.target);
         message.set("from", format!("{};tag={}", leg.local, leg.local_tag));
@@ -195,14 +233,18 @@ impl Relayed<'_> {
         }
         message.remove("route");
         message.remove("record-route");
-        for route in leg.routes.iter().rev() {
-            message.put_first("route", route.clone());
-        }
-        let (protocol, source) = (leg.protocol(), self.source);
-        let via = format!("{protocol} {source};rport;branch={MAGIC}{branch}");
-        message.put_first("via", via);
+        self.route_to_phone(message, &branch);
         self.show_to_phone(message);
         Some(())
+    }
+
+    fn route_to_phone(&self, message: &mut Message, branch: &str) {
+        for route in self.leg.routes.iter().rev() {
+            message.put_first("route", route.clone());
+        }
+        let (protocol, source) = (self.leg.protocol(), self.source);
+        let via = format!("{protocol} {source};rport;branch={MAGIC}{branch}");
+        message.put_first("via", via);
     }
 
     /// A PRACK's `RAck` header, translated to the old dialog's `CSeq` (RFC 3262, 7.2).
@@ -241,9 +283,19 @@ impl Relayed<'_> {
         Some(())
     }
 
-    fn request_of_phone(&self, phone: SocketAddr, message: &mut Message) -> Option<()> {
+    fn request_of_phone(
+        &self,
+        phone: SocketAddr,
+        came_to: u16,
+        message: &mut Message,
+    ) -> Option<()> {
         let method = message.sequence()?.1.to_owned();
-        let branch = format!("{}{TO_PBX}", branch(message)?);
+        let branch = branch(message)?
+            + if came_to == RELAY_PORT {
+                TO_PBX
+            } else {
+                COPY_TO_PBX
+            };
         let via = entries(message.all("via")).next()?;
         let is_told = |part: &&str| !part.starts_with("rport") && !part.starts_with("received");
         let told: Vec<&str> = via.split(';').map(str::trim).filter(is_told).collect();

@@ -1,14 +1,61 @@
 //! An attended transfer: a phone asks the PBX, within one call, to put the other side of a second call in its own place, and names that second call by
 //! `Replaces` in Refer-To (RFC 3891). Of a call that was taken over the phone knows the old dialog, and the PBX the new one.
+//!
+//! A transfer of either kind is [`Delayed`] while calls are taken over.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
+
+use pbx_core::BootTime;
 
 use crate::address::tag;
 use crate::leg::{Leg, name};
 use crate::message::Message;
+use crate::mirror::Heard;
 
 const REFER_TO: &str = "refer-to";
 const REPLACES: &str = "replaces=";
+/// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
+pub const BRIDGING: Duration = Duration::from_millis(500);
+/// Further requests are dropped, and their phones retransmit.
+const MAX_DELAYED: usize = 64;
+
+/// REFER requests that wait, one for each leg. The PBX fails the transfer of a channel that is in no bridge yet, and the phone then hangs up.
+#[derive(Debug, Default)]
+pub struct Delayed {
+    requests: BTreeMap<String, Heard>,
+    bridged_at: BootTime,
+}
+
+impl Delayed {
+    /// A phone has answered the INVITE that takes its call over.
+    pub fn on_answered(&mut self, now: BootTime) {
+        self.bridged_at = now.after(BRIDGING);
+    }
+
+    /// Whether the PBX has had time for the last answer.
+    pub fn is_bridged(&self, now: BootTime) -> bool {
+        self.bridged_at <= now
+    }
+
+    /// Keeps the request of a leg.
+    pub fn keep(&mut self, leg: String, request: &Heard) {
+        if self.requests.len() < MAX_DELAYED {
+            self.requests.insert(leg, request.clone());
+        }
+    }
+
+    /// Removes and returns all requests.
+    pub fn take(&mut self) -> impl Iterator<Item = Heard> + use<> {
+        std::mem::take(&mut self.requests).into_values()
+    }
+
+    /// When the requests are due, if there are any.
+    pub fn next_deadline(&self) -> Option<BootTime> {
+        (!self.requests.is_empty()).then_some(self.bridged_at)
+    }
+}
 
 /// The name of the leg in the message's `Replaces`.
 pub fn replaced(message: &Message) -> Option<String> {

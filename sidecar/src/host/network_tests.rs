@@ -43,6 +43,7 @@ fn plan(ip: IpAddr, prefix: u8) -> Plan {
             interface: "eth0".into(),
         }],
         ports: Vec::new(),
+        recovers_calls: false,
     }
 }
 

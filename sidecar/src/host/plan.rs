@@ -20,6 +20,8 @@ pub struct Plan {
     pub addresses: Vec<FloatingAddress>,
     /// Ports that only the active answers, at every address of the host.
     pub ports: Vec<PortRange>,
+    /// The dead Asterisk's calls are taken over after a promotion.
+    pub recovers_calls: bool,
 }
 
 /// A floating address.
@@ -78,6 +80,7 @@ pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<Plan> {
         table: table_name(&file.cluster),
         addresses,
         ports: ports(file, network, problems),
+        recovers_calls: file.calls.recover,
     })
 }
 

@@ -49,6 +49,7 @@ mod tests {
                 address("2001:db8::50", "eth0"),
             ],
             ports: Vec::new(),
+            recovers_calls: false,
         };
         let found = check(&plan, root.path());
         assert_eq!(found.len(), 1);

@@ -26,6 +26,8 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use pbx_calls::relay::RELAY_PORT;
+
 use super::ladder::{FRESH, Ladder};
 use super::renewal::{Request, Secrets};
 use crate::host::plan::{FloatingAddress, Plan, PortRange};
@@ -34,6 +36,9 @@ use crate::host::plan::{FloatingAddress, Plan, PortRange};
 const PRIORITY: i32 = -310;
 /// The link's hooks have no other users that matter; the earliest usual place.
 const LINK_PRIORITY: i32 = -500;
+
+/// Longer than the takeover of a thousand calls. Shorter than the 32 s for which a phone retransmits, so a request that deserves a 481 still gets one.
+const GAP_SECONDS: u32 = 20;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
@@ -85,6 +90,9 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
             &format!(" {{ type filter hook {hook} priority {PRIORITY}; policy accept; }}"),
         );
     }
+    if plan.recovers_calls {
+        write_gap(text, &table, plan, secrets);
+    }
     line(
         text,
         &format!(
@@ -94,8 +102,7 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
     );
     line(text, &format!("add rule {table} out tcp flags rst accept"));
     for address in &plan.addresses {
-        let family = if address.ip.is_ipv4() { "ip" } else { "ip6" };
-        let ip = address.ip;
+        let (family, ip) = (family_of(address.ip), address.ip);
         line(
             text,
             &format!("add rule {table} in {family} daddr {ip} jump gate"),
@@ -116,6 +123,38 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
             &format!("add rule {table} out oifname != \"lo\" {protocol} sport {range} jump gate"),
         );
     }
+}
+
+/// Drops Asterisk's 481 responses after a promotion: Asterisk does not know the dialogs that are being taken over, and their phones would hang up.
+/// Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. These rules let nothing pass.
+fn write_gap(text: &mut String, table: &str, plan: &Plan, secrets: Secrets) {
+    line(
+        text,
+        &format!("add set {table} gap {{ type mark; flags dynamic, timeout; }}"),
+    );
+    let is_shut = format!(
+        "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
+        secrets.asked
+    );
+    line(
+        text,
+        &format!("add rule {table} out {is_shut} update @gap {{ {KEY} timeout {GAP_SECONDS}s }}"),
+    );
+    let start = u128::from_be_bytes(*b"\0\0\0\0SIP/2.0 481 ");
+    for FloatingAddress { ip, .. } in &plan.addresses {
+        let of_asterisk = format!(
+            "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
+            family_of(*ip)
+        );
+        line(
+            text,
+            &format!("add rule {table} out {of_asterisk} @th,64,96 {start:#x} {KEY} @gap drop"),
+        );
+    }
+}
+
+fn family_of(ip: IpAddr) -> &'static str {
+    if ip.is_ipv4() { "ip" } else { "ip6" }
 }
 
 fn write_link_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Secrets) {
@@ -276,6 +315,7 @@ mod tests {
                 first: 10_000,
                 last: 20_000,
             }],
+            recovers_calls: false,
         }
     }
 

@@ -77,6 +77,7 @@ impl Scene {
             table: "pbxha_test".into(),
             addresses: addresses.map(floating).to_vec(),
             ports: Vec::new(),
+            recovers_calls: false,
         };
         let metrics = Metrics::new(&[], &[]);
         let ground = Ground { lan, plan, metrics };

@@ -480,6 +480,10 @@ const SDP: &str = "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nm=audio 6000 RTP/
 
 /// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns what the phone had.
 fn taken(heir: &mut Tracker, phone: &str, dialled: &str, id: &str) -> String {
+    responded(heir, phone, dialled, id, "200 OK")
+}
+
+fn responded(heir: &mut Tracker, phone: &str, dialled: &str, id: &str, status: &str) -> String {
     let token = dialled
         .split("sip:")
         .nth(2)
@@ -497,7 +501,7 @@ fn taken(heir: &mut Tracker, phone: &str, dialled: &str, id: &str) -> String {
     });
     let kept: Vec<&str> = kept.collect();
     let ok = format!(
-        "SIP/2.0 200 OK\r\n{}\r\nContact: <sip:phone@{phone}>\r\n\r\n",
+        "SIP/2.0 {status}\r\n{}\r\nContact: <sip:phone@{phone}>\r\n\r\n",
         kept.join("\r\n")
     );
     copy(heir, phone, PBX, &ok);
@@ -515,7 +519,7 @@ fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
     );
     let asked = taken(&mut heir, "192.0.2.21:5099", &first, "1");
     for line in [
-        "INVITE sip:alice@192.0.2.21:5099 SIP/2.0\r\nVia: SIP/2.0/UDP 192.0.2.50:5060;rport;branch=z9hG4bKb1r\r\n",
+        "INVITE sip:alice@192.0.2.21:5099 SIP/2.0\r\nVia: SIP/2.0/UDP 192.0.2.50:5060;rport;branch=z9hG4bKb1r995\r\n",
         "\r\nFrom: <sip:500@192.0.2.50>;tag=p1\r\n",
         "\r\nTo: \"A\" <sip:alice@192.0.2.50>;tag=a\r\n",
         "\r\nCall-ID: 1\r\nCSeq: 1000 INVITE\r\n",
@@ -641,13 +645,13 @@ fn a_phone_counts_in_its_own_way_what_the_pbx_has_heard() {
 fn a_call_that_a_transfer_names_is_named_as_the_pbx_knows_it() {
     let mut heir = back();
     let named = "\r\nRefer-To: <sip:bob@192.0.2.50?Replaces=1-out%3Bto-tag%3Dq1%3Bfrom-tag%3Db>";
-    let (_, to, text) = sent(&asks(&mut heir, at(30), "REFER", named));
+    let (_, to, text) = sent(&asks(&mut heir, at(600), "REFER", named));
     assert_eq!(to, PBX);
     let line = "\r\nRefer-To: <sip:bob@192.0.2.50?Replaces=new2%3Bto-tag%3Dn2%3Bfrom-tag%3Dq1>\r\n";
     assert!(text.contains(line), "{text}");
     // Another's, or a new one.
     let other = named.replace("1-out", "1-in");
-    let (.., text) = sent(&asks(&mut heir, at(30), "REFER", &other));
+    let (.., text) = sent(&asks(&mut heir, at(600), "REFER", &other));
     assert!(text.contains(&other), "{text}");
 }
 
@@ -659,7 +663,7 @@ fn a_phone_that_asks_while_its_call_comes_back_is_not_told_that_it_is_gone() {
     let (from, to, text) = sent(&asks(&mut heir, at(30), "INVITE", ""));
     assert_eq!((&*from, &*to), (RELAY, "192.0.2.21:5099"));
     assert!(text.starts_with("SIP/2.0 491 "), "{text}");
-    assert_eq!(asks(&mut heir, at(30), "REFER", ""), [], "it is repeated");
+    assert_eq!(asks(&mut heir, at(30), "INFO", ""), [], "it is repeated");
     let ended = asks(&mut heir, at(30), "BYE", "");
     let (.., text) = sent(&ended);
     assert!(text.starts_with("SIP/2.0 200 "), "{text}");
@@ -675,6 +679,33 @@ fn a_phone_that_asks_while_its_call_comes_back_is_not_told_that_it_is_gone() {
     assert_eq!(asks(&mut restarted, at(30), "INFO", ""), []);
     let (.., text) = sent(&asks(&mut restarted, at(6000), "INFO", ""));
     assert!(text.starts_with("SIP/2.0 481 "), "{text}");
+}
+
+#[test]
+fn a_transfer_waits_until_the_pbx_has_bridged_the_call() {
+    let mut heir = back();
+    assert_eq!(asks(&mut heir, at(30), "REFER", ""), []);
+    let due = heir.next_deadline().unwrap();
+    let (_, to, text) = sent(&steps(&mut heir, due));
+    assert!(to == PBX && text.starts_with("REFER "), "{text}");
+    assert_eq!(heir.next_deadline(), None);
+}
+
+#[test]
+fn a_phone_that_is_busy_with_another_invite_is_asked_again() {
+    let mut heir = heir();
+    heir.on_office(at(15), active(2));
+    let [first, _] = dialled(&steps(&mut heir, at(15)));
+    for (number, status) in [(1000, "491 Request Pending"), (1001, "500 Later")] {
+        let asked = responded(&mut heir, "192.0.2.21:5099", &first, "1", status);
+        let (_, to, ack) = sent(&steps(&mut heir, at(21)));
+        assert_eq!(to, "192.0.2.21:5099");
+        assert!(ack.contains(&format!("CSeq: {number} ACK")), "{ack}");
+        assert_eq!(ack.lines().nth(1), asked.lines().nth(1), "the INVITE's Via");
+    }
+    taken(&mut heir, "192.0.2.21:5099", &first, "1");
+    let (_, to, text) = sent(&steps(&mut heir, at(21)));
+    assert!(to == PBX && text.contains("CSeq: 5 INVITE"), "{text}");
 }
 
 #[test]

@@ -8,6 +8,8 @@
 //!
 //! Only the active sends to phones: another node may own their calls by now.
 
+mod relaying;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -15,17 +17,16 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use crate::address::tag;
 use crate::book::{Book, Joined, Part};
 use crate::farewell::{self, Due, Farewells};
 use crate::hep::Copied;
-use crate::leg::{Leg, name};
-use crate::message::{Message, Start, to_bytes};
+use crate::leg::Leg;
+use crate::message::{Message, to_bytes};
 use crate::mirror::{Heard, Mirror};
 use crate::record::Record;
 use crate::recovery::{self, Recovery};
-use crate::relay::{Passage, RELAY_PORT, Sent};
-use crate::transfer;
+use crate::relay::{RELAY_PORT, Sent};
+use crate::transfer::Delayed;
 
 /// A leg changes several times while it is answered. This delay merges the changes into one update.
 const SETTLING: Duration = Duration::from_millis(5);
@@ -120,6 +121,7 @@ pub struct Tracker {
     mirror: Mirror,
     farewells: Farewells,
     recovery: Recovery,
+    transfers: Delayed,
     /// A loss that is not reported yet, because calls are still being taken over.
     loss: Option<Loss>,
     /// The records of that loss. Writing them would slow the takeover.
@@ -234,6 +236,7 @@ impl Tracker {
     /// Stops relaying when the PBX is gone: another node may own the calls by now.
     fn stop_recovery(&mut self) {
         self.recovery.clear();
+        self.transfers = Delayed::default();
         self.tell_loss();
     }
 
@@ -286,151 +289,13 @@ impl Tracker {
                 other,
                 message,
             };
-            // A phone responds to the request's source port, which is the PBX's. It may also send a BYE there before it learns the relay's Contact.
-            let is_for_relay = match &heard.message.start {
-                Start::Answer(_) => true,
-                Start::Request(method) => **method == *"BYE",
-            };
-            if !is_out && is_for_relay {
-                self.pass_on(now, other, &heard.message);
+            if self.relay_copy(now, &heard) {
+                continue;
             }
             self.recovery.on_heard(now, &mut self.book, &heard);
             self.on_heard(now, &heard);
         }
         true
-    }
-
-    /// Handles a datagram on the relay's port.
-    pub fn on_datagram(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
-        self.on_relayed(now, from, true, bytes);
-    }
-
-    /// Handles a message on one of the relay's TCP connections.
-    pub fn on_streamed(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
-        self.on_relayed(now, from, false, bytes);
-    }
-
-    fn on_relayed(&mut self, now: BootTime, from: SocketAddr, is_udp: bool, bytes: &[u8]) {
-        let Ok(message) = Message::parse(bytes) else {
-            return;
-        };
-        if !self.office.is_active {
-            return;
-        }
-        // A PBX bound to the wildcard address sends from the route's preferred source address.
-        let is_pbx = self.recovery.is_own(from) || self.own.contains(&from.ip());
-        let is_known = if is_pbx {
-            self.on_pbx(now, from, &message).is_some()
-        } else {
-            let is_known = self.pass_on(now, from, &message).is_some();
-            if is_known {
-                self.on_phone(now, from, message.clone());
-            }
-            is_known
-        };
-        if !is_known {
-            self.refuse(now, from, is_udp, &message);
-        }
-    }
-
-    /// Handles a request for an unknown call, or for one not recovered yet. The latter must not get a 481, which would make the phone hang up.
-    fn refuse(&mut self, now: BootTime, from: SocketAddr, is_udp: bool, message: &Message) {
-        let Start::Request(method) = &message.start else {
-            return;
-        };
-        let leg = self.leg_of_phone(message);
-        let is_coming_back = leg.is_some_and(|leg| !leg.is_lost);
-        let is_in_dialog = message.get("to").is_some_and(|to| tag(to).is_some());
-        let is_learning = self.learning_until.is_some_and(|until| now < until);
-        let answer = match &**method {
-            "ACK" => return,
-            "INVITE" | "UPDATE" if is_coming_back => message.answer(491, "Request Pending"),
-            "BYE" if is_coming_back => {
-                self.on_phone(now, from, message.clone());
-                message.answer(200, "OK")
-            }
-            // The phone retransmits, and the request is relayed then.
-            _ if is_coming_back || (is_in_dialog && is_learning) => return,
-            _ => message.answer(481, "Call/Transaction Does Not Exist"),
-        };
-        if let Some(relay) = self.recovery.any_relay(from) {
-            self.steps.push_back(Step::Send(Box::new(Sent {
-                from: relay,
-                to: from,
-                is_udp,
-                message: answer,
-            })));
-        }
-    }
-
-    /// The leg whose phone has sent a message, by its old dialog.
-    fn leg_of_phone(&self, message: &Message) -> Option<&Leg> {
-        let (local, remote) = match message.start {
-            Start::Request(_) => ("to", "from"),
-            Start::Answer(_) => ("from", "to"),
-        };
-        let name = name(message.get("call-id")?, tag(message.get(local)?)?);
-        let leg = self.book.get(&name)?;
-        (tag(message.get(remote)?) == Some(&leg.remote_tag)).then_some(leg)
-    }
-
-    /// Relays a message from this node's PBX to a phone.
-    fn on_pbx(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
-        let mut leg = self.recovery.leg_of(&mut self.book, pbx, message)?;
-        let relayed = self.recovery.relayed(&leg)?;
-        let sent = relayed.from_pbx(message.clone())?;
-        let mut passage = leg.passage.take();
-        let is_described = |passage: &mut Box<Passage>| passage.on_described(&message.body);
-        if passage.as_mut().is_some_and(is_described) {
-            leg.passage = passage;
-            self.book.take(leg, true);
-        }
-        self.on_heard(
-            now,
-            &Heard {
-                is_out: true,
-                is_udp: true,
-                own: sent.from,
-                other: sent.to,
-                message: sent.message.clone(),
-            },
-        );
-        self.steps.push_back(Step::Send(Box::new(sent)));
-        Some(())
-    }
-
-    /// Relays a message from a phone's old dialog to this node's PBX.
-    fn pass_on(&mut self, now: BootTime, phone: SocketAddr, message: &Message) -> Option<()> {
-        let leg = self.leg_of_phone(message)?;
-        let relayed = self.recovery.relayed(leg)?;
-        let name = leg.name();
-        let mut message = message.clone();
-        let replaced = transfer::replaced(&message).and_then(|name| self.book.get(&name));
-        if let Some(replaced) = replaced {
-            transfer::translate(&mut message, replaced);
-        }
-        let answered = match (&message.start, message.sequence()) {
-            (Start::Answer(status @ 200..), Some((_, "INVITE"))) => Some(*status),
-            _ => None,
-        };
-        let sent = relayed.from_phone(phone, message)?;
-        self.steps.push_back(Step::Send(Box::new(sent)));
-        if let Some(status) = answered {
-            self.recovery.on_answered(now, &name, status);
-            self.tell_loss();
-        }
-        Some(())
-    }
-
-    fn on_phone(&mut self, now: BootTime, phone: SocketAddr, message: Message) {
-        let heard = Heard {
-            is_out: false,
-            is_udp: true,
-            own: SocketAddr::new(phone.ip(), RELAY_PORT),
-            other: phone,
-            message,
-        };
-        self.on_heard(now, &heard);
     }
 
     /// Handles a phone's response to a request sent from the sidecar's own port.
@@ -558,6 +423,7 @@ impl Tracker {
             }
         }
         self.tell_loss();
+        self.release_transfers(now);
         if let Some(step) = self.steps.pop_front() {
             return Some(step);
         }
@@ -605,6 +471,9 @@ impl Tracker {
         let due = [
             self.farewells.next_deadline(),
             self.recovery.next_deadline(),
+            self.transfers
+                .next_deadline()
+                .filter(|_| self.recovery.is_over()),
             self.parting.map(|(_, until)| until),
             self.tell_at,
         ];
@@ -751,5 +620,4 @@ fn bye_over_tcp(leg: &Leg) -> Option<Sent> {
 }
 
 #[cfg(test)]
-#[path = "tracker_tests.rs"]
 mod tests;
