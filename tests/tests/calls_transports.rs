@@ -7,6 +7,7 @@ use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use pbx_crds::calls::CallsSpec;
+use pbx_crds::cluster::StandbyMode;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, VIP6, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::certificate::self_signed;
@@ -26,9 +27,14 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const SOON: Duration = Duration::from_secs(10);
 const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
 const RECORDS: &str = "[general]\nenable=yes\n[csv]\nloguserfield=yes\nloguniqueid=yes\n";
+const EVENTS: &str = "[mappings]\nMaster.csv => ${eventtype},${CHANNEL(userfield)}\n";
 
 /// Three hosts, and the endpoints 100, with `more` in it, and 101.
 fn hosts(name: &str, recover: bool, more: &str) -> BareHosts {
+    hosts_with(name, recover, more, StandbyMode::Hot)
+}
+
+fn hosts_with(name: &str, recover: bool, more: &str, standby: StandbyMode) -> BareHosts {
     let folder = std::env::temp_dir().join(format!("pbxha-{name}-certificate"));
     fs::create_dir_all(&folder).unwrap();
     let made = self_signed(&folder, VIP.into()).unwrap();
@@ -40,11 +46,17 @@ fn hosts(name: &str, recover: bool, more: &str) -> BareHosts {
     );
     let hosts = BareHosts::start_with(BareSettings {
         calls: CallsSpec { recover },
+        standby,
         clients: 2,
         has_vip: true,
         files: vec![
             ("extensions.conf".into(), DIALPLAN.into()),
             ("cdr.conf".into(), RECORDS.into()),
+            (
+                "cel.conf".into(),
+                "[general]\nenable=yes\nevents=LINKEDID_END\n".into(),
+            ),
+            ("cel_custom.conf".into(), EVENTS.into()),
             ("tls.pem".into(), both.concat()),
             (
                 "phones.conf".into(),
@@ -90,10 +102,14 @@ fn hold_and_resume(phone: &Softphone) {
     phone.wait_hears(true).unwrap();
 }
 
-/// The lines of a host's Master.csv, once there are `count`.
 fn records(hosts: &BareHosts, index: usize, count: usize) -> Vec<String> {
+    logged(hosts, index, "cdr-csv", count)
+}
+
+/// The lines of a host's Master.csv in `folder`, once there are `count`.
+fn logged(hosts: &BareHosts, index: usize, folder: &str, count: usize) -> Vec<String> {
     let file = format!(
-        "/proc/{}/root/var/log/asterisk/cdr-csv/Master.csv",
+        "/proc/{}/root/var/log/asterisk/{folder}/Master.csv",
         hosts.asterisk(index).unwrap().pid
     );
     let read = || fs::read_to_string(&file).unwrap_or_default();
@@ -121,8 +137,8 @@ fn a_phone_that_listens_on_tcp_keeps_its_call_through_two_failovers_and_a_restar
 }
 
 #[test]
-fn a_lost_call_ends_for_a_phone_on_tcp_and_has_one_record() {
-    let hosts = hosts("tcplost", false, "");
+fn a_lost_call_ends_for_a_phone_on_tcp_and_a_cold_standby_writes_its_record() {
+    let hosts = hosts_with("tcplost", false, "", StandbyMode::Cold);
     let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
     alice
         .ask(&format!("dial sip:101@{PBX};transport=tcp"))
@@ -132,7 +148,10 @@ fn a_lost_call_ends_for_a_phone_on_tcp_and_has_one_record() {
     hosts.kill_asterisk(active).unwrap();
     alice.wait_said("The PBX has failed", 0).unwrap();
     bob.wait_calls(0).unwrap();
-    let record = records(&hosts, hosts.wait_whole(PATIENCE).unwrap(), 1).remove(0);
+    let heir = hosts.wait_whole(PATIENCE).unwrap();
+    let record = records(&hosts, heir, 1).remove(0);
+    let events = logged(&hosts, heir, "cel-custom", 1).concat();
+    assert!(events.starts_with("LINKEDID_END,linkedid="), "{events}");
     assert!(
         record.starts_with(r#""","100","101","pbxha-records""#),
         "{record}"

@@ -3,7 +3,7 @@
 use std::io::{self, BufWriter, Cursor, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::body::Bytes;
 use flate2::Compression;
@@ -24,7 +24,7 @@ use super::format::{
 use super::pace::Pace;
 use super::{Backups, PATIENCE, folders};
 use crate::asterisk::config::{ConfigError, user_files};
-use crate::clock::now;
+use crate::clock::{now, unix_time};
 use crate::voicemail::{StoreError, saving};
 
 /// Pieces of the archive that wait for the reader.
@@ -349,8 +349,7 @@ impl Writer {
     }
 
     fn add_bytes(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH);
-        let about = (bytes.len() as u64, now.unwrap_or_default());
+        let about = (bytes.len() as u64, unix_time());
         self.add(path, about, Cursor::new(bytes))
     }
 

@@ -12,6 +12,7 @@ use socket2::{Domain, SockFilter, Socket, Type};
 use tokio::net::{UdpSocket, lookup_host};
 
 use crate::asterisk::config::{COPIES_PORT, Snapshot, capture_server};
+use crate::clock::unix_time;
 
 /// With an ordinary buffer an eighth of the copies is lost at 50 new calls a second on a busy machine; with this none.
 const BUFFER_BYTES: usize = 8 << 20;
@@ -75,7 +76,7 @@ impl Capture {
     /// Passes received datagrams to the tracker.
     pub fn read(&mut self, now: BootTime, tracker: &mut Tracker) {
         let Some(socket) = &self.socket else { return };
-        tracker.set_clock(super::redial::unix_seconds());
+        tracker.set_clock(unix_time().as_secs());
         for _ in 0..TURN {
             let Ok(length) = socket.try_recv(&mut self.buffer) else {
                 return;

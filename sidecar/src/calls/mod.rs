@@ -40,7 +40,7 @@ use self::connections::Connections;
 use self::passage::Passage;
 use self::voice::Voice;
 use crate::asterisk::config::HTTP_PORT;
-use crate::clock::now;
+use crate::clock::{now, unix_time};
 use crate::daemon::CoreView;
 use crate::health::Life;
 use crate::metrics::Metrics;
@@ -226,7 +226,7 @@ impl Keeper {
         if !is_active {
             self.connections.keep(|_| false);
         }
-        self.tracker.set_clock(redial::unix_seconds());
+        self.tracker.set_clock(unix_time().as_secs());
         self.tracker.on_office(now(), Office { is_active, epoch });
         self.is_active.send_if_modified(|before| {
             let is_new = *before != is_active;
@@ -245,7 +245,7 @@ impl Keeper {
         }
         let Some(life) = life else { return };
         if before != number {
-            self.tracker.set_clock(redial::unix_seconds());
+            self.tracker.set_clock(unix_time().as_secs());
             self.tracker.on_pbx_started(now());
         }
         let number = life.number;
@@ -354,7 +354,10 @@ impl Keeper {
                 Step::Probe(from, to) => self.connections.reach(from, to),
                 // The phone notices at its next keepalive instead.
                 Step::Reset(leg) => drop(self.voice.reset(&leg)),
-                Step::Record(records) => self.records = records,
+                Step::Record(records) => {
+                    self.records.extend(records);
+                    self.records.truncate(MAX_LEGS);
+                }
                 Step::Send(sent) if !sent.is_udp => self.connections.send(&sent),
                 Step::Send(sent) if self.is_in_pod => self.passage.send(&sent),
                 Step::Send(sent) => self.voice.say(&sent),

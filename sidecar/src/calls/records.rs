@@ -17,7 +17,12 @@ pub const DELAY: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "pbxha-records";
 /// Not the extension `h`, which Asterisk runs after a hangup.
 const NUMBERS: &str = "_[0-9A-Za-gi-z+*]!";
-const STEPS: [(&str, &str); 2] = [("Set", "CDR(userfield)=${PBXHA_RECORD}"), ("Answer", "")];
+/// CEL reads the channel's userfield, not the CDR's.
+const STEPS: [(&str, &str); 3] = [
+    ("Set", "CDR(userfield)=${PBXHA_RECORD}"),
+    ("Set", "CHANNEL(userfield)=${PBXHA_RECORD}"),
+    ("Answer", ""),
+];
 
 pub async fn write(ami: &Ami, record: &Record) -> Result<(), AmiError> {
     if !add_extension(ami, CONTEXT, NUMBERS, &STEPS).await? {

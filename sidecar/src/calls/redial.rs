@@ -1,11 +1,12 @@
 //! Has Asterisk call a phone whose call is taken over, and connect it with its partner or its station.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use pbx_calls::recovery::{Goal, PATIENCE, Redial, Shown};
 
 use crate::asterisk::ami::{Ami, AmiError, Response};
+use crate::clock::unix_time;
 
 /// Has an extension for each application. A channel that only runs an application, without a place in the dialplan, would end when its partner
 /// transfers it.
@@ -54,7 +55,7 @@ impl Dialler {
         // A new call may have come in between the promotion and the first redial.
         let since = *self
             .serves_since
-            .get_or_insert_with(|| unix_seconds().saturating_sub(1));
+            .get_or_insert_with(|| unix_time().as_secs().saturating_sub(1));
         let channel_id = redial.channel_id.as_deref().map(|id| unused_id(id, since));
         let wait = PATIENCE.as_millis().to_string();
         let mut headers = vec![
@@ -123,10 +124,7 @@ async fn dial_options(ami: &Ami, shown: Option<&Shown>) -> Result<String, AmiErr
 }
 
 fn new_domain() -> String {
-    format!(
-        "SIPFROMDOMAIN=pbx{}.invalid",
-        UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()
-    )
+    format!("SIPFROMDOMAIN=pbx{}.invalid", unix_time().as_millis())
 }
 
 /// Writes applications and their arguments into the running dialplan; false if Asterisk refuses.
@@ -151,10 +149,6 @@ pub async fn add_extension(
         }
     }
     Ok(true)
-}
-
-pub fn unix_seconds() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// Asterisk names its channels `[SYSTEM-]SECOND.COUNTER`, and refuses to dial under an ID that is taken. So an old ID from a second in which this

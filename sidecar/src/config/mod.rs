@@ -5,7 +5,6 @@
 mod doors;
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
 
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
@@ -14,6 +13,7 @@ use pbx_crds::{copied_folders, names, timing};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+use crate::clock::unix_time;
 use crate::host::plan::{Plan, plan as plan_host};
 use crate::kubernetes::parse_uid;
 use crate::kubernetes::ports::{self, SlicePort};
@@ -132,17 +132,7 @@ pub fn load(path: &Path, environment: &Environment) -> Result<Checked, ConfigErr
 
 /// A life for a sidecar without a record: above any earlier one, since clocks go forward.
 pub fn new_incarnation() -> Incarnation {
-    Incarnation(since_epoch().map_or(1, |since| since.as_nanos() as u64))
-}
-
-/// The wall clock, which may have been set back.
-pub fn wall_us() -> u64 {
-    since_epoch().map_or(0, |since| since.as_micros() as u64)
-}
-
-fn since_epoch() -> Option<Duration> {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.ok()
+    Incarnation((unix_time().as_nanos() as u64).max(1))
 }
 
 fn check(

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::asterisk::addresses::{Addresses, LOOK_AGAIN};
 use crate::clock::alarm;
 use crate::clock::boot_timer::BootTimer;
-use crate::clock::now;
+use crate::clock::{now, unix_time};
 use crate::config::{self, Checked};
 use crate::guard::{Driver, GuardLink, GuardNote, LinkEvent, Order, first_state, found};
 use crate::host::defence::Doubt;
@@ -170,7 +170,7 @@ impl Daemon {
     ) -> anyhow::Result<Self> {
         let settings = checked.settings;
         alarm::set_beat(settings.timing.calm_keepalive());
-        let started_us = records.begin_session(config::wall_us());
+        let started_us = records.begin_session(unix_time().as_micros() as u64);
         let network = Network::bind(
             &checked.links,
             &checked.keys,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use md5::{Digest as _, Md5};
 use pbx_crds::error_chain::chain;
@@ -15,6 +15,7 @@ use crate::asterisk::Configured;
 use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
 use crate::asterisk::ari::{Ari, AriError};
 use crate::asterisk::raw_text;
+use crate::clock::unix_time;
 
 /// The family of registrations in Asterisk's database.
 const FAMILY: &str = "registrar/contact";
@@ -255,8 +256,7 @@ fn id_of(aor: &str, uri: &str) -> String {
 }
 
 fn unix_now() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.map_or(0, |now| now.as_secs())
+    unix_time().as_secs()
 }
 
 fn lost() -> AmiError {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -14,7 +14,7 @@ use tokio::task::spawn_blocking;
 
 use super::file::{self, FlightStore, Header};
 use super::{Occasion, REST, Shot};
-use crate::clock::now;
+use crate::clock::{now, unix_time};
 use crate::config::Checked;
 
 /// The folder, beside the record.
@@ -176,8 +176,7 @@ impl Whose {
 /// Converts a boot time to wall-clock time by the clocks' current offset.
 fn unix_ns(at: BootTime) -> u64 {
     let ago = now().since(at);
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |since| since.saturating_sub(ago).as_nanos() as u64)
+    unix_time().saturating_sub(ago).as_nanos() as u64
 }
 
 fn stem(occasion: &Occasion, unix_ns: u64) -> String {

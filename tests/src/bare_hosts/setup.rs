@@ -314,7 +314,11 @@ fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
     output_of(overlay.arg(&root))?;
     let bound = bound_config(&root);
     make_folder(&bound)?;
-    for folder in ["run/asterisk", "var/log/asterisk", "var/lib/asterisk/cache"] {
+    for folder in [
+        "run/asterisk",
+        "var/log/asterisk/cel-custom",
+        "var/lib/asterisk/cache",
+    ] {
         make_folder(&root.join(folder))?;
     }
     let mut bind = Command::new("mount");
