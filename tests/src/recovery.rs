@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use pbx_crds::calls::CallsSpec;
+use rustix::process::Signal;
 
 use crate::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
 use crate::call::Call;
 use crate::care::wait_for_other;
+use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::conversations::{self, Conversations, Talk, endpoints, move_on};
 use crate::failover::cost::processor_time;
@@ -28,7 +30,10 @@ const LOOK: Duration = Duration::from_micros(200);
 const HEARD: Duration = Duration::from_millis(500);
 /// Number of concurrent two-party calls.
 pub const PAIRS: u16 = 50;
-const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\n";
+/// `dial7` has Asterisk place seven calls between two legs of the phone.
+const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\n\
+    exten => _dialZ!,1,Originate(PJSIP/100,exten,default,500,1,30,a)\n same => n,Goto(dial$[${EXTEN:4}-1],1)\n\
+    exten => dial0,1,Answer()\n same => n,Echo()\n";
 
 /// Three hosts with call recovery, and one phone to call.
 #[derive(Debug)]
@@ -69,6 +74,8 @@ pub struct Crowd {
 pub struct Many {
     /// Time from the kill to the recovery of each surviving call.
     pub back: Vec<Duration>,
+    /// Time from the kill until the last callee was back too.
+    pub all: Duration,
     /// Number of calls that the new active counts as recovered.
     pub counted: u32,
 }
@@ -147,7 +154,7 @@ impl Recovery {
         let calls = (0..count).map(|_| Call::begin(&path, address, PBX, "500"));
         let calls = calls.collect::<Result<Vec<Call>>>()?;
         self.wait_calls(count)?;
-        let killed_at = Instant::now();
+        let (asked, killed_at) = (self.phone.calls(), Instant::now());
         self.hosts.kill_asterisk(active)?;
         let moved = thread::scope(|scope| {
             let waiting = calls.into_iter().map(|mut call| {
@@ -161,6 +168,8 @@ impl Recovery {
             moved.flatten().flatten().collect::<Vec<_>>()
         });
         let (back, calls): (Vec<Duration>, Vec<Call>) = moved.into_iter().unzip();
+        self.wait_asked(asked + calls.len() as u32)?;
+        let all = killed_at.elapsed();
         let mut counted = None;
         let waited = wait_until("the calls to be counted", LOST_AFTER, || {
             let heir = self.hosts.actives().into_iter().next();
@@ -190,15 +199,57 @@ impl Recovery {
         );
         Ok(Many {
             back,
+            all,
             counted: counted.unwrap_or_default(),
         })
+    }
+
+    /// The time that an Asterisk needs to dial both legs of `count` calls without the relay. Like an heir, it has had no call before.
+    pub fn dial_directly(&self, count: u32) -> Result<Duration> {
+        let used = self.hosts.wait_whole(PATIENCE)?;
+        self.hosts.kill_asterisk(used)?;
+        wait_for_other(&self.hosts, used, PATIENCE)?;
+        let active = self.hosts.wait_whole(PATIENCE)?;
+        let ((path, address), asked, began) = (self.caller(), self.phone.calls(), Instant::now());
+        let order = Call::begin(&path, address, PBX, &format!("dial{count}"))?;
+        self.wait_asked(asked + 2 * count)?;
+        let took = began.elapsed();
+        order.hang_up()?;
+        self.wait_calls(count as usize)?;
+        self.hosts.console(active, "channel request hangup all")?;
+        self.wait_calls(0)?;
+        Ok(took)
+    }
+
+    /// Milliseconds from a kill to the promotion, right after ten new calls at 50 a second.
+    pub fn promotion(&self, has_mirror: bool) -> Result<f64> {
+        let (hosts, (path, address)) = (&self.hosts, self.caller());
+        let active = hosts.wait_whole(PATIENCE)?;
+        if !has_mirror {
+            hosts.console(active, "module unload res_hep_pjsip.so")?;
+        }
+        let (epoch, mut calls) = (hosts.report(active)?.epoch, Vec::new());
+        let asterisk = hosts.asterisk(active)?;
+        for _ in 0..10 {
+            calls.push(Call::begin(&path, address, PBX, "500")?);
+            thread::sleep(Duration::from_millis(20));
+        }
+        self.wait_calls(if has_mirror { calls.len() } else { 0 })?;
+        let killed_at = Moment::now();
+        asterisk.signal(Signal::KILL)?;
+        let promoted_at = hosts.wait_promotion(&[0, 1, 2], epoch, PATIENCE)?;
+        for mut call in calls.into_iter().filter(|_| has_mirror) {
+            call.wait_moved(LOST_AFTER)?;
+            call.hang_up()?;
+        }
+        self.wait_calls(0)?;
+        Ok(promoted_at.ms_since(killed_at))
     }
 
     /// [`PAIRS`] calls with sound; the role leaves the active.
     pub fn crowd(&self, end: End) -> Result<Crowd> {
         let active = self.hosts.wait_whole(PATIENCE)?;
-        let place = |client| self.hosts.host(self.hosts.count() + client);
-        let people = Conversations::start(PAIRS, place(0), place(1))?;
+        let people = self.people(PAIRS)?;
         let talks = people.begin()?;
         let count = talks.len();
         self.wait_calls(count)?;
@@ -222,8 +273,7 @@ impl Recovery {
     pub fn twice(&self) -> Result<usize> {
         let hosts = &self.hosts;
         let active = hosts.wait_whole(PATIENCE)?;
-        let people =
-            Conversations::start(20, hosts.host(hosts.count()), hosts.host(hosts.count() + 1))?;
+        let people = self.people(20)?;
         let mut talks = people.begin()?;
         let begun = talks.len();
         self.wait_calls(begun)?;
@@ -279,7 +329,7 @@ impl Recovery {
         self.hosts.crash(active)?;
         let moved = call
             .wait_moved(LOST_AFTER)
-            .and_then(|()| wait_until("the callee", LOST_AFTER, || Ok(self.phone.calls() > asked)));
+            .and_then(|()| self.wait_asked(asked + 1));
         let back = off_at.elapsed();
         self.hosts.boot(active)?;
         moved?;
@@ -296,8 +346,7 @@ impl Recovery {
                 .map(|index| hosts.sidecar(index)?.memory_kib("RssAnon"))
                 .sum::<Result<f64>>()
         };
-        let people =
-            Conversations::start(20, hosts.host(hosts.count()), hosts.host(hosts.count() + 1))?;
+        let people = self.people(20)?;
         let (mut talks, mut warm) = (people.begin()?, 0.0);
         let begun = talks.len();
         for kill in 1..=24 {
@@ -321,6 +370,16 @@ impl Recovery {
         talks.into_iter().try_for_each(|talk| talk.end(true))?;
         self.wait_calls(0)?;
         Ok(leftovers)
+    }
+
+    fn people(&self, pairs: u16) -> Result<Conversations> {
+        let place = |client| self.hosts.host(self.hosts.count() + client);
+        Conversations::start(pairs, place(0), place(1))
+    }
+
+    /// Waits until the phone has answered `total` INVITEs.
+    fn wait_asked(&self, total: u32) -> Result<()> {
+        wait_until("the callee", LOST_AFTER, || Ok(self.phone.calls() >= total))
     }
 
     fn caller(&self) -> (PathBuf, std::net::Ipv4Addr) {

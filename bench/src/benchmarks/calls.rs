@@ -7,12 +7,12 @@ use clap::Args;
 use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{End, Recovery};
 
-use super::measured::{Definition, Measured, count, figure};
+use super::measured::{Definition, Measured, Values, chosen, count, figure};
 use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 18] = [
+const FIGURES: [Definition; 24] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -42,6 +42,18 @@ const FIGURES: [Definition; 18] = [
         "… until the last of them went on",
         "ms",
         Goal::None,
+    ),
+    figure(
+        "calls.hundred.direct_ms",
+        "… Asterisk dials as many legs without the relay",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.hundred.ratio",
+        "… the one divided by the other",
+        "×",
+        Goal::Median(1.3),
     ),
     figure(
         "calls.planned.cut",
@@ -92,6 +104,24 @@ const FIGURES: [Definition; 18] = [
         Goal::Max(0.0),
     ),
     figure(
+        "calls.failover.with_ms",
+        "ten new calls, `kill -9` → promoted",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.failover.without_ms",
+        "… without copies of SIP messages, and so without recovery",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.failover.ratio",
+        "… the one divided by the other",
+        "×",
+        Goal::Median(1.1),
+    ),
+    figure(
         "calls.leak.cut",
         "24 kills in a row under 20 calls with sound: calls cut",
         "calls",
@@ -121,6 +151,12 @@ const FIGURES: [Definition; 18] = [
         "ms",
         Goal::None,
     ),
+    figure(
+        "calls.thousand.ratio",
+        "… time for each call, divided by that with 100 calls",
+        "×",
+        Goal::Median(1.25),
+    ),
 ];
 
 /// Command-line options.
@@ -128,7 +164,10 @@ const FIGURES: [Definition; 18] = [
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    /// Single calls
+    /// Only these groups
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Single calls, and failovers with and without copies
     #[arg(long, default_value_t = 20)]
     runs: usize,
     /// Runs with a hundred calls
@@ -142,66 +181,112 @@ pub(crate) struct Arguments {
     long: usize,
 }
 
+/// A name, the number of runs, and one run.
+type Group = (
+    &'static str,
+    fn(&Arguments) -> usize,
+    fn(&mut Recovery) -> Result<Values>,
+);
+
+const GROUPS: [Group; 9] = [
+    ("one", |asked| asked.runs, one),
+    ("hundred", |asked| asked.hundreds, hundred),
+    ("planned", |asked| asked.planned, planned),
+    ("node_off", |asked| 3 * asked.long, node_off),
+    ("twice", |asked| 3 * asked.long, twice),
+    ("cost", |asked| asked.long, cost),
+    ("failover", |asked| asked.runs, failover),
+    ("leak", |asked| asked.long, leak),
+    ("thousand", |asked| asked.long, thousand),
+];
+
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
     let mut recovery = Recovery::start(HOSTS)?;
     let mut measured = Measured::default();
-    measured.repeat(&FIGURES, "calls.one.", arguments.runs, || {
-        let one = recovery.one()?;
-        Ok(vec![
-            ("calls.one.back_ms", ms(one.back)),
-            ("calls.one.pause_ms", ms(one.pause)),
-        ])
-    });
-    measured.repeat(&FIGURES, "calls.hundred.", arguments.hundreds, || {
-        let [lost, half, all] = many(&recovery, 100)?;
-        Ok(vec![
-            ("calls.hundred.lost", lost),
-            ("calls.hundred.half_ms", half),
-            ("calls.hundred.all_ms", all),
-        ])
-    });
-    measured.repeat(&FIGURES, "calls.planned.", arguments.planned, || {
-        let (killed, moved) = (recovery.crowd(End::Kill)?, recovery.crowd(End::Move)?);
-        let (pause, beside) = (ms(moved.pause), ms(killed.pause));
-        Ok(vec![
-            ("calls.planned.cut", count(moved.cut)),
-            ("calls.planned.pause_ms", pause),
-            ("calls.planned.killed_ms", beside),
-            ("calls.planned.ratio", pause / beside),
-        ])
-    });
-    measured.repeat(&FIGURES, "calls.node_off.", 3 * arguments.long, || {
-        Ok(vec![("calls.node_off.back_ms", ms(recovery.power_off()?))])
-    });
-    measured.repeat(&FIGURES, "calls.twice.", 3 * arguments.long, || {
-        Ok(vec![("calls.twice.cut", count(recovery.twice()?))])
-    });
-    measured.repeat(&FIGURES, "calls.cost.", arguments.long, || {
-        let (share, dropped) = recovery.cost()?;
-        Ok(vec![
-            ("calls.cost.cpu", share * 100.0),
-            ("calls.cost.dropped", dropped),
-        ])
-    });
-    measured.repeat(&FIGURES, "calls.leak.", arguments.long, || {
-        let left = recovery.again_and_again()?;
-        Ok(vec![
-            ("calls.leak.cut", count(left.cut)),
-            ("calls.leak.channels", left.strays),
-            ("calls.leak.kib", left.grown_kib),
-        ])
-    });
-    measured.repeat(&FIGURES, "calls.thousand.", arguments.long, || {
-        let [lost, _, all] = many(&recovery, 1000)?;
-        Ok(vec![
-            ("calls.thousand.lost", lost),
-            ("calls.thousand.all_ms", all),
-        ])
-    });
+    for (name, runs, measure) in groups {
+        measured.repeat(&FIGURES, &format!("calls.{name}."), runs(arguments), || {
+            measure(&mut recovery)
+        });
+    }
     arguments
         .output
         .publish("calls", &measured.figures(&FIGURES))
+}
+
+fn one(recovery: &mut Recovery) -> Result<Values> {
+    let one = recovery.one()?;
+    Ok(vec![
+        ("calls.one.back_ms", ms(one.back)),
+        ("calls.one.pause_ms", ms(one.pause)),
+    ])
+}
+
+fn hundred(recovery: &mut Recovery) -> Result<Values> {
+    let [lost, half, all] = many(recovery, 100)?;
+    let direct = ms(recovery.dial_directly(100)?);
+    Ok(vec![
+        ("calls.hundred.lost", lost),
+        ("calls.hundred.half_ms", half),
+        ("calls.hundred.all_ms", all),
+        ("calls.hundred.direct_ms", direct),
+        ("calls.hundred.ratio", all / direct),
+    ])
+}
+
+fn planned(recovery: &mut Recovery) -> Result<Values> {
+    let (killed, moved) = (recovery.crowd(End::Kill)?, recovery.crowd(End::Move)?);
+    let (pause, beside) = (ms(moved.pause), ms(killed.pause));
+    Ok(vec![
+        ("calls.planned.cut", count(moved.cut)),
+        ("calls.planned.pause_ms", pause),
+        ("calls.planned.killed_ms", beside),
+        ("calls.planned.ratio", pause / beside),
+    ])
+}
+
+fn node_off(recovery: &mut Recovery) -> Result<Values> {
+    Ok(vec![("calls.node_off.back_ms", ms(recovery.power_off()?))])
+}
+
+fn twice(recovery: &mut Recovery) -> Result<Values> {
+    Ok(vec![("calls.twice.cut", count(recovery.twice()?))])
+}
+
+fn cost(recovery: &mut Recovery) -> Result<Values> {
+    let (share, dropped) = recovery.cost()?;
+    Ok(vec![
+        ("calls.cost.cpu", share * 100.0),
+        ("calls.cost.dropped", dropped),
+    ])
+}
+
+fn failover(recovery: &mut Recovery) -> Result<Values> {
+    let (with, without) = (recovery.promotion(true)?, recovery.promotion(false)?);
+    Ok(vec![
+        ("calls.failover.with_ms", with),
+        ("calls.failover.without_ms", without),
+        ("calls.failover.ratio", with / without),
+    ])
+}
+
+fn leak(recovery: &mut Recovery) -> Result<Values> {
+    let left = recovery.again_and_again()?;
+    Ok(vec![
+        ("calls.leak.cut", count(left.cut)),
+        ("calls.leak.channels", left.strays),
+        ("calls.leak.kib", left.grown_kib),
+    ])
+}
+
+fn thousand(recovery: &mut Recovery) -> Result<Values> {
+    let ([.., hundred], [lost, _, all]) = (many(recovery, 100)?, many(recovery, 1000)?);
+    Ok(vec![
+        ("calls.thousand.lost", lost),
+        ("calls.thousand.all_ms", all),
+        ("calls.thousand.ratio", all / 10.0 / hundred),
+    ])
 }
 
 /// The calls that were lost, and the milliseconds until half and until all of the others went on.
@@ -210,9 +295,8 @@ fn many(recovery: &Recovery, calls: usize) -> Result<[f64; 3]> {
     let mut back = many.back;
     back.sort();
     let lost = calls - back.len().min(many.counted as usize);
-    let [half, all] =
-        [back.get(back.len() / 2), back.last()].map(|took| took.copied().map_or(f64::NAN, ms));
-    Ok([count(lost), half, all])
+    let half = back.get(back.len() / 2).copied().map_or(f64::NAN, ms);
+    Ok([count(lost), half, ms(many.all)])
 }
 
 fn ms(duration: Duration) -> f64 {
