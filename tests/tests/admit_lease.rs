@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
+use anyhow::ensure;
 use pbx_tests::cluster::Cluster;
 use pbx_tests::office::{NAME, NAMESPACE};
 use serde_json::{Value, json};
@@ -120,6 +121,27 @@ fn a_lease_is_stored_read_and_refused_as_the_protocol_assumes() {
         version(&renewed),
         "what was refused changed nothing"
     );
+}
+
+#[test]
+fn another_api_server_shows_each_answered_write_and_refuses_the_version_before_it() {
+    let cluster = &office().cluster;
+    let lease = Lease::create(cluster);
+    let compared = cluster.with_second_apiserver(|second| {
+        let there = |verb, more: &[&str]| cluster.kubectl(&[&[second, verb, "lease", Lease::NAME, "-n", NAMESPACE], more].concat());
+        let mut before = lease.read();
+        for turn in 1..=5 {
+            let written = lease.patch(&json!({"spec": {"leaseTransitions": turn}}))?;
+            let read = there("get", &["-o=jsonpath={.metadata.resourceVersion}"])?;
+            ensure!(read == version(&written), "{read} was read after {written}");
+            let late = json!({"metadata": {"resourceVersion": version(&before)}, "spec": {"holderIdentity": "rival"}});
+            let answer = there("patch", &["--type=merge", "-p", &late.to_string()]);
+            ensure!(format!("{answer:?}").contains("Conflict"), "{answer:?}");
+            before = written;
+        }
+        Ok(())
+    });
+    compared.unwrap();
 }
 
 /// A uid in a status patch is not enforced, so the operator makes its writes conditional on `resourceVersion`.

@@ -11,12 +11,13 @@ use super::process;
 
 const ETCD_URL: &str = "http://127.0.0.1:2379";
 const ETCD_PEER_URL: &str = "http://127.0.0.1:2380";
-const API_TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const API_TIMEOUT: Duration = Duration::from_secs(90);
 /// A node is declared dead after this long without a heartbeat (Kubernetes' default is 50 s).
 const NODE_GRACE: &str = "15s";
 
 pub(super) const ETCD: &str = "etcd";
 pub(super) const API_SERVER: &str = "apiserver";
+pub(super) const SECOND_API_SERVER: &str = "apiserver-2";
 pub(super) const CONTROLLERS: &str = "controller-manager";
 pub(super) const SCHEDULER: &str = "scheduler";
 
@@ -29,6 +30,19 @@ pub(super) fn start_api(layout: &Layout, kube: &Path) -> Result<()> {
     std::fs::write(&policy, include_str!("../../assets/cluster/audit.yaml"))
         .with_context(|| format!("write {}", policy.display()))?;
     process::start(&layout.log(), API_SERVER, &api_server(layout, kube))
+}
+
+/// Starts another API server on the same etcd, and returns its URL at once. It stays out of the Service `kubernetes`, so no pod uses it.
+pub(super) fn start_second_api(layout: &Layout, kube: &Path) -> Result<String> {
+    let mut command = api_server(layout, kube);
+    command.retain(|flag| !flag.starts_with("--audit-"));
+    command.extend([
+        format!("--bind-address={CONTROL_PLANE}"),
+        "--secure-port=6444".into(),
+        "--endpoint-reconciler-type=none".into(),
+    ]);
+    process::start(&layout.log(), SECOND_API_SERVER, &command)?;
+    Ok(format!("https://{CONTROL_PLANE}:6444"))
 }
 
 /// Starts controllers and scheduler.

@@ -204,6 +204,23 @@ impl Cluster {
         control_plane::start_controllers(&self.layout, &self.kube)
     }
 
+    /// Runs `work` beside a second API server, with the kubectl option that selects that server.
+    pub fn with_second_apiserver<T>(&self, work: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+        let server = format!(
+            "--server={}",
+            control_plane::start_second_api(&self.layout, &self.kube)?
+        );
+        let is_ready = || Ok(self.kubectl(&[&server, "get", "--raw=/readyz"]).is_ok());
+        let done = wait_until(
+            "the second API server",
+            control_plane::API_TIMEOUT,
+            is_ready,
+        )
+        .and_then(|()| work(&server));
+        process::kill(&self.layout.log(), control_plane::SECOND_API_SERVER)?;
+        done
+    }
+
     /// Whether the API server's process runs.
     pub fn is_apiserver_running(&self) -> bool {
         process::running(&self.layout.log(), control_plane::API_SERVER).is_some()
