@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::certificate::{SelfSigned, self_signed};
-use pbx_tests::clients::{Subscriber, node, python, said};
+use pbx_tests::clients::{Subscriber, asset, node, python, said};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::doors::crowd::effects::failover_ms;
 use pbx_tests::linux_ha;
+use pbx_tests::packages::{self, ORIGINALS};
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -87,6 +88,80 @@ fn a_crowd_that_never_reads_slows_no_failover_and_costs_little() {
         assert!(crowd.wait().unwrap().success());
     }
     assert_eq!(hosts.actives(), [third]);
+}
+
+/// The folder that an environment variable names.
+fn checkout(variable: &str) -> String {
+    packages::ensure(&[ORIGINALS]).unwrap();
+    std::env::var(variable).unwrap_or_else(|_| panic!("set {variable} as CONTRIBUTING.md says"))
+}
+
+#[test]
+#[ignore = "needs a checkout: see CONTRIBUTING.md"]
+fn fluentd_itself_gets_each_chunk_acknowledged() {
+    let program = format!("{}/bin/fluentd", checkout("FLUENTD"));
+    let hosts = BareHosts::start("fluentd", 3).unwrap();
+    let mut fluentd = hosts
+        .host(hosts.wait_whole(PATIENCE).unwrap())
+        .command("timeout");
+    fluentd
+        .args(["12", "ruby", &program, "--no-supervisor", "-vv", "-c"])
+        .arg(asset("fluentd.conf"));
+    let output = fluentd.output().unwrap();
+    let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        log.matches("chunk purged").count() >= 3
+            && !log.contains("regard it as unavailable")
+            && !log.contains("are different"),
+        "{log}"
+    );
+}
+
+#[test]
+#[ignore = "needs a checkout: see CONTRIBUTING.md"]
+fn sysadms_qt_client_logs_in_and_gets_each_kind_of_event() {
+    let core = format!("{}/src-qt5/Core", checkout("SYSADM_CLIENT"));
+    let folder = concat!(env!("CARGO_TARGET_TMPDIR"), "/sysadm");
+    let project = format!(
+        "QT = core concurrent websockets\nLIBS += -lcrypto\nINCLUDEPATH += {core}\nHEADERS = {core}/sysadm-client.h\nSOURCES = {core}/sysadm-client.cpp {}\n",
+        asset("sysadm_qt.cpp").display()
+    );
+    std::fs::create_dir_all(folder).unwrap();
+    std::fs::write(format!("{folder}/client.pro"), project).unwrap();
+    output_of(
+        Command::new("sh")
+            .args(["-c", "qmake && make"])
+            .current_dir(folder),
+    )
+    .unwrap();
+
+    let hosts = BareHosts::start("sysadm", 3).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let host = hosts.host(active);
+    let files = self_signed(&hosts.folder(active), host.address.into()).unwrap();
+    let mut tls = end_tls(&hosts, active, 12150, &files);
+    assert_eq!(post(&hosts, active, "switchover", Some(TOKEN), "").0, 202);
+    hosts.wait_whole(PATIENCE).unwrap();
+    let [refused, told] = ["wrong", TOKEN].map(|password| {
+        said(host.command(&format!("{folder}/client")).args([
+            &host.address.to_string(),
+            password,
+            "3",
+        ]))
+    });
+    tls.kill().unwrap();
+    tls.wait().unwrap();
+    assert_eq!(refused.unwrap(), ["refused"]);
+    let told = told.unwrap();
+    for line in [
+        "authorized",
+        "priority 0",
+        "dispatcher",
+        "life-preserver",
+        "system-state",
+    ] {
+        assert!(told.contains(&line.into()), "no {line} in {told:?}");
+    }
 }
 
 fn start_crowd(hosts: &BareHosts, index: usize, count: u32) -> Child {
