@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pbx_tests::office::{NAMESPACE, apply, remove};
 use pbx_tests::scenario::blocked::{Harm, Lost, heartbeats_alone};
 use pbx_tests::scenario::resize::resize;
 use pbx_tests::scenario::{kills, nodes};
@@ -32,6 +33,34 @@ fn two_nodes_become_three_and_two_again_while_they_serve() {
     assert_eq!((fewer.dual, fewer.moves), (0, moves), "{fewer:?}");
     assert!(fewer.gap_ms <= BUSY_PROXY_MS, "{fewer:?}");
     kills::kill_asterisk(office()).unwrap();
+}
+
+/// Five pods share three machines, so two of them may be gone at once.
+#[test]
+#[ignore = "at a limit: see CONTRIBUTING.md"]
+fn one_of_five_nodes_gets_its_seat_back_after_an_eviction() {
+    let office = office();
+    // Two nodes cannot be resized to five.
+    remove(&office.cluster).unwrap();
+    let five =
+        include_str!("../../examples/office.yaml").replace("\nspec:\n", "\nspec:\n  nodes: 5\n");
+    office
+        .cluster
+        .apply_text(&["--namespace", NAMESPACE], &five)
+        .unwrap();
+    let all_ready = || {
+        office
+            .watcher
+            .wait_until("five nodes", Duration::from_mins(2), |view| {
+                view.status.ready.as_deref() == Some("4/4")
+            })
+    };
+    let returned = all_ready()
+        .and_then(|_| nodes::return_after_eviction(office))
+        .and_then(|()| kills::kill_asterisk(office));
+    remove(&office.cluster).unwrap();
+    apply(&office.cluster).unwrap();
+    returned.unwrap();
 }
 
 #[test]
