@@ -239,14 +239,16 @@ fn linphone_keeps_an_encrypted_call_when_asterisk_dies_and_when_its_machine_does
 }
 
 #[test]
-fn a_call_through_the_service_goes_on_at_the_other_pod() {
+fn calls_through_the_service_go_on_at_the_other_pod() {
     const NAMESPACE: &str = "pbx-calls";
     let cluster = &office().cluster;
     remove_namespace(cluster, NAMESPACE).unwrap();
     create_namespace(cluster, NAMESPACE).unwrap();
     let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
-    let example = include_str!("../../examples/office.yaml")
-        .replace("\nspec:\n", "\nspec:\n  calls: {recover: true}\n");
+    let example = include_str!("../../examples/office.yaml").replace(
+        "\nspec:\n",
+        "\nspec:\n  calls: {recover: true}\n  network: {service: {type: LoadBalancer}}\n",
+    );
     cluster
         .apply_text(&["--namespace", NAMESPACE], &example)
         .unwrap();
@@ -266,24 +268,56 @@ fn a_call_through_the_service_goes_on_at_the_other_pod() {
             "get",
             "service",
             NAME,
-            "--output=jsonpath={.spec.clusterIP}",
+            "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
         ])
         .unwrap();
-    // A phone in the pods' network: kube-proxy leaves its source address as it is.
-    let place = office().active_pod().unwrap().network_namespace();
+    let (service, node_port) = service.split_once(' ').unwrap();
     let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
-    let mut call =
-        Call::begin_talk(&place, office().serving_address().unwrap(), service, "100").unwrap();
-    wait_until("the echo", SOON, || Ok(call.take_pause().is_some())).unwrap();
+    let node_port = SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
+    let pod = (
+        office().active_pod().unwrap().network_namespace(),
+        office().serving_address().unwrap(),
+    );
+    let other = *cluster
+        .nodes()
+        .iter()
+        .find(|node| **node != active.node)
+        .unwrap();
+    let machine = (cluster.netns_of_node(other), cluster.address_of(other));
+    let mut calls = [
+        ("from a pod", &pod, service),
+        (
+            "from a node, whose source port kube-proxy changes",
+            &machine,
+            service,
+        ),
+        (
+            "to the node port, as a load balancer passes it on",
+            &machine,
+            node_port,
+        ),
+    ]
+    .map(|(way, (place, address), target)| {
+        let call = Call::begin_talk(place, *address, target, "100").expect(way);
+        wait_until("the echo", SOON, || Ok(call.take_pause().is_some())).expect(way);
+        (way, call)
+    });
     std::thread::sleep(Duration::from_millis(500));
     active.processes_of("asterisk").unwrap()[0]
         .signal(Signal::KILL)
         .unwrap();
-    call.wait_moved(SOON).unwrap();
+    for (way, call) in &mut calls {
+        call.wait_moved(SOON).expect(way);
+    }
     std::thread::sleep(Duration::from_secs(2));
-    let pause = call.take_pause().unwrap();
-    println!("the sound paused for {pause:?}");
-    assert!(pause < Duration::from_secs(2), "the echo has not come back");
-    call.hang_up().unwrap();
+    for (way, call) in calls {
+        let pause = call.take_pause().unwrap();
+        println!("{way}: the sound paused for {pause:?}");
+        assert!(
+            pause < Duration::from_secs(2),
+            "{way}: the echo has not come back"
+        );
+        call.hang_up().expect(way);
+    }
     remove_namespace(cluster, NAMESPACE).unwrap();
 }
