@@ -8,6 +8,7 @@ use pbx_tests::ami::fanout::{self, Load};
 use pbx_tests::ami::{DIRECT, Door, HUB, Stand, abuse, crash, ping};
 use pbx_tests::measure::{Figure, Goal};
 
+use super::Subject;
 use super::measured::chosen;
 use super::output::Output;
 
@@ -30,9 +31,8 @@ const NAMES: [&str; 7] = [
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    /// Measure the first release instead of the working tree, for a comparison on the same machine
-    #[arg(long, conflicts_with = "docs")]
-    first_release: bool,
+    #[command(flatten)]
+    subject: Subject,
     /// This figure only, such as ami.ping; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -49,9 +49,7 @@ pub(crate) struct Arguments {
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    if arguments.first_release {
-        pbx_tests::images::use_first_release();
-    }
+    arguments.subject.select();
     let names = chosen(&NAMES, &arguments.only, |name| name)?;
     let mut stand = Stand::start("amibench")?;
     let mut figures = Vec::new();

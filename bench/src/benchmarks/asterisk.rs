@@ -12,6 +12,7 @@ use pbx_tests::care::load::Carried;
 use pbx_tests::care::{Hang, drain_floating, floating_settings, hang, reload, settings};
 use pbx_tests::office;
 
+use super::Subject;
 use super::asterisk_rows::ROWS;
 use super::measured::{Measured, Values, chosen, earlier, together};
 use super::output::Output;
@@ -26,9 +27,8 @@ const MOST_FAILURES: usize = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
-    /// Measure the first release instead of the working tree, for a comparison on the same machine
-    #[arg(long, conflicts_with = "docs")]
-    first_release: bool,
+    #[command(flatten)]
+    subject: Subject,
     /// Run this group only: hung, drain, reload, or on the cluster `pod_drain`, `pod_reload`, upgrade; may be repeated
     #[arg(long)]
     only: Vec<String>,
@@ -103,9 +103,7 @@ const GROUPS: [Group; 6] = [
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    if arguments.first_release {
-        pbx_tests::images::use_first_release();
-    }
+    arguments.subject.select();
     let groups = chosen(&GROUPS, &arguments.only, |group| group.name)?;
     let earlier = earlier(&arguments.with)?;
     let end = Instant::now() + Duration::from_secs(arguments.limit * 60);

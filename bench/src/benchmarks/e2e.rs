@@ -8,6 +8,7 @@ use clap::Args;
 use pbx_tests::images::Profile;
 use pbx_tests::office::{Office, ready_from};
 
+use super::Subject;
 use super::figures::FIGURES;
 use super::groups::{GROUPS, Group};
 use super::measured::{Measured, earlier, together};
@@ -21,6 +22,8 @@ const MOST_FAILURES: usize = 3;
 pub(crate) struct Arguments {
     #[command(flatten)]
     output: Output,
+    #[command(flatten)]
+    subject: Subject,
     /// Run this group only, such as kill or steady; may be repeated, and an unknown name lists the valid ones
     #[arg(long)]
     only: Vec<String>,
@@ -40,6 +43,7 @@ pub(crate) struct Arguments {
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    arguments.subject.select();
     let groups = chosen(&arguments.only)?;
     let earlier = earlier(&arguments.with)?;
     let profile = Profile::measured(arguments.release);

@@ -1,7 +1,7 @@
 //! `cargo xtask bench`: measured figures, as a table and as JSON.
 
 use anyhow::{Context, Result};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use pbx_tests::cluster::Cluster;
 
 mod ami;
@@ -41,6 +41,22 @@ pub(crate) enum Command {
     Latency(latency::Arguments),
     /// pbx-ha on bare hosts against keepalived, in turns, under the same faults (needs root, keepalived and nft; ends within 30 minutes)
     Failover(failover::Arguments),
+}
+
+/// The programs that a benchmark measures.
+#[derive(Args)]
+struct Subject {
+    /// Measure the first release instead of the working tree, for a comparison on the same machine
+    #[arg(long, conflicts_with = "docs")]
+    first_release: bool,
+}
+
+impl Subject {
+    fn select(&self) {
+        if self.first_release {
+            pbx_tests::images::use_first_release();
+        }
+    }
 }
 
 /// Carries out one command.

@@ -21,7 +21,7 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{Profile, build_first_release, build_programs};
+use crate::images::{Profile, build_first_release, build_programs, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::packages;
 use crate::progress::{output_of, tail};
@@ -116,7 +116,11 @@ impl BareSettings {
             has_ami_hub: true,
             files: Vec::new(),
             profile: Profile::Local,
-            release: Release::Present,
+            release: if uses_first_release() {
+                Release::First
+            } else {
+                Release::Present
+            },
         }
     }
 }

@@ -80,9 +80,14 @@ pub fn use_first_release() {
     USES_FIRST_RELEASE.store(true, Ordering::Relaxed);
 }
 
+/// Whether [`use_first_release`] was called.
+pub fn uses_first_release() -> bool {
+    USES_FIRST_RELEASE.load(Ordering::Relaxed)
+}
+
 /// The sources that the programs are compiled from.
 pub fn sources() -> Result<PathBuf> {
-    if USES_FIRST_RELEASE.load(Ordering::Relaxed) {
+    if uses_first_release() {
         return Ok(target_folder()?.join("first-release/sources"));
     }
     Ok(REPOSITORY.into())
@@ -109,7 +114,7 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 
 /// Compiles operator, sidecar and guard, and returns the folder that holds them: static programs, which run on the machine as well.
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
-    if USES_FIRST_RELEASE.load(Ordering::Relaxed) {
+    if uses_first_release() {
         return build_first_release(profile);
     }
     let target = target_folder()?;
