@@ -236,7 +236,7 @@ fn session_timers_go_on_whichever_side_refreshes() {
     bob.wait_hears(true).unwrap();
     stage.wait_known(1);
     stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
-    call.wait_moved(AT_ONCE).unwrap();
+    call.wait_moved(DECIDED).unwrap();
     bob.wait_hears(true).unwrap();
     let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
     while begun_at.elapsed() < LONG {

@@ -20,6 +20,8 @@ const TOLD_PANICS: usize = 6;
 const PANIC_LINES: usize = 40;
 /// The approximate disk space needed for test binaries, images, Kubernetes and its containers. With less, whichever step runs last fails.
 const WANTED_FREE_BYTES: u64 = 12 << 30;
+/// This test waits for minutes on hosts of its own. It runs beside the first files, `admit_*`, which judge no times.
+const IDLE_TEST: &str = "session_timers_go_on";
 
 /// Running counts of passed and failed checks.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -77,12 +79,33 @@ pub(crate) fn on_cluster(tally: &mut Tally) -> Result<()> {
     tally.check("A local Kubernetes with pbx-ha", "1 to 10 minutes", || {
         ready().map(drop)
     });
-    // Run serially: many tests assert millisecond timings, and two at once drive two CPUs to a load of seven.
-    tally.cargo(
-        "End to end on Kubernetes and bare hosts",
-        "45 minutes",
-        &selection(&all, &["--no-fail-fast", "--", "--test-threads=1"]),
-    );
+    let mut beside = Tally::default();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            beside.cargo(
+                "Session timers",
+                "3 minutes",
+                &selection(&all, &["--", IDLE_TEST]),
+            );
+        });
+        // Run serially: many tests assert millisecond timings, and two at once drive two CPUs to a load of seven.
+        tally.cargo(
+            "End to end on Kubernetes and bare hosts",
+            "40 minutes",
+            &selection(
+                &all,
+                &[
+                    "--no-fail-fast",
+                    "--",
+                    "--test-threads=1",
+                    "--skip",
+                    IDLE_TEST,
+                ],
+            ),
+        );
+    });
+    tally.passed += beside.passed;
+    tally.failed += beside.failed;
     tally.cargo(
         "Configuration files, as Asterisk reads them",
         "5 s",
