@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# README's first command on a fresh machine: a new Debian 12 with git, Rust and Go of this machine, and nothing else, in a mount
+# README's first command on a fresh machine: a new Debian 12 with git, Rust, and micromamba or Go of this machine, and nothing else, in a mount
 # namespace of its own. Runs the demo twice, without and with caches, and leaves its figures beside the folder.
 #
 #     tests/fresh_machine.sh /var/tmp/fresh      # as root; 18 minutes on two cores, 15 GB; no other cluster may run
@@ -19,7 +19,7 @@ if [ "${1-}" = inside ]; then
     export PATH=/usr/local/go/bin:/root/.cargo/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
     cd /root/pbx-ha
     trap 'cargo xtask cluster down' EXIT
-    cargo xtask demo --json /demo_fresh.json
+    time cargo xtask demo --json /demo_fresh.json
     cargo xtask cluster down
     cargo xtask demo --json /demo_cached.json
     exit
@@ -38,7 +38,11 @@ mirror=$(cat /etc/apt/sources.list /etc/apt/sources.list.d/* 2> /dev/null |
 echo "Debian 12 into $root (a minute)"
 debootstrap --variant=minbase --include=$packages bookworm "$root" "${mirror:?add a source of Debian packages to /etc/apt/sources.list}" > "$root.debootstrap.log"
 mkdir -p "$root/root/.cargo"
-cp -a "$(go env GOROOT)" "$root/usr/local/go"
+if micromamba=$(command -v micromamba); then
+    cp "$micromamba" "$root/usr/local/bin/"
+else
+    cp -a "$(go env GOROOT)" "$root/usr/local/go"
+fi
 cp -a "${RUSTUP_HOME:-$HOME/.rustup}" "$root/root/.rustup"
 cp -a "${CARGO_HOME:-$HOME/.cargo}/bin" "$root/root/.cargo/bin"
 cp /etc/resolv.conf /etc/hosts "$root/etc/"
