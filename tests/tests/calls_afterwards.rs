@@ -191,6 +191,48 @@ fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_get_no_
 }
 
 #[test]
+fn a_call_with_direct_media_can_be_held_and_ended_after_two_failovers() {
+    let stage = Stage::start("direct", "direct_media=yes\n");
+    let [alice, bob, _] = &stage.phones;
+    let bobs_media = format!(
+        "c=IN IP4 {}",
+        stage.hosts.host(stage.hosts.count() + 1).address
+    );
+    talk(alice, bob, "101");
+    alice.wait_said(&bobs_media, 0).unwrap();
+    for _ in 0..2 {
+        let mark = alice.mark().unwrap();
+        stage.fail_over(1);
+        alice.wait_said(&bobs_media, mark).unwrap();
+        wait_talk([alice, bob]);
+    }
+    alice.ask("hold").unwrap();
+    alice.wait_hears(false).unwrap();
+    alice.ask("resume").unwrap();
+    wait_talk([alice, bob]);
+    stage.end(bob, alice);
+}
+
+#[test]
+fn an_asterisk_without_the_modules_for_copies_serves_and_is_reported_once() {
+    let modules = "[modules]\nautoload=yes\nnoload=res_hep_pjsip.so\n";
+    let hosts = BareHosts::start_with(BareSettings {
+        files: vec![("modules.conf".into(), modules.into())],
+        ..BareSettings::plain("nohep", 3)
+    })
+    .unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let log = hosts.folder(active).join("sidecar.log");
+    wait_until("one warning", DECIDED, || {
+        Ok(std::fs::read_to_string(&log)?
+            .matches("calls are not tracked")
+            .count()
+            == 1)
+    })
+    .unwrap();
+}
+
+#[test]
 fn keys_told_in_the_sound_of_a_call_that_was_taken_over_reach_the_other_phone() {
     let stage = Stage::start("keys", "dtmf_mode=rfc4733\n");
     let [alice, bob, _] = &stage.phones;

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::records;
-use super::redial::Dialler;
+use super::redial::{Dialler, is_done};
 use super::whereabouts::{self, Whereabouts};
 use crate::asterisk::Configured;
 use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
@@ -68,6 +68,7 @@ pub async fn listen(
         whereabouts: Whereabouts::default(),
         call_ids: BTreeMap::new(),
         records: Vec::new(),
+        has_checked_module: false,
     };
     loop {
         let Err(error) = shell.session().await;
@@ -86,6 +87,7 @@ struct Shell<'a> {
     whereabouts: Whereabouts,
     /// Not written yet.
     records: Vec<Record>,
+    has_checked_module: bool,
     /// By channel.
     call_ids: BTreeMap<Box<str>, Box<str>>,
 }
@@ -101,6 +103,17 @@ impl Shell<'_> {
         };
         let ami = self.configured.connect(DEADLINE, Some(wanted)).await?;
         ami.fully_booted().await?;
+        if !self.has_checked_module
+            && !is_done(
+                ami.action("ModuleCheck", &[("Module", "res_hep_pjsip")])
+                    .await,
+            )?
+        {
+            tracing::warn!(
+                "calls are not tracked, so a failover neither recovers nor ends them: let modules.conf load res_hep.so and res_hep_pjsip.so"
+            );
+        }
+        self.has_checked_module = true;
         for event in wanted_events {
             let filter = format!("^Event: {event}[[:space:]]");
             ami.action("Filter", &[("Operation", "Add"), ("Filter", &filter)])
