@@ -204,7 +204,7 @@ fn a_call_over_ipv6_goes_on_and_its_two_records_share_the_linkedid() {
         .next()
         .unwrap();
     assert!(
-        second.contains(&format!("\"{linkedid}")),
+        second.contains(&format!("\"{linkedid}-pbxha\"")),
         "{first}\n{second}"
     );
 }

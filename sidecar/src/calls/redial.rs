@@ -18,8 +18,6 @@ const SUFFIX: &str = "-pbxha";
 #[derive(Default)]
 pub struct Dialler {
     written_at: BTreeMap<Box<str>, Instant>,
-    /// The Unix time, in seconds, before which this Asterisk has made no channel.
-    serves_since: Option<u64>,
 }
 
 impl Dialler {
@@ -52,11 +50,7 @@ impl Dialler {
             }
         };
         variables.push(assignment("PBXHA_DATA", &data));
-        // A new call may have come in between the promotion and the first redial.
-        let since = *self
-            .serves_since
-            .get_or_insert_with(|| unix_time().as_secs().saturating_sub(1));
-        let channel_id = redial.channel_id.as_deref().map(|id| unused_id(id, since));
+        let channel_id = redial.channel_id.as_deref().map(unused_id);
         let wait = PATIENCE.as_millis().to_string();
         let mut headers = vec![
             ("Channel", &*redial.phone),
@@ -151,19 +145,10 @@ pub async fn add_extension(
     Ok(true)
 }
 
-/// Asterisk names its channels `[SYSTEM-]SECOND.COUNTER`, and refuses to dial under an ID that is taken. So an old ID from a second in which this
-/// Asterisk makes its own gets a suffix.
-fn unused_id(old: &str, serves_since: u64) -> String {
-    let stamp = old
-        .rsplit('-')
-        .next()
-        .and_then(|stamp| stamp.split_once('.'));
-    let second = stamp.and_then(|(second, _)| second.parse::<u64>().ok());
-    if second.is_some_and(|second| second >= serves_since) {
-        format!("{old}{SUFFIX}")
-    } else {
-        old.to_owned()
-    }
+/// Asterisk refuses to dial under an ID with which another channel's ID begins (`get_by_uniqueid` compares prefixes). Without the suffix `1800.2`
+/// would fail after `1800.20`, and so would an ID that this Asterisk has made itself.
+fn unused_id(old: &str) -> String {
+    format!("{old}{SUFFIX}")
 }
 
 /// Undoes [`unused_id`]. Legs are replicated one by one, so a second crash would separate the two legs of a call whose ID changes.
@@ -197,13 +182,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_id_that_the_new_asterisk_may_make_itself_is_changed() {
-        for id in ["1799.4", "pbx-a.example-1799.4", "chosen"] {
-            assert_eq!(unused_id(id, 1800), id);
-        }
-        for id in ["1800.4", "pbx-a.example-5400.0"] {
-            assert_eq!(unused_id(id, 1800), format!("{id}-pbxha"));
-            assert_eq!(original_id(&unused_id(id, 1800)), id);
-        }
+    fn no_new_id_begins_with_another_and_each_leads_back_to_the_old_one() {
+        assert!(!unused_id("1800.20").starts_with(&unused_id("1800.2")));
+        assert_eq!(original_id(&unused_id("pbx-a-1800.2")), "pbx-a-1800.2");
     }
 }
