@@ -108,7 +108,7 @@ fn callers_keep_their_places_in_a_queue_and_reach_an_agent() {
     let (hosts, agent) = start("queue");
     let mut calls = ["11", "12", "19", "13"].map(|extension| call(&hosts, extension));
     let mut active = hosts.wait_whole(PATIENCE).unwrap();
-    let before = queued(&hosts, active);
+    let mut before = queued(&hosts, active);
     assert!(
         before
             .iter()
@@ -116,8 +116,11 @@ fn callers_keep_their_places_in_a_queue_and_reach_an_agent() {
             .eq(["5519", "5511", "5512", "5513"]),
         "{before:?}"
     );
-    // A younger call would come back with a suffix to its ID.
-    std::thread::sleep(Duration::from_secs(2));
+    for (_, id) in &mut before {
+        id.push_str("-pbxha");
+    }
+    // The standbys learn of a caller's place a moment after the call itself.
+    std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {
         active = fail_over(&hosts, &mut calls);
         wait_until("all to wait again", SOON, || {

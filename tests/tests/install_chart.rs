@@ -27,9 +27,9 @@ fn upgrade_and_removal_leave_the_telephone_system_alone() {
     let of_office = |kind: &str, name: &str, path: &str| {
         let output = format!("jsonpath={path}");
         let get = ["get", kind, name, "--namespace", NAMESPACE, "-o", &output];
-        cluster.kubectl(&get).unwrap()
+        cluster.kubectl(&get)
     };
-    let written = || of_office("statefulset", "office", "{.metadata.generation}");
+    let written = || of_office("statefulset", "office", "{.metadata.generation}").unwrap();
     let before = written();
     let options = ["--create-namespace", "--set", "crds.install=false"];
     let options = [&options[..], &["--wait", "--timeout", "2m"]].concat();
@@ -50,7 +50,8 @@ fn upgrade_and_removal_leave_the_telephone_system_alone() {
     helm(cluster, &["uninstall", RELEASE], &waiting).unwrap();
     wait_until("the other operator to lead", PATIENCE, || {
         let role = of_office("rolebinding", "office-heartbeat-key", "{.roleRef.name}");
-        Ok(role.starts_with(OTHER))
+        // The binding is deleted and made anew, since its `roleRef` cannot change.
+        Ok(role.is_ok_and(|role| role.starts_with(OTHER)))
     })
     .unwrap();
     kills::kill_asterisk(office).unwrap();

@@ -133,7 +133,8 @@ mod tests {
         std::fs::write(folder.join("b"), "x").unwrap();
         assert!(watch.take().is_ok() && watch.take().is_err());
         let short = Duration::from_millis(20);
-        assert!(waits(&watch, short) >= short);
+        // One wait may end early, but an event that was never consumed would end them all.
+        assert!((0..5).any(|_| waits(&watch, short) >= short));
     }
 
     /// `/proc` stands in for a file system that is not known to be local.
