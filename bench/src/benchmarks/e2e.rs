@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
 use pbx_tests::images::Profile;
 use pbx_tests::office::{Office, ready_from};
@@ -11,7 +11,7 @@ use pbx_tests::office::{Office, ready_from};
 use super::Subject;
 use super::figures::FIGURES;
 use super::groups::{GROUPS, Group};
-use super::measured::{Measured, earlier, together};
+use super::measured::{Measured, chosen, earlier, together};
 use super::output::Output;
 
 /// A group is abandoned after this many failed runs.
@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     arguments.subject.select();
-    let groups = chosen(&arguments.only)?;
+    let groups = groups(&arguments.only)?;
     let earlier = earlier(&arguments.with)?;
     let profile = Profile::measured(arguments.release);
     let office = ready_from(profile)?;
@@ -65,23 +65,10 @@ fn is_of_several_groups(name: &str) -> bool {
     groups.filter(|group| group.figures.contains(&name)).count() > 1
 }
 
-fn chosen(only: &[String]) -> Result<Vec<&'static Group>> {
-    if only.is_empty() {
-        return Ok(GROUPS
-            .iter()
-            .filter(|group| !group.only_when_asked)
-            .collect());
-    }
-    only.iter()
-        .map(|name| {
-            let group = GROUPS.iter().find(|group| group.name == name);
-            let Some(group) = group else {
-                let names: Vec<&str> = GROUPS.iter().map(|group| group.name).collect();
-                bail!("there is no group {name}: choose of {}", names.join(", "));
-            };
-            Ok(group)
-        })
-        .collect()
+fn groups(only: &[String]) -> Result<Vec<&'static Group>> {
+    let mut groups = chosen(&GROUPS, only, |group| group.name)?;
+    groups.retain(|group| !only.is_empty() || !group.only_when_asked);
+    Ok(groups)
 }
 
 fn run_group(
@@ -172,13 +159,13 @@ mod tests {
 
     #[test]
     fn unknown_group_is_refused_by_name() {
-        let error = chosen(&["kil".into()]).err().unwrap().to_string();
+        let error = groups(&["kil".into()]).err().unwrap().to_string();
         assert!(
             error.contains("kil") && error.contains("node_off"),
             "{error}"
         );
         assert!(
-            chosen(&[])
+            groups(&[])
                 .unwrap()
                 .iter()
                 .all(|group| group.name != "steady")

@@ -11,7 +11,7 @@ use super::process;
 
 const ETCD_URL: &str = "http://127.0.0.1:2379";
 const ETCD_PEER_URL: &str = "http://127.0.0.1:2380";
-pub(super) const API_TIMEOUT: Duration = Duration::from_secs(90);
+const API_TIMEOUT: Duration = Duration::from_secs(90);
 /// A node is declared dead after this long without a heartbeat (Kubernetes' default is 50 s).
 const NODE_GRACE: &str = "15s";
 
@@ -57,11 +57,11 @@ pub(super) fn stop_controllers(layout: &Layout) -> Result<()> {
     process::kill(&layout.log(), SCHEDULER)
 }
 
-/// Waits until the API server is ready, as `is_ready` tells; fails early when it died.
-pub(super) fn wait_for_api(layout: &Layout, is_ready: impl Fn() -> bool) -> Result<()> {
+/// Waits until the API server `name` is ready, as `is_ready` tells; fails early when it died.
+pub(super) fn wait_for_api(layout: &Layout, name: &str, is_ready: impl Fn() -> bool) -> Result<()> {
     process::wait_until("the API server", API_TIMEOUT, || {
-        let log = layout.log().join(format!("{API_SERVER}.log"));
-        process::running(&layout.log(), API_SERVER).with_context(|| {
+        let log = layout.log().join(format!("{name}.log"));
+        process::running(&layout.log(), name).with_context(|| {
             let end = crate::progress::tail(&log, 15);
             format!("the API server died; the end of {}:\n{end}", log.display())
         })?;

@@ -151,7 +151,7 @@ fn start(cluster: &Cluster, images: &[Image]) -> Result<()> {
     // The API server takes seconds to come up; the nodes need it only for their kubelets.
     thread::scope(|scope| {
         let runtimes = scope.spawn(|| start_runtimes(cluster, images));
-        control_plane::wait_for_api(layout, || {
+        control_plane::wait_for_api(layout, control_plane::API_SERVER, || {
             cluster.kubectl(&["get", "--raw=/readyz"]).is_ok()
         })?;
         control_plane::start_controllers(layout, kube)?;

@@ -198,7 +198,7 @@ impl Cluster {
         // restart them here.
         control_plane::stop_controllers(&self.layout)?;
         control_plane::start_api(&self.layout, &self.kube)?;
-        control_plane::wait_for_api(&self.layout, || {
+        control_plane::wait_for_api(&self.layout, control_plane::API_SERVER, || {
             self.kubectl(&["get", "--raw=/readyz"]).is_ok()
         })?;
         control_plane::start_controllers(&self.layout, &self.kube)
@@ -210,13 +210,10 @@ impl Cluster {
             "--server={}",
             control_plane::start_second_api(&self.layout, &self.kube)?
         );
-        let is_ready = || Ok(self.kubectl(&[&server, "get", "--raw=/readyz"]).is_ok());
-        let done = wait_until(
-            "the second API server",
-            control_plane::API_TIMEOUT,
-            is_ready,
-        )
-        .and_then(|()| work(&server));
+        let is_ready = || self.kubectl(&[&server, "get", "--raw=/readyz"]).is_ok();
+        let done =
+            control_plane::wait_for_api(&self.layout, control_plane::SECOND_API_SERVER, is_ready)
+                .and_then(|()| work(&server));
         process::kill(&self.layout.log(), control_plane::SECOND_API_SERVER)?;
         done
     }
