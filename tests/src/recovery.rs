@@ -25,6 +25,8 @@ const PATIENCE: Duration = Duration::from_mins(1);
 const LOST_AFTER: Duration = Duration::from_secs(8);
 /// An Asterisk that is taken for hung loses the role by then.
 const SETTLED: Duration = Duration::from_secs(3);
+/// A call must be on every peer this long after its answer.
+const REPLICATED: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_micros(200);
 /// How long to wait for audio to resume.
 const HEARD: Duration = Duration::from_millis(500);
@@ -78,6 +80,17 @@ pub struct Many {
     pub all: Duration,
     /// Number of calls that the new active counts as recovered.
     pub counted: u32,
+}
+
+/// The cost of tracking calls.
+#[derive(Clone, Copy, Debug)]
+pub struct Cost {
+    /// The share of a processor that the active's sidecar took.
+    pub share: f64,
+    /// Datagrams that the active's host dropped for a full buffer.
+    pub dropped: u32,
+    /// Calls that did not outlive a kill 50 ms after the last answer.
+    pub lost: usize,
 }
 
 /// What many failovers in a row left behind.
@@ -156,18 +169,7 @@ impl Recovery {
         self.wait_calls(count)?;
         let (asked, killed_at) = (self.phone.calls(), Instant::now());
         self.hosts.kill_asterisk(active)?;
-        let moved = thread::scope(|scope| {
-            let waiting = calls.into_iter().map(|mut call| {
-                scope.spawn(move || {
-                    let moved = call.wait_moved(LOST_AFTER * count.div_ceil(200) as u32);
-                    moved.map(|()| (killed_at.elapsed(), call))
-                })
-            });
-            let waiting: Vec<_> = waiting.collect();
-            let moved = waiting.into_iter().map(thread::ScopedJoinHandle::join);
-            moved.flatten().flatten().collect::<Vec<_>>()
-        });
-        let (back, calls): (Vec<Duration>, Vec<Call>) = moved.into_iter().unzip();
+        let (back, calls) = follow(calls, killed_at);
         self.wait_asked(asked + calls.len() as u32)?;
         let all = killed_at.elapsed();
         let mut counted = None;
@@ -294,28 +296,39 @@ impl Recovery {
         Ok(cut)
     }
 
-    /// 500 calls of a second each, 50 new ones a second. Returns the share of a processor that the active's sidecar took, and the datagrams that its
-    /// host dropped for a full buffer.
-    pub fn cost(&self) -> Result<(f64, f64)> {
+    /// 500 calls of a second each, 50 new ones a second. Then the active's Asterisk is killed.
+    pub fn cost(&self) -> Result<Cost> {
         let active = self.hosts.wait_whole(PATIENCE)?;
         let (sidecar, (path, address)) = (self.hosts.sidecar(active)?, self.caller());
+        let asterisk = self.hosts.asterisk(active)?;
         let dropped = || udp_counter(&self.hosts.host(active).path(), "RcvbufErrors");
         let (used_before, dropped_before, began) =
             (processor_time(&sidecar), dropped()?, Instant::now());
         let mut calls = VecDeque::new();
         for number in 0..500 {
             thread::sleep((Duration::from_millis(20) * number).saturating_sub(began.elapsed()));
-            calls.push_back(Call::begin(&path, address, PBX, "500")?);
-            if calls.len() > 50 {
+            if calls.len() == 50 {
                 calls.pop_front().map(Call::hang_up).transpose()?;
             }
+            calls.push_back(Call::begin(&path, address, PBX, "500")?);
         }
+        let answered_at = Instant::now();
         let share = processor_time(&sidecar)
             .saturating_sub(used_before)
             .div_duration_f64(began.elapsed());
+        thread::sleep(REPLICATED.saturating_sub(answered_at.elapsed()));
+        asterisk.signal(Signal::KILL)?;
+        let begun = calls.len();
+        let (_, calls) = follow(calls.into(), Instant::now());
+        let lost = begun - calls.len();
+        self.hosts.wait_whole(PATIENCE)?;
         calls.into_iter().try_for_each(Call::hang_up)?;
         self.wait_calls(0)?;
-        Ok((share, f64::from((dropped()? - dropped_before) as u32)))
+        Ok(Cost {
+            share,
+            dropped: (dropped()? - dropped_before) as u32,
+            lost,
+        })
     }
 
     /// One call; the active's machine loses its power. Returns the time until both phones have agreed to go on.
@@ -392,4 +405,17 @@ impl Recovery {
         let calls = format!("pbxha_calls {count}");
         self.hosts.wait_metrics(&[&calls], PATIENCE)
     }
+}
+
+/// Accepts the re-INVITE of each call. Returns the calls that got one, and how long after `killed_at`.
+fn follow(calls: Vec<Call>, killed_at: Instant) -> (Vec<Duration>, Vec<Call>) {
+    let limit = LOST_AFTER * calls.len().div_ceil(200) as u32;
+    thread::scope(|scope| {
+        let waiting = calls.into_iter().map(|mut call| {
+            scope.spawn(move || call.wait_moved(limit).map(|()| (killed_at.elapsed(), call)))
+        });
+        let waiting: Vec<_> = waiting.collect();
+        let moved = waiting.into_iter().map(thread::ScopedJoinHandle::join);
+        moved.flatten().flatten().unzip()
+    })
 }

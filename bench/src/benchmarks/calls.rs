@@ -12,7 +12,7 @@ use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 24] = [
+const FIGURES: [Definition; 25] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -101,6 +101,12 @@ const FIGURES: [Definition; 24] = [
         "calls.cost.dropped",
         "… datagrams dropped at its host, copies included",
         "datagrams",
+        Goal::Max(0.0),
+    ),
+    figure(
+        "calls.cost.lost",
+        "… `kill -9` 50 ms after the last answer: calls that did not go on, of 50",
+        "calls",
         Goal::Max(0.0),
     ),
     figure(
@@ -255,10 +261,11 @@ fn twice(recovery: &mut Recovery) -> Result<Values> {
 }
 
 fn cost(recovery: &mut Recovery) -> Result<Values> {
-    let (share, dropped) = recovery.cost()?;
+    let cost = recovery.cost()?;
     Ok(vec![
-        ("calls.cost.cpu", share * 100.0),
-        ("calls.cost.dropped", dropped),
+        ("calls.cost.cpu", cost.share * 100.0),
+        ("calls.cost.dropped", cost.dropped.into()),
+        ("calls.cost.lost", count(cost.lost)),
     ])
 }
 
