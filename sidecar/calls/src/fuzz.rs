@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use pbx_core::BootTime;
 
 use crate::hep::{self, Copied};
+use crate::recovery::BRIDGING;
 use crate::station::Station;
-use crate::transfer::BRIDGING;
 use crate::{Joined, Office, Step, Tracker, Way};
 
 const PBX: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 50)), 5060);
@@ -29,7 +29,11 @@ const TRYING: &[u8] =
 /// Panics if the input breaks the tracker, or makes it send to an address that is neither the phone's nor the PBX's.
 pub fn fuzz_one(bytes: &[u8]) {
     hep::decode(bytes).ok();
-    crate::message::first_length(bytes);
+    assert_ne!(
+        crate::message::first_length(bytes),
+        Some(0),
+        "a connection's reader would never end"
+    );
     // A mutated sample is most likely the one of about its length.
     let mut messages = SAMPLES;
     if let Some(nearest) = messages

@@ -24,6 +24,8 @@ use crate::station::Station;
 const WINDOW: usize = 16;
 /// Time limit for a phone to connect again, and then for both phones of a call to answer.
 pub const PATIENCE: Duration = Duration::from_secs(5);
+/// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
+pub const BRIDGING: Duration = Duration::from_millis(500);
 
 /// Names of legs.
 type Names = Vec<Arc<str>>;
@@ -93,6 +95,7 @@ pub struct Recovery {
     linked: BTreeSet<Box<str>>,
     under_way: Vec<Attempt>,
     recovered: u32,
+    bridged_at: BootTime,
     /// Legs by the Call-ID that the PBX has with the relay.
     legs: BTreeMap<Box<str>, Arc<str>>,
 }
@@ -320,6 +323,11 @@ impl Recovery {
         self.sought.is_empty() && self.waiting.is_empty() && self.under_way.is_empty()
     }
 
+    /// From when on all recovered calls are in their bridges; `None` while calls are being taken over.
+    pub fn bridged_at(&self) -> Option<BootTime> {
+        self.is_over().then_some(self.bridged_at)
+    }
+
     /// Returns and resets the number of recovered calls.
     pub fn take_recovered(&mut self) -> u32 {
         std::mem::take(&mut self.recovered)
@@ -428,6 +436,7 @@ impl Recovery {
         let Some((at, leg, attempt)) = found else {
             return;
         };
+        self.bridged_at = now.after(BRIDGING);
         match status {
             200..300 => attempt.is_back[leg] = true,
             // The PBX retries with credentials.

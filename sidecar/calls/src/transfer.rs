@@ -5,9 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::time::Duration;
-
-use pbx_core::BootTime;
 
 use crate::address::tag;
 use crate::leg::{Leg, name};
@@ -16,8 +13,6 @@ use crate::mirror::Heard;
 
 const REFER_TO: &str = "refer-to";
 const REPLACES: &str = "replaces=";
-/// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
-pub const BRIDGING: Duration = Duration::from_millis(500);
 /// Further requests are dropped, and their phones retransmit.
 const MAX_DELAYED: usize = 64;
 
@@ -25,20 +20,9 @@ const MAX_DELAYED: usize = 64;
 #[derive(Debug, Default)]
 pub struct Delayed {
     requests: BTreeMap<String, Heard>,
-    bridged_at: BootTime,
 }
 
 impl Delayed {
-    /// A phone has answered the INVITE that takes its call over.
-    pub fn on_answered(&mut self, now: BootTime) {
-        self.bridged_at = now.after(BRIDGING);
-    }
-
-    /// Whether the PBX has had time for the last answer.
-    pub fn is_bridged(&self, now: BootTime) -> bool {
-        self.bridged_at <= now
-    }
-
     /// Keeps the request of a leg.
     pub fn keep(&mut self, leg: String, request: &Heard) {
         if self.requests.len() < MAX_DELAYED {
@@ -51,9 +35,9 @@ impl Delayed {
         std::mem::take(&mut self.requests).into_values()
     }
 
-    /// When the requests are due, if there are any.
-    pub fn next_deadline(&self) -> Option<BootTime> {
-        (!self.requests.is_empty()).then_some(self.bridged_at)
+    /// Whether no request waits.
+    pub fn is_empty(&self) -> bool {
+        self.requests.is_empty()
     }
 }
 

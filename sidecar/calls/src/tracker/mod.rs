@@ -471,9 +471,9 @@ impl Tracker {
         let due = [
             self.farewells.next_deadline(),
             self.recovery.next_deadline(),
-            self.transfers
-                .next_deadline()
-                .filter(|_| self.recovery.is_over()),
+            self.recovery
+                .bridged_at()
+                .filter(|_| !self.transfers.is_empty()),
             self.parting.map(|(_, until)| until),
             self.tell_at,
         ];

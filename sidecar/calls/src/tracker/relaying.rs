@@ -107,7 +107,6 @@ impl Tracker {
             self.pass_on(now, heard)?;
             if status >= 200 {
                 self.recovery.on_answered(now, &leg.name(), status);
-                self.transfers.on_answered(now);
                 self.tell_loss();
             }
         } else if status >= 200 {
@@ -123,7 +122,7 @@ impl Tracker {
 
     /// An attended transfer names a second call, so all calls have to be back.
     fn may_transfer(&self, now: BootTime) -> bool {
-        self.recovery.is_over() && self.transfers.is_bridged(now)
+        self.recovery.bridged_at().is_some_and(|at| at <= now)
     }
 
     pub(super) fn release_transfers(&mut self, now: BootTime) {

@@ -970,6 +970,25 @@ fn a_call_goes_only_to_an_accepted_registration_of_its_own_phone() {
 }
 
 #[test]
+fn a_leg_that_is_back_by_replaces_delays_transfers_too() {
+    let mut tracker = cut_off();
+    let alice = "<sip:alice@h>";
+    let register = "CSeq: 1 REGISTER\r\nm: <sip:desk@10.0.0.5>";
+    let invite = "CSeq: 1 INVITE\r\nReplaces: 1;to-tag=a;from-tag=p";
+    for (is_out, start, id, more) in [
+        (false, "REGISTER sip:h SIP/2.0", "r", register),
+        (true, "SIP/2.0 200 OK", "r", register),
+        (true, "INVITE sip:desk@h SIP/2.0", "2", invite),
+        (false, "SIP/2.0 200 OK", "2", invite),
+    ] {
+        assert_eq!(tracker.recovery.bridged_at(), None);
+        let text = message(start, alice, alice, id, more);
+        over_tls(&mut tracker, "192.0.2.21:4", is_out, &text);
+    }
+    assert_eq!(tracker.recovery.bridged_at(), Some(at(500)));
+}
+
+#[test]
 fn a_phone_that_does_not_connect_again_loses_its_call_and_the_call_gets_its_record() {
     let mut tracker = cut_off();
     assert_eq!(tracker.next_deadline(), Some(at(5000)));
