@@ -184,10 +184,10 @@ fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_get_no_
     wait_talk([carol, bob]);
     alice.wait_calls(0).unwrap();
     stage.end(carol, bob);
-    assert_eq!(alice.times_said("SIP/2.0 481 ", 0).unwrap(), 0);
 
     dies_under("hangup", "\nBYE ");
     bob.wait_calls(0).unwrap();
+    assert_eq!(alice.times_said("SIP/2.0 481 ", 0).unwrap(), 0);
 }
 
 #[test]
@@ -324,6 +324,47 @@ fn a_second_death_soon_after_the_first_leaves_no_phone_in_silence() {
         assert!(is_back, "after {wait:?}");
         stage.end(alice, bob);
     }
+}
+
+#[test]
+fn a_flood_at_the_relay_is_counted_and_logged_once_and_the_recovered_call_goes_on() {
+    const INVITE: &str = "INVITE sip:5@h SIP/2.0\r\nVia: SIP/2.0/UDP h;branch=z9hG4bK1\r\nFrom: <sip:x@h>;tag=x\r\nTo: <sip:5@h>\r\n\
+                          Call-ID: x\r\nCSeq: 1 INVITE\r\n\r\n";
+    const FLOOD: Duration = Duration::from_secs(3);
+    let stage = Stage::start("flood", "");
+    let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
+    talk(alice, bob, "101");
+    let heir = stage.fail_over(1);
+    let stranger = hosts.host(hosts.count() + PHONES.len());
+    let stranger = stranger.udp_socket(0).unwrap();
+    stranger.set_nonblocking(true).unwrap();
+    let responses = thread::scope(|scope| {
+        let flood = scope.spawn(|| {
+            let (began, mut responses) = (Instant::now(), 0);
+            while began.elapsed() < FLOOD {
+                for text in [INVITE, "\u{7}no SIP"].repeat(10) {
+                    stranger.send_to(text.as_bytes(), (VIP, 15061)).unwrap();
+                }
+                responses += std::iter::from_fn(|| stranger.recv(&mut [0; 512]).ok()).count();
+                thread::sleep(Duration::from_millis(1));
+            }
+            responses
+        });
+        alice.ask("hold").unwrap();
+        alice.wait_hears(false).unwrap();
+        alice.ask("resume").unwrap();
+        wait_talk([alice, bob]);
+        flood.join().unwrap()
+    });
+    assert!((100..=400).contains(&responses), "{responses} responses");
+    for reason in ["Malformed", "UnknownCall"] {
+        let name = format!("pbxha_calls_refused_total{{reason=\"{reason}\"}}");
+        assert!(hosts.metric(heir, &name).unwrap() > 1000.0, "{reason}");
+    }
+    let log = std::fs::read_to_string(hosts.folder(heir).join("sidecar.log")).unwrap();
+    assert_eq!(log.matches("the call relay refuses").count(), 1);
+    assert_eq!(hosts.actives(), [heir]);
+    stage.end(bob, alice);
 }
 
 #[test]

@@ -9,7 +9,7 @@
 //! one), [`hep`] and [`message`] (bytes), [`mirror`] (from messages to legs), [`book`] (all legs, and what each peer has been told), [`tracker`] (the machine that
 //! joins these); for calls that are taken over [`recovery`] (which, and when), [`station`] (queues, conferences, menus), [`relay`] (between their old and their new dialogs), [`session`] (session
 //! descriptions), [`transfer`] (calls that a phone names), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets), [`record`]
-//! (call detail records). Not here: the keys of encrypted media, which are passed on and never kept.
+//! (call detail records), [`refusals`] (bad input). Not here: the keys of encrypted media, which are passed on and never kept.
 
 pub mod address;
 pub mod book;
@@ -22,6 +22,7 @@ pub mod message;
 pub mod mirror;
 pub mod record;
 pub mod recovery;
+pub mod refusals;
 pub mod relay;
 pub mod ringing;
 pub mod session;

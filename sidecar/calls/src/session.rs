@@ -94,6 +94,15 @@ mod tests {
     }
 
     #[test]
+    fn a_phone_keeps_its_ten_media_lines_and_the_pbx_gets_back_its_one() {
+        let (origin, media) =
+            outline(&(OLD.to_owned() + &"m=video 9 RTP/AVP 99\r\n".repeat(8))).unwrap();
+        let offer = go_on(NEW, &origin, &media, 40).unwrap();
+        assert_eq!(offer.matches("m=video 0 ").count(), 9, "{offer}");
+        assert_eq!(super::media(&cut(&offer, 1)), 1);
+    }
+
+    #[test]
     fn what_is_no_description_stays() {
         for body in ["", "o=", "o=a b c d", "hello"] {
             assert_eq!(go_on(body, "- 1 2 IN IP4 a", &[], 1), None, "{body}");

@@ -8,11 +8,12 @@
 //! and where a single caller is), [`redial`] (how Asterisk
 //! takes a call over), [`stream`] (from
 //! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
-//! and this file's loop. If any of these fails, everything else is as without them.
+//! [`figures`] (metrics), and this file's loop. If any of these fails, everything else is as without them.
 
 mod capture;
 mod channels;
 mod connections;
+mod figures;
 mod passage;
 mod records;
 mod redial;
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use pbx_calls::book::{MAX_LEGS, Part};
 use pbx_calls::record::Record;
-use pbx_calls::tracker::{self, Ending, Loss, Outlook};
+use pbx_calls::tracker::{self, Loss, Outlook};
 use pbx_calls::{Office, Step, Tracker};
 use pbx_core::Role;
 use pbx_doors::channel::{Channel, Incoming};
@@ -37,6 +38,7 @@ use tokio::task::AbortHandle;
 use self::capture::Capture;
 use self::channels::{Asked, Heard};
 use self::connections::Connections;
+use self::figures::Figures;
 use self::passage::Passage;
 use self::voice::Voice;
 use crate::asterisk::config::HTTP_PORT;
@@ -142,9 +144,8 @@ pub async fn run(mut inputs: Inputs) {
         life: None,
         records: Vec::new(),
         events,
-        metrics: inputs.metrics,
+        figures: Figures::new(inputs.metrics.calls),
         losses: inputs.losses,
-        has_told_full: false,
         settling: None,
         parting: None,
     };
@@ -192,9 +193,8 @@ struct Keeper {
     /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
     records: Vec<Record>,
     events: mpsc::Sender<Event>,
-    metrics: Metrics,
+    figures: Figures,
     losses: watch::Sender<Option<Loss>>,
-    has_told_full: bool,
     /// A planned move that waits for Asterisk's pending events.
     settling: Option<Parting>,
     /// A planned move that waits until the peers are up to date.
@@ -366,10 +366,13 @@ impl Keeper {
                 Step::Dial(redial) => {
                     self.ask(Asked::Dial(redial));
                 }
-                Step::Lost(loss) => self.on_lost(loss),
-                Step::Ended(ending) => {
-                    Metrics::count(&self.metrics.calls.ended_legs, name_of(ending));
+                Step::Lost(loss) => {
+                    self.figures.on_lost(loss);
+                    if loss.is_promotion {
+                        self.losses.send_replace(Some(loss));
+                    }
                 }
+                Step::Ended(ending) => self.figures.on_ended(ending),
             }
         }
         if self.life.is_some() && !self.records.is_empty() {
@@ -382,46 +385,8 @@ impl Keeper {
             // The requester may have stopped waiting.
             let _ = parting.told.send(self.tracker.outlook());
         }
-        let count = |known: usize| i64::try_from(known).unwrap_or(i64::MAX);
-        let metrics = &self.metrics.calls;
-        metrics.legs.set(count(self.tracker.legs()));
-        metrics.ringing.set(count(self.tracker.ringing()));
-        metrics.calls.set(count(self.tracker.calls()));
-        metrics
-            .subscriptions
-            .set(count(self.tracker.subscriptions()));
-        if self.tracker.is_full() && !std::mem::replace(&mut self.has_told_full, true) {
-            tracing::error!(
-                most = MAX_LEGS,
-                "more calls are up than are known to the other nodes: after a failover, phones beyond are not told that their calls are over; \
-                 spread them over several clusters"
-            );
-        }
+        self.figures.update(now(), &mut self.tracker);
         let due = self.tracker.next_deadline();
         due.map_or(IDLE, |at| at.since(now()))
-    }
-
-    fn on_lost(&self, loss: Loss) {
-        let ended = loss.calls.saturating_sub(loss.recovered);
-        tracing::warn!(
-            calls = loss.calls,
-            recovered = loss.recovered,
-            lost = ended,
-            epoch = loss.epoch,
-            "Asterisk died under calls: those that were recovered go on, and the phones of the others are told"
-        );
-        self.metrics.calls.lost.inc_by(ended.into());
-        self.metrics.calls.recovered.inc_by(loss.recovered.into());
-        if loss.is_promotion {
-            self.losses.send_replace(Some(loss));
-        }
-    }
-}
-
-fn name_of(ending: Ending) -> &'static str {
-    match ending {
-        Ending::Answered => "Answered",
-        Ending::Silent => "Silent",
-        Ending::Connection => "Connection",
     }
 }

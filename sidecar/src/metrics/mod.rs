@@ -180,6 +180,8 @@ pub struct CallMetrics {
     pub recovered: Counter,
     /// Legs of such calls, by how they ended.
     pub ended_legs: Family<Reason, Counter>,
+    /// Messages at the relay, and legs from other nodes, that could not be used.
+    pub refused: Family<Reason, Counter>,
 }
 
 impl CallMetrics {
@@ -211,6 +213,11 @@ impl CallMetrics {
                 all,
                 "calls_ended_legs",
                 "Legs of such calls: whether the phone has answered that it knows",
+            ),
+            refused: registered(
+                all,
+                "calls_refused",
+                "Messages at the relay, and legs from other nodes, that could not be used",
             ),
         }
     }

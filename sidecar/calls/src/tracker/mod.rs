@@ -25,6 +25,7 @@ use crate::message::{Message, to_bytes};
 use crate::mirror::{Heard, Mirror};
 use crate::record::Record;
 use crate::recovery::{self, Recovery};
+use crate::refusals::{Allowance, Refused};
 use crate::relay::{RELAY_PORT, Sent};
 use crate::transfer::Delayed;
 
@@ -122,6 +123,8 @@ pub struct Tracker {
     farewells: Farewells,
     recovery: Recovery,
     transfers: Delayed,
+    refused: Refused,
+    allowance: Allowance,
     /// A loss that is not reported yet, because calls are still being taken over.
     loss: Option<Loss>,
     /// The records of that loss. Writing them would slow the takeover.
@@ -341,6 +344,7 @@ impl Tracker {
     /// Applies a part from the active.
     pub fn on_part(&mut self, now: BootTime, part: Part) {
         if self.office.is_active || part.epoch < self.told_under {
+            self.refused.state += part.legs.len() as u64;
             return;
         }
         self.told_under = part.epoch;
@@ -349,7 +353,11 @@ impl Tracker {
             self.is_listing = true;
             self.book.begin_list();
         }
-        for mut leg in part.legs.into_iter().filter(Leg::is_sound) {
+        for mut leg in part.legs {
+            if !leg.is_sound() {
+                self.refused.state += 1;
+                continue;
+            }
             if let Some(ringing) = &mut leg.ringing {
                 ringing.known_since = now;
             }
@@ -498,6 +506,11 @@ impl Tracker {
     /// Number of subscriptions.
     pub fn subscriptions(&self) -> usize {
         self.book.subscriptions()
+    }
+
+    /// Returns and resets the numbers of refused inputs.
+    pub fn take_refused(&mut self) -> Refused {
+        std::mem::take(&mut self.refused)
     }
 
     /// Whether a leg was ever dropped for lack of room.

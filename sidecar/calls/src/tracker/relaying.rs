@@ -31,7 +31,10 @@ impl Tracker {
             .recovery
             .any_relay(from)
             .filter(|_| self.office.is_active);
-        let (Ok(message), Some(own)) = (Message::parse(bytes), relay) else {
+        let Some(own) = relay else { return };
+        let Ok(message) = Message::parse(bytes) else {
+            // A keepalive is only line ends.
+            self.refused.malformed += u64::from(!bytes.trim_ascii().is_empty());
             return;
         };
         let heard = Heard {
@@ -49,7 +52,7 @@ impl Tracker {
             self.on_phone(now, &heard)
         };
         if handled.is_none() {
-            self.refuse(now, &heard);
+            self.refuse(now, &heard, is_pbx);
         }
     }
 
@@ -133,13 +136,14 @@ impl Tracker {
         }
     }
 
-    /// Handles a request for a call that the relay does not know.
-    fn refuse(&mut self, now: BootTime, heard: &Heard) {
+    /// Handles a message of a call that the relay does not know.
+    fn refuse(&mut self, now: BootTime, heard: &Heard, is_pbx: bool) {
+        self.refused.unknown += 1;
         let is_answerable =
             matches!(&heard.message.start, Start::Request(method) if **method != *"ACK");
         let is_in_dialog = heard.message.get("to").is_some_and(|to| tag(to).is_some());
         let is_learning = self.learning_until.is_some_and(|until| now < until);
-        if is_answerable && !(is_in_dialog && is_learning) {
+        if is_answerable && !(is_in_dialog && is_learning) && (is_pbx || self.allowance.take(now)) {
             self.respond(heard, 481, "Call/Transaction Does Not Exist");
         }
     }

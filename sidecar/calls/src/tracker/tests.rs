@@ -737,6 +737,48 @@ fn phones_that_do_not_come_back_are_told_that_their_call_is_over() {
 }
 
 #[test]
+fn a_phone_that_refuses_the_takeover_ends_the_call_for_its_partner_at_once() {
+    for status in ["481 Gone", "488 Not Acceptable Here"] {
+        let mut heir = heir();
+        heir.on_office(at(15), active(2));
+        let [first, _] = dialled(&steps(&mut heir, at(15)));
+        responded(&mut heir, "192.0.2.21:5099", &first, "1", status);
+        let told = [steps(&mut heir, at(21)), steps(&mut heir, at(22))].concat();
+        assert_eq!(byes(&told).len(), 2, "{status}");
+        let is_lost = |step: &Step| matches!(step, Step::Lost(loss) if loss.recovered == 0);
+        assert!(told.iter().any(is_lost), "{status}");
+    }
+}
+
+#[test]
+fn a_flood_at_the_relay_is_counted_and_gets_a_hundred_responses_a_second() {
+    let (mut heir, stranger) = (back(), "198.51.100.7:5060".parse().unwrap());
+    let start = "INVITE sip:5@h SIP/2.0";
+    let invite = message(start, "<sip:x>;tag=x", "<sip:5>", "x", "CSeq: 1 INVITE");
+    for now in [at(6000), at(7000)] {
+        for bytes in [invite.as_bytes(), b"\xff\0", b"\r\n\r\n"].repeat(500) {
+            heir.on_datagram(now, stranger, bytes);
+        }
+        assert_eq!(steps(&mut heir, now).len(), 100);
+        let refused = heir.take_refused();
+        assert_eq!((refused.malformed, refused.unknown), (500, 500));
+        assert_eq!(sent(&asks(&mut heir, now, "INFO", "")).1, PBX);
+    }
+}
+
+#[test]
+fn stale_and_oversized_legs_of_a_peer_are_counted_and_left_out() {
+    let (ours, _) = pair();
+    let (mut standby, mut part) = (Tracker::default(), ours.greeting().remove(0));
+    let stale = part.clone();
+    part.epoch = 2;
+    part.legs[0].remote = "x".repeat(crate::leg::MAX_TEXT_BYTES).into();
+    standby.on_part(at(0), part);
+    standby.on_part(at(0), stale);
+    assert_eq!((standby.legs(), standby.take_refused().state), (1, 3));
+}
+
+#[test]
 fn a_relay_without_its_pbx_says_nothing() {
     let mut heir = heir();
     heir.on_office(at(15), active(2));
