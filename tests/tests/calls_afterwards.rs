@@ -368,6 +368,26 @@ fn a_flood_at_the_relay_is_counted_and_logged_once_and_the_recovered_call_goes_o
 }
 
 #[test]
+fn a_restarted_sidecar_knows_its_recovered_call_without_a_peer() {
+    let stage = Stage::start("alone", "");
+    let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
+    talk(alice, bob, "101");
+    let heir = stage.fail_over(1);
+    hosts.wait_whole(PATIENCE).unwrap();
+    // Votes still pass, over UDP.
+    let no_streams = "add table ip cut; add chain ip cut out { type filter hook output priority 0; }; add rule ip cut out tcp dport 6940 drop";
+    hosts.host(heir).nft(no_streams).unwrap();
+    hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
+    alice.ask("hold").unwrap();
+    alice.wait_hears(false).unwrap();
+    alice.ask("resume").unwrap();
+    wait_talk([alice, bob]);
+    alice.ask("hangup").unwrap();
+    bob.wait_calls(0).unwrap();
+    assert_eq!(hosts.actives(), [heir]);
+}
+
+#[test]
 fn a_restart_of_the_sidecar_leaves_a_call_that_was_taken_over_whole() {
     let stage = Stage::start("again", "");
     let [alice, bob, _] = &stage.phones;

@@ -8,12 +8,13 @@
 //! and where a single caller is), [`redial`] (how Asterisk
 //! takes a call over), [`stream`] (from
 //! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
-//! [`figures`] (metrics), and this file's loop. If any of these fails, everything else is as without them.
+//! [`journal`] (the calls in a file), [`figures`] (metrics), and this file's loop. If any of these fails, everything else is as without them.
 
 mod capture;
 mod channels;
 mod connections;
 mod figures;
+mod journal;
 mod passage;
 mod records;
 mod redial;
@@ -22,6 +23,7 @@ mod voice;
 mod whereabouts;
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ use self::capture::Capture;
 use self::channels::{Asked, Heard};
 use self::connections::Connections;
 use self::figures::Figures;
+use self::journal::{Journal, Wanted};
 use self::passage::Passage;
 use self::voice::Voice;
 use crate::asterisk::config::HTTP_PORT;
@@ -69,6 +72,9 @@ pub struct Inputs {
     pub channel: Channel,
     /// Incoming replication streams.
     pub incoming: mpsc::Receiver<Incoming>,
+    pub own_seat: usize,
+    /// Where the journal is kept.
+    pub record_dir: PathBuf,
     /// The other seats.
     pub seats: Vec<usize>,
     /// The floating addresses.
@@ -141,6 +147,8 @@ pub async fn run(mut inputs: Inputs) {
         voice: Voice::new(inputs.floating),
         is_active,
         tellers,
+        journal: Journal::new(&inputs.record_dir),
+        own_seat: inputs.own_seat,
         life: None,
         records: Vec::new(),
         events,
@@ -189,6 +197,9 @@ struct Keeper {
     voice: Voice,
     is_active: watch::Sender<bool>,
     tellers: Vec<(usize, mpsc::Sender<Part>)>,
+    journal: Journal,
+    /// For the tracker, the journal is the peer in this seat.
+    own_seat: usize,
     life: Option<Listening>,
     /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
     records: Vec<Record>,
@@ -220,7 +231,8 @@ impl Keeper {
     fn on_view(&mut self, view: &CoreView) {
         let is_active = view.role == Role::Active;
         let epoch = view.epoch;
-        if is_active && !*self.is_active.borrow() {
+        let was_active = *self.is_active.borrow();
+        if is_active && !was_active {
             self.tracker.set_own(capture::own_addresses());
         }
         if !is_active {
@@ -228,11 +240,17 @@ impl Keeper {
         }
         self.tracker.set_clock(unix_time().as_secs());
         self.tracker.on_office(now(), Office { is_active, epoch });
-        self.is_active.send_if_modified(|before| {
-            let is_new = *before != is_active;
-            *before = is_active;
-            is_new
-        });
+        if is_active == was_active {
+            return;
+        }
+        self.is_active.send_replace(is_active);
+        if is_active {
+            let known = self.journal.read(now());
+            self.tracker.on_opened(now(), self.own_seat, known);
+        } else {
+            self.tracker.on_closed(self.own_seat);
+            self.journal.remove();
+        }
     }
 
     fn on_life(&mut self, life: Option<Life>) {
@@ -301,6 +319,10 @@ impl Keeper {
                 Heard::Living(call_ids) => {
                     self.tracker.on_living(now(), &call_ids);
                     self.connections.keep(|other| self.tracker.expects(other));
+                    // A journal that failed gets another try with each list.
+                    if *self.is_active.borrow() && !self.journal.is_open() {
+                        self.tracker.on_opened(now(), self.own_seat, Vec::new());
+                    }
                 }
                 Heard::Settled => self.on_settled(),
             },
@@ -343,6 +365,11 @@ impl Keeper {
     fn carry_on(&mut self) -> Duration {
         while let Some(step) = self.tracker.next_step(now()) {
             match step {
+                Step::Tell(seat, part) if seat == self.own_seat => match self.journal.write(part) {
+                    Wanted::Changes => self.tracker.on_told(seat),
+                    Wanted::List => self.tracker.on_opened(now(), seat, Vec::new()),
+                    Wanted::Nothing => self.tracker.on_closed(seat),
+                },
                 // Only one item is in flight per queue, so the queue has room.
                 Step::Tell(seat, part) => {
                     let mut tellers = self.tellers.iter();

@@ -152,6 +152,8 @@ async fn run(
         asterisk: inputs.asterisk.clone(),
         channel: doorway.channel.clone(),
         incoming: routes.take(Service::Calls),
+        own_seat: own.into(),
+        record_dir: inputs.checked.file.record_dir.clone(),
         seats: others.clone(),
         floating: floating.collect(),
         pod: inputs
