@@ -2,6 +2,8 @@
 //!
 //! Each byte becomes one character, so that a name in any encoding is sent on as it came.
 
+use std::borrow::Cow;
+
 use thiserror::Error;
 
 use crate::address::entries;
@@ -57,7 +59,7 @@ impl Message {
     /// Reads a message.
     pub fn parse(bytes: &[u8]) -> Result<Self, MessageError> {
         let (head, body) = halves(bytes);
-        let text: String = head.iter().map(|byte| char::from(*byte)).collect();
+        let text = to_text(head);
         let mut lines = text.lines();
         let line = lines.next().unwrap_or_default();
         let start = start(line).ok_or(MessageError::NoStart)?;
@@ -77,7 +79,7 @@ impl Message {
             start,
             line: line.into(),
             headers,
-            body: body.iter().map(|byte| char::from(*byte)).collect(),
+            body: to_text(body).into(),
         })
     }
 
@@ -199,6 +201,14 @@ pub fn first_length(bytes: &[u8]) -> Option<usize> {
         .ok()
         .and_then(|message| message.get(LENGTH)?.parse().ok());
     Some(head.saturating_add(body.unwrap_or(0)))
+}
+
+/// A character for each byte.
+fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+    match str::from_utf8(bytes) {
+        Ok(text) if text.is_ascii() => text.into(),
+        _ => bytes.iter().map(|byte| char::from(*byte)).collect(),
+    }
 }
 
 /// Converts text with one character per byte, as in [`Message`], back to bytes.

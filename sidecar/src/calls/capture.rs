@@ -18,7 +18,7 @@ use crate::clock::unix_time;
 const BUFFER_BYTES: usize = 8 << 20;
 const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 /// Datagrams read before yielding to other tasks.
-const TURN: usize = 64;
+const TURN: u32 = 64;
 /// This machine's addresses are read again at most this often.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval for resolving the capture server's name.
@@ -73,13 +73,13 @@ impl Capture {
         });
     }
 
-    /// Passes received datagrams to the tracker.
-    pub fn read(&mut self, now: BootTime, tracker: &mut Tracker) {
-        let Some(socket) = &self.socket else { return };
+    /// Passes received datagrams to the tracker; returns their number.
+    pub fn read(&mut self, now: BootTime, tracker: &mut Tracker) -> u32 {
+        let Some(socket) = &self.socket else { return 0 };
         tracker.set_clock(unix_time().as_secs());
-        for _ in 0..TURN {
+        for read in 0..TURN {
             let Ok(length) = socket.try_recv(&mut self.buffer) else {
-                return;
+                return read;
             };
             let packet = &self.buffer[..length];
             if let Some((from, server)) = &self.server {
@@ -96,6 +96,7 @@ impl Capture {
                 tracker.on_copy(now, &copied);
             }
         }
+        TURN
     }
 }
 

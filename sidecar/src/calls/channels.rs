@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use pbx_calls::record::Record;
 use pbx_calls::recovery::Redial;
 use pbx_calls::{Joined, Way};
@@ -21,6 +22,8 @@ use crate::clock::now;
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Capacity of the event queue. The next channel list makes up for an overflow.
 const EVENTS: usize = 4096;
+/// Events handled together. A redial waits for them.
+const BATCH: usize = 64;
 /// An active lists its channels this often: copies are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 const RECONNECT: Duration = Duration::from_secs(1);
@@ -141,13 +144,13 @@ impl Shell<'_> {
                         // Asterisk sends the events that wait before it answers.
                         ami.action("Ping", &[]).await?;
                         while let Ok(event) = events.try_recv() {
-                            self.on_event(&ami, &event).await?;
+                            self.on_events(&ami, event, &mut events).await?;
                         }
                         self.tell(Heard::Settled).await;
                     }
                 },
                 event = events.recv() => match event {
-                    Some(event) => self.on_event(&ami, &event).await?,
+                    Some(event) => self.on_events(&ami, event, &mut events).await?,
                     None => return Err(AmiError::Lost { action: "an event".to_owned() }),
                 },
                 () = sleep_until(record_at), if !self.records.is_empty() => {
@@ -162,19 +165,34 @@ impl Shell<'_> {
         }
     }
 
-    async fn on_event(&mut self, ami: &Ami, event: &Message) -> Result<(), AmiError> {
-        let Some((channel, mut joined)) = self.whereabouts.on_event(now(), event) else {
-            return Ok(());
-        };
-        if let Way::At(_, station) = &mut joined.way
-            && station.queue().is_some()
-        {
-            let priority = variable(ami, channel, "QUEUE_PRIO").await?;
-            station.priority = priority
-                .and_then(|text| text.parse().ok())
-                .unwrap_or_default();
-        }
-        if let Some(call_id) = self.call_id(ami, channel).await? {
+    /// Handles `first` and the events that wait behind it. Asterisk is asked about all of their channels at once, since each round trip may cost a rest.
+    async fn on_events(
+        &mut self,
+        ami: &Ami,
+        first: Message,
+        events: &mut mpsc::Receiver<Message>,
+    ) -> Result<(), AmiError> {
+        let waiting = std::iter::from_fn(|| events.try_recv().ok()).take(BATCH);
+        let batch: Vec<Message> = std::iter::once(first).chain(waiting).collect();
+        let news = batch
+            .iter()
+            .filter_map(|event| self.whereabouts.on_event(now(), event));
+        let call_ids = &self.call_ids;
+        let completed = news.map(|(channel, mut joined)| async move {
+            if let Way::At(_, station) = &mut joined.way
+                && station.queue().is_some()
+            {
+                let priority = variable(ami, channel, "QUEUE_PRIO").await?;
+                station.priority = priority
+                    .and_then(|text| text.parse().ok())
+                    .unwrap_or_default();
+            }
+            let call_id = call_id(ami, call_ids, channel).await?;
+            Ok::<_, AmiError>(call_id.map(|call_id| (channel, call_id, joined)))
+        });
+        let completed = try_join_all(completed.collect::<Vec<_>>()).await?;
+        for (channel, call_id, joined) in completed.into_iter().flatten() {
+            self.call_ids.insert(channel.into(), call_id.clone());
             self.tell(Heard::Joined { call_id, joined }).await;
         }
         Ok(())
@@ -182,15 +200,22 @@ impl Shell<'_> {
 
     async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
+        let mut found = Vec::new();
+        for batch in rows.chunks(BATCH) {
+            let call_ids = &self.call_ids;
+            let asked = batch.iter().filter_map(|row| {
+                let channel = row.get("Channel")?;
+                Some(async move {
+                    let call_id = call_id(ami, call_ids, channel).await?;
+                    Ok::<_, AmiError>(call_id.map(|call_id| (row, channel, call_id)))
+                })
+            });
+            found.extend(try_join_all(asked.collect::<Vec<_>>()).await?);
+        }
         let mut living = BTreeSet::new();
         let mut channels = BTreeSet::new();
-        for row in &rows {
-            let Some(channel) = row.get("Channel") else {
-                continue;
-            };
-            let Some(call_id) = self.call_id(ami, channel).await? else {
-                continue;
-            };
+        for (row, channel, call_id) in found.into_iter().flatten() {
+            self.call_ids.insert(channel.into(), call_id.clone());
             let is_joined = row.get("BridgeId").is_some_and(|bridge| !bridge.is_empty());
             self.whereabouts.on_listed(channel, is_joined);
             if let Some(call) = row.get("Linkedid").filter(|_| is_joined) {
@@ -209,21 +234,6 @@ impl Shell<'_> {
         Ok(())
     }
 
-    /// The Call-ID of a channel's dialog, if it has one.
-    async fn call_id(&mut self, ami: &Ami, channel: &str) -> Result<Option<Box<str>>, AmiError> {
-        if !channel.starts_with("PJSIP/") {
-            return Ok(None);
-        }
-        if let Some(known) = self.call_ids.get(channel) {
-            return Ok(Some(known.clone()));
-        }
-        let found = variable(ami, channel, "CHANNEL(pjsip,call-id)").await?;
-        if let Some(call_id) = &found {
-            self.call_ids.insert(channel.into(), call_id.clone());
-        }
-        Ok(found)
-    }
-
     /// A closed receiver means that this task is ending.
     async fn tell(&self, heard: Heard) {
         let _ = self.heard.send(heard).await;
@@ -236,6 +246,20 @@ async fn due(is_active: &mut watch::Receiver<bool>, at: Instant) {
         std::future::pending::<()>().await;
     }
     sleep_until(at).await;
+}
+
+/// The Call-ID of a channel's dialog, if it has one.
+async fn call_id(
+    ami: &Ami,
+    known: &BTreeMap<Box<str>, Box<str>>,
+    channel: &str,
+) -> Result<Option<Box<str>>, AmiError> {
+    match known.get(channel) {
+        None if channel.starts_with("PJSIP/") => {
+            variable(ami, channel, "CHANNEL(pjsip,call-id)").await
+        }
+        found => Ok(found.cloned()),
+    }
 }
 
 /// Reads a channel variable; `None` if it is empty or the channel has just ended.

@@ -8,13 +8,14 @@
 //! and where a single caller is), [`redial`] (how Asterisk
 //! takes a call over), [`stream`] (from
 //! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
-//! [`journal`] (the calls in a file), [`figures`] (metrics), and this file's loop. If any of these fails, everything else is as without them.
+//! [`journal`] (the calls in a file), [`figures`] (metrics), [`pace`] (batches), and this file's loop. If any of these fails, everything else is as without them.
 
 mod capture;
 mod channels;
 mod connections;
 mod figures;
 mod journal;
+mod pace;
 mod passage;
 mod records;
 mod redial;
@@ -34,6 +35,7 @@ use pbx_calls::{Office, Step, Tracker};
 use pbx_core::Role;
 use pbx_doors::channel::{Channel, Incoming};
 use tokio::net::TcpStream;
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -42,6 +44,7 @@ use self::channels::{Asked, Heard};
 use self::connections::Connections;
 use self::figures::Figures;
 use self::journal::{Journal, Wanted};
+use self::pace::Pace;
 use self::passage::Passage;
 use self::voice::Voice;
 use crate::asterisk::config::HTTP_PORT;
@@ -113,8 +116,30 @@ pub enum Event {
     Streamed(SocketAddr, Vec<u8>),
 }
 
-/// Tracks calls until the sidecar exits.
-pub async fn run(mut inputs: Inputs) {
+/// Starts the thread that tracks calls until the sidecar exits. It is not the doors' thread, which must not rest.
+pub fn start(inputs: Inputs) {
+    let calls = move || {
+        pbx_guard::schedule::take_short_turns();
+        let pace = Pace::default();
+        let mut runtime = Builder::new_current_thread();
+        match runtime.enable_all().on_thread_park(pace.on_idle()).build() {
+            Ok(runtime) => runtime.block_on(run(inputs, pace)),
+            Err(error) => complain(&error),
+        }
+    };
+    if let Err(error) = std::thread::Builder::new()
+        .name("calls".into())
+        .spawn(calls)
+    {
+        complain(&error);
+    }
+}
+
+fn complain(error: &std::io::Error) {
+    tracing::error!(%error, "calls are not tracked: raise the sidecar's limits on threads and open files, and restart it");
+}
+
+async fn run(mut inputs: Inputs, pace: Pace) {
     let (events, mut happened) = mpsc::channel(EVENTS);
     let (is_active, role) = watch::channel(false);
     tokio::spawn(stream::hear(inputs.incoming, events.clone()));
@@ -147,6 +172,7 @@ pub async fn run(mut inputs: Inputs) {
         voice: Voice::new(inputs.floating),
         is_active,
         tellers,
+        pace,
         journal: Journal::new(&inputs.record_dir),
         own_seat: inputs.own_seat,
         life: None,
@@ -160,6 +186,15 @@ pub async fn run(mut inputs: Inputs) {
     inputs.asterisk.mark_changed();
     inputs.core.mark_changed();
     loop {
+        if keeper.pace.take_rested() {
+            // The peers get all changes of the rest at once, in one part. First the other tasks pass on what Asterisk has sent.
+            tokio::task::yield_now().await;
+            while let Ok(event) = happened.try_recv() {
+                keeper.on_event(event);
+            }
+            keeper.read_copies();
+            keeper.tracker.stop_settling();
+        }
         let wait = keeper.carry_on();
         tokio::select! {
             event = happened.recv() => match event {
@@ -177,7 +212,7 @@ pub async fn run(mut inputs: Inputs) {
                 if changed.is_err() { return }
             }
             Some(parting) = inputs.partings.recv() => keeper.on_parting(parting),
-            () = keeper.capture.wait() => keeper.capture.read(now(), &mut keeper.tracker),
+            () = keeper.capture.wait() => keeper.read_copies(),
             () = keeper.passage.wait() => keeper.passage.read(now(), &mut keeper.tracker),
             () = keeper.voice.wait() => keeper.voice.read(now(), &mut keeper.tracker),
             () = tokio::time::sleep(wait) => {}
@@ -197,6 +232,7 @@ struct Keeper {
     voice: Voice,
     is_active: watch::Sender<bool>,
     tellers: Vec<(usize, mpsc::Sender<Part>)>,
+    pace: Pace,
     journal: Journal,
     /// For the tracker, the journal is the peer in this seat.
     own_seat: usize,
@@ -345,9 +381,14 @@ impl Keeper {
 
     fn on_settled(&mut self) {
         if let Some(parting) = self.settling.take() {
-            self.capture.read(now(), &mut self.tracker);
+            self.read_copies();
             self.part(parting);
         }
+    }
+
+    fn read_copies(&mut self) {
+        let copies = self.capture.read(now(), &mut self.tracker);
+        self.pace.on_copies(copies);
     }
 
     fn part(&mut self, parting: Parting) {
@@ -413,6 +454,8 @@ impl Keeper {
             let _ = parting.told.send(self.tracker.outlook());
         }
         self.figures.update(now(), &mut self.tracker);
+        let may_rest = self.tracker.is_calm() && self.settling.is_none();
+        self.pace.update(now(), may_rest);
         let due = self.tracker.next_deadline();
         due.map_or(IDLE, |at| at.since(now()))
     }

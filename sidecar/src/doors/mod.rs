@@ -147,7 +147,7 @@ async fn run(
     });
     let plan = inputs.checked.plan.iter();
     let floating = plan.flat_map(|plan| plan.addresses.iter().map(|address| address.ip));
-    tokio::spawn(calls::run(calls::Inputs {
+    calls::start(calls::Inputs {
         core: inputs.core.clone(),
         asterisk: inputs.asterisk.clone(),
         channel: doorway.channel.clone(),
@@ -165,7 +165,7 @@ async fn run(
         metrics: inputs.metrics.clone(),
         losses: inputs.losses.clone(),
         partings,
-    }));
+    });
     for seat in others {
         let report = inputs.report.clone();
         tokio::spawn(peers::tell(doorway.channel.clone(), seat, report));

@@ -221,6 +221,17 @@ impl Tracker {
         self.book.has_told()
     }
 
+    /// Whether this node is the active, and neither a phone nor a planned move waits for its next step.
+    pub fn is_calm(&self) -> bool {
+        let is_waited_for = self.parting.is_some() || self.farewells.next_deadline().is_some();
+        self.office.is_active && self.recovery.is_over() && !is_waited_for
+    }
+
+    /// Lets pending changes go to the peers without waiting for further ones.
+    pub fn stop_settling(&mut self) {
+        self.tell_at = None;
+    }
+
     /// How many current calls the next active could not take over.
     pub fn outlook(&self) -> Outlook {
         let (calls, movable) = (self.calls(), self.recovery.movable(&self.book));

@@ -60,10 +60,13 @@ impl Message {
     pub fn all<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
         self.text
             .lines()
-            .filter_map(|line| line.split_once(':'))
-            .filter(move |(found, _)| found.eq_ignore_ascii_case(name))
+            .filter_map(move |line| {
+                let (found, rest) = line.split_at_checked(name.len())?;
+                rest.strip_prefix(':')
+                    .filter(|_| found.eq_ignore_ascii_case(name))
+            })
             // Only one blank belongs to the protocol: the output of a command may begin with more.
-            .map(|(_, value)| value.strip_prefix(' ').unwrap_or(value))
+            .map(|value| value.strip_prefix(' ').unwrap_or(value))
     }
 
     /// The event's name, if it is one. (`OriginateResponse` is an event with a `Response` header.)
