@@ -4,6 +4,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::ChannelError;
 
+/// So much of a message is written together with its length: each write is encrypted and sent by itself, and wakes the peer.
+const HEAD_BYTES: usize = 16 << 10;
+
 /// Reads the next message; `None` if the stream ends cleanly between messages. Not cancel-safe: let one task read.
 pub async fn read_message(
     stream: &mut (impl AsyncRead + Unpin),
@@ -30,7 +33,10 @@ pub async fn write_message(
 ) -> Result<(), ChannelError> {
     let length = u32::try_from(message.len());
     let length = length.map_err(|_| ChannelError::TooLong(message.len()))?;
-    stream.write_all(&length.to_be_bytes()).await?;
-    stream.write_all(message).await?;
+    let (head, rest) = message.split_at(message.len().min(HEAD_BYTES));
+    stream
+        .write_all(&[&length.to_be_bytes(), head].concat())
+        .await?;
+    stream.write_all(rest).await?;
     Ok(stream.flush().await?)
 }
