@@ -22,7 +22,8 @@ impl Ring {
     /// Empty, with room for `capacity` bytes in both segments together.
     pub fn new(capacity: usize) -> Self {
         let segment = || Segment {
-            bytes: vec![0; capacity / 2].into_boxed_slice(),
+            // Not zeros, which the kernel would map page by page while the core writes: that looks like a leak for twenty minutes.
+            bytes: vec![u8::MAX; capacity / 2].into_boxed_slice(),
             used: 0,
         };
         Self {
