@@ -1,12 +1,13 @@
-//! `SIPp` at both ends of calls through a PBX: callers that place, hold and end calls, and a callee that answers them. Outcomes
+//! `SIPp` at both ends of calls through a PBX: callers that place, hold and end calls, and a callee that registers and answers them. Outcomes
 //! come from `SIPp`'s counters. No media is sent.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process, setpriority_process};
@@ -19,6 +20,7 @@ use crate::progress::tail;
 /// Where the callee listens.
 pub const CALLEE_PORT: u16 = 5070;
 const CALLER: &str = include_str!("caller.xml");
+const REGISTER: &str = include_str!("register.xml");
 /// `SIPp` ends by itself a little after its last call: a request without an answer is repeated for half a minute.
 const END_PATIENCE: Duration = Duration::from_mins(1);
 static NUMBER: AtomicUsize = AtomicUsize::new(0);
@@ -83,9 +85,39 @@ impl Callee {
     /// Answers at [`CALLEE_PORT`] of `address` in a network namespace.
     pub fn start(namespace: &Path, address: Ipv4Addr) -> Result<Self> {
         let port = CALLEE_PORT.to_string();
-        let arguments = ["-sn", "uas", "-i", &address.to_string(), "-p", &port];
-        let process = Running::start(namespace, &arguments.map(str::to_owned))?;
+        let arguments = ["-sn", "uas", "-aa", "-i", &address.to_string(), "-p", &port];
+        let process = Running::start(namespace, &arguments.map(str::to_owned), &[])?;
         Ok(Self { _process: process })
+    }
+
+    /// Like `start`, as one phone for each of `numbers`. Returns once all are registered at `target`.
+    pub fn start_registered(
+        namespace: &Path,
+        address: Ipv4Addr,
+        target: SocketAddrV4,
+        numbers: Range<u32>,
+    ) -> Result<Self> {
+        let callee = Self::start(namespace, address)?;
+        let arguments = format!(
+            "{target} -sf register.xml -inf numbers.csv -i {address} -p {} -r 200 -m {}",
+            CALLEE_PORT + 1,
+            numbers.len()
+        );
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        let rows = numbers.map(|number| format!("{number};{CALLEE_PORT}\n"));
+        let rows: String = ["SEQUENTIAL\n".to_owned()]
+            .into_iter()
+            .chain(rows)
+            .collect();
+        let files = [("register.xml", REGISTER), ("numbers.csv", &rows)];
+        let mut registering = Running::start(namespace, &arguments, &files)?;
+        let ended = registering.wait()?;
+        ensure!(
+            ended.success(),
+            "not all phones have registered: {}",
+            registering.errors()
+        );
+        Ok(callee)
     }
 }
 
@@ -113,7 +145,7 @@ impl Callers {
         let more = statistics.into_iter().chain(errors).map(str::to_owned);
         let arguments: Vec<String> = arguments.into_iter().chain(more).collect();
         Ok(Self {
-            process: Running::start(&plan.namespace, &arguments)?,
+            process: Running::start(&plan.namespace, &arguments, &[("caller.xml", CALLER)])?,
             calls: plan.calls,
         })
     }
@@ -134,7 +166,7 @@ impl Callers {
         wait_until("the calls to be answered", limit, || {
             Ok(self.counts()?.answered == self.calls)
         })
-        .with_context(|| format!("{:?}; {}", self.counts(), self.errors()))
+        .with_context(|| format!("{:?}; {}", self.counts(), self.process.errors()))
     }
 
     /// Stops placing calls; calls in progress run to completion.
@@ -145,36 +177,17 @@ impl Callers {
 
     /// Waits until all calls have ended.
     pub fn finish(mut self) -> Result<CallCounts> {
-        let deadline = Instant::now() + END_PATIENCE;
-        while self
-            .process
-            .child
-            .try_wait()
-            .context("wait for SIPp")?
-            .is_none()
-        {
-            ensure!(
-                Instant::now() < deadline,
-                "SIPp does not end: {}",
-                self.errors()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        self.process.wait()?;
         let counts = self.counts()?;
-        ensure!(counts.placed > 0, "SIPp placed no call: {}", self.errors());
+        ensure!(
+            counts.placed > 0,
+            "SIPp placed no call: {}",
+            self.process.errors()
+        );
         if counts.failed > 0 {
-            eprintln!("{}", self.errors());
+            eprintln!("{}", self.process.errors());
         }
         Ok(counts)
-    }
-
-    fn errors(&self) -> String {
-        let folder = &self.process.folder;
-        format!(
-            "{}{}",
-            tail(&folder.join("errors.log"), 30),
-            tail(&folder.join("output.log"), 5)
-        )
     }
 }
 
@@ -182,13 +195,16 @@ impl Callers {
 const PHONES_NICE: i32 = 19;
 
 impl Running {
-    fn start(namespace: &Path, arguments: &[String]) -> Result<Self> {
+    /// `files` are written into its folder, as name and content.
+    fn start(namespace: &Path, arguments: &[String], files: &[(&str, &str)]) -> Result<Self> {
         packages::ensure(&[SIP_LOAD])?;
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("pbxha-sipp-{}-{number}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-        fs::write(folder.join("caller.xml"), CALLER).context("write the scenario")?;
+        for (name, text) in files {
+            fs::write(folder.join(name), text).with_context(|| format!("write {name}"))?;
+        }
         let output = File::create(folder.join("output.log")).context("create SIPp's log")?;
         let errors = output.try_clone().context("share SIPp's log")?;
         let child = command_in(namespace, "sipp")
@@ -204,6 +220,24 @@ impl Running {
         let pid = Pid::from_child(&running.child);
         setpriority_process(Some(pid), PHONES_NICE).context("give SIPp its share")?;
         Ok(running)
+    }
+
+    fn wait(&mut self) -> Result<ExitStatus> {
+        let mut status = None;
+        let waited = wait_until("SIPp to end", END_PATIENCE, || {
+            status = self.child.try_wait()?;
+            Ok(status.is_some())
+        });
+        waited.with_context(|| self.errors())?;
+        status.context("SIPp has ended")
+    }
+
+    fn errors(&self) -> String {
+        format!(
+            "{}{}",
+            tail(&self.folder.join("errors.log"), 30),
+            tail(&self.folder.join("output.log"), 5)
+        )
     }
 }
 

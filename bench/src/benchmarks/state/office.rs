@@ -57,7 +57,7 @@ pub(super) fn failover() -> Result<Values> {
     let without = (0..KILLS).map(|_| kill(&hosts, hosts.wait_whole(PATIENCE)?));
     let without = median(without.collect::<Result<_>>()?);
     let active = hosts.wait_whole(PATIENCE)?;
-    let _phone = phones::register_all(&hosts, active)?;
+    let _phones = phones::register_all(&hosts, active)?;
     keys::fill(&hosts, active)?;
     let with = (0..KILLS).map(|run| {
         let active = hosts.wait_whole(PATIENCE)?;

@@ -12,6 +12,7 @@ use pbx_tests::care::wait_for_other;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::phone::Phone;
+use pbx_tests::sipp::Callee;
 
 use super::PATIENCE;
 use super::office::{NUMBERS, start};
@@ -19,19 +20,18 @@ use crate::benchmarks::measured::{Values, count};
 
 const NO_LAG: &str = "pbxha_phones_lag_seconds 0.0";
 
-/// One socket with a thousand lines.
-pub(super) fn register_all(hosts: &BareHosts, active: usize) -> Result<Phone> {
-    let phone = hosts.phone()?;
-    for number in NUMBERS {
-        phone.register_as(&number.to_string(), hosts.sip(active), 3600)?;
-    }
+/// One `SIPp` as a thousand phones.
+pub(super) fn register_all(hosts: &BareHosts, active: usize) -> Result<Callee> {
+    let place = hosts.host(hosts.count());
+    let phones =
+        Callee::start_registered(&place.path(), place.address, hosts.sip(active), NUMBERS)?;
     hosts.wait_metrics(&["pbxha_phones 1000", NO_LAG], PATIENCE)?;
-    Ok(phone)
+    Ok(phones)
 }
 
 pub(super) fn thousand() -> Result<Values> {
     let (hosts, active) = start(60)?;
-    let phone = register_all(&hosts, active)?;
+    let (_phones, phone) = (register_all(&hosts, active)?, hosts.phone()?);
     for number in NUMBERS {
         phone.subscribe(hosts.sip(active), &number.to_string())?;
         thread::sleep(Duration::from_millis(5));
