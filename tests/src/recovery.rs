@@ -17,6 +17,7 @@ use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::conversations::{self, Conversations, Talk, endpoints, move_on};
 use crate::failover::cost::processor_time;
+use crate::images::Profile;
 use crate::netns::udp_counter;
 use crate::phone::Phone;
 
@@ -106,11 +107,12 @@ pub struct Leftovers {
 
 impl Recovery {
     /// Starts the hosts and the phone; `name` has at most 8 bytes.
-    pub fn start(name: &str) -> Result<Self> {
+    pub fn start(name: &str, profile: Profile) -> Result<Self> {
         let hosts = BareHosts::start_with(BareSettings {
             clients: 2,
             has_vip: true,
             has_ami_hub: false,
+            profile,
             calls: CallsSpec { recover: true },
             files: vec![
                 (
@@ -318,9 +320,9 @@ impl Recovery {
             .div_duration_f64(began.elapsed());
         thread::sleep(REPLICATED.saturating_sub(answered_at.elapsed()));
         asterisk.signal(Signal::KILL)?;
-        let begun = calls.len();
+        let up = calls.len();
         let (_, calls) = follow(calls.into(), Instant::now());
-        let lost = begun - calls.len();
+        let lost = up - calls.len();
         self.hosts.wait_whole(PATIENCE)?;
         calls.into_iter().try_for_each(Call::hang_up)?;
         self.wait_calls(0)?;

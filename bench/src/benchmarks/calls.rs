@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
 use pbx_tests::recovery::{End, Recovery};
 
@@ -185,6 +186,9 @@ pub(crate) struct Arguments {
     /// Runs with a thousand calls, with 24 kills in a row, of the cost, and (three times as many) with a power loss and with two kills
     #[arg(long, default_value_t = 1)]
     long: usize,
+    /// Measure the release build, which takes minutes longer to compile
+    #[arg(long)]
+    release: bool,
 }
 
 /// A name, the number of runs, and one run.
@@ -209,7 +213,7 @@ const GROUPS: [Group; 9] = [
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
-    let mut recovery = Recovery::start(HOSTS)?;
+    let mut recovery = Recovery::start(HOSTS, Profile::measured(arguments.release))?;
     let mut measured = Measured::default();
     for (name, runs, measure) in groups {
         measured.repeat(&FIGURES, &format!("calls.{name}."), runs(arguments), || {
