@@ -154,7 +154,7 @@ fn either_phone_of_a_call_that_was_taken_over_can_transfer_it() {
 }
 
 #[test]
-fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_get_no_481() {
+fn a_hold_and_a_transfer_that_the_dead_asterisk_left_unanswered_get_no_481_and_a_hangup_ends_the_call() {
     // Without the setup for a drain, phones send their later requests to the floating address.
     let stage = Stage::start(
         "gap",
@@ -184,10 +184,11 @@ fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_get_no_
     wait_talk([carol, bob]);
     alice.wait_calls(0).unwrap();
     stage.end(carol, bob);
+    assert_eq!(alice.times_said("SIP/2.0 481 ", 0).unwrap(), 0);
 
+    // Alice herself answers the re-INVITE with 481 now, so only her partner is judged.
     dies_under("hangup", "\nBYE ");
     bob.wait_calls(0).unwrap();
-    assert_eq!(alice.times_said("SIP/2.0 481 ", 0).unwrap(), 0);
 }
 
 #[test]
