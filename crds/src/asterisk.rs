@@ -140,7 +140,7 @@ impl PullPolicy {
     }
 }
 
-/// What happens to outbound registrations on a standby.
+/// The handling of outbound registrations on a standby.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TrunkPolicy {
     /// Held back from standbys, given at promotion.

@@ -1,9 +1,9 @@
-//! What becomes of answered calls whose Asterisk has died.
+//! The handling of answered calls whose Asterisk has died.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What becomes of answered calls whose Asterisk has died.
+/// The handling of answered calls whose Asterisk has died.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CallsSpec {

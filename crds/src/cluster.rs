@@ -66,7 +66,7 @@ pub struct PbxClusterSpec {
     /// When a standby takes over.
     #[serde(default)]
     pub failover: FailoverSpec,
-    /// What becomes of answered calls whose Asterisk has died.
+    /// The handling of answered calls whose Asterisk has died.
     #[serde(default, skip_serializing_if = "CallsSpec::is_default")]
     pub calls: CallsSpec,
     /// When a node counts as sick. A change is applied at once.
@@ -142,7 +142,7 @@ pub struct FailoverSpec {
     /// How long the status shows a node that was never heard as starting, and not as dead; at least deadtime. Default: 30s.
     #[serde(default = "default_initdead")]
     pub initdead: ShortDuration,
-    /// What the active node does when it has lost the majority of votes. Demote: it stops in time, so at most one node ever serves.
+    /// The active node's behaviour after it has lost the majority of votes. Demote: it stops in time, so at most one node ever serves.
     /// Continue: it serves on. Then two nodes can serve at the same time, until they hear each other and the one that was promoted first
     /// stops. Default: Demote.
     #[serde(default)]
@@ -160,7 +160,7 @@ pub struct FailoverSpec {
     pub switchover: SwitchoverSpec,
 }
 
-/// What the active node does without a quorum.
+/// The active node's behaviour without a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnQuorumLoss {
     /// It stops: safety before service.

@@ -11,7 +11,7 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
 
-/// What a duration in the resource looks like.
+/// The syntax of a duration in the resource.
 pub const PATTERN: &str = r"^([0-9]{1,6}(ms|s|m|h))+$";
 const MAX_LENGTH: usize = 20;
 

@@ -93,7 +93,7 @@ impl ConfigSource {
     }
 }
 
-/// What to write in the resource for the file `included` (`pjsip.d/trunk.conf`) to be there: the end of a refusal's message. `None` where it
+/// The end of a refusal's message: the entry in the resource that would supply the file `included` (`pjsip.d/trunk.conf`). `None` where it
 /// lies in no folder below /etc/asterisk, and so needs nothing but an entry of its name.
 pub fn how_to_place(included: &str) -> Option<String> {
     let below = included.strip_prefix("/etc/asterisk/").unwrap_or(included);

@@ -62,7 +62,7 @@ pub struct SensorSpec {
         regex(pattern = r"^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$")
     )]
     pub name: String,
-    /// What the sensor checks.
+    /// The kind of check that the sensor makes.
     pub kind: SensorKind,
     /// Time between checks. The default depends on the kind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +97,7 @@ pub struct SensorSpec {
     pub command: Vec<String>,
 }
 
-/// What a sensor looks at.
+/// The kinds of checks.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]

@@ -24,13 +24,13 @@ pub struct Ledger {
     pub through_epoch: i64,
     /// Counts of the changes up to `through_epoch`, by node. `asterisk_restarts` and `suppressed` stay zero here.
     pub folded: BTreeMap<String, NodeCounts>,
-    /// What only the node itself counts.
+    /// The counts that each node keeps of itself.
     pub own: BTreeMap<String, OwnCounts>,
     /// The changes after `through_epoch`, by epoch.
     pub entries: BTreeMap<i64, FailoverRecord>,
 }
 
-/// What only the node itself counts. Grows only.
+/// The counts that a node keeps of itself. They only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct OwnCounts {
@@ -184,7 +184,7 @@ fn complete(known: &mut FailoverRecord, later: &FailoverRecord) {
     known.calls_lost = known.calls_lost.or(later.calls_lost);
 }
 
-/// What one change adds to the counts of `node`. The very first start replaces nobody, and is neither failover nor switchover.
+/// The counts that one change adds to `node`. The very first start replaces nobody, and is neither failover nor switchover.
 fn counts_of(record: &FailoverRecord, node: &str) -> NodeCounts {
     let lost = u64::from(record.from.as_deref() == Some(node));
     NodeCounts {

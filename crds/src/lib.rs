@@ -1,4 +1,4 @@
-//! What the user writes, what the user reads, and what the parts of pbx-ha tell each other about it.
+//! The resource that users write, the status that they read, and the types that the parts of pbx-ha exchange.
 //!
 //! - [`cluster`]: the `PbxCluster` resource and its spec; [`asterisk`], [`copied_folders`], [`files`], [`pod_parts`], [`storage`] and [`service`] are parts of it.
 //! - [`calls`]: what becomes of calls whose Asterisk has died.

@@ -24,7 +24,7 @@ pub fn boot_annotation(seat: u8) -> String {
     format!("pbxha.dev/boot-{seat}")
 }
 
-/// What stands in [`boot_annotation`].
+/// The value of [`boot_annotation`].
 pub fn boot(pod_uid: &str, boot_id: &str) -> String {
     format!("{pod_uid} {boot_id}")
 }

@@ -34,7 +34,7 @@ pub struct VipSpec {
     pub interface: String,
 }
 
-/// What a standby's machine does not answer, beside the floating addresses.
+/// The traffic that a standby's machine does not answer, beside that to the floating addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceSpec {

@@ -1,4 +1,4 @@
-//! What users add to the pods: names that are pbx-ha's own, the rules that say so, and Kubernetes' schemas made short.
+//! Users' additions to the pods: the names that pbx-ha reserves, the rules that enforce this, and shortened schemas of Kubernetes.
 //!
 //! The resource must fit into an annotation (`kubectl apply` keeps a copy there, 262,144 bytes at most), and half of it would be descriptions
 //! of volumes that no Kubernetes mounts any more.

@@ -1,4 +1,4 @@
-//! What the witness Lease says, as the JSON of its annotation ([`crate::names::LEASE_ANNOTATION`]).
+//! The witness Lease's content, as the JSON of its annotation ([`crate::names::LEASE_ANNOTATION`]).
 //!
 //! The twin of the core's Lease content: the operator makes it and reads the seats, the sidecars do the rest. No rules here.
 
@@ -13,7 +13,7 @@ pub const LONGEST_HOLD_MS: u64 = 15_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumRecord {
-    /// Who holds the witness.
+    /// The holder of the witness.
     pub holder: HolderRecord,
     /// The highest epoch that was written.
     pub epoch: u64,
@@ -23,7 +23,7 @@ pub struct QuorumRecord {
     pub seats: SeatsRecord,
 }
 
-/// Who holds the witness.
+/// The holder of the witness.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 pub enum HolderRecord {

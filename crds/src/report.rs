@@ -1,4 +1,4 @@
-//! What a sidecar tells: the body of `/status`, and a line of the report stream that the operator follows.
+//! A sidecar's report: the body of `/status`, and a line of the report stream that the operator follows.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ pub struct Report {
     pub key_rotation: Option<KeyRotation>,
     /// Its pod was told to end.
     pub terminating: bool,
-    /// What is wrong with it, for an Event and a condition: a stable reason and a sentence.
+    /// The node's problem, for an Event and a condition: a stable reason and a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
     /// History and counts as it knows them.
@@ -159,7 +159,7 @@ pub struct Problem {
     /// Stable, `CamelCase`: AsteriskCrashLoop, ConfigInvalid, TrafficFailed, WithoutQuorum, LinkTooSlow, HeartbeatsBlocked, HearsNobody,
     /// HeartbeatKeyDiffers.
     pub reason: String,
-    /// What is wrong, naming the object, and what to change.
+    /// A sentence that names the object, the fault and the remedy.
     pub message: String,
 }
 

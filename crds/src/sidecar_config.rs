@@ -28,7 +28,7 @@ pub struct SidecarConfig {
     /// When a standby takes over.
     #[serde(default)]
     pub failover: FailoverSpec,
-    /// What becomes of answered calls whose Asterisk has died.
+    /// The handling of answered calls whose Asterisk has died.
     #[serde(default, skip_serializing_if = "CallsSpec::is_default")]
     pub calls: CallsSpec,
     /// When this node counts as sick.
@@ -66,7 +66,7 @@ pub struct SidecarConfig {
 }
 
 impl SidecarConfig {
-    /// What may change while the sidecar runs, as the file has it.
+    /// The file's settings that may change while the sidecar runs.
     pub fn live_settings(&self) -> LiveSettings {
         LiveSettings {
             paused: self.paused,
@@ -182,7 +182,7 @@ impl AsteriskConfig {
 pub struct NetworkConfig {
     /// The addresses that the active answers at. All of them move together.
     pub vip: Vec<VipConfig>,
-    /// What else the kernel holds back from a host that is not active.
+    /// Further traffic that the kernel holds back from a host that is not active.
     #[serde(default)]
     pub fence: FenceConfig,
 }
@@ -197,7 +197,7 @@ pub struct VipConfig {
     pub interface: String,
 }
 
-/// What is fenced beside the floating addresses, which are fenced whole.
+/// The fenced traffic beside that of the floating addresses, which are fenced whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct FenceConfig {

@@ -74,12 +74,12 @@ pub struct HaastDoor {
 pub struct HeartbeatDoor {
     /// Path of the unix socket; the clients look for it at /run/heartbeat/register.
     pub socket: PathBuf,
-    /// Who may use which name; a name that is not listed is for the sidecar's own user and root, and anyone may look without a name.
+    /// The users and groups that may use each name. A name that is not listed is for the sidecar's own user and root; anyone may read without a name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub apiauth: Vec<ApiAuth>,
 }
 
-/// Who may sign on to Heartbeat's client API under a name.
+/// The users and groups that may sign on to Heartbeat's client API under a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApiAuth {

@@ -1,4 +1,4 @@
-//! What the user reads. Only what changes seldom stands here (I4): calls, scores and round-trip times are in HTTP and metrics.
+//! The resource's status. It has only values that seldom change (I4): calls, scores and round-trip times are in HTTP and metrics.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::KubeSchema;
@@ -10,7 +10,7 @@ use crate::copies::CopyStatus;
 use crate::health::{HealthLevel, HealthStatus};
 use crate::switchover::SwitchoverStatus;
 
-/// What the operator has seen of a cluster.
+/// The cluster's state, as the operator has observed it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PbxClusterStatus {
@@ -107,7 +107,7 @@ pub struct NodeStatus {
     /// Why it became, or ceased to be, active last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_cause: Option<Cause>,
-    /// What happened to it since the cluster was made.
+    /// The node's counts since the cluster was created.
     #[serde(default)]
     pub counts: NodeCounts,
 }
@@ -184,7 +184,7 @@ pub enum LinkState {
     Down,
 }
 
-/// What happened to a node. Grows only.
+/// A node's counts. They only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeCounts {

@@ -11,7 +11,7 @@ use crate::cluster::PbxClusterSpec;
 use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 
-/// What happens after a failure of the active node.
+/// The reaction to a failure of the active node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum FailoverMode {
     /// A standby takes over.
@@ -79,7 +79,7 @@ pub struct DrillSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 9, max = 100))]
     pub schedule: Option<String>,
-    /// What a drill does about calls. Default: Move where that is the strategy of switchovers, else WhenIdle.
+    /// The handling of calls in a drill. Default: Move where that is the strategy of switchovers, else WhenIdle.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<SwitchoverStrategy>,
 }
@@ -116,7 +116,7 @@ pub struct HookSpec {
 /// Redundancy counts as lost after this long without a standby. A node that was just replaced is back within a few seconds.
 pub const REDUNDANCY_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What hooks are told of.
+/// The events that call hooks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum HookEvent {
     /// This node became active.
@@ -160,16 +160,16 @@ impl HookEvent {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SwitchoverStatus {
-    /// Who asked for it. For the annotation, its value.
+    /// The requester. For a request by annotation, the annotation's value.
     pub requested_by: String,
     /// The node that is to become active; empty: the best standby.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// What it does about calls.
+    /// The switchover's handling of calls.
     pub strategy: SwitchoverStrategy,
     /// Progress of the move.
     pub state: SwitchoverState,
-    /// What it waits for, or why it ended as it did.
+    /// The reason why the switchover waits, or why it ended.
     pub message: String,
     /// Calls that are still waited for, as of the last seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -208,12 +208,12 @@ impl SwitchoverState {
     }
 }
 
-/// What may change while a sidecar runs. In a pod it is read from the resource, on a bare host from the file.
+/// The settings that may change while a sidecar runs. A pod reads them from the resource, a bare host from the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveSettings {
     /// Maintenance: monitoring continues, but the role does not move.
     pub paused: bool,
-    /// What happens after a failure of the active node.
+    /// The reaction to a failure of the active node.
     pub mode: FailoverMode,
     /// How planned moves treat calls.
     pub switchover: SwitchoverSpec,
@@ -226,7 +226,7 @@ pub struct LiveSettings {
 }
 
 impl LiveSettings {
-    /// What the resource asks for.
+    /// The settings in the resource's spec.
     pub fn of(spec: &PbxClusterSpec) -> Self {
         Self {
             paused: spec.paused,

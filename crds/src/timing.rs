@@ -9,7 +9,7 @@ use crate::cluster::FailoverSpec;
 pub struct TimingProblem {
     /// The field to change.
     pub field: &'static str,
-    /// What is wrong, and the fix.
+    /// The fault and its remedy.
     pub message: String,
 }
 

@@ -37,7 +37,7 @@ pub struct Announcement {
     pub reason: String,
     /// One sentence.
     pub message: String,
-    /// What it is about, in one word.
+    /// The Event's action, in one word.
     pub action: String,
 }
 

@@ -35,7 +35,7 @@ use crate::metrics::Metrics;
 use crate::observe::{Observers, Stores, Tools};
 use crate::settings::Settings;
 
-/// What all scopes share.
+/// The state that all scopes share.
 #[derive(Clone)]
 pub struct Shared {
     pub client: Client,

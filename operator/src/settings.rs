@@ -34,7 +34,7 @@ pub struct Settings {
     /// Name of the operator's own Lease.
     #[arg(long, env = "LEASE_NAME", default_value = "pbx-ha-operator")]
     pub lease_name: String,
-    /// Who this is in the Lease: the pod's name.
+    /// This operator's identity in the Lease: the pod's name.
     #[arg(long, env = "POD_NAME", default_value = "pbx-operator")]
     pub identity: String,
     /// Name of the ServiceAccount that may create heartbeat keys.

@@ -268,7 +268,7 @@ fn spawn_core(
     Ok(())
 }
 
-/// What the main thread hears of the fence.
+/// The fence's events, for the main thread.
 struct FenceWatch {
     state: watch::Receiver<Option<FenceEvent>>,
     /// How often its rules were loaded.

@@ -3,7 +3,7 @@
 use pbx_core::BootTime;
 use pbx_crds::switchover::{HookEvent, REDUNDANCY_PATIENCE};
 
-/// What the active knows of its standbys.
+/// The active's knowledge of its standbys.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Redundancy {
     lost_at: Option<BootTime>,
@@ -11,7 +11,7 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// What to tell now. Only the active tells: the next one begins anew.
+    /// The notice that is due, if any. Only the active gives notices, and the next active begins anew.
     pub fn on_tick(&mut self, now: BootTime, is_active: bool, has_heir: bool) -> Option<HookEvent> {
         if !is_active {
             *self = Self::default();

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn who_served_before_does_not_trust_what_it_saw_then() {
+    fn a_node_that_serves_again_reads_the_slice_anew() {
         let mut signpost = serving();
         signpost.on_demoted();
         // Another node has served meanwhile; no watch told of it.
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_serve_writes_nothing() {
+    fn a_standby_writes_nothing() {
         let mut signpost = serving();
         signpost.on_demoted();
         signpost.on_seen(view(3, 4, THERE));

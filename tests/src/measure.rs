@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Figure {
     /// The figure's name, such as `e2e.kill_promoted_ms`.
     pub name: String,
-    /// What was measured.
+    /// The figure's description.
     pub what: String,
     /// The unit of the values: `ms`, `s`, `MiB`, ...
     pub unit: String,

@@ -1,4 +1,4 @@
-//! What the machine itself must have: Debian packages, installed when missing, and a Go that can
+//! The machine's own prerequisites: Debian packages, installed when missing, and a Go that can
 //! build Kubernetes. Leaves out what is built or fetched into the cache (`tools`, `kube_build`).
 
 use std::collections::BTreeSet;

@@ -94,7 +94,7 @@ pub struct Cost {
     pub lost: usize,
 }
 
-/// What many failovers in a row left behind.
+/// The leftovers of many failovers in a row.
 #[derive(Clone, Copy, Debug)]
 pub struct Leftovers {
     /// Number of calls cut.

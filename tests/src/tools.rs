@@ -182,7 +182,7 @@ fn cached_if_found(
     }
     let cache = cache_dir()?;
     let _lock = lock(&cache.join(format!(".{lock_name}.lock")))?;
-    // Whoever held the lock before us has probably built it.
+    // The process that held the lock before has probably built it.
     if let Some(found) = find()? {
         return Ok(found);
     }

@@ -40,11 +40,11 @@ pub enum Change {
     Status(Box<PbxClusterStatus>),
     /// Where the traffic goes.
     Traffic(Traffic),
-    /// What the witness Lease says.
+    /// The witness Lease's content.
     Witness(QuorumRecord),
 }
 
-/// What the EndpointSlice says.
+/// The EndpointSlice's content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// The endpoint's address.
@@ -62,7 +62,7 @@ pub struct View {
     pub status: PbxClusterStatus,
     /// Where the traffic goes.
     pub traffic: Traffic,
-    /// What the witness Lease says.
+    /// The witness Lease's content.
     pub witness: Option<QuorumRecord>,
 }
 

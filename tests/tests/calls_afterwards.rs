@@ -1,4 +1,4 @@
-//! What two people can still do in a call that outlived its Asterisk: real softphones on hosts without Kubernetes, judged by what they say and hear.
+//! Hold, transfer, keys and more in a call that outlived its Asterisk: real softphones on hosts without Kubernetes, judged by their SIP and audio.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
@@ -154,7 +154,7 @@ fn either_phone_of_a_call_that_was_taken_over_can_transfer_it() {
 }
 
 #[test]
-fn a_hold_and_a_transfer_that_the_dead_asterisk_left_unanswered_get_no_481_and_a_hangup_ends_the_call() {
+fn a_hold_a_transfer_and_a_hangup_that_the_dead_asterisk_left_unanswered_go_through() {
     // Without the setup for a drain, phones send their later requests to the floating address.
     let stage = Stage::start(
         "gap",

@@ -1,4 +1,4 @@
-//! What phones notice of the death of their Asterisk in the middle of a call, on real parts without Kubernetes.
+//! Phones whose Asterisk dies in the middle of a call, on real parts without Kubernetes.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 

@@ -1,4 +1,4 @@
-//! What a failover must not need: the operator, and for a while the API server.
+//! Failovers without the operator, and for a while without the API server.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn asterisk_killed_without_the_api_is_restarted_in_place() {
 }
 
 #[test]
-fn who_serves_is_found_again_after_its_watches_died_without_a_word() {
+fn the_active_is_found_again_after_its_watches_died_silently() {
     let (repaired, heeded) = outages::watches_die_silently(office()).unwrap();
     println!("slice repaired after {repaired:?}, pause and annotation heeded after {heeded:?}");
 }

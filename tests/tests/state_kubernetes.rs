@@ -1,4 +1,4 @@
-//! What Asterisk wrote outlives its pods where `spec.asterisk.storage` asks for volumes, which may be turned on and off while it serves.
+//! Asterisk's data outlives its pods where `spec.asterisk.storage` asks for volumes, which may be turned on and off while the cluster serves.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 

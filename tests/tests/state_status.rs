@@ -1,4 +1,4 @@
-//! What a standby says of its copies of the active's data, on bare hosts.
+//! A standby's reports on its copies of the active's data, on bare hosts.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 

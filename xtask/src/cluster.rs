@@ -7,7 +7,7 @@ use clap::{Subcommand, ValueEnum};
 use pbx_tests::cluster::{Cluster, NodeId, NodeState};
 use pbx_tests::images::{Profile, build_project_images};
 
-/// What to do with the local cluster.
+/// The commands for the local cluster.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Start the cluster (first time: 10 to 15 minutes, then 10 seconds) and print how to reach it

@@ -19,7 +19,7 @@ mod measured;
 mod output;
 mod state;
 
-/// What to measure.
+/// The benchmarks.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// The AMI hub against Asterisk's own manager, on a real Asterisk (needs root; up to 10 minutes)

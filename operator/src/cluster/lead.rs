@@ -29,7 +29,7 @@ pub enum LeadError {
     GetBinding {
         /// Its name.
         name: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error(
@@ -40,7 +40,7 @@ pub enum LeadError {
         namespace: String,
         /// Its name.
         lease: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     /// Another operator leads the cluster.

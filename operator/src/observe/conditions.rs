@@ -294,7 +294,7 @@ fn slow_link(observed: &Observed) -> Option<Problem> {
         .find(|problem| problem.reason == LINK_TOO_SLOW)
 }
 
-/// What keeps `name` from being a good node: its pod's trouble, its sidecar's word, or a blocked way.
+/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path.
 pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let (pod, _) = observed.node(name);
     let of_pod = pod.and_then(|pod| pod.problem.clone());

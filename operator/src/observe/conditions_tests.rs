@@ -1,4 +1,4 @@
-//! What the conditions say of blocked ways, and of traffic that goes elsewhere.
+//! The conditions for blocked network paths, and for traffic that goes to the wrong node.
 
 use pbx_crds::copies::CopyLevel;
 use pbx_crds::report::ReportedRole;

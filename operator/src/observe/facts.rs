@@ -1,4 +1,4 @@
-//! What is observed of a cluster, reduced to what the decisions need. Pure.
+//! The observations of a cluster, reduced to the facts that decisions need. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ pub struct Observed {
     pub initdead: std::time::Duration,
     /// The stored status.
     pub status: PbxClusterStatus,
-    /// What the last reconcile found out.
+    /// The result of the last reconcile.
     pub objects: ObjectsState,
     /// The pods, by name.
     pub pods: BTreeMap<String, PodFacts>,
@@ -64,7 +64,7 @@ impl TrafficFacts {
     }
 }
 
-/// What the last reconcile found out.
+/// The result of the last reconcile.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObjectsState {
     /// The reconciled generation; `None` before the first reconcile.
@@ -105,7 +105,7 @@ pub struct PodFacts {
     pub user_hash: Option<String>,
     /// The claim on which it keeps Asterisk's data.
     pub own_claim: Option<String>,
-    /// What keeps it from starting.
+    /// The problem that keeps the pod from starting.
     pub problem: Option<Problem>,
 }
 

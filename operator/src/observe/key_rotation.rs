@@ -47,7 +47,7 @@ impl Rotation {
         }
     }
 
-    /// What it means for `cluster`, and what to do.
+    /// The condition's message for `cluster`, with the next step.
     pub fn message(&self, cluster: &str) -> String {
         let secret = names::heartbeat_secret(cluster);
         match self {

@@ -56,7 +56,7 @@ pub struct Stores {
     pub slices: Store<EndpointSlice>,
 }
 
-/// What an observer needs.
+/// An observer's dependencies.
 #[derive(Clone)]
 pub struct Tools {
     pub client: Client,
@@ -72,7 +72,7 @@ pub struct Observers {
     running: Mutex<HashMap<ClusterKey, Running>>,
 }
 
-/// What a reconcile leaves for the observer.
+/// Carries a reconcile's result to the observer.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     state: Mutex<(ObjectsState, u32)>,
@@ -81,7 +81,7 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// What the last reconcile found out.
+    /// The result of the last reconcile.
     pub fn objects(&self) -> ObjectsState {
         lock(&self.state).0.clone()
     }

@@ -22,12 +22,12 @@ pub enum Rollout {
     Complete,
     /// Pods are being made.
     Creating {
-        /// What is awaited.
+        /// Names the step that the rollout waits for.
         message: String,
     },
     /// Pods are being replaced; something is awaited.
     Rolling {
-        /// What is awaited.
+        /// Names the step that the rollout waits for.
         message: String,
     },
     /// This pod is to be deleted now.

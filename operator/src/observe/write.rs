@@ -26,21 +26,21 @@ pub enum WriteError {
     Label {
         /// The pod's name.
         pod: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("cannot delete pod {pod}")]
     Delete {
         /// The pod's name.
         pod: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("cannot make pod {pod}")]
     Create {
         /// The pod's name.
         pod: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("the API server did not answer within {} s", CALL_TIMEOUT.as_secs())]

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! RFC 3261 obliges a phone to take a re-INVITE that changes where its media go. It never hears of the new dialog, and the PBX never of the old one.
-//! What is known of the new dialog stands in the leg ([`Passage`]), so that a sidecar that is started again has it from its peers.
+//! The new dialog's state is kept in the leg ([`Passage`]), so that a restarted sidecar gets it back with the leg.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! What one beat costs in the core: a standby takes the active's beat, renews its vote and answers.
+//! The core's time for one beat: a standby takes the active's beat, renews its vote and answers.
 //!
 //! `cargo bench -p pbx-core` runs it with criterion, then prints one line of JSON with the allocations counted.
 

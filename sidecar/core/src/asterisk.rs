@@ -24,7 +24,7 @@ pub(crate) struct Asterisk {
     is_inherited: bool,
 }
 
-/// What comes after the confirmation of a stop.
+/// The steps that follow the confirmation of a stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Stopping {
     pub(crate) then: AfterStop,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::node::Node;
 use crate::{BootTime, Cause, Epoch, MAX_NODES, Seat};
 
-/// What a node bids, has granted and counts.
+/// A node's bid, the vote that it has granted, and the votes that it counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ballot {
     /// This node's bid.

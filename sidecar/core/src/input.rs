@@ -44,7 +44,7 @@ pub enum ApiAnswer {
     Failed,
 }
 
-/// What the guard confirms.
+/// The guard's confirmations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum GuardEvent {
     /// The kernel's timer is set to this deadline: Asterisk cannot outlive it.

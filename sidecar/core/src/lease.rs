@@ -29,10 +29,10 @@ pub struct LeaseWrite {
     pub content: LeaseContent,
 }
 
-/// What the Lease says.
+/// The Lease's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseContent {
-    /// Who holds the witness.
+    /// The holder of the witness.
     pub holder: Holder,
     /// The highest epoch that was written.
     pub epoch: Epoch,
@@ -42,7 +42,7 @@ pub struct LeaseContent {
     pub seats: Seats,
 }
 
-/// Who holds the witness.
+/// The holder of the witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Holder {
     /// Free: any candidate may take the witness.

@@ -44,7 +44,7 @@ pub(crate) struct OpenCall {
     pub(crate) sent_at: BootTime,
 }
 
-/// What a call is for.
+/// The purpose of a call to the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     Read,

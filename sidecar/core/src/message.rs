@@ -21,7 +21,7 @@ pub struct Message {
     pub epoch: Epoch,
     /// The send time on the sender's clock (R2).
     pub sent_at: BootTime,
-    /// What the receiver needs to choose an heir.
+    /// The sender's condition, by which the receiver chooses an heir.
     pub condition: PeerCondition,
     /// The payload.
     pub body: Body,

@@ -1,4 +1,4 @@
-//! What a node must remember across a restart of its sidecar (R4, R7).
+//! The state that a node must keep across a restart of its sidecar (R4, R7).
 
 use serde::{Deserialize, Serialize};
 

@@ -19,7 +19,7 @@ use crate::{
     BootTime, Cause, Effect, Epoch, Holder, LeaseContent, Message, Notice, OnQuorumLoss, Seat,
 };
 
-/// What a rival's message says beside its epoch.
+/// The fields of a rival's message beside its epoch.
 #[derive(Clone, Copy)]
 pub(crate) struct Claim {
     /// The sender serves.

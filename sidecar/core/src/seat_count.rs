@@ -12,7 +12,7 @@
 //! expired: the witness is free, or the last seat is empty. So a node may adopt the change late or never: under the old number it counts
 //! only an expired vote and the votes common to both numbers.
 //!
-//! What is not here: from three nodes to four and back, which changes the quorum itself.
+//! Not here: from three nodes to four and back, which changes the quorum itself.
 
 use crate::node::Node;
 use crate::{BootTime, Effect, Notice, Seat, Seats};

@@ -19,14 +19,14 @@ pub struct Settings {
     pub traffic_needs_api: bool,
     /// The node that takes the role back when it is ready again; `None`: no failback.
     pub preferred_seat: Option<Seat>,
-    /// What the active does when its votes end.
+    /// The active's behaviour when its votes end.
     pub on_quorum_loss: OnQuorumLoss,
     /// Bare hosts without an API server: the seats are configured, no Lease is read or written.
     /// Needs an odd number of nodes, since there is no witness.
     pub fixed_seats: Option<Seats>,
 }
 
-/// What the active does when it has no quorum any more.
+/// The active's behaviour without a quorum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum OnQuorumLoss {
     /// The active stops in time: at most one node serves, whatever fails.
@@ -36,7 +36,7 @@ pub enum OnQuorumLoss {
     Continue,
 }
 
-/// What a sidecar finds when it starts.
+/// The state that a sidecar finds when it starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Start {
     /// The node's clock.

@@ -1,4 +1,4 @@
-//! What the rest of the sidecar sees of a node: a copy, taken after a step.
+//! A node's state for the rest of the sidecar: a copy, taken after a step.
 
 use serde::{Deserialize, Serialize};
 

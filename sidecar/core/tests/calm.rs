@@ -5,7 +5,7 @@ use std::time::Duration;
 use pbx_core::{Body, BootTime, Epoch, Input};
 use pbx_model::rig::Rig;
 
-/// Who serves, three nodes, the defaults: keepalive 100 ms.
+/// The active of three nodes, with the default keepalive of 100 ms.
 struct Office {
     rig: Rig,
     epoch: Epoch,

@@ -1,11 +1,11 @@
-//! What a handover leads to when its messages come late.
+//! Handovers whose messages come late.
 
 use std::time::Duration;
 
 use pbx_core::{Body, Cause, Command, Epoch, GuardEvent, Input, Notice, Refusal, Seat};
 use pbx_model::rig::Rig;
 
-/// What becomes of the heir before this node serves again.
+/// The heir's fate before this node serves again.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     /// It declines.
@@ -58,7 +58,7 @@ fn handed_over() -> (Rig, Epoch) {
     (rig, handed_over)
 }
 
-/// What its next promotion is told to be because of.
+/// The cause that is reported for the node's next promotion.
 fn cause_of_next(rig: &mut Rig) -> Cause {
     rig.become_ready();
     for _ in 0..200 {

@@ -84,7 +84,7 @@ fn r15_what_was_on_its_way_for_longer_than_any_vote_lasts_is_over() {
     }
     rig.input(Input::Message(late));
     assert_eq!(rig.view().role, Role::Active);
-    // What is sent next comes as soon as ever.
+    // The next message has the usual delay.
     late.sent_at = late.sent_at.after(std::time::Duration::from_millis(5));
     rig.pass(5);
     rig.input(Input::Message(late));

@@ -1,4 +1,4 @@
-//! What a client of the doors waits for: a question and its answer over a real socket, and a death until its client has it.
+//! The latencies of a door's client: a request and its answer over a real socket, and the notice of a death.
 //!
 //! The doors run on a thread of their own, as in the sidecar; the client is this thread.
 
@@ -115,7 +115,7 @@ fn questions(criterion: &mut Criterion) {
 
 fn deaths(criterion: &mut Criterion) {
     let doors = Doors::open();
-    // What is measured is the way, not the wait from warntime to deadtime.
+    // This measures the delivery, not the wait from warntime to deadtime.
     doors.view.send_modify(|view| {
         let view = Arc::make_mut(view);
         view.deadtime = view.warntime;

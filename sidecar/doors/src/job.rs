@@ -42,7 +42,7 @@ pub enum Action {
     Resume,
 }
 
-/// What a switchover does about calls.
+/// A switchover's handling of calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Strategy {
     /// Moves at once; the old active's calls are dropped.

@@ -1,4 +1,4 @@
-//! What every door shows: one node's knowledge of the whole cluster, published when it changes, not with every beat.
+//! The state that every door shows: one node's knowledge of the whole cluster, published when it changes, not with every beat.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -60,7 +60,7 @@ fn chunk(tag: &str, record: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// What comes back over the connection until it is quiet.
+/// The bytes that come back over the connection until it is quiet.
 fn said(door: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut socket = TcpStream::connect(door).unwrap();
     socket.set_read_timeout(Some(QUIET)).unwrap();
@@ -77,7 +77,7 @@ fn said(door: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     }
 }
 
-/// What one connection to `listener` brings; empty: none came in time.
+/// The bytes of one connection to `listener`; empty if none came in time.
 fn delivered(listener: &TcpListener) -> Vec<u8> {
     listener.set_nonblocking(true).unwrap();
     let deadline = Instant::now() + PATIENCE;

@@ -27,7 +27,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// What clients over the network show.
+/// The token of clients that come over the network.
 const TOKEN: &str = "0123456789abcdef";
 
 struct Node {

@@ -15,7 +15,7 @@ const QUICK_LIFE: Duration = Duration::from_secs(10);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_DELAY: Duration = Duration::from_secs(10);
 
-/// What to do next, in order.
+/// The driver's orders, to be carried out in sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Send it to the guard.
@@ -26,7 +26,7 @@ pub enum Order {
     Note(GuardNote),
 }
 
-/// What the rest of the sidecar learns.
+/// The guard's news for the rest of the sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GuardNote {
     /// Asterisk runs (again).
@@ -53,7 +53,7 @@ pub enum GuardNote {
     },
 }
 
-/// What the guard has confirmed.
+/// The state that the guard has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Known {
     /// Not connected, or waiting for the guard's state.

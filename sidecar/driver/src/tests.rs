@@ -1,4 +1,4 @@
-//! What the driver orders, event by event.
+//! The driver's orders, event by event.
 
 use super::*;
 
@@ -293,7 +293,7 @@ fn one_that_cannot_be_closed_is_stopped() {
 }
 
 #[test]
-fn who_is_to_serve_again_ends_its_drain_and_starts_armed() {
+fn a_node_that_is_to_serve_again_ends_its_drain_and_starts_armed() {
     let mut driver = running();
     let until = in_ms(60_000);
     driver.drain(until, &mut Vec::new());

@@ -36,7 +36,7 @@ pub enum Mode {
     Seed(Vec<Seed>),
 }
 
-/// What is wrong with the command line.
+/// The faults of a command line.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ArgumentsError {
     /// No mode, or an unknown one.
@@ -68,7 +68,7 @@ pub enum ArgumentsError {
     /// An invalid grace period.
     #[error("--grace {value:?} is not a number of seconds from 1 to {MAX_GRACE_SECONDS}")]
     BadGrace {
-        /// What was given.
+        /// The value that was given.
         value: OsString,
     },
     /// `install` takes one directory.

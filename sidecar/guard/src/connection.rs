@@ -65,7 +65,7 @@ impl Connection {
         })
     }
 
-    /// What to wait for on this connection.
+    /// The flags to poll this connection for.
     pub(crate) fn interest(&self) -> PollFlags {
         if self.unsent.is_empty() {
             PollFlags::IN

@@ -57,7 +57,7 @@ impl DoomWatch {
         self.threads.extend(threads.take(WATCHED_THREADS));
     }
 
-    /// What to poll for input: at most [`WATCHED_THREADS`].
+    /// The descriptors to poll for input: at most [`WATCHED_THREADS`].
     pub(crate) fn threads(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.threads.iter().map(AsFd::as_fd)
     }

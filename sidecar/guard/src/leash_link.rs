@@ -10,7 +10,7 @@ use rustix::net::{
 
 const PACKET_SIZE: usize = 9;
 
-/// What the guard orders.
+/// The guard's orders to the leash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     /// Start Asterisk; first arm the deadline unless it is 0.
@@ -19,7 +19,7 @@ pub(crate) enum Order {
     Arm { deadline_ns: u64 },
 }
 
-/// What the leash reports.
+/// The leash's reports to the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Report {
     /// The launch's deadline had passed: nothing was started.

@@ -163,7 +163,7 @@ impl Life {
         self.link.as_ref().map(|link| (link.as_fd(), interest))
     }
 
-    /// What to poll for the end of a thread of Asterisk.
+    /// The descriptors that become readable when a thread of Asterisk ends.
     pub(crate) fn threads(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.doom.iter().flat_map(DoomWatch::threads)
     }

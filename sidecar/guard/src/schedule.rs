@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn who_runs_ahead_has_the_largest_share_and_what_it_starts_has_not() {
+    fn a_thread_that_runs_ahead_has_the_largest_share_and_its_children_have_not() {
         let own = || nice(&std::fs::read_to_string("/proc/thread-self/stat").unwrap());
         // On a thread of its own, which ends with the test.
         let worker = std::thread::spawn(move || {

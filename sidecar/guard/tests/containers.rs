@@ -184,7 +184,7 @@ fn seed_copies_a_tree_once() {
     fs::set_permissions(source.join("script"), Permissions::from_mode(0o750)).unwrap();
     symlink("sounds/en", source.join("link")).unwrap();
     fs::set_permissions(source.join("sounds"), Permissions::from_mode(0o555)).unwrap();
-    // What a fresh file system has does not count as content.
+    // A fresh file system's lost+found does not count as content.
     fs::create_dir_all(volume.join("lost+found")).unwrap();
 
     assert_eq!(seed(&source, &volume), Some(0));

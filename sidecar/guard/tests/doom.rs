@@ -125,7 +125,7 @@ fn await_threads(pid: Pid, is_right: impl Fn(usize) -> bool) {
     }
 }
 
-/// What the guard starts here. The first thread it makes, which is watched, ends early.
+/// The program that the guard starts in these tests. Its first thread, which is watched, ends early.
 #[test]
 #[ignore = "no test: the process that stands in for Asterisk"]
 fn stand_in_with_many_threads() {

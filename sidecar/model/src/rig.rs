@@ -168,7 +168,7 @@ impl Rig {
         self.node.view(self.now)
     }
 
-    /// What was sent to a peer.
+    /// The messages sent to a peer.
     pub fn sent_to(&self, seat: u8) -> Vec<Body> {
         self.sent()
             .filter(|sent| sent.to == Seat(seat))

@@ -41,7 +41,7 @@ pub struct Outcome {
     pub recovery: Duration,
 }
 
-/// What is wrong with a world.
+/// The violations that a world can show.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Failure {
     /// I1.
@@ -123,7 +123,7 @@ pub struct FailedSeed {
     pub nodes: u8,
     /// The seed.
     pub seed: u64,
-    /// What was wrong.
+    /// The violation.
     pub failure: Failure,
 }
 

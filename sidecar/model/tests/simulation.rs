@@ -71,7 +71,7 @@ fn a_struck_heir_may_give_the_role_back() {
 
 /// Two pods of one seat each rise above the name of the other: the Lease has one of the names before.
 #[test]
-fn who_rose_twice_knows_its_own_name_in_the_lease() {
+fn a_node_that_rose_twice_knows_its_own_name_in_the_lease() {
     let result = run_world(random_world, 2, 3_900_126_143_008_200, false);
     assert!(result.is_ok(), "{result:?}");
 }

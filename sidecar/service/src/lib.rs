@@ -1,4 +1,4 @@
-//! What the sidecar and the stand-alone AMI hub both need: the log format, certificates that are read again, and watched folders.
+//! Code that the sidecar and the stand-alone AMI hub share: the log format, certificate reloading, and watched folders.
 
 pub mod certificate;
 pub mod folder_watch;

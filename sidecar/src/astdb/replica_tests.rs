@@ -271,7 +271,7 @@ fn the_heir_goes_on_and_the_node_before_it_is_brought_up_to_date() {
     world.assert_same();
     world.promote(1);
     world.nodes[0].replica.on_asterisk(world.now, false);
-    // What is saved right after the promotion counts.
+    // A key that is saved right after the promotion counts.
     world.database(1).put("/CF/1", "8");
     world.database(1).delete("/CF/2");
     world.run(5);

@@ -85,7 +85,7 @@ pub struct Registration<'a> {
     pub state: RegistrationState,
 }
 
-/// What Asterisk tells of a registration.
+/// A registration's state, as Asterisk reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
     /// The provider has a binding.

@@ -32,7 +32,7 @@ pub enum AriError {
     /// The connection broke.
     #[error("failed to ask Asterisk's HTTP server")]
     Ask(#[from] hyper::Error),
-    /// What came back cannot be read.
+    /// The response cannot be read.
     #[error("failed to read the answer of Asterisk's HTTP server")]
     Read(#[from] axum::Error),
     /// No answer in time.

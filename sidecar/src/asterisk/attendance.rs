@@ -11,7 +11,7 @@ const UNKNOWN_BOOT: Duration = Duration::from_secs(1);
 /// With cold standbys the other node would have to boot too, so only a hung boot justifies a move.
 const BOOT_BESIDE_COLD: Duration = Duration::from_secs(30);
 
-/// What this node's Asterisk does.
+/// The state of this node's Asterisk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     /// It serves, or its end is planned.

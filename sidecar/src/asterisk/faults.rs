@@ -25,7 +25,7 @@ pub enum Fault {
     Sick,
 }
 
-/// What is known of the faults of all nodes.
+/// The known faults of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     seen: BTreeMap<String, (Fault, BootTime)>,

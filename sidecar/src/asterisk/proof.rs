@@ -108,7 +108,7 @@ impl Proof {
         }
     }
 
-    /// What is missing, and what to do.
+    /// The missing part, with its remedy.
     pub fn problem(&self, node: &str) -> Option<Problem> {
         let (reason, message) = match self.standing() {
             Standing::Whole => return None,
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_asked_for_sip_owes_none() {
+    fn an_asterisk_without_configured_transports_is_whole_without_sip() {
         assert_eq!(found(&[], &[]).judge(&[], None).standing(), Standing::Whole);
     }
 

@@ -34,7 +34,7 @@ const TURN: Duration = Duration::from_secs(40);
 /// After this time the active reports that no standby has tried the candidate.
 const WAITING_LIMIT: Duration = Duration::from_mins(2);
 
-/// What is known of this node.
+/// This node's state.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State {
@@ -73,7 +73,7 @@ impl State {
     };
 }
 
-/// What to do.
+/// The next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Start the standby's Asterisk with the candidate.

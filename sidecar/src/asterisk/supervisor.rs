@@ -19,7 +19,7 @@ use pbx_core::BootTime;
 pub const SETTLING: Duration = Duration::from_millis(1_300);
 const LONGEST_DELAY: Duration = Duration::from_secs(30);
 
-/// What to do.
+/// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Read where the traffic points, uncached, and say so by [`Supervisor::on_traffic`].
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn who_the_traffic_points_to_is_ready_while_stopped() {
+    fn a_node_that_the_traffic_points_to_is_ready_while_stopped() {
         let mut supervisor = demoted();
         supervisor.on_tick(NOW);
         supervisor.on_traffic(NOW, Some(true));

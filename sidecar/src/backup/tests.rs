@@ -18,7 +18,7 @@ const KEYS: &str = "{\"key\":\"/CF/100\",\"value\":\"200\"}\n{\"key\":\"/DND/1\"
 const PHONES: &str = "{\"contact\":\"100;@5d\",\"expiresAt\":\"2026-12-01T09:00:00Z\",\"fields\":{\"uri\":\"sip:a@b\"}}\n";
 const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
 
-/// What every backup has.
+/// The entries of every backup.
 const WHOLE: [(&str, &str); 6] = [
     ("manifest.json", MANIFEST),
     ("configuration/pjsip.conf", "[100]\n"),
@@ -55,7 +55,7 @@ fn archive(files: &[(&str, &str)]) -> Vec<u8> {
 
 const TERABYTE: u64 = 1 << 40;
 
-/// What is in memory, and what would become of the voicemail.
+/// The data held in memory, and the planned restore of the voicemail.
 #[derive(Debug, PartialEq)]
 struct Found {
     keys: usize,

@@ -21,7 +21,7 @@ const SLACK_BYTES: usize = 256 << 10;
 /// Room for the longest file, and for votes: a node that cannot write its record cannot serve.
 const WANTED_FREE_BYTES: u64 = 3 * MAX_LIST_BYTES as u64;
 
-/// What the journal needs after a part.
+/// The journal's need after a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wanted {
     /// The next changes.

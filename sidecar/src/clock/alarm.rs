@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_may_be_early_comes_along() {
+    async fn a_sleep_that_may_end_early_ends_with_another() {
         let began = now();
         let (from, due_at) = (began.after(in_ms(20)), began.after(Duration::from_mins(1)));
         tokio::join!(sleep_between(from, due_at), sleep(in_ms(40)));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_given_up_wakes_nobody() {
+    async fn a_dropped_sleep_leaves_no_alarm() {
         let began = Instant::now();
         assert_eq!(timeout(in_ms(10), std::future::pending::<()>()).await, None);
         assert!(began.elapsed() >= in_ms(10));

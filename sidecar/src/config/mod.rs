@@ -46,7 +46,7 @@ pub enum ConfigError {
     },
 }
 
-/// What the pod's environment says.
+/// The pod's environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     pub pod_name: Option<String>,
@@ -75,13 +75,13 @@ pub struct Checked {
     pub node: String,
     /// UID of this node's pod; on a bare host its name.
     pub uid: String,
-    /// What the core is given.
+    /// The core's settings.
     pub settings: Settings,
     /// The heartbeat keys, the newest last: one, or two while it is changed.
     pub keys: Vec<ClusterKey>,
     /// Why the second key's file is unusable.
     pub next_key_problem: Option<String>,
-    /// What floats and what is fenced, if addresses float.
+    /// The floating addresses and their fence, if addresses float.
     pub plan: Option<Plan>,
     /// This node as an endpoint, if traffic is moved by an EndpointSlice.
     pub endpoint: Option<OwnEndpoint>,

@@ -115,7 +115,7 @@ pub struct Channels {
     pub inbox: mpsc::Receiver<ToCore>,
     /// Requests and events for the services.
     pub outbox: mpsc::Sender<FromCore>,
-    /// What the doors see.
+    /// The core's state, for the doors.
     pub view: watch::Sender<CoreView>,
     /// Copies of the flight recorder, to be written.
     pub shots: mpsc::Sender<Shot>,

@@ -1,4 +1,4 @@
-//! What the doors and the services see of the core: a copy, taken after a step. Pure.
+//! The core's state for the doors and the services: a copy, taken after a step. Pure.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use pbx_core::{BootTime, Role, Seat, Seats, View};
 use crate::peer::LinkViews;
 use crate::peer::network::{Addresses, KeyView};
 
-/// What the doors see of the core: published when it changes, not with every beat.
+/// The core's state: published when it changes, not with every beat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoreView {
     /// The core has started: before it, nothing here means anything.
@@ -40,7 +40,7 @@ pub struct CoreView {
     pub keys: KeyView,
 }
 
-/// What the doors see of a core that has not started.
+/// The view of a core that has not started.
 pub fn view_before_start() -> CoreView {
     CoreView {
         has_started: false,

@@ -48,7 +48,7 @@ const REQUESTS: usize = 16;
 /// Reports of peers on their way into the view.
 const TOLD: usize = 16;
 
-/// What the rest of the sidecar gives the doors.
+/// The doors' inputs from the rest of the sidecar.
 pub struct Inputs {
     pub checked: Arc<Checked>,
     /// This node's report.

@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_heard_all_is_told_what_changes() {
+    fn a_peer_with_the_whole_list_gets_only_changes() {
         let mut catalogue = serving(&[("a", 1), ("b", 2)]);
         let mut peer = position(&catalogue);
         let parts = all(&catalogue, &mut peer);

@@ -70,7 +70,7 @@ impl Node {
         files_in(&self.path(""), &["pbx-ha-"])
     }
 
-    /// What was set aside, without its times.
+    /// The files that were set aside, without the times in their paths.
     fn kept(&self) -> Vec<(String, String)> {
         let times = fs::read_dir(self.path(KEPT)).into_iter().flatten();
         times

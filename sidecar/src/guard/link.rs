@@ -13,7 +13,7 @@ use crate::clock::input_watch::watch_input;
 
 const RETRY: Duration = Duration::from_millis(20);
 
-/// What happens on the socket.
+/// The socket's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkEvent {
     /// The guard reports.

@@ -46,7 +46,7 @@ pub struct Situation<'a> {
     pub assessment: &'a Assessment,
 }
 
-/// What to do.
+/// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Ask the core to hand over, for this cause.
@@ -69,7 +69,7 @@ pub struct Chooser {
 }
 
 impl Chooser {
-    /// What to do now, if anything.
+    /// The action that is due, if any.
     pub fn decide(&mut self, now: BootTime, situation: &Situation<'_>) -> Option<Decision> {
         if situation.is_absent && !situation.is_paused {
             return self.ask(now, Cause::HealthFailed);

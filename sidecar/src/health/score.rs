@@ -47,7 +47,7 @@ impl Verdict {
     }
 }
 
-/// What a sensor read.
+/// A sensor's result.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reading {
     /// The result.

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_goes_on_after_an_answer_is_said_to_take_phones_away() {
+    fn a_claimant_that_goes_on_after_a_defence_is_reported_as_taking_phones_away() {
         let mut claimants = Claimants::default();
         claimants.on_claim(START, CLAIM);
         claimants.on_claim(START.after(DEFEND_INTERVAL), CLAIM);

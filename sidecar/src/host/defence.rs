@@ -26,7 +26,7 @@ pub enum Doubt {
     Misled,
 }
 
-/// What to do now.
+/// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Tell the neighbours where all addresses are.
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_serves_without_a_quorum_answers_nobody() {
+    fn an_active_without_a_quorum_defends_no_address() {
         let mut defence = Defence::default();
         defence.on_doubt(at(0), Doubt::Claimed(FOUR));
         for second in 0..60 {

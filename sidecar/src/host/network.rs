@@ -36,7 +36,7 @@ const SETTLED: Duration = Duration::from_millis(50);
 /// How many claims may wait; a storm of them says no more than the first.
 const CLAIMS: usize = 16;
 
-/// What the services learn.
+/// The network's events, for the services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostEvent {
     /// Fence and addresses are in place: this node could serve.

@@ -1,4 +1,4 @@
-//! What is wrong with a host's network is named; the rest in a real kernel, which needs root.
+//! Faults of a host's network are named. The other tests use a real kernel, which needs root.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -57,7 +57,7 @@ fn once_ready(host: &Host, plan: Plan, work: impl AsyncFnOnce() + Send) {
             let (_network, mut events) =
                 HostNetwork::start(plan, sound, Announcers::default()).unwrap();
             while events.recv().await != Some(HostEvent::Ready) {}
-            // What came of standing up is over.
+            // The events of the setup have passed.
             sleep(SETTLED * 6).await;
             work().await;
         });

@@ -20,7 +20,7 @@ pub struct Wanted {
     pub ports: Vec<SlicePort>,
 }
 
-/// What `resource` asks for.
+/// The settings that `resource` asks for.
 pub fn wanted(resource: &PbxCluster) -> Wanted {
     Wanted {
         live: LiveSettings::of(&resource.spec),

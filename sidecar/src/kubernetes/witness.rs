@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_sits_in_the_map_writes_its_boot_before_it_votes() {
+    fn a_seated_pod_writes_its_boot_before_it_votes() {
         let sitting = voter(5, 0);
         for other in [None, Some("an earlier one")] {
             let patch = sitting.registration(&lease(other)).unwrap();

@@ -1,4 +1,4 @@
-//! What survives a restart of the sidecar: the core's record (R7) and the ledger, on tmpfs, each written whole and renamed.
+//! The files that survive a restart of the sidecar: the core's record (R7) and the ledger, on tmpfs, each written whole and renamed.
 //!
 //! A record from another boot is ignored. A reboot clears tmpfs; where the folder is on a disk, the stored boot ID reveals it.
 
@@ -11,7 +11,7 @@ use pbx_crds::ledger::Ledger;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
-/// What statfs(2) calls tmpfs and ramfs.
+/// The types that statfs(2) gives tmpfs and ramfs.
 const IN_MEMORY: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Why the folder of the record cannot be used.

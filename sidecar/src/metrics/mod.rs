@@ -40,7 +40,7 @@ pub struct Metrics {
     pub redundant: Gauge,
     /// Calls to the API, by outcome.
     pub api_calls: Family<Reason, Counter>,
-    /// What happened to the fence of the floating addresses.
+    /// Events of the floating addresses' fence.
     pub fence: Family<Reason, Counter>,
     /// Times that another machine claimed a floating address of this active node.
     pub address_conflicts: Counter,
@@ -54,7 +54,7 @@ pub struct Metrics {
     pub queue_full: Counter,
     /// Moves that were not made, by reason.
     pub suppressed: Family<Reason, Counter>,
-    /// What became of telling hooks.
+    /// Calls of hooks, by outcome.
     pub hooks: Family<Reason, Counter>,
     /// Health, and what it comes from.
     pub health: HealthMetrics,
@@ -170,7 +170,7 @@ pub struct CallMetrics {
     pub legs: Gauge,
     /// Legs over UDP that are not answered yet.
     pub ringing: Gauge,
-    /// What phones have subscribed to, as far as this node knows.
+    /// The phones' subscriptions that this node knows.
     pub subscriptions: Gauge,
     /// Answered calls that this node knows.
     pub calls: Gauge,
@@ -449,7 +449,7 @@ pub struct HealthMetrics {
     pub sensor_failing: Family<SensorLabel, Gauge>,
     /// 1 while a sensor cannot parse the answer that it gets.
     pub sensor_unreadable: Family<SensorLabel, Gauge>,
-    /// What a sensor read, in figures.
+    /// The sensors' numeric readings.
     pub sensor_values: Family<SensorLabel, Seconds>,
 }
 

@@ -20,7 +20,7 @@ pub enum ScheduleError {
     Parse {
         /// As written.
         schedule: String,
-        /// What is wrong with it.
+        /// The fault in the schedule.
         source: croner::errors::CronError,
     },
     /// The schedule never fires, such as on 30 February.

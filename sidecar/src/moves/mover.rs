@@ -108,7 +108,7 @@ impl Objection {
     }
 }
 
-/// What to do now.
+/// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Count the calls, then call [`Mover::on_calls`].
@@ -137,7 +137,7 @@ pub struct Progress {
     pub wish: Wish,
     /// The move's state.
     pub state: SwitchoverState,
-    /// What the move is waiting for, or why it ended.
+    /// The reason why the move waits, or why it ended.
     pub message: String,
     /// Calls that are still waited for.
     pub calls_left: Option<u32>,

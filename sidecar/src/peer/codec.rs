@@ -14,7 +14,7 @@ use super::meter::Probe;
 /// The largest payload: what fits an Ethernet frame with the header and the tag.
 pub const MAX_PAYLOAD_BYTES: usize = 1300;
 
-/// What a datagram carries.
+/// A datagram's content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
     /// A message of the failover protocol.

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What happens next; numbers are taken modulo what there is.
+/// The next event; numbers are taken modulo the number of choices.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     /// The administrator goes on with the next host, or begins the next step once all hosts have the last.
@@ -192,7 +192,7 @@ impl World {
 
 proptest! {
     #[test]
-    fn who_was_told_is_heard_at_every_moment_and_each_change_ends(
+    fn nodes_hear_each_other_throughout_a_change_of_keys_and_each_change_ends(
         hosts in 2..=MAX_NODES,
         events in prop::collection::vec(event(), 1..200),
     ) {

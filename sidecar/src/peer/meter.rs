@@ -98,7 +98,7 @@ impl Meter {
         self.slow.note(now, after.bound() > limit);
     }
 
-    /// What to send back over the link now.
+    /// The probe to send back over the link now.
     pub fn probe(&self, now: BootTime) -> Probe {
         self.stamp
             .map_or(Probe::default(), |(echo, came_at)| Probe {

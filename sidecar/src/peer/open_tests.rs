@@ -176,7 +176,7 @@ fn an_old_session_never_returns() {
 }
 
 #[test]
-fn who_was_restarted_with_its_clock_set_back_is_heard_with_its_first_answer() {
+fn a_peer_restarted_with_its_clock_set_back_is_heard_with_its_first_answer() {
     let mut opener = opener();
     let mut before = session(5_000);
     assert!(
@@ -213,7 +213,7 @@ fn a_copy_with_another_key_is_told_from_a_replay() {
     assert!(open(&mut opener, &early).is_ok());
     assert_eq!(open(&mut opener, &again), Err(OpenError::Replayed));
     opener.set_keys(vec![key(1), key(2)]);
-    // What was recorded before the key was known is nothing new.
+    // A datagram that was recorded before the key was known is not fresh.
     let late = open(&mut opener, &again).unwrap();
     assert!(late.is_copy && late.key == new);
 

@@ -45,7 +45,7 @@ pub struct Shot {
 /// The reason for a copy. Two copies of one occasion share a file; the later one holds more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Occasion {
-    /// What happened.
+    /// The kind of event.
     pub kind: Kind,
     /// The time of the event.
     pub at: BootTime,
@@ -53,7 +53,7 @@ pub struct Occasion {
     pub epoch: u64,
 }
 
-/// What happened.
+/// The events that cause a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// This node began to serve.

@@ -120,7 +120,7 @@ fn header() -> Header {
     }
 }
 
-/// What peers and guard answer to an effect.
+/// The answer of peers and guard to an effect.
 fn answer(effect: &Effect) -> Option<Input> {
     match effect {
         Effect::Send(beat) if matches!(beat.body, Body::Beat { .. }) => {

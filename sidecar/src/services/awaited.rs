@@ -1,4 +1,4 @@
-//! What the job of an action waits for, and how it ends. Pure.
+//! The event that an action's job waits for, and how the job ends. Pure.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use pbx_crds::switchover::SwitchoverState;
 /// second attempt under three.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a job waits for.
+/// The event that a job waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Awaits {
     /// The end of the planned move.

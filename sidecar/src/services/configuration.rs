@@ -121,7 +121,7 @@ impl<C: Built> Configuration<C> {
         self.is_reading
     }
 
-    /// What is wrong with the user's files.
+    /// The problem of the user's files.
     pub(super) fn problem(&self) -> Option<&Problem> {
         self.problem.as_ref()
     }

@@ -33,7 +33,7 @@ pub enum End {
     Failed,
 }
 
-/// What is known of the Secret. Pure; configurations are named by their hashes.
+/// The known state of the Secret. Pure; configurations are named by their hashes.
 #[derive(Debug, Default)]
 pub(super) struct Keeping {
     /// The hash to save, the time of the next attempt, and the retry delay.

@@ -105,7 +105,7 @@ pub enum Done {
     Booted(Booted),
     /// Asterisk's transports and modules after a reload.
     Proven(Option<Found>),
-    /// What is wrong with the files that the Asterisk of this standby started with, if anything.
+    /// The fault, if any, of the files that this standby's Asterisk started with.
     Tried(Option<String>),
     /// The history read from the resource's status.
     History(Ledger),

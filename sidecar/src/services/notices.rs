@@ -28,7 +28,7 @@ impl Services {
                     detection: Duration::from_micros(detection_us),
                     took: Duration::from_micros(promotion_us),
                 };
-                // What clients wait for comes first.
+                // Moving the traffic comes first, since clients wait for it.
                 self.on_active(epoch, false);
                 let from = from.map(|seat| self.checked.name_of(seat));
                 self.history

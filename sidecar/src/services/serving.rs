@@ -73,7 +73,7 @@ enum Evidence {
     #[default]
     Awaited,
     Good,
-    /// What is wrong with the files.
+    /// The fault of the files.
     Bad(String),
 }
 
@@ -154,7 +154,7 @@ impl Serving {
         matches!(self.trial.evidence, Evidence::Awaited)
     }
 
-    /// What is wrong with the files on trial.
+    /// The fault of the files on trial.
     pub(super) fn trial_fault(&self) -> Option<&str> {
         match &self.trial.evidence {
             Evidence::Bad(fault) => Some(fault),

@@ -87,7 +87,7 @@ impl Node {
         staging
     }
 
-    /// What became of each message and each greeting.
+    /// The outcome for each message and each greeting.
     fn restore(&self, files: &Files, replaces: bool) -> BTreeMap<String, Fate> {
         let mut fates = BTreeMap::new();
         let tell = |path: &Path, _: bool, fate| {

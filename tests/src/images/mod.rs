@@ -23,7 +23,7 @@ const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// What an image consists of.
+/// An image's content and settings.
 #[derive(Clone, Debug)]
 pub struct ImageSpec {
     /// The image's full name, such as `localhost/pbx-ha/sidecar:0.1.0`.

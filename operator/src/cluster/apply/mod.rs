@@ -56,7 +56,7 @@ pub enum ApplyError {
         kind: String,
         /// Its name.
         name: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("cannot write {kind} {name}")]
@@ -65,7 +65,7 @@ pub enum ApplyError {
         kind: String,
         /// Its name.
         name: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("cannot write the status of PbxCluster {name}")]

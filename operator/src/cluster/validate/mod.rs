@@ -86,7 +86,7 @@ pub struct ValidatedCluster {
     pub floating: Option<NetworkConfig>,
     /// Timings.
     pub failover: FailoverSpec,
-    /// What becomes of calls whose Asterisk has died.
+    /// The handling of calls whose Asterisk has died.
     pub calls: CallsSpec,
     /// Interfaces for clients.
     pub doors: DoorsSpec,
@@ -104,7 +104,7 @@ pub enum Config {
     Missing(Missing),
 }
 
-/// What is wrong with a spec, and what to change.
+/// The faults of a spec, each with its remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ValidateError {
     /// The API server gave no UID or namespace.
@@ -126,7 +126,7 @@ pub enum ValidateError {
     Timing {
         /// The field.
         field: &'static str,
-        /// What is wrong.
+        /// The fault.
         message: String,
     },
     /// Two ports conflict.

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_a_seat_that_goes_is_not_forgotten() {
+    fn a_pod_that_takes_a_departing_seat_is_not_forgotten() {
         let ahead = status(2);
         let empty = record(HolderRecord::Nobody, &["a", "b", ""]);
         assert_eq!(remembered(&empty, &ahead, 2), 2);

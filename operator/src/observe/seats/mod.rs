@@ -33,7 +33,7 @@ pub mod count;
 pub mod predecessor;
 pub mod reboot;
 
-/// What to do about the seats.
+/// The next action on the seats.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeatStep {
     /// Write this into the status.
@@ -143,7 +143,7 @@ pub enum SeatError {
     GetNode {
         /// The Node's name.
         node: String,
-        /// What the API said.
+        /// The API server's error.
         source: kube::Error,
     },
     #[error("cannot write the seat map into the Lease")]

@@ -4,7 +4,7 @@ use pbx_crds::report::Problem;
 
 use crate::observe::facts::Observed;
 
-/// What a person has to decide before the pod `name` can take over, and by which command.
+/// The decision that a person must make before the pod `name` can take over, with its command.
 pub fn awaited(observed: &Observed, name: &str) -> Option<Problem> {
     let waits = observed.connected(name)?.detail == "Quarantined";
     let seat = observed.node_names().position(|known| known == name)?;

@@ -21,13 +21,13 @@ pub enum FilterError {
     Compile {
         /// The filter as written.
         filter: String,
-        /// What is wrong.
+        /// The fault.
         problem: String,
     },
     /// The criteria are malformed, or inconsistent with the text.
     #[error("the filter is formatted incorrectly: {problem}")]
     Format {
-        /// What is wrong.
+        /// The fault.
         problem: String,
     },
     /// There are too many filters.

@@ -36,7 +36,7 @@ struct Ended {
     name: Option<Name>,
 }
 
-/// What a batch has changed.
+/// The changes that a batch has made.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// To be written before anything else.

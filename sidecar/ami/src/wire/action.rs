@@ -18,7 +18,7 @@ pub const FRAME_LIMIT_BYTES: usize = (HEADERS_LIMIT + 1) * (LINE_LIMIT_BYTES + 2
 /// A client is disconnected when one malformed action exceeds this size.
 pub const DISCARD_LIMIT_BYTES: usize = 4 << 20;
 
-/// What is wrong with an action.
+/// The faults of a malformed action.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     /// A line that Asterisk would cut.

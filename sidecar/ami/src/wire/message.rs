@@ -34,7 +34,7 @@ pub enum Kind {
     Other,
 }
 
-/// What an `EventList` header says.
+/// The values of an `EventList` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListMark {
     /// A list follows.

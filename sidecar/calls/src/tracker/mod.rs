@@ -45,7 +45,7 @@ pub struct Office {
     pub epoch: u64,
 }
 
-/// What happens to this node's calls in a planned move.
+/// The fate of this node's calls in a planned move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parting {
     /// This node's PBX drains the calls; the next active must leave them alone.

@@ -201,7 +201,7 @@ fn a_phone_is_told_until_it_answers_and_not_for_ever() {
 }
 
 #[test]
-fn who_loses_the_role_says_nothing_more_and_the_next_heir_does() {
+fn a_demoted_node_sends_no_more_byes_and_the_next_heir_does() {
     let (_, mut heir) = pair();
     heir.on_office(at(100), active(2));
     let mut third = tracker(Office::default());

@@ -33,7 +33,7 @@ pub use listen::{Incoming, Listeners, Routes};
 pub use noise::ChannelKey;
 pub use stream::PeerStream;
 
-/// What a stream is for.
+/// The purpose of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
     /// The dialler's report, and every change to it.

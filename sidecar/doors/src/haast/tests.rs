@@ -200,7 +200,7 @@ fn of_several_the_remote_one_is_the_active_or_the_first_that_tells() {
 }
 
 #[test]
-fn who_is_active_is_shown_before_the_reports_say_so() {
+fn the_active_is_shown_before_the_reports_name_it() {
     let mut view = fixtures::two_nodes();
     view.active = Some(1);
     let shown = map_of(&view, None);

@@ -23,7 +23,7 @@ const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const READ_BYTES: usize = 4096;
 
-/// What a connection tells the server.
+/// A connection's events, for the server.
 #[derive(Debug)]
 pub enum Event {
     /// A process has connected.

@@ -130,7 +130,7 @@ pub(super) struct Client {
 
 /// Kinds of messages that a client can ask for; the names are Heartbeat's.
 pub(super) mod filter {
-    /// What clients get by default: changes and messages.
+    /// The clients' default filter: changes and messages.
     pub const KEEPIT: u32 = 0x01;
     /// Beats that tell nothing new.
     pub const NOCHANGE: u32 = 0x02;

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_never_heard_is_dead_after_initdead() {
+    fn a_node_that_was_never_heard_is_dead_after_initdead() {
         let mut view = fixtures::two_nodes();
         view.nodes[1].is_up = false;
         view.nodes[1].is_known = false;

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_heard_again_begins_anew() {
+    fn a_node_that_is_heard_again_starts_a_new_silence() {
         let mut silences = Silences::default();
         let heard = Arc::new(fixtures::two_nodes());
         silences.apply(&silent(), ms(1000), false);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_silent_at_the_start_is_so_for_long() {
+    fn a_node_that_is_silent_at_the_start_counts_as_dead() {
         let mut silences = Silences::default();
         assert!(!silences.apply(&silent(), ms(0), true).nodes[1].is_up);
         assert!(!silences.apply(&silent(), ms(1), false).nodes[1].is_up);

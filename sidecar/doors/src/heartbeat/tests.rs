@@ -156,7 +156,7 @@ fn a_name_is_held_by_one_client_at_a_time() {
 }
 
 #[test]
-fn whoever_does_not_begin_with_signon_is_closed() {
+fn a_client_that_does_not_begin_with_signon_is_closed() {
     let mut bench = Bench::of(fixtures::two_nodes());
     bench.connect(1, ROOT);
     assert_eq!(bench.ask(1, "nodelist", &[]), ["1 closed: no signon"]);
@@ -444,7 +444,7 @@ fn a_named_client_moves_the_role_and_its_like_hear_of_it() {
 }
 
 #[test]
-fn who_was_never_heard_dies_with_time() {
+fn a_node_that_was_never_heard_dies_with_time() {
     let mut view = fixtures::two_nodes();
     view.nodes[1].is_up = false;
     view.nodes[1].is_known = false;

@@ -1,6 +1,6 @@
 //! SysAdm's messages: JSON texts of a websocket. Pure; bounded by the size of a text and the depth that `serde_json` allows.
 //!
-//! What a client sends is one [`Request`]; what is not understood is one too, so that it is answered with an error under its own
+//! Each message of a client becomes one [`Request`], even if it is not understood, so that it is answered with an error under its own
 //! id. `events/subscribe` and `events/unsubscribe` take a text or a list, with hyphens or underscores.
 
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ const MAX_WORD_BYTES: usize = 1024;
 /// As SysAdm's own server has it: no end within the life of a connection.
 const TOKEN_SECONDS: u64 = 900;
 
-/// What can be subscribed to.
+/// The topics that clients can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     /// Jobs: what was asked of the cluster, and how far it has come.
@@ -46,18 +46,18 @@ impl Topic {
     }
 }
 
-/// What a client sends.
+/// A client's message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Request {
     /// Its id, echoed as it came; null when it had none.
     pub id: Value,
     /// Its namespace, echoed.
     pub namespace: String,
-    /// What it wants.
+    /// The requested operation.
     pub kind: Kind,
 }
 
-/// What a request wants.
+/// The operations that a client can request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     /// Subscribe to these topics; unknown names were dropped.

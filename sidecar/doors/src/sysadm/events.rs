@@ -19,7 +19,7 @@ pub struct Storage {
     pub size_bytes: u64,
     /// Used space.
     pub used_bytes: u64,
-    /// What an ordinary user may still fill.
+    /// The space that an ordinary user may still fill.
     pub free_bytes: u64,
     /// It takes no writes.
     pub is_read_only: bool,
@@ -61,7 +61,7 @@ impl Storage {
 /// A line of the snapshots' log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preserved {
-    /// What happened.
+    /// The event's text.
     pub message: String,
     /// How much it matters.
     pub priority: Priority,

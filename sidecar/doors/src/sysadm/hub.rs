@@ -93,7 +93,7 @@ impl Hub {
         }
     }
 
-    /// What concerns the whole cluster is told as a class too.
+    /// A job that concerns the whole cluster is also sent as an event of a class.
     fn on_job(&self, job: &Job) {
         if concerns_cluster(&job.action) {
             self.send(

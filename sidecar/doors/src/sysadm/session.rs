@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::codec::{Code, Kind, Request, Topic, error, parse, response, token_args, topic_args};
 
-/// What a client has reached.
+/// The kind of server that a client has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// A node.
@@ -29,7 +29,7 @@ pub struct Session {
     topics: BTreeSet<Topic>,
 }
 
-/// What a session needs to know of the world.
+/// A session's access to the rest of the sidecar.
 pub trait House {
     /// Whether `token` is valid. If no token is required, any is, even an empty one.
     fn is_token(&self, token: &str) -> bool;

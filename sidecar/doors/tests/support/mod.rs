@@ -23,7 +23,7 @@ pub struct Nodes {
     views: [watch::Sender<Arc<View>>; 2],
     /// Clients that the doors have dropped.
     pub dropped: Arc<AtomicUsize>,
-    /// What clients have asked for about the role, each with the node where.
+    /// The actions that clients have requested, each with its node.
     pub asked: std::sync::mpsc::Receiver<(usize, Action)>,
 }
 

@@ -41,7 +41,7 @@ const REMAINS_INTERVAL_NS: u64 = 5_000_000;
 /// Signals, listener, connection and the leash's link.
 const FIXED_DESCRIPTORS: usize = 4;
 
-/// What the command line says.
+/// The command line's options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PbxOptions {
     /// Where the sidecar connects.

@@ -30,7 +30,7 @@ pub const MAX_FRAME_SIZE: usize = 128;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId(pub u64);
 
-/// What the sidecar orders.
+/// The sidecar's orders to the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Asks for [`Event::State`]; before it, the guard sends nothing on a connection.
@@ -64,7 +64,7 @@ pub enum Command {
     Exit,
 }
 
-/// What the guard reports.
+/// The guard's reports to the sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The answer to [`Command::Hello`], always the first event of a connection.

@@ -23,7 +23,7 @@ mod lasting;
 pub const LASTING: &str = "PBXHA_LASTING_VOLUME";
 /// Exists in the destination while it is being filled.
 const MARKER: &str = ".pbx-guard-seeding";
-/// What a fresh file system may contain already.
+/// The one entry that a fresh file system may have.
 const OF_THE_FILE_SYSTEM: &str = "lost+found";
 
 /// One tree and where it goes.
@@ -65,7 +65,7 @@ pub enum SeedError {
     /// Something could not be written into the volume.
     #[error("failed to write {}: is the volume full or read-only?", path.display())]
     Write {
-        /// What could not be written.
+        /// The path that could not be written.
         path: PathBuf,
         /// The OS error.
         source: io::Error,

@@ -1,4 +1,4 @@
-//! What each action does to the state: the node takes an input, and its effects are carried out.
+//! Applies each action to the state: the node takes an input, and its effects are carried out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -36,7 +36,7 @@ pub struct Pod {
     pub said: Vec<GuardEvent>,
 }
 
-/// What the sidecar orders.
+/// The sidecar's orders to the guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Order {
     /// The leash's deadline.

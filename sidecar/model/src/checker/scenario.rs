@@ -1,4 +1,4 @@
-//! What is explored: how many nodes, from which moment on, and how many faults of each kind.
+//! The explored scenarios: how many nodes, from which moment on, and how many faults of each kind.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! What can happen in the world, and how its network and API behave.
+//! The world's events, and the behaviour of its network and API server.
 
 use pbx_core::{ApiAnswer, ApiCall, CallId, Message};
 use pbx_guard::protocol::{Command, Event as Said};
 
 use super::faults::Fault;
 
-/// What happens at some moment.
+/// A scheduled event.
 #[allow(
     missing_docs,
     reason = "the names of fields and plain variants say what they are"

@@ -58,7 +58,7 @@ impl Process {
 }
 
 impl World {
-    /// What the guard says to `Hello`.
+    /// The guard's answer to `Hello`.
     pub(super) fn guard_state(&self, pod: usize) -> Said {
         let p = &self.pods[pod];
         let held = Some(p.asterisk).filter(|asterisk| asterisk.is_held);

@@ -1,4 +1,4 @@
-//! What the sidecar's shell does in the world: the effects of its node, the orders of its driver.
+//! The sidecar's shell in the world: carries out the effects of its node and the orders of its driver.
 
 use pbx_core::{
     ApiAnswer, ApiCall, CallId, Command, Condition, Effect, Holder, Input, Message, Notice, Seats,

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::codec::{self, CodecError, Decoder, Message};
 use super::connection::{self, Listener, REQUESTS_LIMIT, Request, Response, Wanted};
 
-/// What went wrong with AMI.
+/// Failures of AMI.
 #[derive(Debug, thiserror::Error)]
 pub enum AmiError {
     /// The TCP connection was refused or broke while greeting.
@@ -30,7 +30,7 @@ pub enum AmiError {
     /// The server does not speak AMI, or an action cannot be encoded.
     #[error("failed to speak the manager's protocol")]
     Speak {
-        /// What is wrong.
+        /// The fault in the message.
         #[from]
         source: CodecError,
     },
@@ -39,7 +39,7 @@ pub enum AmiError {
     LogIn {
         /// The user.
         user: String,
-        /// What Asterisk said.
+        /// Asterisk's reason.
         message: String,
     },
     /// No answer in time.
@@ -61,7 +61,7 @@ pub enum AmiError {
     Refused {
         /// The action.
         action: String,
-        /// What Asterisk said.
+        /// Asterisk's reason.
         message: String,
     },
     /// An action was asked for before FullyBooted.

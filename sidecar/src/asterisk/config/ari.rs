@@ -24,7 +24,7 @@ const USUAL_PORT: u16 = 8088;
 pub struct AriPlace {
     /// The port of Asterisk's HTTP server.
     pub port: u16,
-    /// What all its paths begin with: empty, or `/` and a name.
+    /// The prefix of all its paths: empty, or `/` and a name.
     pub prefix: String,
 }
 

@@ -7,7 +7,7 @@ use super::error::ConfigError;
 use super::sources::Files;
 use super::tree::{Tree, Unseen};
 
-/// What extconfig.conf says.
+/// The content of extconfig.conf.
 #[derive(Debug, Default)]
 pub(super) struct Databases {
     /// Mapped name and database driver; the last line for a name wins.

@@ -20,7 +20,7 @@ const NESTED_COMMENTS_LIMIT: i32 = 128;
 /// An interned name or value. Large configurations repeat a few strings many times, and inheritance copies them into every section.
 pub(super) type Text = Arc<str>;
 
-/// What a line says once comments are taken away.
+/// A line's meaning, without its comments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Statement {
     /// Nothing: empty, a comment, or something that Asterisk passes over.

@@ -15,7 +15,7 @@ use super::sources::{self, Files};
 use super::transports::host_of;
 use super::tree::{Section, Tree, Unseen};
 
-/// What a transport bound to a floating address says of itself instead.
+/// The options by which a transport on a floating address advertises another address.
 const EXTERNAL: [&str; 2] = ["external_signaling_address", "external_media_address"];
 
 /// Why calls would go with a floating address, and what to change; none: they stay.

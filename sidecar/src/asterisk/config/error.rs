@@ -1,4 +1,4 @@
-//! What can go wrong while the configuration is built; every message says what to change.
+//! Errors of building the configuration; every message says what to change.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ pub enum ConfigError {
     /// A file or directory of the inputs could not be read.
     #[error("failed to read {path}")]
     Read {
-        /// What was being read.
+        /// The path that was being read.
         path: PathBuf,
         /// The error of the file system.
         source: std::io::Error,
@@ -18,7 +18,7 @@ pub enum ConfigError {
     /// The snapshot could not be written.
     #[error("failed to write {path}")]
     Write {
-        /// What was being written.
+        /// The path that was being written.
         path: PathBuf,
         /// The error of the file system.
         source: std::io::Error,
@@ -83,7 +83,7 @@ pub enum ConfigError {
         file: String,
         /// Its line, from 1.
         line: usize,
-        /// What is included.
+        /// The included name.
         name: String,
         /// Whether `trunks: Untouched` would be a remedy too.
         trunks: bool,
@@ -113,7 +113,7 @@ pub enum ConfigError {
         file: String,
         /// Its line, from 1.
         line: usize,
-        /// What is included.
+        /// The included name.
         name: String,
     },
     /// A line for which Asterisk refuses the whole file.
@@ -123,7 +123,7 @@ pub enum ConfigError {
         file: String,
         /// Its line, from 1.
         line: usize,
-        /// What is wrong with it.
+        /// The fault.
         problem: &'static str,
     },
     /// Includes that are nested too deep, or repeated too often.
@@ -173,7 +173,7 @@ pub enum ConfigError {
     OursElsewhere {
         /// The file that the sidecar adds to.
         file: &'static str,
-        /// What extconfig.conf names: the file, or all files.
+        /// The object that extconfig.conf names: the file, or all files.
         object: String,
         /// The database driver.
         source_name: String,

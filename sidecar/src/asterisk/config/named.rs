@@ -12,7 +12,7 @@ use super::snapshot::Snapshot;
 use super::sources::{self, Files};
 use super::tree::{Tree, Unseen};
 
-/// What an Asterisk that reads the new files must have.
+/// The objects that an Asterisk must have after it has read the new files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Named {
     /// New or changed endpoints of pjsip.conf and `pjsip_wizard.conf`. Unchanged endpoints say nothing about the change.

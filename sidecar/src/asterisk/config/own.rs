@@ -1,4 +1,4 @@
-//! What the sidecar itself writes into the configuration, after and above the user's files.
+//! The sidecar's own additions to the configuration, which override the user's files.
 //!
 //! - asterisk.conf: the writable directories are ours, those of modules and data come from the image, and options that would break Asterisk here are
 //!   reset. Everything else stays as the user wrote it.
@@ -82,7 +82,7 @@ const TAKES_IT_AWAY: [&str; 2] = ["alwaysfork", "console"];
 /// Options that make Asterisk exit if it is not allowed to switch user.
 const OTHER_USER: [&str; 2] = ["runuser", "rungroup"];
 
-/// What our part of the files depends on.
+/// The settings that the sidecar's additions depend on.
 #[derive(Debug, Clone)]
 pub(super) struct Own {
     /// Where Asterisk finds its configuration: the link that `set_trunks` switches.

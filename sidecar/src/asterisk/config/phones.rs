@@ -17,7 +17,7 @@ use super::tree::{Section, Tree, Unseen, matches};
 /// Asterisk's default store for registrations.
 const OWN_DATABASE: &str = "astdb,registrar";
 
-/// What the sidecar needs to know for copying registrations.
+/// The settings for copying registrations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PhonePlan {
     /// The ARI address for adding registrations, or a message saying why they are not copied.
@@ -42,7 +42,7 @@ pub(super) fn way(files: &Files, ari: Option<AriPlace>) -> Result<AriPlace, Stri
     })
 }
 
-/// What is added to a standby's copy of one file, and the AORs concerned.
+/// The lines added to a standby's copy of one file, and the AORs concerned.
 #[derive(Debug, Default)]
 pub(super) struct Quieted {
     pub(super) text: String,

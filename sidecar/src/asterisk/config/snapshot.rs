@@ -53,7 +53,7 @@ pub struct Snapshot {
     pub hash: String,
     /// The directory that holds both copies.
     pub path: PathBuf,
-    /// What Asterisk is started with (`-C <config_dir>/asterisk.conf`); the same path for every
+    /// The folder that Asterisk is started with (`-C <config_dir>/asterisk.conf`); the same path for every
     /// snapshot.
     pub config_dir: PathBuf,
     /// The trunks that a promotion enables and a demotion disables.

@@ -74,7 +74,7 @@ impl Section {
     }
 }
 
-/// What becomes of an include that the sidecar cannot follow.
+/// The handling of an include that the sidecar cannot follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unseen {
     /// An error, because the included content matters to the sidecar.
@@ -96,7 +96,7 @@ pub(super) struct Placement {
     pub(super) kind: Kind,
 }
 
-/// What a placed line is.
+/// The kind of a placed line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     Header,

@@ -65,9 +65,9 @@ impl TrunkPlan {
 /// The two copies and what they differ in.
 #[derive(Debug)]
 pub(super) struct Held {
-    /// What the active reads.
+    /// The active's files.
     pub(super) active: Files,
-    /// What a standby reads.
+    /// A standby's files.
     pub(super) standby: Files,
     /// The trunks that only the active's copy has.
     pub(super) plan: TrunkPlan,

@@ -33,7 +33,7 @@ struct Begun {
 pub struct Problem {
     /// Stable, for programs.
     pub reason: &'static str,
-    /// What to do, for people.
+    /// The remedy, for people.
     pub message: String,
 }
 

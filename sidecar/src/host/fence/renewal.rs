@@ -40,7 +40,7 @@ impl Secrets {
     }
 }
 
-/// What the rules can do.
+/// The requests that the rules recognise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Obey [`Request::Open`] for a [moment](super::ladder::FRESH).

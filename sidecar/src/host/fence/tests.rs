@@ -29,7 +29,7 @@ struct Ground {
 struct Scene {
     ground: Ground,
     fence: Fence,
-    /// What the keeper says.
+    /// The keeper's events.
     rules: Receiver<FenceEvent>,
     states: Receiver<FenceEvent>,
 }
@@ -92,7 +92,7 @@ impl Scene {
         Some(scene)
     }
 
-    /// What the core's loop does of itself.
+    /// One step of the core's loop.
     fn step(&mut self) {
         if let Ok(rules) = self.rules.recv_timeout(Duration::from_millis(1)) {
             self.fence.on_rules(rules);

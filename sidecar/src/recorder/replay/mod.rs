@@ -19,7 +19,7 @@ use super::file::{self, Flight};
 use show::Window;
 use words::Words;
 
-/// What to replay, and how to tell it.
+/// The file to replay, and the form of the output.
 #[derive(clap::Args)]
 pub struct Request {
     /// A file *.pbxflight, or the body of /debug/flight.
@@ -57,7 +57,7 @@ pub struct Told {
     pub what: String,
     /// The resulting state changes.
     pub changes: Vec<String>,
-    /// What the core did.
+    /// The core's effects.
     pub effects: Vec<String>,
     /// For a routine step, the label under which it is counted.
     pub usual: Option<String>,

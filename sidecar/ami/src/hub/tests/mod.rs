@@ -125,7 +125,7 @@ impl World {
         self.hub.upstream_bytes(text.as_bytes(), self.now);
     }
 
-    /// What Asterisk has been sent.
+    /// The bytes sent to Asterisk.
     fn heard(&mut self) -> String {
         let text = String::from_utf8(self.hub.upstream_unsent().to_vec()).unwrap();
         self.hub.upstream_sent(text.len(), self.now);

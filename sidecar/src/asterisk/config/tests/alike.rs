@@ -4,7 +4,7 @@ use super::super::sources;
 use super::super::tree::{Tree, Unseen};
 use super::*;
 
-/// What Asterisk reads in a section of the active's copy; the last value of a name counts.
+/// The settings that Asterisk reads in a section of the active's copy; the last value of a name counts.
 fn effective(snapshot: &Snapshot, file: &str, section: &str, name: &str) -> Option<String> {
     let files = sources::read_dir(&snapshot.path.join("active")).unwrap();
     let tree = Tree::load(&files, file, Unseen::Refused).unwrap();
