@@ -132,6 +132,12 @@ impl Call {
         Ok(())
     }
 
+    /// The value of a `Replaces` header that names this call to the PBX.
+    pub fn replaces(&self) -> String {
+        let tag = self.to.rsplit(";tag=").next().unwrap_or_default();
+        format!("{};to-tag={tag};from-tag=caller", self.id)
+    }
+
     /// Refreshes the session timer.
     pub fn refresh(&self) -> Result<()> {
         let (status, _) = self.ask("UPDATE", "")?;

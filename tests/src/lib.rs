@@ -30,6 +30,7 @@ pub mod netns;
 pub mod office;
 pub mod packages;
 pub mod phone;
+pub mod plain_asterisk;
 pub mod probe;
 pub mod progress;
 pub mod provider;

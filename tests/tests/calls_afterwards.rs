@@ -10,6 +10,7 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::netns::Host;
 use pbx_tests::softphone::Softphone;
 use rustix::process::Signal;
 
@@ -266,6 +267,26 @@ fn keys_told_by_sip_in_a_call_that_was_taken_over_reach_the_other_phone() {
     call.hang_up().unwrap();
 }
 
+/// Whether an INVITE from `host` that replaces a dialog gets a 481 within a second.
+fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
+    let socket = host.udp_socket(0).unwrap();
+    let own = socket.local_addr().unwrap();
+    let invite = format!(
+        "INVITE sip:101@{PBX} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK{number}\r\nFrom: <sip:x@{own}>;tag=x\r\nTo: <sip:101@{PBX}>\r\n\
+         Call-ID: replacing-{number}\r\nCSeq: 1 INVITE\r\nContact: <sip:x@{own}>\r\nReplaces: {replaces}\r\nContent-Length: 0\r\n\r\n"
+    );
+    socket.set_read_timeout(Some(AT_ONCE)).unwrap();
+    socket.send_to(invite.as_bytes(), PBX).unwrap();
+    let mut response = [0; 2048];
+    while socket.recv(&mut response).is_ok() {
+        if response.starts_with(b"SIP/2.0 481 ") {
+            return true;
+        }
+    }
+    false
+}
+
+/// Its long wait also serves to see the end of the 20 seconds in which the fence holds back 481.
 #[test]
 fn session_timers_go_on_whichever_side_refreshes() {
     const REFRESH: Duration = Duration::from_secs(40);
@@ -281,6 +302,8 @@ fn session_timers_go_on_whichever_side_refreshes() {
     stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
     call.wait_moved(DECIDED).unwrap();
     bob.wait_hears(true).unwrap();
+    let replacing = |number| gets_481(place, number, &call.replaces());
+    assert!(!replacing(1), "Asterisk's 481 is held back at first");
     let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
     while begun_at.elapsed() < LONG {
         thread::sleep(REFRESH.min(LONG.saturating_sub(begun_at.elapsed())));
@@ -289,6 +312,7 @@ fn session_timers_go_on_whichever_side_refreshes() {
     let asked =
         bob.times_said("\nINVITE ", mark).unwrap() + bob.times_said("\nUPDATE ", mark).unwrap();
     assert!(asked >= 3, "bob's session was refreshed {asked} times");
+    assert!(replacing(2), "Asterisk does not know the old dialog");
     assert!(bob.hears().unwrap());
     bob.ask("hold").unwrap();
     bob.ask("resume").unwrap();

@@ -1,7 +1,8 @@
-//! Calls over TCP, TLS and IPv6, and calls of pods, outlive their Asterisk; and each part of a call has its record. WebRTC is in `door_webrtc.rs`.
+//! Calls over TCP, TLS and IPv6, and calls of trunks and pods, outlive their Asterisk; and each part of a call has its record. WebRTC is in `door_webrtc.rs`.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
+use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::linphone::Linphone;
 use pbx_tests::netns::HOST_LINK;
 use pbx_tests::office::{NAME, SIP_PORT, create_namespace, is_whole, remove_namespace};
+use pbx_tests::plain_asterisk::PlainAsterisk;
 use pbx_tests::progress::output_of;
 use pbx_tests::softphone::{Softphone, has_sound};
 use pbx_tests::watcher::Watcher;
@@ -25,7 +27,7 @@ mod support;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 const SOON: Duration = Duration::from_secs(10);
-const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
+const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\nexten => _9.,1,Dial(PJSIP/600@${EXTEN},5)\n";
 const RECORDS: &str = "[general]\nenable=yes\n[csv]\nloguserfield=yes\nloguniqueid=yes\n";
 const EVENTS: &str = "[mappings]\nMaster.csv => ${eventtype},${CHANNEL(userfield)}\n";
 
@@ -40,10 +42,8 @@ fn hosts_with(name: &str, recover: bool, more: &str, standby: StandbyMode) -> Ba
     let made = self_signed(&folder, VIP.into()).unwrap();
     let both = [made.certificate, made.key].map(|file| fs::read_to_string(file).unwrap());
     fs::remove_dir_all(folder).unwrap();
-    let transports = format!(
-        "[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n\
-         [tls]\ntype=transport\nprotocol=tls\nbind={VIP}:5061\nmethod=tlsv1_2\ncert_file=/etc/asterisk/tls.pem\npriv_key_file=/etc/asterisk/tls.pem\n"
-    );
+    let transports =
+        format!("[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n") + &tls_transport(VIP);
     let hosts = BareHosts::start_with(BareSettings {
         calls: CallsSpec { recover },
         standby,
@@ -68,6 +68,12 @@ fn hosts_with(name: &str, recover: bool, more: &str, standby: StandbyMode) -> Ba
     .unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
     hosts
+}
+
+fn tls_transport(address: impl Display) -> String {
+    format!(
+        "[tls]\ntype=transport\nprotocol=tls\nbind={address}:5061\nmethod=tlsv1_2\ncert_file=/etc/asterisk/tls.pem\npriv_key_file=/etc/asterisk/tls.pem\n"
+    )
 }
 
 /// The phone 100 or 101.
@@ -236,6 +242,60 @@ fn linphone_keeps_an_encrypted_call_when_asterisk_dies_and_when_its_machine_does
     wait_talk();
     alice.ask("terminate").unwrap();
     bob.wait_calls(0).unwrap();
+}
+
+#[test]
+fn calls_to_a_provider_that_asks_for_a_password_go_on_over_udp_and_tls() {
+    /// The second client.
+    const PROVIDER: &str = "198.18.65.5";
+    const PASSWORD: &str = "[secret]\ntype=auth\nusername=office\npassword=s3cret\n";
+    const ENDPOINT: &str = "type=endpoint\ncontext=default\nallow=!all,ulaw\ndirect_media=no";
+    let trunks = [("900", "udp", 5060), ("901", "tls", 5061)];
+    let sections = trunks.map(|(name, transport, port)| {
+        format!(
+            "[{name}]\n{ENDPOINT}\ntransport={transport}\nfrom_user=office\noutbound_auth=secret\naors={name}\n\
+             [{name}]\ntype=aor\ncontact=sip:{PROVIDER}:{port}\\;transport={transport}\n"
+        )
+    });
+    let hosts = hosts("provider", true, &(sections.concat() + PASSWORD));
+    let pjsip = format!(
+        "[udp]\ntype=transport\nprotocol=udp\nbind={PROVIDER}\n{}[office]\n{ENDPOINT}\nauth=secret\n{PASSWORD}",
+        tls_transport(PROVIDER)
+    );
+    let echo = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\n";
+    let files = [
+        ("pjsip.conf", pjsip.into()),
+        ("extensions.conf", echo.into()),
+        (
+            "tls.pem",
+            fs::read(hosts.folder(0).join("user/tls.pem")).unwrap(),
+        ),
+    ];
+    let provider = PlainAsterisk::start(
+        hosts.host(hosts.count() + 1),
+        &std::env::temp_dir().join("pbxha-provider-asterisk"),
+        &files.map(|(name, bytes)| (format!("etc/asterisk/{name}"), bytes)),
+    )
+    .unwrap();
+    let alice = baresip(&hosts, 0, "udp");
+    wait_until("the provider to boot", PATIENCE, || {
+        Ok(provider.console("core waitfullybooted").is_ok())
+    })
+    .unwrap();
+    for (trunk, ..) in trunks {
+        alice.ask(&format!("dial sip:{trunk}@{PBX}")).unwrap();
+        alice.wait_hears(true).unwrap();
+        for _ in 0..2 {
+            fail_over(&hosts);
+            hold_and_resume(&alice);
+        }
+        alice.ask("hangup").unwrap();
+        wait_until("the call to end at the provider", SOON, || {
+            let channels = provider.console("core show channels count")?;
+            Ok(channels.starts_with("0 active channels"))
+        })
+        .unwrap();
+    }
 }
 
 #[test]

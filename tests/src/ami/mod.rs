@@ -9,12 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use crate::asterisk_chroot;
 use crate::certificate::self_signed;
 use crate::cluster::{Process, wait_until};
 use crate::images::{Profile, build_ami_hub};
 use crate::netns::{Lan, processes_in, run_in};
-use crate::progress::output_of;
+use crate::plain_asterisk::PlainAsterisk;
 
 pub mod abuse;
 pub mod client;
@@ -71,6 +70,7 @@ const CONFIG: [(&str, &str); 7] = [
 ];
 /// Ten seconds of silence in 16-bit samples, used as music on hold.
 const MUSIC_BYTES: usize = 10 * 8000 * 2;
+const AGI_PATH: &str = "usr/share/asterisk/agi-bin/client.agi";
 const AGI: &str = include_str!("../../assets/ami/client.agi");
 
 /// An AMI endpoint.
@@ -85,10 +85,10 @@ pub struct Door {
 /// A running Asterisk and hub, torn down on drop.
 #[derive(Debug)]
 pub struct Stand {
+    asterisk: PlainAsterisk,
     lan: Lan,
     folder: PathBuf,
     program: PathBuf,
-    asterisk: Child,
     hub: Option<Child>,
 }
 
@@ -96,16 +96,15 @@ impl Stand {
     /// Starts Asterisk and the hub and waits until both are ready. `name` (at most 8 bytes) must be unique to the caller.
     pub fn start(name: &str) -> Result<Self> {
         let program = build_ami_hub(Profile::Local)?;
-        let rootfs = asterisk_chroot::rootfs()?;
         let lan = Lan::create(name, NETWORK, 1)?;
         let folder = std::env::temp_dir().join(format!("pbxha-{name}"));
-        prepare(&folder, &rootfs)?;
         let asterisk = start_asterisk(&lan, &folder)?;
+        prepare_hub(&folder)?;
         let mut stand = Self {
+            asterisk,
             lan,
             folder,
             program,
-            asterisk,
             hub: None,
         };
         stand.wait_ready(DIRECT, "asterisk")?;
@@ -174,13 +173,13 @@ impl Stand {
 
     /// Asterisk's PID.
     pub fn asterisk(&self) -> u32 {
-        self.asterisk.id()
+        self.asterisk.pid()
     }
 
     /// Sends Asterisk a signal.
     pub fn signal_asterisk(&self, signal: Signal) -> Result<()> {
         let arguments = Vec::new();
-        let pid = self.asterisk.id();
+        let pid = self.asterisk.pid();
         Process { pid, arguments }.signal(signal)
     }
 
@@ -196,7 +195,7 @@ impl Stand {
 
     /// Asterisk's root file system.
     pub fn root(&self) -> PathBuf {
-        self.folder.join("root")
+        self.asterisk.root()
     }
 
     /// The hub's log.
@@ -211,56 +210,28 @@ impl Drop for Stand {
             hub.kill().ok();
             hub.wait().ok();
         }
-        self.asterisk.kill().ok();
-        self.asterisk.wait().ok();
         for process in processes_in(&self.lan.hosts()[0].namespace).unwrap_or_default() {
             process.signal(Signal::KILL).ok();
         }
-        unmount(&self.folder);
-        fs::remove_dir_all(&self.folder).ok();
     }
 }
 
-fn unmount(folder: &Path) {
-    // It may not be mounted.
-    output_of(Command::new("umount").arg(folder.join("root"))).ok();
+fn start_asterisk(lan: &Lan, folder: &Path) -> Result<PlainAsterisk> {
+    let config = CONFIG.map(|(name, text)| (format!("etc/asterisk/{name}"), text.into()));
+    let more = [
+        (
+            "var/lib/asterisk/moh/silence.sln".into(),
+            vec![0; MUSIC_BYTES],
+        ),
+        (AGI_PATH.into(), AGI.into()),
+    ];
+    let asterisk = PlainAsterisk::start(&lan.hosts()[0], folder, &[&config[..], &more].concat())?;
+    crate::tools::make_executable(&asterisk.root().join(AGI_PATH))?;
+    Ok(asterisk)
 }
 
-fn prepare(folder: &Path, rootfs: &Path) -> Result<()> {
-    unmount(folder);
-    fs::remove_dir_all(folder).ok();
-    for part in ["root", "upper", "work", "spool"] {
-        let path = folder.join(part);
-        fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
-    }
-    let layers = format!(
-        "lowerdir={},upperdir={},workdir={}",
-        rootfs.display(),
-        folder.join("upper").display(),
-        folder.join("work").display()
-    );
-    let mut overlay = Command::new("mount");
-    overlay.args(["-t", "overlay", "overlay", "-o", &layers]);
-    output_of(overlay.arg(folder.join("root")))?;
-    let root = folder.join("root");
-    for (name, text) in CONFIG {
-        write(&root.join("etc/asterisk").join(name), text)?;
-    }
-    for part in [
-        "run/asterisk",
-        "var/log/asterisk",
-        "usr/share/asterisk/agi-bin",
-        "var/lib/asterisk/moh",
-    ] {
-        let path = root.join(part);
-        fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
-    }
-    let music = root.join("var/lib/asterisk/moh/silence.sln");
-    fs::write(&music, vec![0; MUSIC_BYTES])
-        .with_context(|| format!("write {}", music.display()))?;
-    let agi = root.join("usr/share/asterisk/agi-bin/client.agi");
-    write(&agi, AGI)?;
-    crate::tools::make_executable(&agi)?;
+fn prepare_hub(folder: &Path) -> Result<()> {
+    fs::create_dir(folder.join("spool")).context("create the folder of action files")?;
     write(&folder.join("secret"), SECRET)?;
     self_signed(folder, (*TLS.ip()).into())?;
     write(&folder.join("hub.yaml"), &hub_config(folder))
@@ -282,19 +253,6 @@ fn hub_config(folder: &Path) -> String {
          \x20 - {{name: weak, secretFile: {folder}/secret, read: call, write: 'call,originate'}}\n",
         DIRECT.address, DIRECT.user, HUB.address, HUB.user
     )
-}
-
-fn start_asterisk(lan: &Lan, folder: &Path) -> Result<Child> {
-    let log = File::create(folder.join("asterisk.log")).context("create Asterisk's log")?;
-    let errors = log.try_clone().context("share Asterisk's log")?;
-    let mut command = lan.hosts()[0].command("chroot");
-    command
-        .arg(folder.join("root"))
-        .args(["asterisk", "-f", "-C", "/etc/asterisk/asterisk.conf"])
-        .stdin(Stdio::null())
-        .stdout(log)
-        .stderr(errors);
-    command.spawn().context("start Asterisk")
 }
 
 fn write(path: &Path, text: &str) -> Result<()> {
