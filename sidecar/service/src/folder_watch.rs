@@ -127,14 +127,16 @@ mod tests {
         let folder = root.path().join("spool");
         std::fs::create_dir(&folder).unwrap();
         let watch = FolderWatch::new(&folder).unwrap();
-        std::fs::write(root.path().join("half"), "x").unwrap();
+        // A link is never open. Another test's child process inherits an open file, and delays the event of its closing until its exec.
+        std::os::unix::fs::symlink("x", root.path().join("half")).unwrap();
         std::fs::rename(root.path().join("half"), folder.join("a")).unwrap();
         assert!(waits(&watch, LONG) < LONG / 2);
-        std::fs::write(folder.join("b"), "x").unwrap();
+        std::fs::rename(folder.join("a"), folder.join("b")).unwrap();
         assert!(watch.take().is_ok() && watch.take().is_err());
         let short = Duration::from_millis(20);
-        // One wait may end early, but an event that was never consumed would end them all.
-        assert!((0..5).any(|_| waits(&watch, short) >= short));
+        assert!(waits(&watch, short) >= short);
+        std::fs::write(folder.join("c"), "x").unwrap();
+        assert!(waits(&watch, LONG) < LONG / 2);
     }
 
     /// `/proc` stands in for a file system that is not known to be local.
