@@ -103,7 +103,10 @@ impl Talk for Teller {
         let mut pace = Pace::default();
         let mut again_at = Instant::now() + TELL_AGAIN;
         loop {
-            self.looks.mark_unchanged();
+            // A raised epoch empties the catalogue until the next scan; the peer must not take that for the end of the list.
+            if self.looks.wait_for(|looks| *looks > 0).await.is_err() {
+                return Ok(());
+            }
             let is_busy = !lacking.is_empty();
             let next = move |store: &mut Store| {
                 let part = if is_busy {

@@ -6,6 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pbx_crds::copies::CopyLevel;
 use pbx_doors::channel::{Channel, ChannelKey, Listeners, Routes, Service};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -16,6 +17,7 @@ use super::listing::{File, Names, State};
 use super::store::{FilesError, Root, Store};
 use super::tell::Teller;
 use super::watch::Watch;
+use crate::clock::now;
 use crate::copies::{Kind, Reporter};
 use crate::disk::{Disk, KEPT, Place};
 use crate::exchange::{Behind, talk_while_active};
@@ -264,8 +266,9 @@ async fn files_changes_and_deletions_go_over_the_stream() {
     let ((to, to_spool), (from, from_spool)) = (disk(standby), disk(active));
     let mut routes = Routes::default();
     let metrics = Metrics::new(&[], &[]).files;
+    let copies = cell::Sender::default();
     let hearer = Hearer {
-        progress: Reporter::new(&cell::Sender::default(), Kind::Files),
+        progress: Reporter::new(&copies, Kind::Files),
         disk: to,
         metrics: metrics.clone(),
     };
@@ -294,6 +297,13 @@ async fn files_changes_and_deletions_go_over_the_stream() {
     };
     let to = (1, Service::Files);
     tokio::spawn(talk_while_active(teller, serves, behind, to));
+    // The epoch is raised while the stream opens, so the catalogue is empty until the next scan.
+    looks.send_replace(1);
+    tokio::task::yield_now().await;
+    looks.send_replace(0);
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let level = copies.borrow().status(now())[Kind::Files as usize].level;
+    assert_eq!(level, CopyLevel::CatchingUp);
     let files = |spool: &TempDir| files_in(&spool.path().join("monitor"), &["pbx-ha-"]);
     let alike = async || {
         from.ask(Store::look).await;
