@@ -2819,7 +2819,7 @@ spec:
                 - message: 'copiedFolders has voicemail, outgoing or tmp, which are never copied as files, or a path with ''..'': name folders beside them'
                   rule: '!has(self.copiedFolders) || !self.copiedFolders.exists(folder, folder.contains(''/..'') || folder.matches(''^/var/spool/asterisk/(voicemail|outgoing|tmp)(/|$)''))'
               calls:
-                description: What becomes of answered calls whose Asterisk has died.
+                description: The handling of answered calls whose Asterisk has died.
                 properties:
                   recover:
                     default: false
@@ -3084,7 +3084,7 @@ spec:
                   onQuorumLoss:
                     default: Demote
                     description: |-
-                      What the active node does when it has lost the majority of votes. Demote: it stops in time, so at most one node ever serves.
+                      The active node's behaviour after it has lost the majority of votes. Demote: it stops in time, so at most one node ever serves.
                       Continue: it serves on. Then two nodes can serve at the same time, until they hear each other and the one that was promoted first
                       stops. Default: Demote.
                     enum:
@@ -3211,7 +3211,7 @@ spec:
                           pattern: ^([0-9]{1,6}(ms|s|m|h))+$
                           type: string
                         kind:
-                          description: What the sensor checks.
+                          description: The kind of check that the sensor makes.
                           enum:
                           - AmiPing
                           - Channels
@@ -3291,7 +3291,7 @@ spec:
                     events:
                       description: The events that it is told of.
                       items:
-                        description: What hooks are told of.
+                        description: The events that call hooks.
                         enum:
                         - Promote
                         - Demote
@@ -3574,7 +3574,7 @@ spec:
             - asterisk
             type: object
           status:
-            description: What the operator has seen of a cluster.
+            description: The cluster's state, as the operator has observed it.
             nullable: true
             properties:
               active:
@@ -3851,7 +3851,7 @@ spec:
                         promotions: 0
                         suppressed: 0
                         switchovers: 0
-                      description: What happened to it since the cluster was made.
+                      description: The node's counts since the cluster was created.
                       properties:
                         asteriskRestarts:
                           default: 0
@@ -4018,10 +4018,10 @@ spec:
                     nullable: true
                     type: integer
                   message:
-                    description: What it waits for, or why it ended as it did.
+                    description: The reason why the switchover waits, or why it ended.
                     type: string
                   requestedBy:
-                    description: Who asked for it. For the annotation, its value.
+                    description: The requester. For a request by annotation, the annotation's value.
                     type: string
                   since:
                     description: Since when it is in this state.
@@ -4038,7 +4038,7 @@ spec:
                     - Refused
                     type: string
                   strategy:
-                    description: What it does about calls.
+                    description: The switchover's handling of calls.
                     enum:
                     - Immediate
                     - Drain
