@@ -140,7 +140,7 @@ impl Shell<'_> {
     async fn run(&mut self, writes: &[Write<'_>]) -> Result<(), StepError> {
         for command in queries::writes(writes) {
             let printed = self.writer().await?.command(&command).await?;
-            if !queries::is_written(&printed) {
+            if !queries::is_complete(&printed) {
                 return Err(StepError::NotDone);
             }
         }

@@ -29,7 +29,7 @@ use self::replica::Step;
 pub use self::replica::{KeyReplica, Restored};
 use crate::clock::alarm::rest;
 use crate::clock::now;
-use crate::copies::{ListProgress, Reporter};
+use crate::copies::{ListProgress, Progress, Reporter};
 use crate::daemon::CoreView;
 use crate::health::Life;
 use crate::job_line::Job;
@@ -42,6 +42,7 @@ const EVENTS: usize = 64;
 /// Refresh interval of the lag gauge while there is a lag.
 const SHOWN: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_hours(1);
+const UNREADABLE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
 
 pub struct Inputs {
     pub progress: Reporter,
@@ -73,6 +74,7 @@ pub async fn run(mut inputs: Inputs) {
     let mut keeper = Keeper {
         replica: KeyReplica::default(),
         list: ListProgress::default(),
+        is_active_unreadable: false,
         progress: inputs.progress,
         tellers: Tellers::start(inputs.ways, &events),
         life: None,
@@ -109,6 +111,7 @@ pub async fn run(mut inputs: Inputs) {
 struct Keeper {
     replica: KeyReplica,
     list: ListProgress,
+    is_active_unreadable: bool,
     progress: Reporter,
     tellers: Tellers<Part>,
     life: Option<Serving>,
@@ -161,9 +164,15 @@ impl Keeper {
                 Told::Closed(seat) => self.replica.on_closed(seat),
                 Told::Part(part) => {
                     self.list.on_part(part.begins, part.is_whole);
+                    self.is_active_unreadable = part.is_unreadable;
                     self.replica.on_part(part);
+                    // Changes are missed from now on, as without a stream.
+                    if self.is_active_unreadable {
+                        self.replica.on_silent(now());
+                    }
                 }
                 Told::Silent => {
+                    self.is_active_unreadable = false;
                     self.list.on_silent();
                     self.replica.on_silent(now());
                 }
@@ -200,8 +209,11 @@ impl Keeper {
         }
         let lag = self.replica.lag(now());
         let is_waiting = self.life.is_some() && self.replica.unwritten() > 0;
-        self.progress
-            .report(self.list.progress(is_waiting.then_some(lag)));
+        self.progress.report(if self.is_active_unreadable {
+            Progress::Failed(UNREADABLE.into())
+        } else {
+            self.list.progress(is_waiting.then_some(lag))
+        });
         let count = i64::try_from(self.replica.count()).unwrap_or(i64::MAX);
         self.metrics.astdb_keys.set(count);
         self.metrics.astdb_lag.set(lag.as_secs_f64());

@@ -27,8 +27,12 @@ pub struct Part {
     pub deleted: Vec<Box<str>>,
     /// This part ends the full list: keys missing from the list were deleted.
     pub is_whole: bool,
+    /// The sender's Asterisk cannot read its database, so changes are not sent.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreadable: bool,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     /// The next change to send.
@@ -38,6 +42,8 @@ struct Peer {
     is_whole: bool,
     /// The previous part has been sent to the peer.
     is_idle: bool,
+    /// The peer has been told that the database cannot be read.
+    knows_unreadable: bool,
 }
 
 const NEW: Peer = Peer {
@@ -45,6 +51,7 @@ const NEW: Peer = Peer {
     begins: true,
     is_whole: false,
     is_idle: true,
+    knows_unreadable: false,
 };
 
 /// The connected peers.
@@ -80,6 +87,17 @@ impl Peers {
         let is_told =
             |peer: &Peer| peer.is_whole && peer.is_idle && peer.next == book.next_change();
         self.peers.iter().flatten().all(is_told)
+    }
+
+    /// The seat of a peer that needs a part to learn whether the database can be read.
+    pub fn next_uninformed(&mut self, is_unreadable: bool) -> Option<usize> {
+        let mut peers = self.peers.iter_mut().enumerate();
+        peers.find_map(|(seat, peer)| {
+            let is_due = |peer: &&mut Peer| peer.is_idle && peer.knows_unreadable != is_unreadable;
+            let peer = peer.as_mut().filter(is_due)?;
+            (peer.is_idle, peer.knows_unreadable) = (false, is_unreadable);
+            Some(seat)
+        })
     }
 
     /// The next part to send, with the peer's seat.

@@ -88,7 +88,7 @@ impl Position {
                     format!(" AND NOT(key>'{family}' AND key<'{end}0')")
                 });
                 query(&format!(
-                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE})",
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE});",
                     left_out.concat()
                 ))
             }
@@ -96,7 +96,7 @@ impl Position {
                 let new = format!("(total_changes()-({changes}))");
                 query(&format!(
                     "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE},abs{new}));\
-                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({top}) GROUP BY rowid/{ROWS_IN_LINE}"
+                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({top}) GROUP BY rowid/{ROWS_IN_LINE};"
                 ))
             }
         }
@@ -180,7 +180,7 @@ pub fn answer(lines: &[String]) -> Option<Answer> {
             _ => {}
         }
     }
-    is_counted.then_some(answer)
+    (is_counted && is_complete(lines)).then_some(answer)
 }
 
 /// A write to one key.
@@ -204,19 +204,19 @@ pub fn writes(all: &[Write]) -> Vec<String> {
     for statement in statements {
         if !command.is_empty() && command.len() + statement.len() > MAX_COMMAND_BYTES - QUERY.len()
         {
-            commands.push(written(&command));
+            commands.push(query(&command));
             command.clear();
         }
         command.push_str(&statement);
     }
     if !command.is_empty() {
-        commands.push(written(&command));
+        commands.push(query(&command));
     }
     commands
 }
 
-/// Whether a command of [`writes`] was carried out.
-pub fn is_written(lines: &[String]) -> bool {
+/// Whether a command ran to its end. After an error, such as a corrupt page, Asterisk prints the rows so far and reports success.
+pub fn is_complete(lines: &[String]) -> bool {
     let is_end = |line: &String| {
         line.split(':')
             .next()
@@ -227,12 +227,9 @@ pub fn is_written(lines: &[String]) -> bool {
 
 const QUERY: &str = "database query \"SELECT 1 AS k\"";
 
-fn written(statements: &str) -> String {
-    query(&format!("{statements}SELECT 1 AS k"))
-}
-
-fn query(sql: &str) -> String {
-    format!("database query \"{sql}\"")
+/// The last statement prints the line that [`is_complete`] looks for.
+fn query(statements: &str) -> String {
+    format!("database query \"{statements}SELECT 1 AS k\"")
 }
 
 fn push_statements(write: &Write, statements: &mut Vec<String>) {
@@ -298,8 +295,9 @@ mod tests {
                        r    : 6 2F43462F313030 42FC726F0A              \n\n\
                        r    : 7 2F444E442F31                           \n\n\
                        r    : 5 2F61 -                                 \n\n\
-                       l    : 5 6 7                                    \n";
-        let answer = answer(&lines(printed)).unwrap();
+                       l    : 5 6 7                                    \n\n";
+        assert_eq!(answer(&lines(printed)), None, "the end is missing");
+        let answer = answer(&lines(&format!("{printed}k    : 1\n"))).unwrap();
         let counts = Counts {
             changes: 12,
             top: 7,
@@ -320,7 +318,7 @@ mod tests {
     fn an_error_is_no_answer() {
         assert_eq!(answer(&lines("")), None);
         assert_eq!(answer(&lines("c    : ?")), None);
-        assert!(!is_written(&lines("")) && is_written(&lines("k    : 1   ")));
+        assert!(!is_complete(&lines("")) && is_complete(&lines("k    : 1   ")));
     }
 
     #[test]

@@ -64,6 +64,8 @@ struct Life {
     was_read: bool,
     /// In this read the database is authoritative; otherwise the book is.
     is_truth: bool,
+    /// The last read failed.
+    is_unreadable: bool,
     doing: Option<Step>,
     /// Earliest time of the next write.
     write_at: BootTime,
@@ -155,6 +157,7 @@ impl KeyReplica {
             position: Position::START,
             was_read: false,
             is_truth: true,
+            is_unreadable: false,
             doing: None,
             write_at: now,
             look_at: now,
@@ -170,6 +173,7 @@ impl KeyReplica {
         if asked != Some(Step::Read(before)) {
             return;
         }
+        life.is_unreadable = false;
         life.position = before.after(&answer);
         life.look_at = now;
         if before == Position::START {
@@ -375,6 +379,7 @@ impl KeyReplica {
             life.look_at = life.look_at.max(life.write_at);
         }
         match done {
+            Some(Step::Read(_)) => life.is_unreadable = true,
             Some(Step::Mark(epoch)) if is_done => self.mark = epoch,
             Some(Step::Write(changes)) => {
                 for change in changes {
@@ -404,19 +409,8 @@ impl KeyReplica {
 
     /// The next step, until there is none.
     pub fn next_step(&mut self, now: BootTime) -> Option<Step> {
-        let was_read = self.life.as_ref()?.was_read;
-        if self.office.is_active && was_read {
-            let told = self.source.map_or(0, |source| source.epoch);
-            let heir_of = *self.heir_of.get_or_insert(self.mark.max(told));
-            if let Some((seat, part)) = self.peers.next(&self.book) {
-                let epoch = self.office.epoch;
-                let part = Part {
-                    epoch,
-                    heir_of,
-                    ..part
-                };
-                return Some(Step::Tell(seat, part));
-            }
+        if let Some((seat, part)) = self.next_part() {
+            return Some(Step::Tell(seat, part));
         }
         let life = self.life.as_ref().filter(|life| life.doing.is_none())?;
         let (write_at, look_at) = (life.write_at, life.look_at);
@@ -429,6 +423,29 @@ impl KeyReplica {
         }
         self.life.as_mut()?.doing.clone_from(&step);
         step
+    }
+
+    fn next_part(&mut self) -> Option<(usize, Part)> {
+        let life = self.life.as_ref().filter(|_| self.office.is_active)?;
+        let (epoch, is_unreadable) = (self.office.epoch, life.is_unreadable);
+        let (seat, part) = if let Some(seat) = self.peers.next_uninformed(is_unreadable) {
+            (seat, Part::default())
+        } else if life.was_read {
+            let told = self.source.map_or(0, |source| source.epoch);
+            let heir_of = *self.heir_of.get_or_insert(self.mark.max(told));
+            let (seat, part) = self.peers.next(&self.book)?;
+            (seat, Part { heir_of, ..part })
+        } else {
+            return None;
+        };
+        Some((
+            seat,
+            Part {
+                epoch,
+                is_unreadable,
+                ..part
+            },
+        ))
     }
 
     /// The epoch to record once all writes are done; none while the wanted content is unknown.
