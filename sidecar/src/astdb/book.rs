@@ -40,6 +40,8 @@ pub struct Book {
     living: usize,
     /// Tombstones older than this change may have been dropped.
     complete_from: u64,
+    /// Deletions since old ones were last forgotten.
+    unswept: usize,
 }
 
 impl Book {
@@ -169,9 +171,13 @@ impl Book {
 
     /// Drops the oldest tombstones once there are too many, except for keys that Asterisk still has.
     fn forget_deleted(&mut self) {
-        if self.entries.len() - self.living < 2 * MAX_DELETED {
+        // Not at every deletion: thousands that Asterisk has not carried out yet would be searched again each time.
+        self.unswept += 1;
+        let kept = self.entries.len() - self.living;
+        if kept < 2 * MAX_DELETED || self.unswept < MAX_DELETED {
             return;
         }
+        self.unswept = 0;
         let is_over = |entry: &Entry| {
             entry.value.is_none() && matches!(entry.own, Own::Same | Own::Other(None))
         };
@@ -179,7 +185,7 @@ impl Book {
             .order
             .values()
             .filter(|key| is_over(&self.entries[*key]));
-        let oldest: Vec<Arc<str>> = deleted.take(MAX_DELETED).cloned().collect();
+        let oldest: Vec<Arc<str>> = deleted.take(kept - MAX_DELETED).cloned().collect();
         for key in oldest {
             if let Some(entry) = self.entries.remove(&key) {
                 self.order.remove(&entry.changed);
@@ -196,6 +202,26 @@ mod tests {
     fn since(book: &Book, change: u64) -> Vec<&str> {
         let all = book.since(change).unwrap();
         all.map(|(_, key, _)| &**key).collect()
+    }
+
+    #[test]
+    fn all_keys_can_be_deleted_at_once_and_are_remembered_until_asterisk_has_deleted_them() {
+        let mut book = Book::default();
+        let keys: Vec<String> = (0..MAX_KEYS).map(|number| format!("/N/{number}")).collect();
+        let written =
+            |book: &mut Book| book.iter_mut().for_each(|(_, entry)| entry.own = Own::Same);
+        for key in &keys {
+            book.put(key, "1");
+        }
+        written(&mut book);
+        assert!(keys.iter().all(|key| book.delete(key)));
+        assert_eq!(book.entries.len(), MAX_KEYS);
+        written(&mut book);
+        for key in &keys[..MAX_DELETED] {
+            book.put(key, "2");
+            book.delete(key);
+        }
+        assert!(book.entries.len() <= 2 * MAX_DELETED);
     }
 
     #[test]
