@@ -250,11 +250,14 @@ fn calls_to_a_provider_that_asks_for_a_password_go_on_over_udp_and_tls() {
     const PROVIDER: &str = "198.18.65.5";
     const PASSWORD: &str = "[secret]\ntype=auth\nusername=office\npassword=s3cret\n";
     const ENDPOINT: &str = "type=endpoint\ncontext=default\nallow=!all,ulaw\ndirect_media=no";
-    let trunks = [("900", "udp", 5060), ("901", "tls", 5061)];
+    let trunks = [
+        ("900", "own", "5060"),
+        ("901", "tls", "5061\\;transport=tls"),
+    ];
     let sections = trunks.map(|(name, transport, port)| {
         format!(
             "[{name}]\n{ENDPOINT}\ntransport={transport}\nfrom_user=office\noutbound_auth=secret\naors={name}\n\
-             [{name}]\ntype=aor\ncontact=sip:{PROVIDER}:{port}\\;transport={transport}\n"
+             [{name}]\ntype=aor\ncontact=sip:{PROVIDER}:{port}\n"
         )
     });
     let hosts = hosts("provider", true, &(sections.concat() + PASSWORD));
