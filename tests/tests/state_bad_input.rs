@@ -42,22 +42,23 @@ fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
     file.write_all_at(&vec![0xff; 64 << 10], 128 << 10).unwrap();
     // A new change counter makes SQLite drop its cache after the next commit.
     file.write_all_at(&[0x7f; 4], 24).unwrap();
-    for number in ["1", "2"] {
-        hosts
-            .console(active, &format!("database del N {number}"))
-            .unwrap();
-        std::thread::sleep(Duration::from_millis(1500));
-    }
+    wait_until("Asterisk to meet the damage", PATIENCE, || {
+        Ok(hosts
+            .console(active, "database query \"SELECT count(value) FROM astdb\"")?
+            .trim()
+            .is_empty())
+    })
+    .unwrap();
     // A new sidecar reads all rows.
     hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
     let mut message = None;
     let reported = wait_until("the standby to report its copy", PATIENCE, || {
         let report = hosts.report(standby)?;
         message = report.problem.map(|problem| problem.message);
-        let is_damaged = hosts.metric(standby, "pbxha_astdb_keys")? < 9998.0;
+        let is_damaged = hosts.metric(standby, "pbxha_astdb_keys")? < 10_000.0;
         Ok(is_damaged || names_at(&report.copies, CopyLevel::Behind).as_deref() == Some("astdb"))
     });
-    assert!(keys(&hosts, standby) >= 9998, "keys were deleted");
+    assert_eq!(keys(&hosts, standby), 10_000, "keys were deleted");
     reported.unwrap();
     let message = message.unwrap();
     assert!(message.contains("cannot read its database"), "{message}");
@@ -68,7 +69,7 @@ fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
     fs::remove_file(&path).unwrap();
     hosts.boot(active).unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
-    assert!(keys(&hosts, active) >= 9998);
+    assert_eq!(keys(&hosts, active), 10_000);
 }
 
 #[test]
