@@ -10,8 +10,8 @@ use pbx_core::BootTime;
 
 /// A call must be on every peer 50 ms after its answer. Its event waits for one rest, and Asterisk's answer with the Call-ID for another.
 const LONGEST_REST: Duration = Duration::from_millis(20);
-/// Copies a second from which on the thread rests: about eight new calls.
-const BUSY: u32 = 100;
+/// Copies a second from which on the thread rests: about 30 new calls. Below, the time saved is not worth the calls that a crash catches unreplicated.
+const BUSY: u32 = 350;
 /// The copies of one rest. A socket with the default buffer, as in a pod, holds twice as many.
 const BATCH: u32 = 48;
 /// The rate is counted over this time.
@@ -80,7 +80,7 @@ mod tests {
     fn only_a_busy_thread_rests_and_never_until_its_socket_is_full() {
         let (mut pace, mut now) = (Pace::default(), BootTime::default());
         for (copies, may_rest, rest_ms) in [
-            (99, true, 0),
+            (349, true, 0),
             (650, true, 20),
             (650, false, 0),
             (8000, true, 6),
