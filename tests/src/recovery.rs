@@ -402,10 +402,11 @@ impl Recovery {
         (caller.path(), caller.address)
     }
 
-    /// Waits until every host tracks the given number of calls.
+    /// Waits until every host tracks the given number of calls, each with both of its legs.
     fn wait_calls(&self, count: usize) -> Result<()> {
         let calls = format!("pbxha_calls {count}");
-        self.hosts.wait_metrics(&[&calls], PATIENCE)
+        let legs = format!("pbxha_call_legs {}", 2 * count);
+        self.hosts.wait_metrics(&[&calls, &legs], PATIENCE)
     }
 }
 

@@ -213,9 +213,10 @@ const GROUPS: [Group; 9] = [
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
-    let mut recovery = Recovery::start(HOSTS, Profile::measured(arguments.release))?;
     let mut measured = Measured::default();
     for (name, runs, measure) in groups {
+        // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has often died young.
+        let mut recovery = Recovery::start(HOSTS, Profile::measured(arguments.release))?;
         measured.repeat(&FIGURES, &format!("calls.{name}."), runs(arguments), || {
             measure(&mut recovery)
         });
