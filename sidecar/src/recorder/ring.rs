@@ -22,7 +22,7 @@ impl Ring {
     /// Empty, with room for `capacity` bytes in both segments together.
     pub fn new(capacity: usize) -> Self {
         let segment = || Segment {
-            // Not zeros, which the kernel would map page by page while the core writes: that looks like a leak for twenty minutes.
+            // Not zeros, which the kernel would map page by page while the core writes.
             bytes: vec![u8::MAX; capacity / 2].into_boxed_slice(),
             used: 0,
         };
