@@ -25,7 +25,7 @@ use tokio::task::AbortHandle;
 
 use self::asterisk::Heard;
 use self::peers::Part;
-use self::replica::Step;
+use self::replica::{BATCH, Step};
 pub use self::replica::{KeyReplica, Restored};
 use crate::clock::alarm::rest;
 use crate::clock::now;
@@ -49,6 +49,8 @@ pub struct Inputs {
     pub core: watch::Receiver<CoreView>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<Life>>,
+    /// This node runs an Asterisk as a standby too.
+    pub is_hot: bool,
     pub ways: Ways,
     /// Requests to the replica from other tasks.
     pub jobs: mpsc::Receiver<Job<KeyReplica>>,
@@ -75,6 +77,7 @@ pub async fn run(mut inputs: Inputs) {
         replica: KeyReplica::default(),
         list: ListProgress::default(),
         is_active_unreadable: false,
+        awaits_asterisk: inputs.is_hot,
         progress: inputs.progress,
         tellers: Tellers::start(inputs.ways, &events),
         life: None,
@@ -112,6 +115,8 @@ struct Keeper {
     replica: KeyReplica,
     list: ListProgress,
     is_active_unreadable: bool,
+    /// No Asterisk of this hot standby has had all keys yet.
+    awaits_asterisk: bool,
     progress: Reporter,
     tellers: Tellers<Part>,
     life: Option<Serving>,
@@ -208,7 +213,10 @@ impl Keeper {
             }
         }
         let lag = self.replica.lag(now());
-        let is_waiting = self.life.is_some() && self.replica.unwritten() > 0;
+        self.awaits_asterisk &= !self.replica.is_in_asterisk();
+        // The list may arrive while Asterisk boots. One batch is written in milliseconds, and is not waited for.
+        let is_waiting = self.life.is_some() && self.replica.unwritten() > 0
+            || self.awaits_asterisk && self.replica.count() > BATCH;
         self.progress.report(if self.is_active_unreadable {
             Progress::Failed(UNREADABLE.into())
         } else {

@@ -28,7 +28,7 @@ const READ_ANEW: Duration = Duration::from_mins(10);
 /// Retry delay after a failed request to Asterisk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Keys that are written at a time.
-const BATCH: usize = 64;
+pub const BATCH: usize = 64;
 /// A copy does not count as inherited if the active served this long without replicating.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -531,6 +531,12 @@ impl KeyReplica {
             return self.life.as_ref().is_some_and(|life| life.was_read);
         }
         self.source.is_some() && !self.is_listing
+    }
+
+    /// Whether this node's Asterisk has all of the active's keys.
+    pub fn is_in_asterisk(&self) -> bool {
+        let was_read = self.life.as_ref().is_some_and(|life| life.was_read);
+        was_read && self.is_whole() && self.unwritten() == 0
     }
 
     /// About `bytes` of keys and values following `after`, in order; empty at the end.

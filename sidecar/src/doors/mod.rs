@@ -21,6 +21,7 @@ use std::sync::atomic::AtomicU64;
 
 use anyhow::Context;
 use pbx_calls::tracker::Loss;
+use pbx_crds::cluster::StandbyMode;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Report;
 use pbx_doors::channel::{Channel, ChannelKey, Listeners, Routes, Service};
@@ -204,6 +205,8 @@ fn start_copying(
         progress: Reporter::new(&inputs.copies, Kind::AstDb),
         core: inputs.core.clone(),
         asterisk: inputs.asterisk.clone(),
+        is_hot: inputs.checked.file.asterisk.standby == StandbyMode::Hot
+            && !inputs.checked.file.vote_only,
         ways: ways(Service::AstDb),
         jobs: keys_jobs,
         metrics: inputs.metrics.clone(),
