@@ -267,12 +267,13 @@ fn keys_told_by_sip_in_a_call_that_was_taken_over_reach_the_other_phone() {
     call.hang_up().unwrap();
 }
 
-/// Whether an INVITE from `host` that replaces a dialog gets a 481 within a second.
+/// Whether an INVITE from `host` that replaces a dialog gets a 481 within a second. It comes from phone 100: the anonymous endpoint would answer from
+/// the host's own address.
 fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
     let socket = host.udp_socket(0).unwrap();
     let own = socket.local_addr().unwrap();
     let invite = format!(
-        "INVITE sip:101@{PBX} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK{number}\r\nFrom: <sip:x@{own}>;tag=x\r\nTo: <sip:101@{PBX}>\r\n\
+        "INVITE sip:101@{PBX} SIP/2.0\r\nVia: SIP/2.0/UDP {own};branch=z9hG4bK{number}\r\nFrom: <sip:100@{own}>;tag=x\r\nTo: <sip:101@{PBX}>\r\n\
          Call-ID: replacing-{number}\r\nCSeq: 1 INVITE\r\nContact: <sip:x@{own}>\r\nReplaces: {replaces}\r\nContent-Length: 0\r\n\r\n"
     );
     socket.set_read_timeout(Some(AT_ONCE)).unwrap();
