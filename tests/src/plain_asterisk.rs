@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result};
 
 use crate::asterisk_chroot;
+use crate::bare_hosts::{make_folder, mount_overlay};
 use crate::netns::Host;
 use crate::progress::output_of;
 
@@ -21,19 +22,9 @@ impl PlainAsterisk {
     /// Starts Asterisk on `host` and returns at once. `folder` is made anew; `files` are paths below the root, with their content.
     pub fn start(host: &Host, folder: &Path, files: &[(String, Vec<u8>)]) -> Result<Self> {
         remove(folder);
-        let [root, upper, work] = ["root", "upper", "work"].map(|part| folder.join(part));
-        [&root, &upper, &work]
-            .into_iter()
-            .try_for_each(|path| make_folder(path))?;
-        let layers = format!(
-            "lowerdir={},upperdir={},workdir={}",
-            asterisk_chroot::rootfs()?.display(),
-            upper.display(),
-            work.display()
-        );
-        let mut overlay = Command::new("mount");
-        overlay.args(["-t", "overlay", "overlay", "-o", &layers]);
-        output_of(overlay.arg(&root))?;
+        let root = folder.join("root");
+        make_folder(&root)?;
+        mount_overlay(&root, folder, &asterisk_chroot::rootfs()?)?;
         for part in ["run/asterisk", "var/log/asterisk"] {
             make_folder(&root.join(part))?;
         }
@@ -86,8 +77,4 @@ impl Drop for PlainAsterisk {
 fn remove(folder: &Path) {
     output_of(Command::new("umount").arg(folder.join("root"))).ok();
     fs::remove_dir_all(folder).ok();
-}
-
-fn make_folder(path: &Path) -> Result<()> {
-    fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))
 }

@@ -33,7 +33,8 @@ mod told;
 
 pub use callers::{INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section};
 pub use setup::{ARI_PATH, TOKEN};
-use setup::{HAAST_SOCKET, make_folder, mounts};
+use setup::{HAAST_SOCKET, mounts};
+pub(crate) use setup::{make_folder, mount_overlay};
 
 const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 65, 0);
 /// The floating address of every set of hosts that has one.

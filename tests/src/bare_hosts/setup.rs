@@ -294,13 +294,13 @@ fn mount_memory(home: &Path) -> Result<()> {
     output_of(mount.arg(home)).map(drop)
 }
 
-pub(super) fn make_folder(path: &Path) -> Result<()> {
+pub(crate) fn make_folder(path: &Path) -> Result<()> {
     fs::create_dir_all(path).with_context(|| format!("create {}", path.display()))
 }
 
-/// A root file system of the host's own, so that three Asterisks do not share a database; the configuration is at the same path in it.
-fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
-    let (root, upper, work) = (home.join("root"), disk.join("upper"), disk.join("work"));
+/// Mounts `rootfs` at `root`, with its changes kept in `disk`.
+pub(crate) fn mount_overlay(root: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
+    let (upper, work) = (disk.join("upper"), disk.join("work"));
     make_folder(&upper)?;
     make_folder(&work)?;
     let layers = format!(
@@ -311,7 +311,13 @@ fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
     );
     let mut overlay = Command::new("mount");
     overlay.args(["-t", "overlay", "overlay", "-o", &layers]);
-    output_of(overlay.arg(&root))?;
+    output_of(overlay.arg(root)).map(drop)
+}
+
+/// A root file system of the host's own, so that three Asterisks do not share a database; the configuration is at the same path in it.
+fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
+    let root = home.join("root");
+    mount_overlay(&root, disk, rootfs)?;
     let bound = bound_config(&root);
     make_folder(&bound)?;
     for folder in [
