@@ -26,7 +26,7 @@ pub struct Move {
     pub from: String,
     /// The new active node.
     pub to: String,
-    /// The epoch that began.
+    /// The epoch of the promotion. The status may show a later one: an active that a voter refuses raises its epoch and keeps the role (R10).
     pub epoch: i64,
     /// Until the new node has authority, with the kernel's deadline armed.
     pub promoted_ms: f64,
@@ -128,10 +128,10 @@ fn assemble(
         .clone()
         .context("the EndpointSlice names nobody")?;
     let address: Ipv4Addr = to_address.parse().context("read the EndpointSlice")?;
-    let promoted_at = notices
+    let promotion = notices
         .iter()
-        .find(|notice| notice.kind == "Promoted" && notice.pod == to)
-        .map(|notice| notice.at);
+        .find(|notice| notice.kind == "Promoted" && notice.pod == to);
+    let promoted_at = promotion.map(|notice| notice.at);
     let endpoints_at = first(
         seen,
         |change| matches!(change, Change::Traffic(traffic) if traffic.address.as_deref() == Some(&to_address)),
@@ -160,7 +160,9 @@ fn assemble(
         gap_since_ms: gap.since.ms_since(started_at),
         lost: log.lost(),
         dual: log.dual(from_address, address),
-        epoch: after.status.epoch.unwrap_or(0),
+        epoch: promotion
+            .and_then(|notice| notice.epoch)
+            .context("the promotion in the sidecar's log names no epoch")?,
         from,
         to,
     })
