@@ -18,6 +18,8 @@ const AWAY_AFTER: Duration = Duration::from_secs(10);
 const STREAMS_OPEN_WITHIN: Duration = Duration::from_secs(5);
 /// Asterisk takes the largest allowed list in less than this.
 const APPLIED_WITHIN: Duration = Duration::from_mins(2);
+/// Asterisk takes this many keys or registrations in milliseconds, so a booting node does not wait for them.
+const FEW: usize = 64;
 /// In the order of [`Kind`].
 const NAMES: [&str; 4] = ["registrations", "astdb", "voicemail", "files"];
 const UNHEARD: &str = "the active sends nothing: open the heartbeats' port for TCP too (6940), and run the same release on all nodes";
@@ -177,9 +179,30 @@ pub struct ListProgress {
     is_heard: bool,
     is_listed: bool,
     is_refused: bool,
+    /// No Asterisk of this hot standby has had the whole list yet. The list may arrive while Asterisk boots.
+    awaits_asterisk: bool,
+}
+
+/// How much of a list is in this node's Asterisk.
+#[derive(Clone, Copy, Debug)]
+pub struct Applied {
+    /// The length of the list.
+    pub count: usize,
+    /// For how long data has waited for a running Asterisk, if any does.
+    pub lag: Option<Duration>,
+    /// A running Asterisk was compared with the list, and lacks nothing that it can take.
+    pub is_complete: bool,
 }
 
 impl ListProgress {
+    /// `is_hot`: this node runs an Asterisk as a standby too.
+    pub fn new(is_hot: bool) -> Self {
+        Self {
+            awaits_asterisk: is_hot,
+            ..Self::default()
+        }
+    }
+
     pub fn on_part(&mut self, begins_list: bool, ends_list: bool) {
         self.is_heard = true;
         self.is_listed = ends_list || (self.is_listed && !begins_list);
@@ -193,9 +216,10 @@ impl ListProgress {
         self.is_refused = !is_done;
     }
 
-    /// `lag`: for how long data has waited for Asterisk, if any does.
-    pub fn progress(&self, lag: Option<Duration>) -> Progress {
-        match lag {
+    pub fn progress(&mut self, applied: Applied) -> Progress {
+        self.awaits_asterisk &= !applied.is_complete;
+        let is_awaited = self.awaits_asterisk && applied.count > FEW;
+        match applied.lag.or(is_awaited.then_some(Duration::ZERO)) {
             _ if !self.is_heard => Progress::Unheard,
             Some(lag) if self.is_refused || lag > APPLIED_WITHIN => {
                 Progress::Failed("Asterisk does not take the data: see the sidecar's log".into())
@@ -269,6 +293,21 @@ mod tests {
         copies.on_progress(at(40), Kind::Files, Progress::Receiving);
         assert_eq!(files(&copies, 41), (CopyLevel::Behind, false));
         assert_eq!(copies.status(at(41))[3].message.as_deref(), Some("full"));
+    }
+
+    #[test]
+    fn a_list_that_comes_while_asterisk_boots_is_whole_once_asterisk_has_it() {
+        let applied = |is_complete| Applied {
+            count: 1000,
+            lag: None,
+            is_complete,
+        };
+        let (mut hot, mut cold) = (ListProgress::new(true), ListProgress::new(false));
+        hot.on_part(true, true);
+        cold.on_part(true, true);
+        assert_eq!(cold.progress(applied(false)), Progress::Whole);
+        assert_eq!(hot.progress(applied(false)), Progress::Receiving);
+        assert_eq!(hot.progress(applied(true)), Progress::Whole);
     }
 
     #[test]

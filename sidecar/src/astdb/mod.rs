@@ -25,11 +25,11 @@ use tokio::task::AbortHandle;
 
 use self::asterisk::Heard;
 use self::peers::Part;
-use self::replica::{BATCH, Step};
+use self::replica::Step;
 pub use self::replica::{KeyReplica, Restored};
 use crate::clock::alarm::rest;
 use crate::clock::now;
-use crate::copies::{ListProgress, Progress, Reporter};
+use crate::copies::{Applied, ListProgress, Progress, Reporter};
 use crate::daemon::CoreView;
 use crate::health::Life;
 use crate::job_line::Job;
@@ -75,9 +75,8 @@ pub async fn run(mut inputs: Inputs) {
     let (events, mut happened) = mpsc::channel(EVENTS);
     let mut keeper = Keeper {
         replica: KeyReplica::default(),
-        list: ListProgress::default(),
+        list: ListProgress::new(inputs.is_hot),
         is_active_unreadable: false,
-        awaits_asterisk: inputs.is_hot,
         progress: inputs.progress,
         tellers: Tellers::start(inputs.ways, &events),
         life: None,
@@ -115,8 +114,6 @@ struct Keeper {
     replica: KeyReplica,
     list: ListProgress,
     is_active_unreadable: bool,
-    /// No Asterisk of this hot standby has had all keys yet.
-    awaits_asterisk: bool,
     progress: Reporter,
     tellers: Tellers<Part>,
     life: Option<Serving>,
@@ -213,14 +210,15 @@ impl Keeper {
             }
         }
         let lag = self.replica.lag(now());
-        self.awaits_asterisk &= !self.replica.is_in_asterisk();
-        // The list may arrive while Asterisk boots. One batch is written in milliseconds, and is not waited for.
-        let is_waiting = self.life.is_some() && self.replica.unwritten() > 0
-            || self.awaits_asterisk && self.replica.count() > BATCH;
+        let progress = self.list.progress(Applied {
+            count: self.replica.count(),
+            lag: self.replica.waits_for_asterisk().then_some(lag),
+            is_complete: self.replica.is_in_asterisk(),
+        });
         self.progress.report(if self.is_active_unreadable {
             Progress::Failed(UNREADABLE.into())
         } else {
-            self.list.progress(is_waiting.then_some(lag))
+            progress
         });
         let count = i64::try_from(self.replica.count()).unwrap_or(i64::MAX);
         self.metrics.astdb_keys.set(count);

@@ -28,7 +28,7 @@ const READ_ANEW: Duration = Duration::from_mins(10);
 /// Retry delay after a failed request to Asterisk.
 const RETRY: Duration = Duration::from_secs(1);
 /// Keys that are written at a time.
-pub const BATCH: usize = 64;
+const BATCH: usize = 64;
 /// A copy does not count as inherited if the active served this long without replicating.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -537,6 +537,12 @@ impl KeyReplica {
     pub fn is_in_asterisk(&self) -> bool {
         let was_read = self.life.as_ref().is_some_and(|life| life.was_read);
         was_read && self.is_whole() && self.unwritten() == 0
+    }
+
+    /// Whether a running Asterisk has keys still to write, or cannot tell which keys it has.
+    pub fn waits_for_asterisk(&self) -> bool {
+        let waits = |life: &Life| life.is_unreadable || self.unwritten() > 0;
+        self.life.as_ref().is_some_and(waits)
     }
 
     /// About `bytes` of keys and values following `after`, in order; empty at the end.

@@ -193,10 +193,13 @@ fn start_copying(
     let own = inputs.checked.settings.seat.0;
     let (phone_replica, phones_jobs) = JobLine::new();
     let (key_replica, keys_jobs) = JobLine::new();
+    let file = &inputs.checked.file;
+    let is_hot = file.asterisk.standby == StandbyMode::Hot && !file.vote_only;
     tokio::spawn(phones::run(phones::Inputs {
         progress: Reporter::new(&inputs.copies, Kind::Registrations),
         core: inputs.core.clone(),
         asterisk: inputs.asterisk.clone(),
+        is_hot,
         ways: ways(Service::Phones),
         jobs: phones_jobs,
         metrics: inputs.metrics.clone(),
@@ -205,8 +208,7 @@ fn start_copying(
         progress: Reporter::new(&inputs.copies, Kind::AstDb),
         core: inputs.core.clone(),
         asterisk: inputs.asterisk.clone(),
-        is_hot: inputs.checked.file.asterisk.standby == StandbyMode::Hot
-            && !inputs.checked.file.vote_only,
+        is_hot,
         ways: ways(Service::AstDb),
         jobs: keys_jobs,
         metrics: inputs.metrics.clone(),

@@ -31,7 +31,7 @@ pub use self::registration::Registration;
 pub use self::replica::PhoneReplica;
 use self::replica::Step;
 use crate::clock::now;
-use crate::copies::{ListProgress, Progress, Reporter};
+use crate::copies::{Applied, ListProgress, Progress, Reporter};
 use crate::daemon::CoreView;
 use crate::health::Life;
 use crate::job_line::Job;
@@ -50,6 +50,8 @@ pub struct Inputs {
     pub core: watch::Receiver<CoreView>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<Life>>,
+    /// This node runs an Asterisk as a standby too.
+    pub is_hot: bool,
     pub ways: Ways,
     /// Requests to the replica from other tasks.
     pub jobs: mpsc::Receiver<Job<PhoneReplica>>,
@@ -75,7 +77,7 @@ pub async fn run(mut inputs: Inputs) {
     let tellers = Tellers::start(inputs.ways, &events);
     let mut keeper = Keeper {
         replica: PhoneReplica::default(),
-        list: ListProgress::default(),
+        list: ListProgress::new(inputs.is_hot),
         progress: inputs.progress,
         tellers,
         life: None,
@@ -252,9 +254,14 @@ impl Keeper {
             }
         }
         let lag = self.replica.lag(now());
+        let progress = self.list.progress(Applied {
+            count: self.replica.count(),
+            lag,
+            is_complete: self.told_why_not.is_some() || self.replica.is_in_asterisk(),
+        });
         self.progress.report(match &self.active_does_not_copy {
             Some(why) => Progress::NotCopied(why.clone()),
-            None => self.list.progress(lag),
+            None => progress,
         });
         let count = i64::try_from(self.replica.count()).unwrap_or(i64::MAX);
         self.metrics.phones.set(count);

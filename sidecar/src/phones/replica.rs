@@ -246,6 +246,11 @@ impl PhoneReplica {
         self.told_under.is_some()
     }
 
+    /// Whether this node's Asterisk has all of the active's registrations that belong there.
+    pub fn is_in_asterisk(&self) -> bool {
+        self.is_listed && self.is_whole() && self.placing.as_ref().is_some_and(Placing::is_done)
+    }
+
     /// Up to `most` registrations following `after`, in order, except those bound to a connection.
     pub fn page(&self, now: BootTime, after: Option<&Arc<str>>, most: usize) -> Vec<Registration> {
         let served = self.time.seconds(now);
