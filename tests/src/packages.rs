@@ -145,6 +145,12 @@ pub const FENCE: PackageSet = PackageSet {
     packages: &["iproute2", "nftables"],
 };
 
+/// Moves the wall clock of one host's programs.
+pub const FALSE_CLOCKS: PackageSet = PackageSet {
+    purpose: "clocks that differ",
+    packages: &["libfaketime"],
+};
+
 const OLDEST_GO: (u32, u32) = (1, 25);
 
 /// Installs what is missing of `sets`, in one run of apt; does nothing when all is there.

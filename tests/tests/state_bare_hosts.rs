@@ -120,7 +120,8 @@ fn a_registered_phone_is_called_at_once_through_one_heir_after_the_other() {
 }
 
 #[test]
-fn a_thousand_phones_are_on_every_node_a_second_after_the_last() {
+fn a_thousand_phones_are_on_every_node_a_second_after_the_last_and_on_a_returning_one_when_it_is_ready()
+ {
     let mut settings = settings("manyregs");
     let (_, phones) = settings.files.last_mut().unwrap();
     phones.push_str("\n[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=1\nqualify_frequency=60\n");
@@ -128,7 +129,7 @@ fn a_thousand_phones_are_on_every_node_a_second_after_the_last() {
     for name in &names {
         writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
     }
-    let hosts = BareHosts::start_with(settings).unwrap();
+    let mut hosts = BareHosts::start_with(settings).unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
     let memory = || -> Vec<u64> {
         let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
@@ -146,6 +147,18 @@ fn a_thousand_phones_are_on_every_node_a_second_after_the_last() {
     );
     phone.register(hosts.sip(active), 600).unwrap();
     wait_known(&hosts, 1001, AT_ONCE);
+
+    let standby = usize::from(active == 0);
+    hosts.crash(standby).unwrap();
+    std::fs::remove_file(hosts.astdb(standby)).unwrap();
+    hosts.boot(standby).unwrap();
+    wait_until("the standby to be ready", PATIENCE, || {
+        Ok(hosts.report(standby).is_ok_and(|report| report.ready))
+    })
+    .unwrap();
+    let shown = hosts.console(standby, "database show registrar").unwrap();
+    assert_eq!(shown.matches("/registrar/contact/").count(), 1001);
+    hosts.wait_whole(PATIENCE).unwrap();
     fail_over(&hosts, active, &phone);
 }
 

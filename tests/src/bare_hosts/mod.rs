@@ -21,7 +21,9 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{Profile, build_first_release, build_programs, uses_first_release};
+use crate::images::{
+    Profile, build_dynamic_programs, build_first_release, build_programs, uses_first_release,
+};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::packages;
 use crate::progress::{output_of, tail};
@@ -33,7 +35,7 @@ mod told;
 
 pub use callers::{INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section};
 pub use setup::{ARI_PATH, TOKEN};
-use setup::{HAAST_SOCKET, mounts};
+use setup::{HAAST_SOCKET, SMALL_DISK, mounts};
 pub(crate) use setup::{make_folder, mount_overlay};
 
 const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 65, 0);
@@ -83,6 +85,10 @@ pub struct BareSettings {
     pub has_ami_hub: bool,
     /// Extra Asterisk configuration files, as name and content.
     pub files: Vec<(String, String)>,
+    /// Whether each host's disk holds only 256 MiB, so that a test can fill it.
+    pub has_small_disks: bool,
+    /// For each host, the seconds by which its wall clock is ahead. Empty: all hosts read the machine's clock.
+    pub clocks_ahead: Vec<i32>,
     /// How sidecar and guard are compiled.
     pub profile: Profile,
     /// The release that the hosts start with.
@@ -116,6 +122,8 @@ impl BareSettings {
             has_webrtc: false,
             has_ami_hub: true,
             files: Vec::new(),
+            has_small_disks: false,
+            clocks_ahead: Vec::new(),
             profile: Profile::Local,
             release: if uses_first_release() {
                 Release::First
@@ -159,6 +167,10 @@ impl BareHosts {
             packages::ensure(&[packages::FENCE])?;
         }
         let programs = match settings.release {
+            Release::Present if !settings.clocks_ahead.is_empty() => {
+                packages::ensure(&[packages::FALSE_CLOCKS])?;
+                build_dynamic_programs()?
+            }
             Release::Present => build_programs(settings.profile)?,
             Release::First => build_first_release(settings.profile)?,
         };
@@ -431,6 +443,11 @@ impl BareHosts {
         root.join("var/spool/asterisk/voicemail")
     }
 
+    /// The file of a host's AstDB.
+    pub fn astdb(&self, index: usize) -> PathBuf {
+        self.home(index).join("root/var/lib/asterisk/astdb.sqlite3")
+    }
+
     /// Runs an Asterisk CLI command on a host and returns the output.
     pub fn console(&self, index: usize, command: &str) -> Result<String> {
         let home = self.home(index);
@@ -457,8 +474,11 @@ impl BareHosts {
         self.folder.join(index.to_string())
     }
 
-    /// The on-disk folder with the writable overlay layer of a host's root file system.
+    /// The folder with the writable overlay layer of a host's root file system.
     fn disk(&self, index: usize) -> PathBuf {
+        if self.settings.has_small_disks {
+            return self.home(index).join(SMALL_DISK);
+        }
         self.folder.join(format!("disk-{index}"))
     }
 

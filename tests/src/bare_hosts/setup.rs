@@ -34,6 +34,10 @@ pub const ARI_PATH: &str = "/ari/asterisk";
 const KEY: [u8; 32] = [0x5a; 32];
 /// HAAst's socket in a host's home.
 pub(super) const HAAST_SOCKET: &str = "haast.sock";
+/// The mount point of a small disk in a host's home.
+pub(super) const SMALL_DISK: &str = "disk";
+/// Debian's libfaketime, at the same path on the machine and in a host's root file system.
+const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 /// The token that every host's doors require.
 pub const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
@@ -45,7 +49,16 @@ impl BareHosts {
         for part in ["root", "config", "record", "user", "spool"] {
             make_folder(&home.join(part))?;
         }
+        if self.settings.has_small_disks {
+            make_folder(&disk)?;
+            mount_memory(&disk)?;
+        }
         mount_root(&home, &disk, &self.rootfs)?;
+        if !self.settings.clocks_ahead.is_empty() {
+            let inside = home.join("root").join(&FAKETIME[1..]);
+            make_folder(inside.parent().unwrap_or(&home))?;
+            fs::copy(FAKETIME, inside).context("copy libfaketime")?;
+        }
         write(&home.join("user/pjsip.conf"), self.pjsip(index).as_bytes())?;
         write(&home.join("ami-users.yaml"), AMI_USERS.as_bytes())?;
         for (name, text) in &self.settings.files {
@@ -118,6 +131,14 @@ impl BareHosts {
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors);
+        if let Some(seconds) = self.settings.clocks_ahead.get(index) {
+            // Time namespaces do not move the wall clock.
+            command.envs([
+                ("LD_PRELOAD", FAKETIME),
+                ("FAKETIME", &format!("{seconds:+}")),
+                ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ]);
+        }
         command.spawn().context("start the guard")
     }
 
@@ -333,9 +354,14 @@ fn mount_root(home: &Path, disk: &Path, rootfs: &Path) -> Result<()> {
 }
 
 /// A host's mount points, in unmount order.
-pub(super) fn mounts(home: &Path) -> [PathBuf; 3] {
+pub(super) fn mounts(home: &Path) -> [PathBuf; 4] {
     let root = home.join("root");
-    [bound_config(&root), root, home.to_owned()]
+    [
+        bound_config(&root),
+        root,
+        home.join(SMALL_DISK),
+        home.to_owned(),
+    ]
 }
 
 /// Where the configuration folder beside `root` is found inside it.

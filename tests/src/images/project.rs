@@ -122,6 +122,16 @@ pub fn build_programs(profile: Profile) -> Result<PathBuf> {
     Ok(target.join(TARGET).join(profile.name()))
 }
 
+/// Like `build_programs`, unoptimised and linked dynamically, so that a library can be preloaded.
+pub fn build_dynamic_programs() -> Result<PathBuf> {
+    let step = Step::begin("Sidecar and guard: compiling (dev)", "a minute");
+    // With the examples, Cargo reuses the dependencies that it compiled for the tests.
+    let build = ["build", "--workspace", "--bins", "--examples"];
+    step.run(cargo().args(build), &crate::tools::log_path("dynamic")?)?;
+    step.done();
+    Ok(target_folder()?.join("debug"))
+}
+
 /// Like `build_programs`, for [`FIRST_RELEASE`] from this repository's history. The first build takes some minutes.
 pub fn build_first_release(profile: Profile) -> Result<PathBuf> {
     let folder = target_folder()?.join("first-release");
