@@ -22,6 +22,7 @@ pub mod faults;
 pub mod http;
 pub mod images;
 pub mod kube_build;
+pub mod ledger;
 pub mod linphone;
 pub mod linux_ha;
 pub mod measure;

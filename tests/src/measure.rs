@@ -124,9 +124,12 @@ fn number(value: f64) -> String {
     }
 }
 
-fn median(sorted: &[f64]) -> f64 {
+/// The middle value, or the mean of the two in the middle; zero without values.
+pub fn median(values: &[f64]) -> f64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_by(f64::total_cmp);
     let middle = sorted.len() / 2;
-    match sorted {
+    match sorted[..] {
         [] => 0.0,
         _ if sorted.len() % 2 == 1 => sorted[middle],
         _ => f64::midpoint(sorted[middle - 1], sorted[middle]),

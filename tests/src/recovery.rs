@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 
@@ -18,8 +18,12 @@ use crate::cluster::wait_until;
 use crate::conversations::{self, Conversations, Talk, endpoints, move_on};
 use crate::failover::cost::processor_time;
 use crate::images::Profile;
+use crate::ledger::Ledger;
+use crate::linphone::Linphone;
 use crate::netns::udp_counter;
 use crate::phone::Phone;
+use crate::sipp::Callee;
+use crate::softphone::Softphone;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 /// After this a call that has not come back never will.
@@ -34,7 +38,7 @@ const HEARD: Duration = Duration::from_millis(500);
 /// Number of concurrent two-party calls.
 pub const PAIRS: u16 = 50;
 /// `dial7` has Asterisk place seven calls between two legs of the phone.
-const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\n\
+const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 102,1,Dial(PJSIP/102,5)\n\
     exten => _dialZ!,1,Originate(PJSIP/100,exten,default,500,1,30,a)\n same => n,Goto(dial$[${EXTEN:4}-1],1)\n\
     exten => dial0,1,Answer()\n same => n,Echo()\n";
 
@@ -46,12 +50,21 @@ pub struct Recovery {
 }
 
 /// The recovery times of one call.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct One {
     /// Time from the kill until both phones accepted the re-INVITE.
     pub back: Duration,
     /// The longest audio gap of either phone.
     pub pause: Duration,
+}
+
+/// A softphone of other makers.
+#[derive(Clone, Copy, Debug)]
+pub enum Make {
+    /// baresip.
+    Baresip,
+    /// Linphone.
+    Linphone,
 }
 
 /// How the role leaves the active.
@@ -121,7 +134,10 @@ impl Recovery {
                 ),
                 (
                     "phones.conf".into(),
-                    phone_section("100", "") + &endpoints(PAIRS),
+                    ["100", "101", "102"]
+                        .map(|number| phone_section(number, "") + "remove_existing=yes\n")
+                        .concat()
+                        + &endpoints(PAIRS),
                 ),
             ],
             ..BareSettings::plain(name, 3)
@@ -160,6 +176,54 @@ impl Recovery {
         call.hang_up()?;
         self.wait_calls(0)?;
         Ok(One { back, pause })
+    }
+
+    /// Like `one`, from a softphone to `SIPp`, which sends the sound back.
+    pub fn one_from(&self, make: Make) -> Result<One> {
+        let active = self.hosts.wait_whole(PATIENCE)?;
+        let [callee, caller] = [0, 1].map(|client| self.hosts.host(self.hosts.count() + client));
+        let _sipp = Callee::start_echoing(&callee.path(), callee.address, PBX, 102)?;
+        let ledgers = [Ledger::open(callee)?, Ledger::open(caller)?];
+        let measure = || self.kill_under_call(active, &ledgers);
+        match make {
+            Make::Baresip => {
+                let phone = Softphone::start(&caller.path(), caller.address, "101", PBX)?;
+                phone.ask("dial 102")?;
+                let one = measure();
+                phone.ask("hangup")?;
+                self.wait_calls(0).and(one)
+            }
+            Make::Linphone => {
+                let phone = Linphone::start(caller, "101", &PBX.to_string(), "")?;
+                phone.ask("call 102")?;
+                let one = measure();
+                phone.ask("terminate")?;
+                self.wait_calls(0).and(one)
+            }
+        }
+    }
+
+    /// Kills the active's Asterisk once the call is up. Each phone has to accept another INVITE under its old Call-ID.
+    fn kill_under_call(&self, active: usize, ledgers: &[Ledger; 2]) -> Result<One> {
+        self.wait_calls(1)?;
+        let asterisk = self.hosts.asterisk(active)?;
+        thread::sleep(2 * HEARD);
+        let before = ledgers.each_ref().map(Ledger::take);
+        thread::sleep(HEARD / 5);
+        let killed_at = SystemTime::now();
+        asterisk.signal(Signal::KILL)?;
+        thread::sleep(HEARD);
+        let (end, mut one) = (SystemTime::now(), One::default());
+        for (before, after) in before.iter().zip(ledgers.each_ref().map(Ledger::take)) {
+            let (_, call_id) = before.accepted.first().context("no call was answered")?;
+            let again = after.accepted.iter().find(|(_, other)| other == call_id);
+            let (at, _) = again.context("a phone has accepted no re-INVITE")?;
+            let pause = after.longest_pause(end).context("nothing was heard")?;
+            one.back = one.back.max(at.duration_since(killed_at)?);
+            one.pause = one.pause.max(pause);
+        }
+        ensure!(one.pause < HEARD, "the call is silent");
+        Ok(one)
     }
 
     /// Places `count` calls without audio, and kills the active's Asterisk.

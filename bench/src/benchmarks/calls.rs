@@ -6,14 +6,14 @@ use anyhow::Result;
 use clap::Args;
 use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
-use pbx_tests::recovery::{End, Recovery};
+use pbx_tests::recovery::{End, Make, Recovery};
 
 use super::measured::{Definition, Measured, Values, chosen, count, figure};
 use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 25] = [
+const FIGURES: [Definition; 29] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -27,8 +27,32 @@ const FIGURES: [Definition; 25] = [
         Goal::Median(60.0),
     ),
     figure(
+        "calls.baresip.back_ms",
+        "the same from baresip to SIPp, which sends the sound back: the last 200 OK",
+        "ms",
+        Goal::Median(30.0),
+    ),
+    figure(
+        "calls.baresip.pause_ms",
+        "… longest time without RTP at either phone",
+        "ms",
+        Goal::Median(60.0),
+    ),
+    figure(
+        "calls.linphone.back_ms",
+        "the same from Linphone to SIPp, which sends the sound back: the last 200 OK",
+        "ms",
+        Goal::Median(30.0),
+    ),
+    figure(
+        "calls.linphone.pause_ms",
+        "… longest time without RTP at either phone",
+        "ms",
+        Goal::Median(60.0),
+    ),
+    figure(
         "calls.hundred.lost",
-        "100 calls, the same: calls that did not go on",
+        "100 calls, `kill -9`: calls that did not go on",
         "calls",
         Goal::Max(0.0),
     ),
@@ -124,7 +148,7 @@ const FIGURES: [Definition; 25] = [
     ),
     figure(
         "calls.failover.ratio",
-        "… the one divided by the other",
+        "… the one median divided by the other",
         "×",
         Goal::Median(1.1),
     ),
@@ -174,7 +198,7 @@ pub(crate) struct Arguments {
     /// Only these groups
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Single calls, and failovers with and without copies
+    /// Single calls (half as many with each softphone), and failovers with and without copies
     #[arg(long, default_value_t = 20)]
     runs: usize,
     /// Runs with a hundred calls
@@ -198,8 +222,10 @@ type Group = (
     fn(&mut Recovery) -> Result<Values>,
 );
 
-const GROUPS: [Group; 9] = [
+const GROUPS: [Group; 11] = [
     ("one", |asked| asked.runs, one),
+    ("baresip", |asked| asked.runs / 2, baresip),
+    ("linphone", |asked| asked.runs / 2, linphone),
     ("hundred", |asked| asked.hundreds, hundred),
     ("planned", |asked| asked.planned, planned),
     ("node_off", |asked| 3 * asked.long, node_off),
@@ -221,6 +247,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             measure(&mut recovery)
         });
     }
+    // Single promotions vary fivefold, so the ratio of one pair says little.
+    let [with, without] =
+        ["calls.failover.with_ms", "calls.failover.without_ms"].map(|row| measured.median(row));
+    if let Some((with, without)) = with.zip(without) {
+        measured.note(vec![("calls.failover.ratio", with / without)]);
+    }
     arguments
         .output
         .publish("calls", &measured.figures(&FIGURES))
@@ -231,6 +263,22 @@ fn one(recovery: &mut Recovery) -> Result<Values> {
     Ok(vec![
         ("calls.one.back_ms", ms(one.back)),
         ("calls.one.pause_ms", ms(one.pause)),
+    ])
+}
+
+fn baresip(recovery: &mut Recovery) -> Result<Values> {
+    let one = recovery.one_from(Make::Baresip)?;
+    Ok(vec![
+        ("calls.baresip.back_ms", ms(one.back)),
+        ("calls.baresip.pause_ms", ms(one.pause)),
+    ])
+}
+
+fn linphone(recovery: &mut Recovery) -> Result<Values> {
+    let one = recovery.one_from(Make::Linphone)?;
+    Ok(vec![
+        ("calls.linphone.back_ms", ms(one.back)),
+        ("calls.linphone.pause_ms", ms(one.pause)),
     ])
 }
 
@@ -279,7 +327,6 @@ fn failover(recovery: &mut Recovery) -> Result<Values> {
     Ok(vec![
         ("calls.failover.with_ms", with),
         ("calls.failover.without_ms", without),
-        ("calls.failover.ratio", with / without),
     ])
 }
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use pbx_tests::measure::{Figure, Goal};
+use pbx_tests::measure::{Figure, Goal, median};
 
 /// Values of some rows, from one run.
 pub(super) type Values = Vec<(&'static str, f64)>;
@@ -97,6 +97,11 @@ impl Measured {
         for (name, value) in values {
             self.values.entry(name).or_default().push(value);
         }
+    }
+
+    /// The median of a row that has values.
+    pub(super) fn median(&self, row: &str) -> Option<f64> {
+        self.values.get(row).map(|values| median(values))
     }
 
     /// Records a failed run against `rows`.

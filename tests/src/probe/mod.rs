@@ -25,6 +25,7 @@ use crate::netns::run_in;
 pub use log::{FLOWS, Flow, ProbeLog, Request};
 use sip::{answered_number, options};
 use wire::Wire;
+pub(crate) use wire::udp_payload;
 
 mod log;
 pub(crate) mod sip;

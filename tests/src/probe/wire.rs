@@ -60,7 +60,7 @@ impl Wire {
 }
 
 /// Source and payload of a UDP packet that is not a fragment.
-fn udp_payload(packet: &[u8]) -> Option<(Ipv4Addr, &[u8])> {
+pub(crate) fn udp_payload(packet: &[u8]) -> Option<(Ipv4Addr, &[u8])> {
     let first = *packet.first()?;
     let header_bytes = usize::from(first & 0x0f) * 4;
     let is_whole = packet.get(6..8)? == [0x40, 0] || packet.get(6..8)? == [0, 0];

@@ -1,5 +1,5 @@
 //! `SIPp` at both ends of calls through a PBX: callers that place, hold and end calls, and a callee that registers and answers them. Outcomes
-//! come from `SIPp`'s counters. No media is sent.
+//! come from `SIPp`'s counters. Only the echoing callee sends media.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -20,6 +20,7 @@ use crate::progress::tail;
 /// Where the callee listens.
 pub const CALLEE_PORT: u16 = 5070;
 const CALLER: &str = include_str!("caller.xml");
+const ECHO: &str = include_str!("echo.xml");
 const REGISTER: &str = include_str!("register.xml");
 /// `SIPp` ends by itself a little after its last call: a request without an answer is repeated for half a minute.
 const END_PATIENCE: Duration = Duration::from_mins(1);
@@ -90,6 +91,20 @@ impl Callee {
         Ok(Self { _process: process })
     }
 
+    /// Like `start`, as the phone `number` at `target`. It accepts re-INVITEs, and sends all RTP back.
+    pub fn start_echoing(
+        namespace: &Path,
+        address: Ipv4Addr,
+        target: SocketAddrV4,
+        number: u32,
+    ) -> Result<Self> {
+        let arguments = format!("-sf echo.xml -aa -rtp_echo -i {address} -p {CALLEE_PORT}");
+        let arguments: Vec<String> = arguments.split(' ').map(str::to_owned).collect();
+        let process = Running::start(namespace, &arguments, &[("echo.xml", ECHO)])?;
+        Self::register(namespace, address, target, number..number + 1)?;
+        Ok(Self { _process: process })
+    }
+
     /// Like `start`, as one phone for each of `numbers`. Returns once all are registered at `target`.
     pub fn start_registered(
         namespace: &Path,
@@ -98,6 +113,16 @@ impl Callee {
         numbers: Range<u32>,
     ) -> Result<Self> {
         let callee = Self::start(namespace, address)?;
+        Self::register(namespace, address, target, numbers)?;
+        Ok(callee)
+    }
+
+    fn register(
+        namespace: &Path,
+        address: Ipv4Addr,
+        target: SocketAddrV4,
+        numbers: Range<u32>,
+    ) -> Result<()> {
         let arguments = format!(
             "{target} -sf register.xml -inf numbers.csv -i {address} -p {} -r 200 -m {}",
             CALLEE_PORT + 1,
@@ -117,7 +142,7 @@ impl Callee {
             "not all phones have registered: {}",
             registering.errors()
         );
-        Ok(callee)
+        Ok(())
     }
 }
 

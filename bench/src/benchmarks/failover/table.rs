@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use pbx_tests::failover::cost::Cost;
 use pbx_tests::failover::{Fault, Run};
+use pbx_tests::measure::median;
 use serde::Serialize;
 
 use super::plan::{COST_PEER, DEFAULTS, Figure, Goal, PEER, SHORTEST, System};
@@ -128,7 +129,7 @@ impl Measured {
             .iter()
             .filter(|run| !run.is_stalled)
             .map(|run| outage_ms(figure, run));
-        Some(median(&sorted(quiet.collect())))
+        Some(median(&quiet.collect::<Vec<_>>()))
     }
 
     fn cost_rows(&self, system: &'static System) -> Option<[Row; 2]> {
@@ -275,15 +276,6 @@ fn runs_text(row: &Row) -> String {
 fn sorted(mut values: Vec<f64>) -> Vec<f64> {
     values.sort_by(f64::total_cmp);
     values
-}
-
-fn median(sorted: &[f64]) -> f64 {
-    let middle = sorted.len() / 2;
-    match sorted {
-        [] => 0.0,
-        _ if sorted.len() % 2 == 1 => sorted[middle],
-        _ => f64::midpoint(sorted[middle - 1], sorted[middle]),
-    }
 }
 
 #[cfg(test)]

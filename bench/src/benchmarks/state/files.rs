@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use pbx_tests::bare_hosts::{BareHosts, TEN_THOUSAND_KEYS};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::measure::median;
 use pbx_tests::packages::{self, PackageSet};
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::{differing, leave_messages, noise, record, spool};
 
 use super::PATIENCE;
-use super::office::{median, start};
+use super::office::start;
 use crate::benchmarks::measured::{Values, count};
 
 const RSYNC: PackageSet = PackageSet {
@@ -107,7 +108,7 @@ pub(super) fn after_absence() -> Result<Values> {
     Ok(vec![
         ("state.return.missing", count(missing + 10_000 - keys)),
         ("state.return.ready_s", took.as_secs_f64()),
-        ("state.return.answer", median(meanwhile) / median(before)),
+        ("state.return.answer", median(&meanwhile) / median(&before)),
     ])
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::clock::Moment;
+use pbx_tests::measure::median;
 use pbx_tests::spool::{record, spool};
 
 use super::{PATIENCE, keys, phones};
@@ -55,7 +56,7 @@ pub(super) fn start(qualify: u32) -> Result<(BareHosts, usize)> {
 pub(super) fn failover() -> Result<Values> {
     let (hosts, _) = start(60)?;
     let without = (0..KILLS).map(|_| kill(&hosts, hosts.wait_whole(PATIENCE)?));
-    let without = median(without.collect::<Result<_>>()?);
+    let without = median(&without.collect::<Result<Vec<_>>>()?);
     let active = hosts.wait_whole(PATIENCE)?;
     let _phones = phones::register_all(&hosts, active)?;
     keys::fill(&hosts, active)?;
@@ -65,7 +66,7 @@ pub(super) fn failover() -> Result<Values> {
         record(&spool(&hosts, active), run * 8..(run + 1) * 8)?;
         kill(&hosts, active)
     });
-    let with = median(with.collect::<Result<_>>()?);
+    let with = median(&with.collect::<Result<Vec<_>>>()?);
     Ok(vec![
         ("state.failover.with_ms", with),
         ("state.failover.without_ms", without),
@@ -82,9 +83,4 @@ fn kill(hosts: &BareHosts, active: usize) -> Result<f64> {
     let promoted_at = hosts.wait_promotion(&[0, 1, 2], epoch, PATIENCE)?;
     ensure!(hosts.actives().len() <= 1, "two hosts are active");
     Ok(promoted_at.ms_since(killed_at))
-}
-
-pub(super) fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
