@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_another_node_must_not_have_is_refused() {
+    fn folders_that_another_node_must_not_have_are_refused() {
         for folder in ALWAYS
             .iter()
             .chain(&["/srv/tftp", "/var/lib/asterisk/keys"])

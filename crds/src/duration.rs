@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_is_refused() {
+    fn a_malformed_duration_is_refused() {
         for text in [
             "",
             "-5s",

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_again_is_counted_and_moves_the_last_time() {
+    fn a_repeated_event_is_counted_and_moves_the_last_time() {
         let about = crate::testing::cluster("{asterisk: {config: {configMap: a}}}").object_ref(&());
         let said = |message: &str| Announcement {
             type_: EventType::Warning,

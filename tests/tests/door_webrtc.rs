@@ -55,8 +55,8 @@ fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
     for step in ["registered", "answered", "heard", "ended", "heard"] {
         phone.wait_for(step, STEP).unwrap();
     }
-    what_is_not_listed_is_refused(client, &VIP.to_string());
-    what_is_listed_is_asterisks(client, &VIP.to_string());
+    assert_unlisted_paths_are_refused(client, &VIP.to_string());
+    assert_listed_paths_reach_asterisk(client, &VIP.to_string());
     let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
     let refused = ask(client, &hosts.host(standby).address.to_string(), "/ws");
     assert!(
@@ -162,7 +162,7 @@ fn files() -> Vec<(String, String)> {
 }
 
 /// Asterisk has these paths too, for programs on the host itself.
-fn what_is_not_listed_is_refused(client: &Host, address: &str) {
+fn assert_unlisted_paths_are_refused(client: &Host, address: &str) {
     for path in ["/ari", "/ari/channels", "/httpstatus", "/static/", "/"] {
         let refused = ask(client, address, path);
         assert!(
@@ -173,7 +173,7 @@ fn what_is_not_listed_is_refused(client: &Host, address: &str) {
 }
 
 /// Listed paths reach Asterisk, which authenticates with ARI's own users.
-fn what_is_listed_is_asterisks(client: &Host, address: &str) {
+fn assert_listed_paths_reach_asterisk(client: &Host, address: &str) {
     let info = |key: &str| ask(client, address, &format!("{ARI_PATH}/info?api_key={key}"));
     assert!(info("desk:wrong").starts_with("401 "));
     let told = info("desk:s3cret");

@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_pods_would_wait_for_is_named() {
+    fn a_missing_file_that_pods_would_wait_for_is_named() {
         let item = FileItem {
             key: "trunk.conf".into(),
             path: "pjsip.d/trunk.conf".into(),

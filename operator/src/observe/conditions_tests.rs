@@ -72,7 +72,7 @@ fn blocked_heartbeats_are_named_one_way_and_both_ways() {
 }
 
 #[test]
-fn what_a_standby_says_of_its_silence_is_the_reason_before_there_is_proof() {
+fn a_standbys_own_problem_is_the_reason_before_there_is_proof() {
     let mut observed = observed();
     let report = &mut said(&mut observed, "office-1").report;
     report.ready = false;

@@ -366,7 +366,7 @@ fn a_replaced_pod_starts_though_the_old_one_was_heard() {
 }
 
 #[test]
-fn what_keeps_the_cluster_from_starting_is_the_reason() {
+fn the_obstacle_to_starting_is_the_reason() {
     let problem = |reason: &str| Problem {
         reason: reason.into(),
         message: "create it".into(),

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn bytes_that_are_no_message_are_refused() {
         for bytes in [
             &b""[..],
             b"\r\n\r\n",

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_description_stays() {
+    fn a_body_that_is_no_description_stays() {
         for body in ["", "o=", "o=a b c d", "hello"] {
             assert_eq!(go_on(body, "- 1 2 IN IP4 a", &[], 1), None, "{body}");
         }

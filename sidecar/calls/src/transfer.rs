@@ -131,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_read_again(text in "[ -~\u{80}-\u{ff}]{0,40}", odd in "\\PC{0,40}") {
+        fn encoded_text_is_read_again(text in "[ -~\u{80}-\u{ff}]{0,40}", odd in "\\PC{0,40}") {
             prop_assert_eq!(decoded(&encoded(&text)), text);
             decoded(&odd);
             replaced(&refer(&format!("<sip:a?Replaces={odd}")));

@@ -73,7 +73,7 @@ fn a_stopped_one_is_started_with_its_deadline() {
 }
 
 #[test]
-fn what_is_wanted_during_a_start_follows_it() {
+fn an_order_given_during_a_start_follows_the_start() {
     let mut driver = idle();
     driver.start_slack(&mut Vec::new());
     assert_eq!(orders(|out| driver.arm(NOW, in_ms(700), out)), []);
@@ -178,7 +178,7 @@ fn a_stop_that_found_its_run_gone_takes_nothing_back_from_the_start_that_followe
 }
 
 #[test]
-fn what_was_wanted_of_a_guard_that_runs_nothing_is_not_started() {
+fn an_old_order_starts_nothing_at_a_guard_that_runs_nothing() {
     let mut driver = running();
     driver.arm(NOW, in_ms(700), &mut Vec::new());
     driver.on_lost();

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_stat_tells_nothing() {
+    fn a_malformed_stat_tells_nothing() {
         for text in ["", "42 (x) S", ") ", &"9 ".repeat(60)] {
             assert!(!is_fatal(text), "{text:?}");
         }

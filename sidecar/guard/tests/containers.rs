@@ -234,7 +234,7 @@ fn a_seeding_that_was_cut_off_is_done_again() {
 }
 
 #[test]
-fn what_cannot_be_copied_is_left_out() {
+fn a_file_that_cannot_be_copied_is_left_out() {
     let directory = tempfile::tempdir().unwrap();
     let (source, volume) = (
         directory.path().join("image"),
@@ -335,7 +335,7 @@ fn a_lasting_volume_follows_the_image_and_keeps_what_others_wrote() {
 }
 
 #[test]
-fn what_a_cut_off_seeding_left_in_a_lasting_volume_is_written_again() {
+fn files_of_a_cut_off_seeding_in_a_lasting_volume_are_written_again() {
     let upgraded = Upgraded::new();
     // As a loss of power leaves it: the new ledger is there, a file is half written.
     let ledger = upgraded.volume.join(".pbx-guard-seeded");

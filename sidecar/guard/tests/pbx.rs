@@ -143,7 +143,7 @@ fn a_stop_meant_for_an_earlier_run_changes_nothing() {
 }
 
 #[test]
-fn what_asterisk_left_in_the_background_is_gone_too() {
+fn asterisks_background_processes_are_gone_too() {
     let _alone = alone();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("pid");

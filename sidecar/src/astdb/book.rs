@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_list_lacks_is_deleted() {
+    fn a_key_missing_from_a_list_is_deleted() {
         let mut book = Book::default();
         book.put("/a/1", "x");
         book.put("/a/2", "x");

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_people_save_is_copied_and_what_a_node_is_stays_there() {
+    fn peoples_keys_are_copied_and_a_nodes_own_keys_are_not() {
         for key in [
             "/CF/100",
             "/DND/100",

@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_may_be_a_call() {
+    fn an_unreadable_channel_may_be_a_call() {
         let entries = read_messages("Event: CoreShowChannel\r\nName: PJSIP/1\r\n\r\n");
         assert_eq!(CallSet::of(&entries).count(), 1);
     }

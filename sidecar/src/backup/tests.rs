@@ -104,7 +104,7 @@ fn a_backup_is_read_in_any_order() {
 }
 
 #[test]
-fn what_a_person_packs_anew_is_read() {
+fn an_archive_that_a_person_repacked_is_read() {
     let folder = tempfile::tempdir().unwrap();
     let unpacked = folder.path().join("office backup");
     let long = format!("voicemail/{}/100/INBOX/msg0000", "long".repeat(40));
@@ -131,7 +131,7 @@ fn what_a_person_packs_anew_is_read() {
 }
 
 #[test]
-fn what_no_backup_has_is_refused_by_name() {
+fn an_entry_that_no_backup_has_is_refused_by_name() {
     let with = |kind: EntryType, path: &str| {
         packed(|tar| {
             let mut header = header(kind, 0);
@@ -161,7 +161,7 @@ fn what_no_backup_has_is_refused_by_name() {
 }
 
 #[test]
-fn what_is_no_backup_is_refused_with_what_to_do() {
+fn a_file_that_is_no_backup_is_refused_with_a_remedy() {
     let manifest = MANIFEST.replace(
         "\"format\":1,\"version\":\"0.1.0\"",
         "\"format\":2,\"version\":\"2.0.0\"",

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leads_out_has_no_names() {
+    fn a_path_that_leads_out_has_no_names() {
         for (path, names) in [
             ("default/100", Some(2)),
             ("", Some(0)),

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_before_any_node_is_asked() {
+    fn an_impossible_action_is_refused_before_any_node_is_asked() {
         for (own, active, action) in [
             (0, Some(0), Action::Promote),
             (1, Some(0), Action::Demote),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_asterisk_is_done_here() {
+    fn an_action_on_asterisk_is_done_here() {
         let here = Route::Here(Action::ReloadAsterisk);
         assert_eq!(route(&view(1, Some(0)), Action::ReloadAsterisk), here);
     }

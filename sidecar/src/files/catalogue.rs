@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn what_changed_while_another_served_is_no_deletion() {
+    fn a_change_while_another_node_served_is_no_deletion() {
         let mut catalogue = serving(&[("a", 1)]);
         catalogue.begin(false);
         look(&mut catalogue, &[(MONITOR, 1, &[("a", 1)])]);

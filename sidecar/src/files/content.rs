@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_coded_already_is_not_compressed() {
+    fn incompressible_sound_is_not_compressed() {
         let mut pays = true;
         let message = encode(&noise(1), &[], &mut pays);
         assert_eq!((message.len(), pays), (PART_BYTES + 1, false));

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_active_removed_goes_and_what_it_never_had_is_named() {
+    fn files_that_the_active_removed_go_and_those_it_never_had_are_named() {
         let own = [("a", 1), ("b", 2), ("c", 3), ("d", 4)];
         // The active deleted a different version of `c`.
         let removed = [("b", 2), ("c", 9), ("d", 3)];

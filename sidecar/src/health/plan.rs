@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_sets_counts_within_reason() {
+    fn the_users_sensor_settings_count_within_limits() {
         let text = "sensors: [{name: a, kind: AmiPing, timeout: 10ms, interval: 2s, points: 7}]";
         let spec: HealthSpec = serde_yaml::from_str(text).unwrap();
         let all = sensors(&spec, "/run");

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_apply_and_who_is_unknown_count_nothing() {
+    fn skipped_and_unknown_sensors_count_nothing() {
         let mut board = board();
         read(&mut board, NOW, "Disk", Verdict::Critical);
         assert_eq!(read(&mut board, NOW, "Disk", Verdict::Skipped).score, 0);

@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_under_a_raised_epoch_belongs_to_the_promotion() {
+    fn figures_under_a_raised_epoch_belong_to_the_promotion() {
         let folder = tempfile::tempdir().unwrap();
         let mut history = history(&folder, "a");
         promote(&mut history, 6, "b");

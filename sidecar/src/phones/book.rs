@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_list_lacks_has_ended_and_its_name_is_remembered() {
+    fn a_registration_missing_from_a_list_has_ended_and_its_name_is_remembered() {
         let mut book = Book::default();
         book.take(phone("a;@1", 60), 0);
         book.take(phone("b;@1", 60), 0);

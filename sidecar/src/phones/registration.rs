@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_contact_is_none() {
+    fn a_value_that_is_no_contact_gives_no_registration() {
         for value in ["", "{}", "[1]", r#"{"expiration_time":"soon"}"#] {
             assert_eq!(Registration::from_database("a", value, 1), None, "{value}");
         }

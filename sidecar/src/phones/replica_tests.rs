@@ -208,7 +208,7 @@ fn a_cold_standby_gets_them_after_its_boot_and_loses_what_is_long_over() {
 }
 
 #[test]
-fn what_a_crash_lost_is_put_back_and_what_it_kept_stays() {
+fn registrations_lost_in_a_crash_are_put_back_and_the_others_stay() {
     let mut active = Node::booted(ACTIVE, &["100"]);
     active.register(at(1), &phone("100", ""));
     active.register(at(1), &phone("200", ""));
@@ -276,7 +276,7 @@ fn an_older_active_is_not_believed() {
 }
 
 #[test]
-fn what_asterisk_does_not_take_is_tried_again_and_told_as_a_lag() {
+fn a_refused_registration_is_tried_again_and_reported_as_a_lag() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(1), &phone("100", ""));
     for part in active.told.drain(..) {

@@ -291,9 +291,9 @@ fn other_files_are_refused_with_what_to_do() {
     ));
 }
 
-/// `cargo test --release -p pbx-sidecar what_a_step_costs -- --nocapture`
+/// `cargo test --release -p pbx-sidecar cost_of_a_step -- --nocapture`
 #[test]
-fn what_a_step_costs() {
+fn cost_of_a_step() {
     let mut world = World::new(super::RING_BYTES);
     world.run_until_active();
     for _ in 0..200 {

@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_a_start_moves_the_role_and_changes_nothing_here() {
+    fn a_change_that_needs_a_restart_moves_the_role_and_changes_nothing_here() {
         let mut files = with_old();
         files.on_built(NOW, Named("new^"));
         files.on_told(NOW, "pbx-b", "new^");

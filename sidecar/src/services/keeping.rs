@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_served_for_a_while_is_kept_once() {
+    fn files_that_have_served_for_a_while_are_kept_once() {
         let mut keeping = Keeping::default();
         assert!(!keeping.on_tick(NOW, Some("a")));
         assert_eq!(keeping.next_deadline(), Some(at(10)));

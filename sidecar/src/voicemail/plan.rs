@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_active_never_had_is_set_aside() {
+    fn a_message_that_the_active_never_had_is_set_aside() {
         let own = own(&[("I/0.txt", 1), ("I/0.wav", 2), ("I/1.txt", 3)]);
         let told = told(&[("I/0.txt", 5), ("I/0.wav", 2)], &[3]);
         assert_eq!(lacking(&own, &told), [0]);

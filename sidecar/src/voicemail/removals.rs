@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_came_back_is_not_removed() {
+    fn a_message_that_came_back_is_not_removed() {
         let (anna, bert): (Place, Place) = ("default/1".into(), "default/2".into());
         let mut removals = Removals::default();
         removals.add(&anna, [[1; 4], [2; 4], [1; 4]]);

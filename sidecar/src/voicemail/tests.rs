@@ -189,7 +189,7 @@ fn an_heir_knows_what_the_active_before_it_deleted() {
 }
 
 #[test]
-fn what_changed_while_another_served_is_no_deletion() {
+fn a_change_while_another_node_served_is_no_deletion() {
     let (mut node, mut other) = (Node::new(), Node::new());
     node.leave("msg0000", "first");
     copy(&mut node, &mut other);

@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fails_too_often_is_given_up_and_told() {
+    fn a_measurement_that_fails_too_often_is_given_up_and_reported() {
         let mut runs = 0;
         let (values, failures) = repeat("something", 10, || {
             runs += 1;

@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_changed_or_removed_is_applied_again() {
+    fn fields_that_others_changed_or_removed_are_applied_again() {
         for change in [
             json!({"spec": {"ports": [{"port": 5061}]}}),
             json!({"spec": {"ports": []}}),

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_refuses_is_told_with_its_reason() {
+    fn a_refused_service_is_reported_with_its_reason() {
         let error = |code: u16| {
             let status = kube::core::Status {
                 code,

@@ -211,7 +211,7 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
 
     /// The CRD refuses the names and mount paths that pbx-ha uses itself, so it must list them all.
     #[test]
-    fn what_pods_have_by_themselves_is_kept_from_users() {
+    fn the_pods_own_names_and_paths_are_reserved() {
         for spec in [MINIMAL, FULL, FLOATING] {
             let mut cluster = testing::validated(spec);
             cluster.volumes.clear();

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_awaited_says_what_to_do() {
+    fn a_resize_that_waits_says_how_to_go_on() {
         let mut observed = wanting(3);
         observed.status.witness = Some(status(2));
         assert!(awaited(&observed).unwrap().contains("office-witness"));

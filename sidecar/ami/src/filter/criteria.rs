@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_asterisk_refuses_is_refused_with_a_reason() {
+    fn criteria_that_asterisk_refuses_are_refused_with_a_reason() {
         for (text, reason) in [
             ("", "no action"),
             ("action(include", "write it as"),

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_expression_or_grows_without_end_is_refused() {
+    fn a_malformed_or_huge_expression_is_refused() {
         let mut filters = Filters::default();
         assert!(filters.add("a(").is_err());
         assert!(filters.add("((a{1,99}){1,99}){1,99}").is_err());

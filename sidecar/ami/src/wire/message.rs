@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn what_decides_is_found() {
+    fn the_headers_that_decide_are_found() {
         let mut reader = MessageReader::default();
         reader.push(b"Asterisk Call Manager/11.0.0\r\nEvent: Hangup\r\nPrivilege: call,all\r\nChannel: x\r\n\r\n");
         assert_eq!(reader.banner().unwrap(), b"Asterisk Call Manager/11.0.0");

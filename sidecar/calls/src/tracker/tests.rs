@@ -793,7 +793,7 @@ fn a_relay_without_its_pbx_says_nothing() {
 }
 
 #[test]
-fn what_means_something_to_the_dialplan_is_not_dialled() {
+fn a_target_with_dialplan_syntax_is_not_dialled() {
     let (ours, _) = pair();
     let mut leg = ours.greeting()[0].legs[0].clone();
     let relay = RELAY.parse().unwrap();

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_forgotten() {
+    fn a_message_that_never_ends_is_forgotten() {
         let endless = [b'x'; 3 * MAX_BYTES];
         assert_eq!(types(&[&endless, b"\n>>>\nt=a\n<<<\n"]), ["a"]);
         let mut written = Written::default();

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_is_not_framed() {
+    fn a_body_that_is_too_long_is_not_framed() {
         assert!(frame(&vec![0; MAX_BODY_BYTES]).is_some());
         assert!(frame(&vec![0; MAX_BODY_BYTES + 1]).is_none());
     }

@@ -269,7 +269,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(fields in fields(), digit in b'0'..=b'6', lines: bool) {
+        fn written_fields_are_read_again(fields in fields(), digit in b'0'..=b'6', lines: bool) {
             let form = if lines { Form::Lines } else { Form::Netstring };
             let fields = fields.into_iter().map(|(name, mut value)| {
                 if lines {

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_invalid() {
+    fn a_request_about_an_unknown_node_is_invalid() {
         for request_type in ["nodestatus", "nodetype", "nodeweight", "nodesite", "iflist"] {
             assert_eq!(ask(request_type, &[("node", "nobody")]), Err(INVALID));
             assert_eq!(ask(request_type, &[]), Err(INVALID));

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_answered_under_its_id() {
+    fn a_malformed_request_is_answered_under_its_id() {
         for text in [
             "",
             "7",

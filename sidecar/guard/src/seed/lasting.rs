@@ -290,7 +290,7 @@ mod tests {
     const USERS: Fingerprint = [3; 32];
 
     #[test]
-    fn what_nobody_touched_follows_the_image_and_all_else_stays() {
+    fn untouched_files_follow_the_image_and_all_others_stay() {
         for (volume, before, expected) in [
             (None, None, Verdict::Put),
             (None, Some(OLD), Verdict::Theirs),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_half_written_is_written_again() {
+    fn a_half_written_file_is_written_again() {
         assert_eq!(judge(NEW, Some(USERS), Some(OLD), true), Verdict::Put);
         assert_eq!(judge(NEW, None, Some(OLD), true), Verdict::Put);
         assert_eq!(judge(NEW, Some(NEW), Some(OLD), true), Verdict::Same);

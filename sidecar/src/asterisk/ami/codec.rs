@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_ami_is_named() {
+    fn a_banner_of_another_protocol_is_named() {
         let error = decode(&[b"SSH-2.0-OpenSSH\r\n"]).unwrap_err();
         assert_eq!(
             error,

@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_at_the_start_needs_one() {
+    fn settings_that_are_read_at_the_start_need_a_restart() {
         let found = between(&[("modules.conf", "a")], &[("modules.conf", "b")]);
         assert_eq!(found.as_deref(), Some("modules.conf"));
         let moved = PJSIP.replace("0.0.0.0", "0.0.0.0:5062");

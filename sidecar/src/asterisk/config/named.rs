@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_database_holds_is_not_known() {
+    fn endpoints_in_a_database_are_not_known() {
         let moved = [
             ("pjsip.conf", PJSIP),
             ("extconfig.conf", "[settings]\npjsip.conf => odbc,x\n"),

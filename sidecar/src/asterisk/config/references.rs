@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_user_brought_is_found_and_the_rest_stays() {
+    fn paths_of_the_users_files_are_rewritten_and_other_paths_stay() {
         for (text, expected) in [
             ("a=/etc/asterisk/keys/a.pem", "a=/run/c/keys/a.pem"),
             (

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_asterisk_does_not_read_is_nobodys_concern() {
+    fn files_that_asterisk_does_not_read_are_not_checked() {
         let found = refused_of(&[
             ("part.conf", "exten => 1,1,Answer()\n"),
             ("queues.conf", "[general]\n"),

@@ -42,7 +42,7 @@ fn templates_and_additions_are_followed() {
 }
 
 #[test]
-fn what_is_appended_goes_behind_the_last_value_of_its_name() {
+fn an_appended_value_goes_behind_the_last_value_of_its_name() {
     let text = "[t](!)\nallow=ulaw\n[x](t)\nallow = gsm\nallow += ,alaw \nnew += 1\nAllow += 2\n";
     let tree = load(&[("a.conf", text)]).unwrap();
     let variables = section(&tree, "x").variables.iter();
@@ -128,7 +128,7 @@ fn includes_that_cannot_be_followed_are_refused_with_their_place() {
 }
 
 #[test]
-fn what_asterisk_refuses_is_refused_with_its_place() {
+fn a_file_that_asterisk_refuses_is_refused_with_its_line() {
     for text in [
         "\n[x](t)\n",
         "\n[x](+)\n",

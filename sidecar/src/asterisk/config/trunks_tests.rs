@@ -73,7 +73,7 @@ fn additions_to_the_endpoint_of_the_same_name_stay() {
 }
 
 #[test]
-fn what_inherits_from_a_registration_goes_with_it() {
+fn a_section_that_inherits_from_a_registration_goes_with_it() {
     check(
         "[a]\ntype=registration\n[t](!,a)\nexpiration=1\n[b](t)\nserver_uri=sip:b\n[e]\ntype=aor\n",
         &["[e]", "type=aor"],

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_replaces_the_default_and_no_request_is_above_its_limit() {
+    fn the_users_resources_replace_the_default_and_no_request_is_above_its_limit() {
         let ours = || defaults("250m", "128Mi");
         for (asked, expected) in [
             (

@@ -35,7 +35,7 @@ fn a_program_that_sends_everything_and_logs_off_has_its_answers_first() {
 }
 
 #[test]
-fn what_the_hub_answers_itself_waits_for_the_answers_before() {
+fn the_hubs_own_answers_wait_for_the_answers_before() {
     let mut world = World::ready();
     let client = world.login("all");
     world.send(
@@ -60,7 +60,7 @@ fn what_the_hub_answers_itself_waits_for_the_answers_before() {
 }
 
 #[test]
-fn what_follows_a_call_that_is_waited_for_is_done_after_its_outcome() {
+fn actions_behind_a_synchronous_originate_are_done_after_its_outcome() {
     let mut world = World::ready();
     let (client, other) = (world.login("all"), world.login("all"));
     world.send(

@@ -143,7 +143,7 @@ fn the_one_in_use_the_one_before_and_the_newest_are_kept() {
 }
 
 #[test]
-fn what_asterisk_wrote_stays_while_it_reads_it_and_is_gone_when_the_files_come_back() {
+fn asterisks_own_edits_stay_while_it_reads_them_and_are_gone_when_the_files_come_back() {
     let world = World::new();
     world.write("user/voicemail.conf", "100 => 1234\n");
     let first = world.build();
