@@ -63,9 +63,10 @@ impl Figures {
             if count > 0 {
                 let counter = self.metrics.refused.get_or_create(&Reason { reason });
                 counter.inc_by(count);
-                self.refusals += count;
             }
         }
+        // Stale legs of a peer have not come through the relay's port.
+        self.refusals += refused.malformed + refused.unknown;
         if before < REFUSALS_LOGGED && self.refusals >= REFUSALS_LOGGED {
             tracing::warn!(
                 "the call relay refuses many messages: see pbxha_calls_refused_total, and open port 15061 only to your phones and trunks"
