@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::now;
 use crate::copies::{Progress, Reporter};
-use crate::telling::{Line, Retry};
+use crate::telling::{Line, Retry, wait_to_copy};
 
 /// A list of ten thousand files has 3 MB as JSON.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
@@ -85,7 +85,7 @@ pub async fn talk_while_active(
     (seat, service): (usize, Service),
 ) {
     let mut retry = Retry::default();
-    while is_active.wait_for(|is_active| *is_active).await.is_ok() {
+    while wait_to_copy(&mut is_active).await {
         let began = Instant::now();
         let ended = tokio::select! {
             ended = teller.talk() => ended,

@@ -25,6 +25,21 @@ const RETRY_MOST: Duration = Duration::from_secs(1);
 /// A peer that does not know the stream costs a handshake each time.
 const RETRY_OF_UNKNOWN: Duration = Duration::from_secs(3);
 
+/// Copying begins this long after a promotion. Its handshakes and lists would take the processor from the move of the traffic and from the first
+/// calls: 8 ms on two processors.
+pub const AFTER_PROMOTION: Duration = Duration::from_millis(250);
+
+/// Waits until this node is active, and its promotion is [`AFTER_PROMOTION`] old. False once the sidecar ends.
+pub async fn wait_to_copy(is_active: &mut watch::Receiver<bool>) -> bool {
+    while !*is_active.borrow() {
+        if is_active.wait_for(|is_active| *is_active).await.is_err() {
+            return false;
+        }
+        sleep(AFTER_PROMOTION).await;
+    }
+    true
+}
+
 /// The growing pause between attempts to open a stream to a peer.
 pub struct Retry(Duration);
 
@@ -144,7 +159,7 @@ async fn tell<P: Serialize, E: From<Told<P>>>(
 ) {
     let (seat, service) = (line.seat, line.service);
     let mut retry = Retry::default();
-    while is_active.wait_for(|is_active| *is_active).await.is_ok() {
+    while wait_to_copy(&mut is_active).await {
         match line.open().await {
             Ok(stream) => {
                 retry = Retry::default();
@@ -300,7 +315,11 @@ mod tests {
     #[tokio::test]
     async fn a_peer_of_an_older_release_is_told_nothing() {
         let (_tellers, mut happened) = teller(Routes::default()).await;
-        let event = timeout(Duration::from_millis(500), happened.recv()).await;
+        let event = timeout(
+            Duration::from_millis(500) + AFTER_PROMOTION,
+            happened.recv(),
+        )
+        .await;
         assert!(event.is_err(), "it does not know the stream");
     }
 }

@@ -16,6 +16,7 @@ use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
 use crate::asterisk::ari::{Ari, AriError};
 use crate::asterisk::raw_text;
 use crate::clock::unix_time;
+use crate::telling::AFTER_PROMOTION;
 
 /// The family of registrations in Asterisk's database.
 const FAMILY: &str = "registrar/contact";
@@ -83,6 +84,7 @@ impl Shell<'_> {
         let ami = self.configured.connect(DEADLINE, Some(wanted)).await?;
         ami.fully_booted().await?;
         self.listen(&ami).await?;
+        self.list(&ami).await?;
         let mut list_at = Instant::now() + LIST_INTERVAL;
         loop {
             let is_active = *self.is_active.borrow();
@@ -96,7 +98,13 @@ impl Shell<'_> {
                     None => return Err(lost()),
                 },
                 Some(work) = self.work.recv() => self.do_work(&ami, work).await?,
-                Ok(()) = self.is_active.changed() => self.listen(&ami).await?,
+                Ok(()) = self.is_active.changed() => {
+                    if self.listen(&ami).await? {
+                        list_at = Instant::now() + AFTER_PROMOTION;
+                    } else {
+                        self.list(&ami).await?;
+                    }
+                }
                 () = sleep_until(list_at), if is_active => {
                     self.list(&ami).await?;
                     list_at = Instant::now() + LIST_INTERVAL;
@@ -105,12 +113,12 @@ impl Shell<'_> {
         }
     }
 
-    /// Sets the event mask for the current role (a standby needs no events), and lists the contacts.
-    async fn listen(&mut self, ami: &Ami) -> Result<(), AmiError> {
+    /// Sets the event mask for the current role (a standby needs no events); returns whether this node is active.
+    async fn listen(&mut self, ami: &Ami) -> Result<bool, AmiError> {
         let is_active = *self.is_active.borrow_and_update();
         let mask = if is_active { "system" } else { "off" };
         ami.action("Events", &[("EventMask", mask)]).await?;
-        self.list(ami).await
+        Ok(is_active)
     }
 
     async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {

@@ -39,6 +39,8 @@ pub struct PhoneReplica {
     placing: Option<Placing>,
     /// Asterisk's contacts have been listed since its last boot or role change.
     is_listed: bool,
+    /// The book knows which contacts Asterisk has. A promotion leaves that true: only this replica writes to a standby's Asterisk.
+    may_place: bool,
     /// The epoch of the list that this node received, if any.
     told_under: Option<u64>,
     /// Contacts found in Asterisk before any list came from an active.
@@ -59,6 +61,7 @@ impl PhoneReplica {
         }
         self.is_listed = false;
         if !office.is_active {
+            self.may_place = false;
             self.peers = Peers::default();
             return;
         }
@@ -78,7 +81,7 @@ impl PhoneReplica {
     /// Asterisk has booted, with the AORs that it does not qualify as a standby; or has exited (`None`).
     pub fn on_asterisk(&mut self, now: BootTime, quiet: Option<Arc<BTreeSet<String>>>) {
         self.book.forget_placed();
-        self.is_listed = false;
+        (self.is_listed, self.may_place) = (false, false);
         self.placing = quiet.map(Placing::new);
         if let (Some(placing), true) = (&mut self.placing, self.office.is_active) {
             placing.on_promoted(now);
@@ -92,6 +95,7 @@ impl PhoneReplica {
         let is_busy = !placing.is_done();
         let served = self.time.seconds(now);
         let is_first = !std::mem::replace(&mut self.is_listed, true);
+        self.may_place = true;
         let found: BTreeSet<Box<str>> = list.iter().map(|one| one.id.clone()).collect();
         self.strays.clear();
         for registration in list {
@@ -228,7 +232,7 @@ impl PhoneReplica {
                 return Some(Step::Tell(seat, part));
             }
         }
-        let placing = self.placing.as_mut().filter(|_| self.is_listed)?;
+        let placing = self.placing.as_mut().filter(|_| self.may_place)?;
         let work = placing.next(now, &mut self.book, served, is_active);
         work.map(Step::Do)
     }
@@ -293,7 +297,7 @@ impl PhoneReplica {
 
     /// When the next timer expires.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let placing = self.placing.as_ref().filter(|_| self.is_listed);
+        let placing = self.placing.as_ref().filter(|_| self.may_place);
         let swept = (self.book.len() > 0).then(|| self.swept_at.after(SWEEP));
         let due = [placing.and_then(Placing::next_deadline), swept];
         due.into_iter().flatten().min()

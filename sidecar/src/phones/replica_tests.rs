@@ -187,8 +187,8 @@ fn a_phone_that_a_standby_would_ask_is_given_at_the_promotion() {
     deliver(at(1), &mut active, &mut standby);
     assert_eq!(standby.names(), [""; 0]);
     standby.replica.on_office(at(2), ACTIVE);
-    standby.list(at(2));
-    assert_eq!(standby.names(), ["100"]);
+    standby.run(at(2));
+    assert_eq!(standby.names(), ["100"], "without waiting for a list");
 }
 
 #[test]
