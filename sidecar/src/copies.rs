@@ -174,6 +174,7 @@ impl Reporter {
 }
 
 /// The progress of data that comes as a list followed by changes, and goes into this node's Asterisk.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Debug, Default)]
 pub struct ListProgress {
     is_heard: bool,

@@ -181,9 +181,9 @@ impl Recovery {
     /// Like `one`, from a softphone to `SIPp`, which sends the sound back.
     pub fn one_from(&self, make: Make) -> Result<One> {
         let active = self.hosts.wait_whole(PATIENCE)?;
-        let [callee, caller] = [0, 1].map(|client| self.hosts.host(self.hosts.count() + client));
-        let _sipp = Callee::start_echoing(&callee.path(), callee.address, PBX, 102)?;
-        let ledgers = [Ledger::open(callee)?, Ledger::open(caller)?];
+        let [echo, caller] = [0, 1].map(|client| self.hosts.host(self.hosts.count() + client));
+        let _sipp = Callee::start_echoing(&echo.path(), echo.address, PBX, 102)?;
+        let ledgers = [Ledger::open(echo)?, Ledger::open(caller)?];
         let measure = || self.kill_under_call(active, &ledgers);
         match make {
             Make::Baresip => {

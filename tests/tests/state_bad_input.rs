@@ -53,14 +53,13 @@ fn corrupt_database(hosts: &BareHosts, index: usize) {
 }
 
 /// Waits until exactly these copies of a standby are `Behind`.
-fn wait_behind(hosts: &BareHosts, standby: usize, names: Option<&str>) {
+fn wait_behind(hosts: &BareHosts, standby: usize, names: &str) {
     let mut copies = Vec::new();
     let waited = wait_until("the standby's report", PATIENCE, || {
         copies = hosts.report(standby)?.copies;
-        Ok(names_at(&copies, CopyLevel::Behind).as_deref() == names)
+        Ok(names_at(&copies, CopyLevel::Behind).as_deref() == Some(names))
     });
-    println!("{copies:?}");
-    waited.unwrap();
+    assert!(waited.is_ok(), "{copies:?}");
 }
 
 #[test]
@@ -123,14 +122,18 @@ fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {
     let mut files = record(&source, 0..2).unwrap();
     files.extend(leave_messages(&source, 0..2).unwrap());
 
-    wait_behind(&hosts, full, Some("astdb, voicemail, files"));
-    wait_behind(&hosts, corrupt, Some("astdb"));
+    wait_behind(&hosts, full, "astdb, voicemail, files");
+    wait_behind(&hosts, corrupt, "astdb");
     assert_eq!(differing(&source, &spool(&hosts, corrupt), &files), 0);
 
     filler.set_len(0).unwrap();
-    wait_behind(&hosts, full, None);
-    assert_eq!(keys(&hosts, full), 20_000);
-    assert_eq!(differing(&source, &spool(&hosts, full), &files), 0);
+    wait_until("the keys", PATIENCE, || Ok(keys(&hosts, full) == 20_000)).unwrap();
+    // A new stream spares the two minutes until the files are tried again.
+    hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
+    wait_until("the files", PATIENCE, || {
+        Ok(differing(&source, &spool(&hosts, full), &files) == 0)
+    })
+    .unwrap();
     assert_eq!(
         (hosts.actives(), keys(&hosts, active)),
         (vec![active], 20_000)

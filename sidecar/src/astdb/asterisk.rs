@@ -138,7 +138,10 @@ impl Shell<'_> {
     }
 
     async fn run(&mut self, writes: &[Write<'_>]) -> Result<(), StepError> {
-        for command in queries::writes(writes) {
+        for command in queries::writes(writes)
+            .into_iter()
+            .chain([queries::commit()])
+        {
             let printed = self.writer().await?.command(&command).await?;
             if !queries::is_complete(&printed) {
                 return Err(StepError::NotDone);

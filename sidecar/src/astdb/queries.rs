@@ -215,6 +215,12 @@ pub fn writes(all: &[Write]) -> Vec<String> {
     commands
 }
 
+/// Commits the transaction that Asterisk keeps open, and opens the next. Asterisk's own commit comes up to a second later, and on a nearly full disk
+/// rolls the writes back without a word to their writer (`db_sync_thread` in main/db.c). The savepoint opens a transaction if a failure left none.
+pub fn commit() -> String {
+    query("SAVEPOINT s;COMMIT;BEGIN;")
+}
+
 /// Whether a command ran to its end. After an error, such as a corrupt page, Asterisk prints the rows so far and reports success.
 pub fn is_complete(lines: &[String]) -> bool {
     let is_end = |line: &String| {
