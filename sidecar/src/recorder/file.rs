@@ -105,18 +105,20 @@ pub enum FlightError {
     NoBeginning,
 }
 
-/// Builds a complete file from the ring's bytes.
-pub fn assemble(header: &Header, entries: &[u8]) -> Vec<u8> {
+/// Turns the ring's bytes into a complete file, in their own buffer: glibc would keep the room of a second one in the arena of each thread that ever wrote a flight.
+pub fn assemble(header: &Header, mut bytes: Vec<u8>) -> Vec<u8> {
     let mut front = [0; 2048];
     let header = postcard::to_slice(header, &mut front).expect("names have bounded lengths");
     let length = header.len() as u16;
-    let mut bytes =
-        Vec::with_capacity(FRONT_BYTES + header.len() + entries.len() + DIGEST_BYTES + 2);
-    bytes.extend_from_slice(MAGIC);
-    bytes.extend_from_slice(&FORMAT.to_le_bytes());
-    bytes.extend_from_slice(&length.to_le_bytes());
-    bytes.extend_from_slice(header);
-    bytes.extend_from_slice(entries);
+    let front = [
+        &MAGIC[..],
+        &FORMAT.to_le_bytes(),
+        &length.to_le_bytes(),
+        header,
+    ]
+    .concat();
+    bytes.reserve_exact(front.len() + DIGEST_BYTES);
+    bytes.splice(..0, front);
     let digest = Sha256::digest(&bytes);
     bytes.extend_from_slice(&digest);
     bytes

@@ -73,7 +73,7 @@ impl FlightDoor {
         let place = self.readers.clone().try_acquire_owned().ok()?;
         let shot = self.ask().await?;
         let whose = self.whose.clone();
-        let bytes = spawn_blocking(move || whose.assemble(&shot)).await.ok()?;
+        let bytes = spawn_blocking(move || whose.assemble(shot)).await.ok()?;
         Some((bytes, place))
     }
 
@@ -131,7 +131,7 @@ impl Keeper {
         let (whose, store) = (self.door.whose.clone(), self.store.clone());
         spawn_blocking(move || {
             std::thread::sleep(AFTER_THE_MOVE);
-            let bytes = whose.assemble(&shot);
+            let bytes = whose.assemble(shot);
             let store = store
                 .lock()
                 .unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -158,7 +158,7 @@ impl Keeper {
 }
 
 impl Whose {
-    fn assemble(&self, shot: &Shot) -> Vec<u8> {
+    fn assemble(&self, shot: Shot) -> Vec<u8> {
         let header = Header {
             program: env!("CARGO_PKG_VERSION").into(),
             layout: super::layout(),
@@ -169,7 +169,7 @@ impl Whose {
             taken_at_unix_ns: unix_ns(shot.taken_at),
             occasion: shot.occasion.kind.as_str().into(),
         };
-        file::assemble(&header, &shot.entries)
+        file::assemble(&header, shot.entries)
     }
 }
 

@@ -81,7 +81,7 @@ impl World {
     }
 
     fn flight(&self) -> Flight {
-        let bytes = file::assemble(&header(), &self.recorder.ring.copy());
+        let bytes = file::assemble(&header(), self.recorder.ring.copy());
         file::parse(&bytes, layout()).unwrap()
     }
 }
@@ -266,7 +266,7 @@ fn only_the_newest_files_are_kept() {
 #[test]
 fn other_files_are_refused_with_what_to_do() {
     let world = World::new(super::RING_BYTES);
-    let bytes = file::assemble(&header(), &world.recorder.ring.copy());
+    let bytes = file::assemble(&header(), world.recorder.ring.copy());
     assert!(matches!(
         file::parse(b"#!/bin/sh", layout()),
         Err(FlightError::NotAFlight)
@@ -279,12 +279,12 @@ fn other_files_are_refused_with_what_to_do() {
         file::parse(&bytes, layout() ^ 1),
         Err(FlightError::OtherBuild { .. })
     ));
-    let empty = file::assemble(&header(), &[]);
+    let empty = file::assemble(&header(), vec![]);
     assert!(matches!(
         file::parse(&empty, layout()),
         Err(FlightError::NoBeginning)
     ));
-    let torn = file::assemble(&header(), &[200, 0, 1]);
+    let torn = file::assemble(&header(), vec![200, 0, 1]);
     assert!(matches!(
         file::parse(&torn, layout()),
         Err(FlightError::Entry { .. })
@@ -366,7 +366,7 @@ proptest! {
     #[test]
     fn a_damaged_file_is_refused(at in any::<prop::sample::Index>(), bit in 0..8u8) {
         let world = World::new(40_000);
-        let mut bytes = file::assemble(&header(), &world.recorder.ring.copy());
+        let mut bytes = file::assemble(&header(), world.recorder.ring.copy());
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         prop_assert!(file::parse(&bytes, layout()).is_err());
@@ -374,7 +374,7 @@ proptest! {
 
     #[test]
     fn arbitrary_entries_never_panic(entries in proptest::collection::vec(any::<u8>(), 0..400)) {
-        let _ = file::parse(&file::assemble(&header(), &entries), layout());
+        let _ = file::parse(&file::assemble(&header(), entries.clone()), layout());
         let _ = file::parse(&entries, layout());
     }
 }
