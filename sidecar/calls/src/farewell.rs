@@ -10,6 +10,8 @@ use pbx_core::BootTime;
 pub const CALLS: Duration = Duration::from_micros(100);
 /// Interval between subscriptions: each phone resubscribes at once, while the PBX also has calls to place.
 pub const SUBSCRIPTIONS: Duration = Duration::from_millis(2);
+/// Subscriptions are ended this long after calls, so that the first callers have the PBX to themselves.
+pub const SUBSCRIPTIONS_AFTER: Duration = Duration::from_millis(250);
 /// Waits after each request (RFC 3261, 17.1.2.2); after the last of them the phone is given up.
 const WAITS: [Duration; 4] = [
     Duration::from_millis(500),
@@ -34,14 +36,14 @@ pub struct Farewells {
 }
 
 impl Farewells {
-    /// Schedules the legs, one every `pace`.
+    /// Schedules the legs from `first` on, one every `pace`.
     pub fn begin(
         &mut self,
-        now: BootTime,
+        first: BootTime,
         pace: Duration,
         names: impl IntoIterator<Item = Arc<str>>,
     ) {
-        let mut at = now;
+        let mut at = first;
         for name in names {
             self.due.insert((at, 0, name));
             at = at.after(pace);

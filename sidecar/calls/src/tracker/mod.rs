@@ -599,8 +599,9 @@ impl Tracker {
                 .is_some()
         });
         self.farewells.begin(now, farewell::CALLS, calls);
-        let pace = farewell::SUBSCRIPTIONS;
-        self.farewells.begin(now, pace, subscriptions);
+        let first = now.after(farewell::SUBSCRIPTIONS_AFTER);
+        self.farewells
+            .begin(first, farewell::SUBSCRIPTIONS, subscriptions);
         self.settle(now);
     }
 

@@ -405,7 +405,11 @@ fn a_phone_is_told_to_subscribe_again_and_its_lamp_is_no_call() {
     assert_eq!(steps(&mut ours, at(60)), []);
 
     heir.on_office(at(100), active(2));
-    let told = byes(&steps(&mut heir, at(100)));
+    assert!(
+        byes(&steps(&mut heir, at(349))).is_empty(),
+        "calls come first"
+    );
+    let told = byes(&steps(&mut heir, at(350)));
     assert_eq!(told.len(), 1);
     for line in [
         "NOTIFY sip:alice@192.0.2.21:5099 SIP/2.0\r\n",
