@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 /// The samples, statistics and goal of one measured quantity.
@@ -55,13 +56,7 @@ impl Figure {
         values: &[f64],
         failed_runs: &[String],
     ) -> Self {
-        let mut sorted = values.to_vec();
-        sorted.sort_by(f64::total_cmp);
-        let (min, max) = (
-            sorted.first().copied().unwrap_or(0.0),
-            sorted.last().copied().unwrap_or(0.0),
-        );
-        let median = median(&sorted);
+        let Spread { min, median, max } = Spread::of(values).unwrap_or_default();
         let is_within = match goal {
             Goal::Median(most) => median <= most,
             Goal::Max(most) => max <= most,
@@ -124,16 +119,34 @@ fn number(value: f64) -> String {
     }
 }
 
-/// The middle value, or the mean of the two in the middle; zero without values.
-pub fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let middle = sorted.len() / 2;
-    match sorted[..] {
-        [] => 0.0,
-        _ if sorted.len() % 2 == 1 => sorted[middle],
-        _ => f64::midpoint(sorted[middle - 1], sorted[middle]),
+/// The statistics of a sample. A table shows the default, three zeros, for a row without values.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Spread {
+    /// The smallest value.
+    pub min: f64,
+    /// The middle value, or the mean of the two in the middle.
+    pub median: f64,
+    /// The largest value.
+    pub max: f64,
+}
+
+impl Spread {
+    /// `None` without values.
+    pub fn of(values: &[f64]) -> Option<Self> {
+        let mut sorted = values.to_vec();
+        sorted.sort_by(f64::total_cmp);
+        let last = sorted.len().checked_sub(1)?;
+        Some(Self {
+            min: sorted[0],
+            median: f64::midpoint(sorted[last / 2], sorted[sorted.len() / 2]),
+            max: sorted[last],
+        })
     }
+}
+
+/// Fails without values, so that an empty sample cannot meet a goal.
+pub fn median(values: &[f64]) -> Result<f64> {
+    Ok(Spread::of(values).context("nothing was measured")?.median)
 }
 
 #[cfg(test)]
@@ -152,6 +165,7 @@ mod tests {
         };
         is(&[9.0, 1.0, 2.0], 2.0);
         is(&[1.0, 2.0], 1.5);
+        assert!(median(&[]).is_err());
     }
 
     #[test]

@@ -131,7 +131,7 @@ fn pings(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
 }
 
 fn latency(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
-    let median = |door: Door| Ok::<_, anyhow::Error>(median(&ping::times_us(stand, door, PINGS)?));
+    let median = |door: Door| median(&ping::times_us(stand, door, PINGS)?);
     let (mut added, mut direct) = (Vec::new(), Vec::new());
     for _ in 0..arguments.runs {
         let own = median(DIRECT)?;
@@ -164,7 +164,7 @@ fn one_by_one(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
         for (headers, values) in [&[], ping::ALONE].into_iter().zip(values.chunks_mut(3)) {
             let time_ms = |door: Door| -> Result<f64> {
                 let times = ping::times_of_many_us(stand, door, headers, CLIENTS, PINGS_OF_EACH)?;
-                Ok(median(&times) / 1e3)
+                Ok(median(&times)? / 1e3)
             };
             let (own, through) = (time_ms(DIRECT)?, time_ms(HUB)?);
             eprintln!("    direct {own:.3} ms, through the hub {through:.3} ms");

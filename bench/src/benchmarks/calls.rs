@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
-use pbx_tests::recovery::{End, Make, Recovery};
+use pbx_tests::recovery::{End, Make, One, Recovery};
 
 use super::measured::{Definition, Measured, Values, chosen, count, figure};
 use super::output::Output;
@@ -259,27 +259,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn one(recovery: &mut Recovery) -> Result<Values> {
-    let one = recovery.one()?;
-    Ok(vec![
-        ("calls.one.back_ms", ms(one.back)),
-        ("calls.one.pause_ms", ms(one.pause)),
-    ])
+    let rows = ["calls.one.back_ms", "calls.one.pause_ms"];
+    Ok(single(rows, &recovery.one()?))
 }
 
 fn baresip(recovery: &mut Recovery) -> Result<Values> {
-    let one = recovery.one_from(Make::Baresip)?;
-    Ok(vec![
-        ("calls.baresip.back_ms", ms(one.back)),
-        ("calls.baresip.pause_ms", ms(one.pause)),
-    ])
+    let rows = ["calls.baresip.back_ms", "calls.baresip.pause_ms"];
+    Ok(single(rows, &recovery.one_from(Make::Baresip)?))
 }
 
 fn linphone(recovery: &mut Recovery) -> Result<Values> {
-    let one = recovery.one_from(Make::Linphone)?;
-    Ok(vec![
-        ("calls.linphone.back_ms", ms(one.back)),
-        ("calls.linphone.pause_ms", ms(one.pause)),
-    ])
+    let rows = ["calls.linphone.back_ms", "calls.linphone.pause_ms"];
+    Ok(single(rows, &recovery.one_from(Make::Linphone)?))
+}
+
+fn single([back, pause]: [&'static str; 2], call: &One) -> Values {
+    vec![(back, ms(call.back)), (pause, ms(call.pause))]
 }
 
 fn hundred(recovery: &mut Recovery) -> Result<Values> {

@@ -101,7 +101,7 @@ impl Measured {
 
     /// The median of a row that has values.
     pub(super) fn median(&self, row: &str) -> Option<f64> {
-        self.values.get(row).map(|values| median(values))
+        median(self.values.get(row)?).ok()
     }
 
     /// Records a failed run against `rows`.

@@ -75,6 +75,5 @@ fn median_us(stream: &mut UnixStream, question: &[u8], end: &[u8], count: usize)
         read_to(stream, end)?;
         times.push(began.elapsed().as_secs_f64() * 1e6);
     }
-    times.sort_by(f64::total_cmp);
-    Ok(times[times.len() / 2])
+    crate::measure::median(&times)
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use pbx_tests::failover::cost::Cost;
 use pbx_tests::failover::{Fault, Run};
-use pbx_tests::measure::median;
+use pbx_tests::measure::{Spread, median};
 use serde::Serialize;
 
 use super::plan::{COST_PEER, DEFAULTS, Figure, Goal, PEER, SHORTEST, System};
@@ -129,7 +129,7 @@ impl Measured {
             .iter()
             .filter(|run| !run.is_stalled)
             .map(|run| outage_ms(figure, run));
-        Some(median(&quiet.collect::<Vec<_>>()))
+        median(&quiet.collect::<Vec<_>>()).ok()
     }
 
     fn cost_rows(&self, system: &'static System) -> Option<[Row; 2]> {
@@ -177,16 +177,15 @@ fn row_of(
     values: Vec<f64>,
     peer: Option<f64>,
 ) -> Row {
-    let ordered = sorted(values.clone());
-    let median = median(&ordered);
+    let Spread { min, median, max } = Spread::of(&values).unwrap_or_default();
     Row {
         figure,
         system,
         unit,
         n: values.len(),
-        min: ordered.first().copied().unwrap_or(0.0),
+        min,
         median,
-        max: ordered.last().copied().unwrap_or(0.0),
+        max,
         longest: None,
         dual: 0,
         moved: 0,
@@ -271,11 +270,6 @@ fn runs_text(row: &Row) -> String {
         }
     }
     text
-}
-
-fn sorted(mut values: Vec<f64>) -> Vec<f64> {
-    values.sort_by(f64::total_cmp);
-    values
 }
 
 #[cfg(test)]

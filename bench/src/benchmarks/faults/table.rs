@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use pbx_tests::faults::Suffered;
+use pbx_tests::measure::Spread;
 use serde::{Deserialize, Serialize};
 
 use super::plan::{Fault, Goal};
@@ -64,17 +65,9 @@ impl Row {
         (&self.fault, &self.place) == (&other.fault, &other.place)
     }
 
-    fn seconds(&self, of: fn(&Suffered) -> f64) -> [f64; 3] {
-        let mut values: Vec<f64> = self.runs.iter().map(|run| of(run) / 1000.0).collect();
-        values.sort_by(f64::total_cmp);
-        let middle = values.len() / 2;
-        let median = match values.len() {
-            0 => 0.0,
-            odd if odd % 2 == 1 => values[middle],
-            _ => f64::midpoint(values[middle - 1], values[middle]),
-        };
-        let end = |value: Option<&f64>| value.copied().unwrap_or(0.0);
-        [end(values.first()), median, end(values.last())]
+    fn seconds(&self, of: fn(&Suffered) -> f64) -> Spread {
+        let values: Vec<f64> = self.runs.iter().map(|run| of(run) / 1000.0).collect();
+        Spread::of(&values).unwrap_or_default()
     }
 }
 
@@ -105,8 +98,8 @@ pub(super) fn markdown(rows: &[Row]) -> String {
                      |---|---|---|---|---|---|---|---|---|---|\n"
         .to_owned();
     for row in rows {
-        let [least, median, most] = row.seconds(|run| run.gap_ms);
-        let [.., untrue] = row.seconds(|run| run.untrue_ms);
+        let Spread { min, median, max } = row.seconds(|run| run.gap_ms);
+        let untrue = row.seconds(|run| run.untrue_ms).max;
         let dual = row.runs.iter().fold(0.0, |sum, run| sum + run.dual);
         let moves: usize = row.runs.iter().map(|run| run.moves).sum();
         let met = if row.missed.is_empty() {
@@ -116,7 +109,7 @@ pub(super) fn markdown(rows: &[Row]) -> String {
         };
         writeln!(
             table,
-            "| {} | {} | {} | {least:.2} / {median:.2} / {most:.2} | {} | {dual:.0} | {moves} | {} | {untrue:.1} | {met} |",
+            "| {} | {} | {} | {min:.2} / {median:.2} / {max:.2} | {} | {dual:.0} | {moves} | {} | {untrue:.1} | {met} |",
             row.what,
             row.place,
             runs_text(row),

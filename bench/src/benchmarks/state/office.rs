@@ -56,7 +56,7 @@ pub(super) fn start(qualify: u32) -> Result<(BareHosts, usize)> {
 pub(super) fn failover() -> Result<Values> {
     let (hosts, _) = start(60)?;
     let without = (0..KILLS).map(|_| kill(&hosts, hosts.wait_whole(PATIENCE)?));
-    let without = median(&without.collect::<Result<Vec<_>>>()?);
+    let without = median(&without.collect::<Result<Vec<_>>>()?)?;
     let active = hosts.wait_whole(PATIENCE)?;
     let _phones = phones::register_all(&hosts, active)?;
     keys::fill(&hosts, active)?;
@@ -66,7 +66,7 @@ pub(super) fn failover() -> Result<Values> {
         record(&spool(&hosts, active), run * 8..(run + 1) * 8)?;
         kill(&hosts, active)
     });
-    let with = median(&with.collect::<Result<Vec<_>>>()?);
+    let with = median(&with.collect::<Result<Vec<_>>>()?)?;
     Ok(vec![
         ("state.failover.with_ms", with),
         ("state.failover.without_ms", without),
