@@ -15,6 +15,8 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::office::COPY_DELAY;
+
 /// A part is some tens of kilobytes.
 const MAX_PART_BYTES: usize = 1 << 20;
 /// Reconnect if a peer does not greet, or does not read, for this long.
@@ -25,19 +27,17 @@ const RETRY_MOST: Duration = Duration::from_secs(1);
 /// A peer that does not know the stream costs a handshake each time.
 const RETRY_OF_UNKNOWN: Duration = Duration::from_secs(3);
 
-/// Copying begins this long after a promotion. Its handshakes and lists would take the processor from the move of the traffic and from the first
-/// calls: 8 ms on two processors.
-pub const AFTER_PROMOTION: Duration = Duration::from_millis(250);
-
-/// Waits until this node is active, and its promotion is [`AFTER_PROMOTION`] old. False once the sidecar ends.
+/// Waits until this node is active, and its promotion is [`COPY_DELAY`] old. False once the sidecar ends.
 pub async fn wait_to_copy(is_active: &mut watch::Receiver<bool>) -> bool {
-    while !*is_active.borrow() {
-        if is_active.wait_for(|is_active| *is_active).await.is_err() {
-            return false;
+    while let Ok(has_changed) = is_active.has_changed() {
+        if !has_changed && *is_active.borrow() {
+            return true;
         }
-        sleep(AFTER_PROMOTION).await;
+        if is_active.wait_for(|is_active| *is_active).await.is_ok() {
+            sleep(COPY_DELAY).await;
+        }
     }
-    true
+    false
 }
 
 /// The growing pause between attempts to open a stream to a peer.
@@ -313,13 +313,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn copying_waits_after_a_promotion_that_came_during_a_pause_and_ends_with_the_sidecar() {
+        let (role, mut is_active) = watch::channel(false);
+        role.send_replace(true);
+        let promoted_at = tokio::time::Instant::now();
+        assert!(wait_to_copy(&mut is_active).await);
+        assert!(promoted_at.elapsed() >= COPY_DELAY);
+        drop(role);
+        assert!(!wait_to_copy(&mut is_active).await);
+    }
+
+    #[tokio::test]
     async fn a_peer_of_an_older_release_is_told_nothing() {
         let (_tellers, mut happened) = teller(Routes::default()).await;
-        let event = timeout(
-            Duration::from_millis(500) + AFTER_PROMOTION,
-            happened.recv(),
-        )
-        .await;
+        let event = timeout(Duration::from_millis(500) + COPY_DELAY, happened.recv()).await;
         assert!(event.is_err(), "it does not know the stream");
     }
 }

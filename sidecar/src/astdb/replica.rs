@@ -17,12 +17,10 @@ use super::book::{Book, MAX_KEYS, Own};
 use super::families::is_copied;
 use super::peers::{Part, Peers};
 use super::queries::{Answer, MAX_KEY_BYTES, MAX_VALUE_BYTES, Position, Row};
-use crate::office::Office;
+use crate::office::{Office, SCAN_DELAY};
 
 /// How often the active polls for changes.
 const LOOK: Duration = Duration::from_millis(1200);
-/// Delay after a promotion, which needs the CPU first.
-const CALM: Duration = Duration::from_secs(1);
 /// Interval of full reads, which catch values updated in place. Asterisk itself never updates in place.
 const READ_ANEW: Duration = Duration::from_mins(10);
 /// Retry delay after a failed request to Asterisk.
@@ -143,7 +141,7 @@ impl KeyReplica {
         self.is_listing = false;
         if let Some(life) = self.life.as_mut().filter(|life| life.was_read) {
             life.position = Position::START;
-            life.look_at = now.after(CALM);
+            life.look_at = now.after(SCAN_DELAY);
         }
     }
 

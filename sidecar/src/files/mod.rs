@@ -45,7 +45,7 @@ use crate::disk::Disk;
 use crate::exchange::{Behind, talk_to_all};
 use crate::health::Life;
 use crate::metrics::FilesMetrics;
-use crate::office::Office;
+use crate::office::{Office, SCAN_DELAY};
 use crate::telling::Ways;
 
 /// Delay that batches inotify events.
@@ -60,8 +60,6 @@ const LOOK_BESIDE: Duration = Duration::from_mins(1);
 const TICK: Duration = Duration::from_millis(1200);
 /// Scans use at most 1/`SHARE` of a processor.
 const SHARE: u32 = 50;
-/// Delay after a promotion, which needs the CPU first.
-const CALM: Duration = Duration::from_secs(1);
 
 /// The loop's next task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,7 +152,7 @@ pub async fn run(mut inputs: Inputs) {
                 if before.is_active != serves || serves && before.epoch != office.epoch {
                     looks.send_replace(0);
                     disk.ask(move |store| store.begin(serves)).await;
-                    (look_at, news_at) = (now().after(CALM), None);
+                    (look_at, news_at) = (now().after(SCAN_DELAY), None);
                 }
                 if changed.is_err() { return }
             }

@@ -16,7 +16,7 @@ use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
 use crate::asterisk::ari::{Ari, AriError};
 use crate::asterisk::raw_text;
 use crate::clock::unix_time;
-use crate::telling::AFTER_PROMOTION;
+use crate::office::COPY_DELAY;
 
 /// The family of registrations in Asterisk's database.
 const FAMILY: &str = "registrar/contact";
@@ -100,7 +100,7 @@ impl Shell<'_> {
                 Some(work) = self.work.recv() => self.do_work(&ami, work).await?,
                 Ok(()) = self.is_active.changed() => {
                     if self.listen(&ami).await? {
-                        list_at = Instant::now() + AFTER_PROMOTION;
+                        list_at = Instant::now() + COPY_DELAY;
                     } else {
                         self.list(&ami).await?;
                     }

@@ -18,8 +18,8 @@ use super::backlog::Backlog;
 use super::book::{Book, Entry, Placed};
 use super::registration::{Registration, aor_of, endpoint_of, is_asked};
 
-/// Delay after a promotion, which needs the CPU first, as do the node's clients.
-const CALM: Duration = Duration::from_secs(10);
+/// Qualifying begins this long after a promotion, which needs the CPU first, as do the node's clients.
+const QUALIFY_DELAY: Duration = Duration::from_secs(10);
 /// Interval between qualifying two AORs: each phone has no state until it responds.
 const PACE: Duration = Duration::from_millis(20);
 /// Retry delay after a failed request to Asterisk.
@@ -81,7 +81,7 @@ impl Placing {
 
     /// This node serves, from now on.
     pub fn on_promoted(&mut self, now: BootTime) {
-        self.asking = Asking::From(now.after(CALM));
+        self.asking = Asking::From(now.after(QUALIFY_DELAY));
     }
 
     /// Queues a registration that changed in the book or in Asterisk.

@@ -29,6 +29,18 @@ pub enum Step {
     Do(Work),
 }
 
+/// How much the book knows of the contacts in Asterisk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Listing {
+    /// Asterisk has booted or was demoted, and its list is awaited.
+    #[default]
+    Unknown,
+    /// Listed as a standby and promoted since. Contacts may be placed, because only this replica writes to a standby's Asterisk.
+    BeforePromotion,
+    /// Listed in the present role.
+    Current,
+}
+
 #[derive(Debug, Default)]
 pub struct PhoneReplica {
     office: Office,
@@ -37,10 +49,7 @@ pub struct PhoneReplica {
     peers: Peers,
     /// Pending work for the running Asterisk.
     placing: Option<Placing>,
-    /// Asterisk's contacts have been listed since its last boot or role change.
-    is_listed: bool,
-    /// The book knows which contacts Asterisk has. A promotion leaves that true: only this replica writes to a standby's Asterisk.
-    may_place: bool,
+    listing: Listing,
     /// The epoch of the list that this node received, if any.
     told_under: Option<u64>,
     /// Contacts found in Asterisk before any list came from an active.
@@ -59,11 +68,13 @@ impl PhoneReplica {
         if before.is_active == office.is_active {
             return;
         }
-        self.is_listed = false;
         if !office.is_active {
-            self.may_place = false;
+            self.listing = Listing::Unknown;
             self.peers = Peers::default();
             return;
+        }
+        if self.listing == Listing::Current {
+            self.listing = Listing::BeforePromotion;
         }
         let lost = self.book.end_where(|entry| entry.is_bound);
         if !lost.is_empty() {
@@ -81,7 +92,7 @@ impl PhoneReplica {
     /// Asterisk has booted, with the AORs that it does not qualify as a standby; or has exited (`None`).
     pub fn on_asterisk(&mut self, now: BootTime, quiet: Option<Arc<BTreeSet<String>>>) {
         self.book.forget_placed();
-        (self.is_listed, self.may_place) = (false, false);
+        self.listing = Listing::Unknown;
         self.placing = quiet.map(Placing::new);
         if let (Some(placing), true) = (&mut self.placing, self.office.is_active) {
             placing.on_promoted(now);
@@ -94,8 +105,7 @@ impl PhoneReplica {
         let Some(placing) = &self.placing else { return };
         let is_busy = !placing.is_done();
         let served = self.time.seconds(now);
-        let is_first = !std::mem::replace(&mut self.is_listed, true);
-        self.may_place = true;
+        let is_first = std::mem::replace(&mut self.listing, Listing::Current) != Listing::Current;
         let found: BTreeSet<Box<str>> = list.iter().map(|one| one.id.clone()).collect();
         self.strays.clear();
         for registration in list {
@@ -226,13 +236,14 @@ impl PhoneReplica {
         self.sweep(now);
         let served = self.time.seconds(now);
         let is_active = self.office.is_active;
-        if is_active && self.is_listed {
+        if is_active && self.listing == Listing::Current {
             let told = self.peers.next(&self.book, served, self.office.epoch);
             if let Some((seat, part)) = told {
                 return Some(Step::Tell(seat, part));
             }
         }
-        let placing = self.placing.as_mut().filter(|_| self.may_place)?;
+        let may_place = self.listing != Listing::Unknown;
+        let placing = self.placing.as_mut().filter(|_| may_place)?;
         let work = placing.next(now, &mut self.book, served, is_active);
         work.map(Step::Do)
     }
@@ -245,14 +256,16 @@ impl PhoneReplica {
     /// Whether this node has all of the active's registrations. Always false if they are not replicated.
     pub fn is_whole(&self) -> bool {
         if self.office.is_active {
-            return self.is_listed;
+            return self.listing == Listing::Current;
         }
         self.told_under.is_some()
     }
 
     /// Whether this node's Asterisk has all of the active's registrations that belong there.
     pub fn is_in_asterisk(&self) -> bool {
-        self.is_listed && self.is_whole() && self.placing.as_ref().is_some_and(Placing::is_done)
+        self.listing == Listing::Current
+            && self.is_whole()
+            && self.placing.as_ref().is_some_and(Placing::is_done)
     }
 
     /// Up to `most` registrations following `after`, in order, except those bound to a connection.
@@ -297,7 +310,8 @@ impl PhoneReplica {
 
     /// When the next timer expires.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let placing = self.placing.as_ref().filter(|_| self.may_place);
+        let may_place = self.listing != Listing::Unknown;
+        let placing = self.placing.as_ref().filter(|_| may_place);
         let swept = (self.book.len() > 0).then(|| self.swept_at.after(SWEEP));
         let due = [placing.and_then(Placing::next_deadline), swept];
         due.into_iter().flatten().min()

@@ -43,7 +43,7 @@ use crate::disk::Disk;
 use crate::exchange::{Behind, talk_to_all};
 use crate::health::Life;
 use crate::metrics::VoicemailMetrics;
-use crate::office::Office;
+use crate::office::{Office, SCAN_DELAY};
 use crate::telling::Ways;
 
 /// How often the active polls for changes.
@@ -55,8 +55,6 @@ const LOOK_BESIDE: Duration = Duration::from_mins(1);
 /// Scans use at most 1/`SHARE` of a processor, and 1/`BUSY_SHARE` while mailboxes change.
 const SHARE: u32 = 50;
 const BUSY_SHARE: u32 = 10;
-/// Delay after a promotion, which needs the CPU first.
-const CALM: Duration = Duration::from_secs(1);
 /// Capacity of the queue of mailboxes to recount.
 const STALE: usize = 64;
 
@@ -113,13 +111,13 @@ pub async fn run(mut inputs: Inputs) {
                 if *is_active.borrow() != serves {
                     book.send_replace(Offer::default());
                     is_active.send_replace(serves);
-                    look_at = now().after(CALM);
+                    look_at = now().after(SCAN_DELAY);
                     if serves {
                         // On a shared volume, the locks of the active before are here too.
                         died_at = SystemTime::now();
                         let stale = stale.clone();
                         tokio::spawn(async move {
-                            sleep(CALM).await;
+                            sleep(SCAN_DELAY).await;
                             stale.send(Stale::All).await
                         });
                     }

@@ -108,7 +108,10 @@ pub(super) fn after_absence() -> Result<Values> {
     Ok(vec![
         ("state.return.missing", count(missing + 10_000 - keys)),
         ("state.return.ready_s", took.as_secs_f64()),
-        ("state.return.answer", median(&meanwhile)? / median(&before)?),
+        (
+            "state.return.answer",
+            median(&meanwhile)? / median(&before)?,
+        ),
     ])
 }
 
