@@ -17,7 +17,7 @@ use super::book::{Book, MAX_KEYS, Own};
 use super::families::is_copied;
 use super::peers::{Part, Peers};
 use super::queries::{Answer, MAX_KEY_BYTES, MAX_VALUE_BYTES, Position, Row};
-use crate::office::{Office, SCAN_DELAY};
+use crate::office::{COPY_DELAY, Office, SCAN_DELAY};
 
 /// How often the active polls for changes.
 const LOOK: Duration = Duration::from_millis(1200);
@@ -67,6 +67,8 @@ struct Life {
     doing: Option<Step>,
     /// Earliest time of the next write.
     write_at: BootTime,
+    /// Earliest time at which the epoch is recorded. Asterisk looks up no contact while it commits, and the first calls after a promotion need theirs.
+    mark_at: BootTime,
     /// Earliest time of the next read.
     look_at: BootTime,
     /// Time of the last full read.
@@ -141,6 +143,7 @@ impl KeyReplica {
         self.is_listing = false;
         if let Some(life) = self.life.as_mut().filter(|life| life.was_read) {
             life.position = Position::START;
+            life.mark_at = now.after(COPY_DELAY);
             life.look_at = now.after(SCAN_DELAY);
         }
     }
@@ -158,6 +161,7 @@ impl KeyReplica {
             is_unreadable: false,
             doing: None,
             write_at: now,
+            mark_at: now,
             look_at: now,
             read_at: now,
         });
@@ -414,7 +418,7 @@ impl KeyReplica {
         let (write_at, look_at) = (life.write_at, life.look_at);
         let mut step = None;
         if write_at <= now {
-            step = self.next_write();
+            step = self.next_write(now);
         }
         if step.is_none() && look_at <= now && self.is_reading() {
             step = self.next_read(now);
@@ -456,13 +460,14 @@ impl KeyReplica {
         Some(source.epoch)
     }
 
-    fn next_write(&mut self) -> Option<Step> {
+    fn next_write(&mut self, now: BootTime) -> Option<Step> {
         let epoch = self.epoch_to_reach()?;
         let changes = self.next_changes();
         if !changes.is_empty() {
             return Some(Step::Write(changes));
         }
-        (self.mark != epoch).then_some(Step::Mark(epoch))
+        let is_due = self.life.as_ref()?.mark_at <= now;
+        (self.mark != epoch && is_due).then_some(Step::Mark(epoch))
     }
 
     /// A standby's database is read once: only this replica writes to it.
@@ -602,9 +607,11 @@ impl KeyReplica {
     pub fn next_deadline(&self) -> Option<BootTime> {
         let life = self.life.as_ref().filter(|life| life.doing.is_none())?;
         let epoch = self.epoch_to_reach();
-        let writes = epoch.is_some_and(|epoch| self.mark != epoch || !self.waiting.is_empty());
+        let writes = epoch.is_some() && !self.waiting.is_empty();
+        let marks = epoch.is_some_and(|epoch| self.mark != epoch);
         let due = [
             writes.then_some(life.write_at),
+            marks.then_some(life.write_at.max(life.mark_at)),
             self.is_reading().then_some(life.look_at),
         ];
         due.into_iter().flatten().min()

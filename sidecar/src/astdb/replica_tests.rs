@@ -413,3 +413,16 @@ fn restored_keys_are_on_both_nodes_and_others_keep_their_values() {
     assert_eq!(rest.len(), 2);
     assert!(replica.page(Some(&rest[1].0), 1000).is_empty());
 }
+
+#[test]
+fn a_promotion_leaves_the_database_alone_while_the_first_calls_come() {
+    let mut world = World::with(0, [database(&[("/CF/1", "9")]), Database::default()]);
+    world.assert_same();
+    world.promote(1);
+    let (heir, due) = (&mut world.nodes[1], world.now.after(COPY_DELAY));
+    heir.carry_on(world.now);
+    assert_eq!(heir.database.mark, 1);
+    assert_eq!(heir.replica.next_deadline(), Some(due));
+    heir.carry_on(due);
+    assert_eq!(heir.database.mark, 2);
+}
