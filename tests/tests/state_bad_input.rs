@@ -92,6 +92,36 @@ fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
     assert_eq!(keys(&hosts, active), 10_000);
 }
 
+/// Asterisk rolls its open transaction back when a commit of its own fails, which may be in the middle of the sidecar's batch.
+#[test]
+fn writes_that_asterisk_rolls_back_are_repeated_and_the_values_set_aside_stay() {
+    let hosts = BareHosts::start_with(settings("rollback")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let standby = usize::from(active == 0);
+    write_ten_thousand_keys(&hosts, active);
+    let query = |sql: &str| hosts.console(standby, &format!("database query \"{sql}\""));
+    // Without the sidecar's own keys, the standby's database has values that the active never knew.
+    query("UPDATE astdb SET value='own' WHERE key LIKE '/N/%0';DELETE FROM astdb WHERE key LIKE '/pbx-ha/%';COMMIT;BEGIN").unwrap();
+    let sidecar = hosts.sidecar(standby).unwrap();
+    sidecar.signal(Signal::KILL).unwrap();
+    let own = |keys: &str| {
+        let shown = query(&format!(
+            "SELECT key FROM astdb WHERE value='own' AND key LIKE '{keys}%'"
+        ))?;
+        anyhow::Ok(shown.matches("/N/").count())
+    };
+    let log = hosts.folder(standby).join("sidecar.log");
+    wait_until("a rollback to be noticed", PATIENCE, || {
+        query("ROLLBACK;BEGIN")?;
+        let is_noticed = fs::read_to_string(&log)?.contains("is not copied for now");
+        Ok(is_noticed || own("/N/")? == 0)
+    })
+    .unwrap();
+    wait_until("the active's values", PATIENCE, || Ok(own("/N/")? == 0)).unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    assert_eq!(own("/pbx-ha-kept/N/").unwrap(), 1000);
+}
+
 /// Both faults share the half minute after which a copy counts as behind.
 #[test]
 fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {

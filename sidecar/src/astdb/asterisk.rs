@@ -12,6 +12,7 @@ use super::replica::{Change, Step};
 use crate::asterisk::Configured;
 use crate::asterisk::ami::{Ami, AmiError, QuietAmi};
 use crate::clock::alarm::timeout;
+use crate::clock::now;
 
 /// A page takes some milliseconds.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -138,10 +139,7 @@ impl Shell<'_> {
     }
 
     async fn run(&mut self, writes: &[Write<'_>]) -> Result<(), StepError> {
-        for command in queries::writes(writes)
-            .into_iter()
-            .chain([queries::commit()])
-        {
+        for command in queries::batch(writes, now().0) {
             let printed = self.writer().await?.command(&command).await?;
             if !queries::is_complete(&printed) {
                 return Err(StepError::NotDone);

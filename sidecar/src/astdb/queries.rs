@@ -15,6 +15,8 @@ use super::families::{KEPT, NEVER_READ};
 pub const MARK: &str = "/pbx-ha/astdb";
 /// A long value is put together here, and moved to its key when it is whole.
 const PART: &str = "/pbx-ha/part";
+/// Counts the commands of a [`batch`] that were not rolled back.
+const TALLY: &str = "/pbx-ha/tally";
 /// Longer keys are not copied: Asterisk's own limit was the same.
 pub const MAX_KEY_BYTES: usize = 256;
 /// Longer values are not copied: a variable of the dialplan has 4,096 bytes.
@@ -25,6 +27,8 @@ const PAGE: i64 = 500;
 const ROWS_IN_LINE: i64 = 2048;
 /// Limit on the value of one AMI header.
 const MAX_COMMAND_BYTES: usize = 980;
+/// A statement of this length fits into a command beside the tally's.
+const MAX_STATEMENT_BYTES: usize = 800;
 
 /// How far the database has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -193,32 +197,33 @@ pub struct Write<'a> {
     pub keeps: bool,
 }
 
-/// The commands for these writes, in order. Each command is atomic.
-pub fn writes(all: &[Write]) -> Vec<String> {
+/// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
+///
+/// Asterisk keeps a transaction open and commits it once a second. On a nearly full disk it rolls the writes back instead, without a word to their
+/// writer (`db_sync_thread` in main/db.c). So each command raises the [`TALLY`], which starts at `first`, and the last command checks the sum.
+/// `first` must exceed the sum of every earlier batch.
+pub fn batch(all: &[Write], first: u64) -> Vec<String> {
     let mut statements = Vec::new();
     for write in all {
         push_statements(write, &mut statements);
     }
     let mut commands = Vec::new();
-    let mut command = String::new();
+    let mut command = format!("REPLACE INTO astdb VALUES('{TALLY}','{first}');");
+    let mut sum = first;
     for statement in statements {
-        if !command.is_empty() && command.len() + statement.len() > MAX_COMMAND_BYTES - QUERY.len()
-        {
+        if command.len() + statement.len() > MAX_COMMAND_BYTES - QUERY.len() {
             commands.push(query(&command));
-            command.clear();
+            command = format!("UPDATE astdb SET value=value+1 WHERE key='{TALLY}';");
+            sum += 1;
         }
         command.push_str(&statement);
     }
-    if !command.is_empty() {
-        commands.push(query(&command));
-    }
+    commands.push(query(&command));
+    // The savepoint opens a transaction if a failure left none.
+    commands.push(format!(
+        "database query \"DELETE FROM astdb WHERE key='{TALLY}' AND value='{sum}';SAVEPOINT s;COMMIT;BEGIN;SELECT 1 AS k WHERE changes()=1\""
+    ));
     commands
-}
-
-/// Commits the transaction that Asterisk keeps open, and opens the next. Asterisk's own commit comes up to a second later, and on a nearly full disk
-/// rolls the writes back without a word to their writer (`db_sync_thread` in main/db.c). The savepoint opens a transaction if a failure left none.
-pub fn commit() -> String {
-    query("SAVEPOINT s;COMMIT;BEGIN;")
 }
 
 /// Whether a command ran to its end. After an error, such as a corrupt page, Asterisk prints the rows so far and reports success.
@@ -240,16 +245,13 @@ fn query(statements: &str) -> String {
 
 fn push_statements(write: &Write, statements: &mut Vec<String>) {
     let key = text(write.key);
-    if write.keeps {
-        statements.push(format!(
-            "REPLACE INTO astdb SELECT '{KEPT}'||key,value FROM astdb WHERE key={key};"
-        ));
-    }
+    let keep = format!("REPLACE INTO astdb SELECT '{KEPT}'||key,value FROM astdb WHERE key={key}");
     let Some(value) = write.value else {
+        statements.extend(write.keeps.then(|| format!("{keep};")));
         return statements.push(format!("DELETE FROM astdb WHERE key={key};"));
     };
     let whole = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
-    if whole.len() <= MAX_COMMAND_BYTES - QUERY.len() {
+    if !write.keeps && whole.len() <= MAX_STATEMENT_BYTES {
         return statements.push(whole);
     }
     statements.push(format!("REPLACE INTO astdb VALUES('{PART}','');"));
@@ -257,6 +259,12 @@ fn push_statements(write: &Write, statements: &mut Vec<String>) {
         statements.push(format!(
             "UPDATE astdb SET value=value||{} WHERE key='{PART}';",
             digits(bytes)
+        ));
+    }
+    if write.keeps {
+        // A repeated batch may find the new value in place, which must not replace the value that was set aside.
+        statements.push(format!(
+            "{keep} AND value<>(SELECT value FROM astdb WHERE key='{PART}');"
         ));
     }
     statements.push(format!(
@@ -360,10 +368,10 @@ mod tests {
     proptest! {
         #[test]
         fn writes_fit_into_lines_and_nothing_ends_one(
-            key in "/[^\0]{0,60}", value in proptest::option::of("[^\0]{0,1500}"), keeps: bool
+            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), keeps: bool
         ) {
             let write = Write { key: &key, value: value.as_deref(), keeps };
-            for command in writes(&[write, write]) {
+            for command in batch(&[write, write], u64::MAX / 2) {
                 prop_assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
                 prop_assert!(command.is_ascii() && !command.contains(['\n', '\r', '\\']));
                 prop_assert_eq!(command.matches('"').count(), 2);
