@@ -27,8 +27,8 @@ pub struct Entry {
     pub own: Own,
     /// The row ID in the local database; 0 if unknown.
     pub row: i64,
-    /// The entry has appeared in the full list that is being received.
-    is_told: bool,
+    /// The active has told this value since its last full list began.
+    pub is_told: bool,
     changed: u64,
 }
 
@@ -100,6 +100,13 @@ impl Book {
         self.living += usize::from(!lived);
         self.change(key, Some(value.into()));
         Some(true)
+    }
+
+    /// Like [`put`](Self::put), for a value from the local database. The key ends with the full list unless the active tells it too.
+    pub fn put_own(&mut self, key: &str, value: &str) -> Option<bool> {
+        let is_changed = self.put(key, value)?;
+        self.entries.get_mut(key)?.is_told = false;
+        Some(is_changed)
     }
 
     /// Marks a key as deleted; returns whether it existed.

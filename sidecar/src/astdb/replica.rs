@@ -60,7 +60,7 @@ struct Life {
     position: Position,
     /// A full read has completed.
     was_read: bool,
-    /// In this read the database is authoritative; otherwise the book is.
+    /// In this read the database is authoritative; otherwise the book is. On a standby, keys that the active has told meanwhile are excepted.
     is_truth: bool,
     /// The last read failed.
     is_unreadable: bool,
@@ -230,6 +230,8 @@ impl KeyReplica {
         };
         let known = self.book.get_mut(&row.key);
         let found = Some(value.as_str());
+        let is_told = !self.office.is_active && known.as_ref().is_some_and(|entry| entry.is_told);
+        let is_truth = is_truth && !is_told;
         match known {
             Some(entry) if entry.value.as_deref() == found => entry.own = Own::Same,
             // The write that replaces this value is still pending.
@@ -249,7 +251,7 @@ impl KeyReplica {
                 return;
             }
             _ => {
-                if self.book.put(&row.key, &value).is_none() {
+                if self.book.put_own(&row.key, &value).is_none() {
                     return self.complain(&row.key, "there are too many keys");
                 }
             }
@@ -263,23 +265,22 @@ impl KeyReplica {
 
     /// Ends a full read: keys that were not seen are absent from the database.
     fn on_read(&mut self, now: BootTime, is_truth: bool) {
-        let is_missing = |row: i64, own: &Own| row == 0 && *own == Own::Same;
-        let all = self.book.iter();
-        let missing = all.filter(|(_, entry)| is_missing(entry.row, &entry.own));
-        let missing = missing.filter(|(_, entry)| entry.value.is_some());
-        let missing: Vec<Arc<str>> = missing.map(|(key, _)| key.clone()).collect();
-        for key in missing {
-            if is_truth {
-                self.book.delete(&key);
+        let mut deleted = Vec::new();
+        for (key, entry) in self.book.iter_mut().filter(|(_, entry)| entry.row == 0) {
+            let is_truth = is_truth && (self.office.is_active || !entry.is_told);
+            if entry.value.is_none() {
+                entry.own = Own::Same;
+            } else if is_truth && entry.own == Own::Same {
+                deleted.push(key.clone());
             } else {
+                entry.own = Own::Other(None);
                 self.waiting.insert(key.clone());
             }
+        }
+        for key in deleted {
+            self.book.delete(&key);
             if let Some(entry) = self.book.get_mut(&key) {
-                entry.own = if is_truth {
-                    Own::Same
-                } else {
-                    Own::Other(None)
-                };
+                entry.own = Own::Same;
             }
         }
         if let Some(life) = &mut self.life {
@@ -349,6 +350,9 @@ impl KeyReplica {
             self.waiting.extend(self.book.end_list());
             let (epoch, heir_of) = (part.epoch, part.heir_of);
             self.source = Some(Source { epoch, heir_of });
+            if let Some(life) = &mut self.life {
+                life.is_truth = false;
+            }
         }
     }
 

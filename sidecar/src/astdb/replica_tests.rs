@@ -1,5 +1,7 @@
 //! Replicas with simulated SQLite counters: after any sequence of events, all converge on the active's data.
 
+use proptest::prelude::*;
+
 use super::super::queries::Counts;
 use super::*;
 
@@ -103,26 +105,31 @@ struct Node {
 impl Node {
     /// Takes all steps that are due.
     fn carry_on(&mut self, now: BootTime) {
-        while let Some(step) = self.replica.next_step(now) {
-            match step {
-                Step::Tell(seat, part) => self.told.push((seat, part)),
-                Step::Read(position) => {
-                    let answer = self.database.answer(position);
-                    self.replica.on_answer(now, answer);
-                }
-                Step::Write(changes) => {
-                    for change in &changes {
-                        self.database.write(change);
-                    }
-                    self.replica.on_done(now, true);
-                }
-                Step::Mark(epoch) => {
-                    self.database.mark = epoch;
-                    self.database.changes += 1;
-                    self.replica.on_done(now, true);
-                }
+        while self.take_step(now) {}
+    }
+
+    /// Takes one step; false if none is due.
+    fn take_step(&mut self, now: BootTime) -> bool {
+        let step = self.replica.next_step(now);
+        step.map(|step| match step {
+            Step::Tell(seat, part) => self.told.push((seat, part)),
+            Step::Read(position) => {
+                let answer = self.database.answer(position);
+                self.replica.on_answer(now, answer);
             }
-        }
+            Step::Write(changes) => {
+                for change in &changes {
+                    self.database.write(change);
+                }
+                self.replica.on_done(now, true);
+            }
+            Step::Mark(epoch) => {
+                self.database.mark = epoch;
+                self.database.changes += 1;
+                self.replica.on_done(now, true);
+            }
+        })
+        .is_some()
     }
 }
 
@@ -425,4 +432,134 @@ fn a_promotion_leaves_the_database_alone_while_the_first_calls_come() {
     assert_eq!(heir.replica.next_deadline(), Some(due));
     heir.carry_on(due);
     assert_eq!(heir.database.mark, 2);
+}
+
+/// A restarted sidecar reads its database while the active's list arrives.
+#[test]
+fn the_actives_list_wins_wherever_it_meets_the_first_read_of_a_standby() {
+    let keys = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("/CF/{number}"));
+    for (begins_after, ends_after) in [(0, 0), (0, 2), (1, 1), (1, 2), (1, 3), (2, 3)] {
+        let (mut node, now) = (Node::default(), BootTime(0));
+        keys(0..1200).for_each(|key| node.database.put(&key, "old"));
+        node.replica.on_asterisk(now, true);
+        let part = |numbers, begins: bool| Part {
+            epoch: 1,
+            begins,
+            is_whole: !begins,
+            keys: keys(numbers)
+                .map(|key| (key.into(), "new".into()))
+                .collect(),
+            ..Part::default()
+        };
+        for pages in 0..=3 {
+            if pages == begins_after {
+                node.replica.on_part(part(700..1100, true));
+            }
+            if pages == ends_after {
+                node.replica.on_part(part(100..600, false));
+            }
+            if pages < 3 {
+                let Some(Step::Read(position)) = node.replica.next_step(now) else {
+                    panic!("a page is left to read");
+                };
+                node.replica.on_answer(now, node.database.answer(position));
+            }
+        }
+        node.carry_on(now);
+        let found = node.database.all();
+        let new = found.values().filter(|value| **value == "new").count();
+        assert_eq!(
+            (found.len(), new),
+            (900, 900),
+            "{begins_after} {ends_after}"
+        );
+    }
+}
+
+/// An event while node 0 serves.
+#[derive(Clone, Debug)]
+enum Event {
+    Put(u32),
+    Delete(u32),
+    Step(usize),
+    Deliver,
+    Wait,
+    RestartSidecar(usize),
+    /// The standby's Asterisk restarts without this key, which it had not committed.
+    RestartAsterisk(u32),
+    Reconnect,
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let key = || (0..14_u32).prop_map(|number| number * 50);
+    prop_oneof![
+        3 => key().prop_map(Event::Put),
+        2 => key().prop_map(Event::Delete),
+        12 => (0..2_usize).prop_map(Event::Step),
+        6 => Just(Event::Deliver),
+        3 => Just(Event::Wait),
+        2 => (0..2_usize).prop_map(Event::RestartSidecar),
+        1 => key().prop_map(Event::RestartAsterisk),
+        1 => Just(Event::Reconnect),
+    ]
+}
+
+impl World {
+    fn suffer(&mut self, event: &Event) {
+        let key = |number| format!("/CF/{number}");
+        match *event {
+            Event::Put(number) => {
+                let value = self.database(0).top().to_string();
+                self.database(0).put(&key(number), &value);
+            }
+            Event::Delete(number) => self.database(0).delete(&key(number)),
+            Event::Step(node) => drop(self.nodes[node].take_step(self.now)),
+            Event::Deliver => {
+                if let Some((seat, part)) = self.nodes[0].told.pop() {
+                    self.nodes[seat].replica.on_part(part);
+                    self.nodes[0].replica.on_left(seat);
+                }
+            }
+            Event::Wait => self.now = self.now.after(LOOK),
+            Event::RestartSidecar(node) => {
+                let replica = &mut self.nodes[node].replica;
+                let office = std::mem::take(replica).office;
+                replica.on_office(self.now, office);
+                replica.on_asterisk(self.now, true);
+                self.suffer(&Event::Reconnect);
+            }
+            Event::RestartAsterisk(number) => {
+                self.database(1).delete(&key(number));
+                self.boot(1);
+            }
+            Event::Reconnect => {
+                self.nodes[0].told.clear();
+                self.cut(true);
+                self.cut(false);
+            }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    /// The database has two pages, and its list two parts.
+    #[test]
+    fn in_any_order_of_events_the_standby_gets_the_actives_keys_and_the_active_keeps_them(
+        events in prop::collection::vec(event(), 0..60)
+    ) {
+        let mut database = Database::default();
+        for number in 0..600 {
+            database.rows.insert(number + 1, (format!("/CF/{number}"), "9".repeat(120)));
+        }
+        let mut world = World::with(0, [database.clone(), database]);
+        for event in &events {
+            world.suffer(event);
+        }
+        let saved = world.database(0).clone();
+        world.run(2);
+        world.assert_same();
+        prop_assert!(world.database(0).all() == saved.all());
+    }
 }
