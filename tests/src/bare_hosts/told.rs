@@ -84,13 +84,33 @@ impl BareHosts {
 
     /// Waits until a host in `among` is promoted with an epoch above `epoch`, and returns the logged time of that decision.
     pub fn wait_promotion(&self, among: &[usize], epoch: i64, limit: Duration) -> Result<Moment> {
+        // Poll slowly: the log has the exact time, and polling takes CPU from the failover being timed.
+        Ok(self.poll_promotion(among, epoch, limit, LOOK_EVERY)?.1)
+    }
+
+    /// Like [`wait_promotion`](Self::wait_promotion), but returns within a millisecond of the log's line, and names the host.
+    pub fn catch_promotion(
+        &self,
+        among: &[usize],
+        epoch: i64,
+        limit: Duration,
+    ) -> Result<(usize, Moment)> {
+        self.poll_promotion(among, epoch, limit, Duration::from_millis(1))
+    }
+
+    fn poll_promotion(
+        &self,
+        among: &[usize],
+        epoch: i64,
+        limit: Duration,
+        every: Duration,
+    ) -> Result<(usize, Moment)> {
         let deadline = Instant::now() + limit;
         loop {
-            // Poll slowly: the log has the exact time, and polling takes CPU from the failover being timed.
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(every);
             for index in among {
                 if let Some(at) = self.promotion(*index, epoch)? {
-                    return Ok(at);
+                    return Ok((*index, at));
                 }
             }
             ensure!(
@@ -104,7 +124,8 @@ impl BareHosts {
         let path = self.home(index).join("sidecar.log");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let node = name_of(index);
-        let notices = text.lines().filter_map(|line| notice_in(&node, line));
+        let notices = text.lines().filter(|line| line.contains("Promoted"));
+        let notices = notices.filter_map(|line| notice_in(&node, line));
         let mut promotions = notices.filter(|notice| notice.kind == "Promoted");
         let found = promotions.find(|notice| notice.epoch.is_some_and(|of| of > epoch));
         Ok(found.map(|notice| notice.at))

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::call::Call;
-use pbx_tests::care::wait_for_other;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::phone::Phone;
@@ -40,7 +39,8 @@ pub(super) fn thousand() -> Result<Values> {
     let (epoch, caller) = (hosts.report(active)?.epoch, hosts.host(hosts.count() + 1));
     let killed_at = Instant::now();
     hosts.kill_asterisk(active)?;
-    let heir = wait_for_other(&hosts, active, PATIENCE)?;
+    let standbys = [(active + 1) % 3, (active + 2) % 3];
+    let (heir, promoted_at) = hosts.catch_promotion(&standbys, epoch, PATIENCE)?;
     let first = Call::begin(&caller.path(), caller.address, hosts.sip(heir), "1999")?;
     let answered_at = Moment::now();
     first.hang_up()?;
@@ -56,10 +56,7 @@ pub(super) fn thousand() -> Result<Values> {
     });
     Ok(vec![
         ("state.phones.callable", count(callable.count())),
-        (
-            "state.phones.first_ms",
-            answered_at.ms_since(hosts.wait_promotion(&[heir], epoch, PATIENCE)?),
-        ),
+        ("state.phones.first_ms", answered_at.ms_since(promoted_at)),
         ("state.phones.lamps_s", lamps.as_secs_f64()),
     ])
 }
