@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::now;
 use crate::copies::{Progress, Reporter};
+use crate::office::COPY_DELAY;
 use crate::telling::{Line, Retry, wait_to_copy};
 
 /// A list of ten thousand files has 3 MB as JSON.
@@ -85,7 +86,7 @@ pub async fn talk_while_active(
     (seat, service): (usize, Service),
 ) {
     let mut retry = Retry::default();
-    while wait_to_copy(&mut is_active).await {
+    while wait_to_copy(&mut is_active, COPY_DELAY).await {
         let began = Instant::now();
         let ended = tokio::select! {
             ended = teller.talk() => ended,

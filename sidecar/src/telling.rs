@@ -27,14 +27,14 @@ const RETRY_MOST: Duration = Duration::from_secs(1);
 /// A peer that does not know the stream costs a handshake each time.
 const RETRY_OF_UNKNOWN: Duration = Duration::from_secs(3);
 
-/// Waits until this node is active, and its promotion is [`COPY_DELAY`] old. False once the sidecar ends.
-pub async fn wait_to_copy(is_active: &mut watch::Receiver<bool>) -> bool {
+/// Waits until this node is active, and its promotion is `delay` old. False once the sidecar ends.
+pub async fn wait_to_copy(is_active: &mut watch::Receiver<bool>, delay: Duration) -> bool {
     while let Ok(has_changed) = is_active.has_changed() {
         if !has_changed && *is_active.borrow() {
             return true;
         }
         if is_active.wait_for(|is_active| *is_active).await.is_ok() {
-            sleep(COPY_DELAY).await;
+            sleep(delay).await;
         }
     }
     false
@@ -159,7 +159,7 @@ async fn tell<P: Serialize, E: From<Told<P>>>(
 ) {
     let (seat, service) = (line.seat, line.service);
     let mut retry = Retry::default();
-    while wait_to_copy(&mut is_active).await {
+    while wait_to_copy(&mut is_active, COPY_DELAY).await {
         match line.open().await {
             Ok(stream) => {
                 retry = Retry::default();
@@ -317,10 +317,10 @@ mod tests {
         let (role, mut is_active) = watch::channel(false);
         role.send_replace(true);
         let promoted_at = tokio::time::Instant::now();
-        assert!(wait_to_copy(&mut is_active).await);
+        assert!(wait_to_copy(&mut is_active, COPY_DELAY).await);
         assert!(promoted_at.elapsed() >= COPY_DELAY);
         drop(role);
-        assert!(!wait_to_copy(&mut is_active).await);
+        assert!(!wait_to_copy(&mut is_active, COPY_DELAY).await);
     }
 
     #[tokio::test]

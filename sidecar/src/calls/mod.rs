@@ -147,7 +147,14 @@ async fn run(mut inputs: Inputs, pace: Pace) {
     for seat in inputs.seats {
         let (parts, to_tell) = mpsc::channel(1);
         let (channel, role, events) = (inputs.channel.clone(), role.clone(), events.clone());
-        tokio::spawn(stream::tell(channel, seat, role, to_tell, events));
+        tokio::spawn(stream::tell(
+            channel,
+            seat,
+            inputs.recovers,
+            role,
+            to_tell,
+            events,
+        ));
         tellers.push((seat, parts));
     }
     let addresses = inputs

@@ -12,23 +12,31 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use super::Event;
-use crate::telling::Retry;
+use crate::telling::{Retry, wait_to_copy};
 
 /// A part is some tens of kilobytes.
 const MAX_PART_BYTES: usize = 1 << 20;
 /// Reconnect if a peer does not greet, or does not read, for this long.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Unless calls are recovered, the handshakes wait this long after a promotion for the traffic to move. A call must be on every peer 50 ms after its answer.
+const DELAY_WITHOUT_RECOVERY: Duration = Duration::from_millis(25);
 
 /// Replicates to the peer while this node is active.
 pub async fn tell(
     channel: Channel,
     seat: usize,
+    recovers: bool,
     mut is_active: watch::Receiver<bool>,
     mut parts: mpsc::Receiver<Part>,
     events: mpsc::Sender<Event>,
 ) {
     let mut retry = Retry::default();
-    while is_active.wait_for(|is_active| *is_active).await.is_ok() {
+    let delay = if recovers {
+        Duration::ZERO
+    } else {
+        DELAY_WITHOUT_RECOVERY
+    };
+    while wait_to_copy(&mut is_active, delay).await {
         match open(&channel, seat).await {
             Ok((stream, known)) => {
                 retry = Retry::default();

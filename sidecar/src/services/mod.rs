@@ -31,7 +31,9 @@ use std::time::Duration;
 
 use kube::Client;
 use pbx_calls::tracker::{Loss, Outlook};
-use pbx_core::{ApiAnswer, ApiCall, CallId, Command, Condition, Epoch, Input, LeaseView, Seat};
+use pbx_core::{
+    ApiAnswer, ApiCall, CallId, Command, Condition, Epoch, Input, LeaseView, Notice, Seat,
+};
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::Report;
@@ -320,7 +322,14 @@ impl Services {
                 // A notice before the view that it explains: one report tells both.
                 biased;
                 from_core = self.channels.from_core.recv() => match from_core {
-                    Some(message) => self.on_core(message),
+                    Some(message) => {
+                        let is_promotion = matches!(message, FromCore::Notice(Notice::Promoted { .. }));
+                        self.on_core(message);
+                        if is_promotion {
+                            // The write of the EndpointSlice leaves before the report wakes every client.
+                            tokio::task::yield_now().await;
+                        }
+                    }
                     None => return,
                 },
                 Some(done) = done.recv() => self.on_done(done),
