@@ -219,11 +219,12 @@ fn wait_until_usable(cluster: &Cluster) -> Result<()> {
     let mut objects: Vec<&str> = nodes.iter().map(String::as_str).collect();
     objects.push("serviceaccount/default");
     // `kubectl wait --for=create` gives up at once when several are named.
-    process::wait_until("nodes and service account", USABLE_TIMEOUT, || {
-        Ok(cluster
-            .kubectl(&[&["get"], objects.as_slice()].concat())
-            .is_ok())
-    })?;
+    let get = || cluster.kubectl(&[&["get"], objects.as_slice()].concat());
+    let waited = process::wait_until("nodes and service account", USABLE_TIMEOUT, || {
+        Ok(get().is_ok())
+    });
+    // kubectl's own error names the object that is missing.
+    waited.or_else(|late| get().map(drop).context(late))?;
     objects.pop();
     cluster
         .kubectl(
