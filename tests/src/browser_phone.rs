@@ -116,6 +116,15 @@ impl BrowserPhone {
             }
         }
     }
+
+    /// Waits until the phone has lost its server, registered again and hears its call again. Returns the number that it shows.
+    pub fn wait_recovered(&self, timeout: Duration) -> Result<serde_json::Value> {
+        self.wait_for("disconnected", timeout)?;
+        self.wait_for("registered", timeout)?;
+        let replaced = self.wait_for("replaced", timeout)?;
+        self.wait_for("heard", timeout)?;
+        Ok(replaced["shown"].clone())
+    }
 }
 
 impl Drop for BrowserPhone {

@@ -25,6 +25,7 @@ pub mod kube_build;
 pub mod ledger;
 pub mod linphone;
 pub mod linux_ha;
+pub mod manual;
 pub mod measure;
 pub mod neighbours;
 pub mod netns;

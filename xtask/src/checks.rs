@@ -68,8 +68,8 @@ pub(crate) fn without_cluster(tally: &mut Tally) {
 }
 
 /// The end-to-end tests, and the one unit test that needs a real Asterisk.
-pub(crate) fn on_cluster(tally: &mut Tally) -> Result<()> {
-    let all = end_to_end_files()?;
+pub(crate) fn on_cluster(tally: &mut Tally) {
+    let all = ["hosts", "kubernetes"].map(str::to_owned);
     // Everything is compiled and installed first: no test shares the processors with a compiler.
     tally.cargo(
         "Compiling the end-to-end tests",
@@ -118,20 +118,6 @@ pub(crate) fn on_cluster(tally: &mut Tally) -> Result<()> {
             "in_asterisk",
         ],
     );
-    Ok(())
-}
-
-fn end_to_end_files() -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for file in fs::read_dir(repository().join("tests/tests")).context("list the tests")? {
-        let name = file.context("list the tests")?.file_name();
-        names.extend(
-            name.to_string_lossy()
-                .strip_suffix(".rs")
-                .map(str::to_owned),
-        );
-    }
-    Ok(names)
 }
 
 /// Cargo's arguments for these files of end-to-end tests. With `--workspace` the dependencies are those that the unit tests compiled.

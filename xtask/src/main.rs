@@ -74,7 +74,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Demo(arguments) => demo::run(&arguments)?,
         Command::Test => {
             checks::without_cluster(&mut tally);
-            checks::on_cluster(&mut tally)?;
+            checks::on_cluster(&mut tally);
             return Ok(tally.close());
         }
         Command::Ci => {

@@ -50,9 +50,7 @@ pub fn measure() -> Result<Worked> {
         "pbx-tests/e2e",
         "--no-fail-fast",
         "--test",
-        "door_events",
-        "--test",
-        "door_linux_ha",
+        "hosts",
         "--",
         "--test-threads=1",
     ]);
@@ -79,7 +77,7 @@ fn worked(said: &str) -> Worked {
 
 /// A test's output may stand between its name and its result.
 fn has_passed(said: &str, test: &str) -> bool {
-    let Some((_, rest)) = said.split_once(&format!("test {test} ... ")) else {
+    let Some((_, rest)) = said.split_once(&format!("::{test} ... ")) else {
         return false;
     };
     let own = rest.split("\ntest ").next().unwrap_or_default();
@@ -94,13 +92,13 @@ mod tests {
     fn clients_count_only_when_their_test_passed() {
         let [events, linux_ha] = TESTS.map(|through| through.test);
         let said = format!(
-            "running 1 test\ntest {events} ... ok\n\ntest result: ok. 1 passed;\n\
-             running 1 test\ntest {linux_ha} ... FAILED\n\nfailures:\n"
+            "running 1 test\ntest interfaces::{events} ... ok\n\ntest result: ok. 1 passed;\n\
+             running 1 test\ntest interfaces::{linux_ha} ... FAILED\n\nfailures:\n"
         );
         let found = worked(&said);
         assert_eq!(found.clients, TESTS[0].clients);
         assert_eq!(found.failed, [linux_ha]);
-        let said = format!("test {linux_ha} ... a word of its own\nok\n");
+        let said = format!("test interfaces::{linux_ha} ... a word of its own\nok\n");
         assert_eq!(worked(&said).clients, TESTS[1].clients);
         assert_eq!(worked("").clients, [""; 0]);
     }

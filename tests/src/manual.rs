@@ -1,0 +1,28 @@
+//! Reads the commands that the manual prints, for the tests that run them.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::office::repository;
+
+/// The manual's commands of one program, in the order of their pages.
+pub fn commands_of(program: &str) -> Result<Vec<String>> {
+    let mut pages = vec![repository().join("README.md")];
+    for entry in fs::read_dir(repository().join("docs")).context("list docs")? {
+        pages.push(entry.context("list docs")?.path());
+    }
+    pages.retain(|path| path.is_file());
+    pages.sort();
+    let text: Result<String, _> = pages.iter().map(fs::read_to_string).collect();
+    let start = format!("    {program} ");
+    let commands: Vec<String> = text
+        .context("read the manual")?
+        .replace("\\\n", "")
+        .lines()
+        .filter(|line| line.starts_with(&start))
+        .map(Into::into)
+        .collect();
+    ensure!(commands.len() >= 5, "too few commands: {commands:#?}");
+    Ok(commands)
+}

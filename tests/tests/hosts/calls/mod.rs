@@ -1,0 +1,8 @@
+//! Calls and trunks through failovers and switchovers.
+
+mod after_recovery;
+mod applications;
+mod recovery;
+mod switchover;
+mod transports;
+mod trunks;

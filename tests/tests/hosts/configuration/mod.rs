@@ -1,0 +1,3 @@
+//! Changes of Asterisk's configuration.
+
+mod reloads;

@@ -1,0 +1,403 @@
+//! Asterisk configuration changes on bare hosts: tried on a standby, then applied to the active during calls or rejected with a reason.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use pbx_crds::report::Problem;
+use pbx_tests::bare_hosts::{BareHosts, TOKEN};
+use pbx_tests::care::sets::{boot_with, files_of};
+use pbx_tests::care::slowed::Slowed;
+use pbx_tests::care::{
+    DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
+};
+use pbx_tests::certificate;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::progress::output_of;
+use rustix::process::Signal;
+
+const PATIENCE: Duration = Duration::from_secs(40);
+/// Time for each standby in turn to try the changed files.
+const TRIALS: Duration = Duration::from_secs(90);
+const PJSIP: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n";
+
+#[test]
+fn a_new_dialplan_is_tried_by_a_standby_and_reloaded_under_calls() {
+    let hosts = BareHosts::start_with(settings("reload")).unwrap();
+    let (lost, took) = reload(&hosts, 20, "first").unwrap();
+    println!("the active has the new files after {took:?}");
+    assert_eq!(lost, 0);
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+
+    // The previous configuration can be downloaded, but only with the token.
+    let mut listed = serde_json::Value::Null;
+    wait_until("two good configurations", PATIENCE, || {
+        listed = serde_json::from_str(&hosts.ask(active, "/v1/configurations")?)?;
+        Ok(listed[1].is_object())
+    })
+    .unwrap();
+    let path = format!("/v1/configurations/{}", listed[1]["hash"].as_str().unwrap());
+    assert!(hosts.ask(active, &path).is_err());
+    let fetch = format!(
+        "curl -sSf -H 'Authorization: Bearer {TOKEN}' http://127.0.0.1:8081{path} | tar -xzO configuration/extensions.conf"
+    );
+    assert_eq!(
+        output_of(hosts.host(active).command("sh").args(["-c", &fetch])).unwrap(),
+        DIALPLAN
+    );
+}
+
+/// Reloading a large dialplan on a slow machine takes far longer than any other request to Asterisk.
+#[test]
+fn a_reload_that_takes_long_is_waited_for() {
+    let hosts = BareHosts::start_with(settings("slow")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let before = hosts.report(active).unwrap();
+    let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+    let (lost, took) = reload(&hosts, 5, &large()).unwrap();
+    println!("the active has the new files after {took:?}");
+    assert_eq!(lost, 0);
+    drop(slowed);
+    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    let after = hosts.report(active).unwrap();
+    assert_eq!(after.problem, None);
+    assert_ne!(after.config_hash, before.config_hash);
+}
+
+/// The files passed a standby's trial, so the next Asterisk to start uses them.
+#[test]
+fn an_asterisk_that_ends_in_the_middle_of_a_reload_says_nothing_of_the_files() {
+    let hosts = BareHosts::start_with(settings("ended")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let before = hosts.report(active).unwrap();
+    let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+    write_dialplan(&hosts, &large()).unwrap();
+    wait_files(&hosts, active, &before).unwrap();
+    hosts.kill_asterisk(active).unwrap();
+    drop(slowed);
+    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    let given = hosts.report(heir).unwrap().config_hash;
+    assert_ne!(given, before.config_hash);
+    for index in 0..hosts.count() {
+        let report = hosts.report(index).unwrap();
+        assert_eq!((report.problem, &report.config_hash), (None, &given));
+    }
+}
+
+/// A dialplan that is slow to load.
+fn large() -> String {
+    let mut large = String::from("large");
+    for context in 0..500 {
+        write!(large, "\n[large-{context}]").unwrap();
+        for extension in 0..100 {
+            write!(large, "\nexten => {extension},1,Hangup()").unwrap();
+        }
+    }
+    large
+}
+
+#[test]
+fn a_configuration_that_asterisk_does_not_live_with_never_reaches_the_active() {
+    let hosts = BareHosts::start_with(settings("badconf")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let (before, asterisk) = (
+        hosts.report(active).unwrap(),
+        hosts.asterisk(active).unwrap().pid,
+    );
+    for index in 0..hosts.count() {
+        let text = "[modules]\nautoload = yes\nrequire = no_such_module.so\n";
+        hosts.write_file(index, "modules.conf", text).unwrap();
+    }
+    let standbys: Vec<usize> = (0..hosts.count())
+        .filter(|index| *index != active)
+        .collect();
+    wait_until("the standbys to refuse it", Duration::from_secs(90), || {
+        Ok(standbys.iter().all(|index| {
+            let problem = hosts.report(*index).ok().and_then(|report| report.problem);
+            problem.is_some_and(|problem| problem.reason == "ConfigRejected")
+        }))
+    })
+    .unwrap();
+    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    let after = hosts.report(active).unwrap();
+    assert_eq!(
+        (after.epoch, after.config_hash),
+        (before.epoch, before.config_hash)
+    );
+    assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
+}
+
+fn write_everywhere(hosts: &BareHosts, name: &str, text: &str) {
+    for index in 0..hosts.count() {
+        hosts.write_file(index, name, text).unwrap();
+    }
+}
+
+fn problem(hosts: &BareHosts, index: usize) -> Option<Problem> {
+    hosts.report(index).ok()?.problem
+}
+
+/// Waits until each host in `of` reports a problem with `reason` whose message contains `words`.
+fn wait_problem(hosts: &BareHosts, of: &[usize], reason: &str, words: &str) {
+    wait_until(words, TRIALS, || {
+        let mut told = of.iter().map(|index| problem(hosts, *index));
+        Ok(told.all(|problem| {
+            problem.is_some_and(|told| told.reason == reason && told.message.contains(words))
+        }))
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_file_that_asterisk_refuses_is_named_by_its_line_and_costs_no_dialplan() {
+    let hosts = BareHosts::start_with(settings("refused")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let line = DIALPLAN.lines().count() + 1;
+    write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
+    let place = format!("extensions.conf:{line}: ");
+    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", &place);
+    write_everywhere(
+        &hosts,
+        "extensions.conf",
+        &format!("{DIALPLAN}#include sales.conf\n"),
+    );
+    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", "sales.conf");
+    // An Asterisk that starts now still gets the previous dialplan.
+    hosts.kill_asterisk(active).unwrap();
+    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    assert_eq!(end_calls(begin_calls(&hosts, heir, 1).unwrap()), 0);
+    hosts.wait_whole(PATIENCE).unwrap();
+    let before = hosts.report(heir).unwrap();
+    write_dialplan(&hosts, "mended").unwrap();
+    wait_files(&hosts, heir, &before).unwrap();
+    wait_until("no problem to be left", PATIENCE, || {
+        Ok((0..hosts.count()).all(|index| problem(&hosts, index).is_none()))
+    })
+    .unwrap();
+}
+
+/// A host's generated configuration is on tmpfs, so a reboot loses it.
+#[test]
+fn a_host_that_boots_with_spoilt_files_gets_the_last_good_ones_from_another() {
+    let mut hosts = BareHosts::start_with(settings("lastgood")).unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    let good = hosts.report(0).unwrap().config_hash;
+    write_everywhere(&hosts, "pjsip.conf", "[udp\ntype=transport\n");
+    write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
+    wait_problem(&hosts, &[0, 1, 2], "ConfigInvalid", "pjsip.conf:1: ");
+    for index in 0..hosts.count() {
+        hosts.crash(index).unwrap();
+        hosts.boot(index).unwrap();
+        hosts.wait_whole(PATIENCE).unwrap();
+        wait_problem(
+            &hosts,
+            &[index],
+            "ConfigRejected",
+            "last good configuration",
+        );
+        assert_eq!(hosts.report(index).unwrap().config_hash, good);
+    }
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+}
+
+/// Asterisk may hang for ever when it reloads a TLS transport, so the role moves to a node that started with the new certificate.
+#[test]
+fn a_renewed_certificate_is_in_use_and_cuts_no_call() {
+    const TLS: &str = "[tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0:5061\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
+    let [old, new] = [(); 2].map(|()| {
+        let folder = tempfile::tempdir().unwrap();
+        let made = certificate::self_signed(folder.path(), [127, 0, 0, 1].into()).unwrap();
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        (read(&made.certificate), read(&made.key))
+    });
+    let mut settings = settings("renewed");
+    settings
+        .files
+        .push(("pjsip.conf".into(), format!("{PJSIP}{TLS}")));
+    settings.files.push(("sip.crt".into(), old.0.clone()));
+    settings.files.push(("sip.key".into(), old.1));
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    assert!(shown_certificate(&hosts, active).contains(&old.0));
+    let calls = begin_calls(&hosts, active, 3).unwrap();
+    // Adding a phone makes Asterisk reload the file that has the TLS transport.
+    write_everywhere(
+        &hosts,
+        "pjsip.conf",
+        &format!("{PJSIP}{TLS}[300]\ntype=endpoint\n"),
+    );
+    wait_until("the active to know the new phone", TRIALS, || {
+        std::thread::sleep(Duration::from_millis(500));
+        Ok(hosts
+            .console(active, "pjsip show endpoints")?
+            .contains(" 300 "))
+    })
+    .unwrap();
+    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    write_everywhere(&hosts, "sip.crt", &new.0);
+    write_everywhere(&hosts, "sip.key", &new.1);
+    let heir = wait_for_other(&hosts, active, TRIALS).unwrap();
+    assert!(shown_certificate(&hosts, heir).contains(&new.0));
+    std::thread::sleep(Duration::from_secs(2));
+    assert_eq!(end_calls(calls), 0);
+    hosts.wait_whole(PATIENCE).unwrap();
+}
+
+/// The output of `openssl s_client` for the host's SIP TLS port, including the certificate.
+fn shown_certificate(hosts: &BareHosts, index: usize) -> String {
+    let phone = &hosts.lan().hosts()[hosts.count()];
+    let address = format!("{}:5061", hosts.host(index).address);
+    let mut openssl = phone.command("openssl");
+    openssl.args(["s_client", "-connect", &address]);
+    let shown = openssl.stdin(std::process::Stdio::null()).output().unwrap();
+    String::from_utf8_lossy(&shown.stdout).into_owned()
+}
+
+#[test]
+fn an_endpoint_that_asterisk_leaves_out_never_reaches_the_active() {
+    let mut settings = settings("endpoint");
+    settings.files.push(("pjsip.conf".into(), PJSIP.into()));
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let before = hosts.report(active).unwrap().config_hash;
+    let misspelt = format!("{PJSIP}[200]\ntype=endpoint\nalow=ulaw\n");
+    write_everywhere(&hosts, "pjsip.conf", &misspelt);
+    // The first standby to try the file reports the problem.
+    wait_until("the endpoint to be named", TRIALS, || {
+        let told = (0..hosts.count()).filter_map(|index| problem(&hosts, index));
+        Ok(told.into_iter().any(|problem| {
+            problem.reason == "ConfigRejected"
+                && problem.message.contains("endpoints 200 of pjsip.conf")
+        }))
+    })
+    .unwrap();
+    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    assert_eq!(hosts.report(active).unwrap().config_hash, before);
+    // A restarted sidecar must not assume that the files it finds have passed a trial.
+    hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    assert_eq!(hosts.report(active).unwrap().config_hash, before);
+}
+
+/// The dialplan module failed to load, and a reload skips such modules.
+#[test]
+fn a_dialplan_that_was_refused_from_the_start_is_there_once_it_is_mended() {
+    let mut settings = settings("mendlate");
+    settings.files = vec![("extensions.conf".into(), format!("{DIALPLAN}[sales\n"))];
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    wait_problem(&hosts, &[active], "ConfigIgnored", "extensions.conf:");
+    assert!(begin_calls(&hosts, active, 1).is_err());
+    let before = hosts.report(active).unwrap();
+    write_dialplan(&hosts, "mended").unwrap();
+    wait_files(&hosts, active, &before).unwrap();
+    wait_until("the active to know its dialplan", PATIENCE, || {
+        Ok(begin_calls(&hosts, active, 1).is_ok_and(|calls| end_calls(calls) == 0))
+    })
+    .unwrap();
+    assert_eq!(hosts.actives(), [active]);
+}
+
+/// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A
+/// refused set is followed by the working set that its error message leads to.
+const SETS: [[&str; 4]; 15] = [
+    ["samples", "runs", "dialplan show demo", "'s' =>"],
+    ["basic in-utf-16", "refused: save it as UTF-8", "", ""],
+    ["basic", "runs", "pjsip show endpoint 201", "(ulaw)"],
+    [
+        "generator",
+        "runs but: astmoddir",
+        "dialplan show from-internal",
+        "PJSIP/1001",
+    ],
+    ["layers", "runs", "pjsip show endpoint 301", "(ulaw|alaw)"],
+    [
+        "providers",
+        "runs",
+        "pjsip show registrations",
+        "No objects",
+    ],
+    ["database", "refused: keep registrations in files", "", ""],
+    [
+        "database database-mended",
+        "runs",
+        "pjsip show transports",
+        "udp",
+    ],
+    ["iax", "runs", "iax2 show registry", "0 IAX2 registrations"],
+    [
+        "chan-sip",
+        "runs but: write its phones into pjsip.conf",
+        "",
+        "",
+    ],
+    [
+        "chan-sip chan-sip-mended",
+        "runs",
+        "pjsip show endpoint 401",
+        "(ulaw)",
+    ],
+    [
+        "run-time",
+        "refused: put that file beside pjsip.conf",
+        "",
+        "",
+    ],
+    [
+        "run-time run-time-mended",
+        "runs",
+        "dialplan show holidays",
+        "Playback(closed)",
+    ],
+    ["keys with-keys", "runs", "pjsip show transports", "tls"],
+    [
+        "by-hand on-windows",
+        "runs but: write type=registration",
+        "pjsip show endpoint 701",
+        "(ulaw)",
+    ],
+];
+
+#[test]
+fn sets_as_their_owners_have_them_run_or_say_what_to_write() {
+    let mut hosts = BareHosts::start_with(settings("sets")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let standby = usize::from(active == 0);
+    for [set, outcome, question, answer] in SETS {
+        let began = std::time::Instant::now();
+        let booted = boot_with(&mut hosts, standby, &files_of(set).unwrap(), outcome);
+        booted.unwrap_or_else(|error| panic!("{set}: {error:#}"));
+        println!("{set}: {outcome} after {:?}", began.elapsed());
+        if !question.is_empty() {
+            let said = hosts.console(standby, question).unwrap();
+            assert!(said.contains(answer), "{set}: {question}: {said}");
+        }
+    }
+    assert_eq!(hosts.actives(), [active]);
+}
+
+#[test]
+fn a_context_or_a_module_that_the_new_files_name_and_asterisk_lacks_is_named() {
+    let hosts = BareHosts::start_with(settings("lacking")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let standby = usize::from(active == 0);
+    let write = |name: &str, text: &str| hosts.write_file(standby, name, text).unwrap();
+    write(
+        "modules.conf",
+        "[modules]\nautoload=yes\nnoload=pbx_config.so\n",
+    );
+    write(
+        "extensions.conf",
+        &format!("{DIALPLAN}[sales]\nexten => 1,1,Hangup()\n"),
+    );
+    wait_problem(&hosts, &[standby], "ConfigRejected", "the context sales");
+    write("modules.conf", "[modules]\nautoload=yes\n");
+    write("cdr_sqlite3_custom.conf", "[master]\ntable=cdr\n");
+    wait_problem(
+        &hosts,
+        &[standby],
+        "ConfigRejected",
+        "cdr_sqlite3_custom.so",
+    );
+}

@@ -1,0 +1,519 @@
+//! Replication on real components without Kubernetes: registrations, Asterisk's database, voicemail and recordings.
+
+use std::fmt::Write as _;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use pbx_crds::cluster::StandbyMode;
+use pbx_tests::bare_hosts::{
+    BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS,
+};
+use pbx_tests::care::wait_for_other;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::phone::Phone;
+
+const PATIENCE: Duration = Duration::from_secs(40);
+/// From the registration at the active until every peer has it, and from the death of the active until a call arrives.
+const AT_ONCE: Duration = Duration::from_secs(1);
+/// Seconds between two OPTIONS to a phone.
+const QUALIFY: u64 = 2;
+/// As a queue does, it calls only a phone whose state is right.
+const DIALPLAN: &str = "[default]\nexten => 500,1,GotoIf($[${DEVICE_STATE(PJSIP/100)} = NOT_INUSE]?free)\n same => n,Hangup(21)\n same => n(free),Dial(PJSIP/100,5)\n";
+/// Time for a key to reach every node.
+const SAVED: Duration = Duration::from_secs(2);
+/// 601 saves a call forward, a lamp and an agent, and 602 answers where they are; 603 takes them back, and 604 answers where that is known.
+const SAVING: &str = "\
+exten => 601,1,Set(DB(CF/100)= 200\\;)
+ same => n,Set(DEVICE_STATE(Custom:lamp)=INUSE)
+ same => n,AddQueueMember(sales,Local/100@default,2,,Anna)
+ same => n,PauseQueueMember(sales,Local/100@default,,lunch)
+ same => n,Answer()
+ same => n,Wait(9)
+exten => 602,1,Set(found=${DB(CF/100)} ${DEVICE_STATE(Custom:lamp)} ${QUEUE_MEMBER(sales,count)} ${QUEUE_MEMBER(sales,paused,Local/100@default)})
+ same => n,GotoIf($[\"${found}\" = \" 200\\; INUSE 1 1\"]?yes)
+ same => n,Hangup(21)
+ same => n(yes),Answer()
+ same => n,Wait(9)
+exten => 603,1,Set(old=${DB_DELETE(CF/100)})
+ same => n,Set(DEVICE_STATE(Custom:lamp)=NOT_INUSE)
+ same => n,RemoveQueueMember(sales,Local/100@default)
+ same => n,Answer()
+ same => n,Wait(9)
+exten => 604,1,GotoIf($[\"${DB(CF/100)}${DEVICE_STATE(Custom:lamp)} ${QUEUE_MEMBER(sales,count)}\" = \"NOT_INUSE 0\"]?yes)
+ same => n,Hangup(21)
+ same => n(yes),Answer()
+ same => n,Wait(9)
+";
+/// 611 saves three hundred keys in three seconds.
+const SAVING_MANY: &str = "\
+exten => 611,1,Set(number=0)
+ same => n(next),Set(DB(M/${INC(number)})=${number})
+ same => n,Wait(0.01)
+ same => n,GotoIf($[${number} < 300]?next)
+ same => n,Answer()
+ same => n,Wait(9)
+";
+
+/// Three hosts, plus clients for a caller and a phone.
+fn settings(name: &str) -> BareSettings {
+    let phone = format!(
+        "[100]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\ndirect_media=no\naors=100\n\n\
+         [100]\ntype=aor\nmax_contacts=1\nqualify_frequency={QUALIFY}\n"
+    );
+    BareSettings {
+        clients: 2,
+        files: vec![
+            ("extensions.conf".into(), DIALPLAN.into()),
+            ("phones.conf".into(), phone),
+        ],
+        ..BareSettings::plain(name, 3)
+    }
+}
+
+/// Waits until every host knows `count` registrations and has applied them.
+fn wait_known(hosts: &BareHosts, count: u32, limit: Duration) {
+    let known = format!("pbxha_phones {count}");
+    let lines = [&*known, "pbxha_phones_lag_seconds 0.0"];
+    hosts.wait_metrics(&lines, limit).unwrap();
+}
+
+/// Kills the active's Asterisk; returns the heir, once a call through it has arrived.
+fn fail_over(hosts: &BareHosts, active: usize, phone: &Phone) -> usize {
+    let before = phone.calls();
+    let killed_at = Instant::now();
+    hosts.kill_asterisk(active).unwrap();
+    let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
+    hosts.dial(heir, "500").unwrap();
+    let took = killed_at.elapsed();
+    println!("killed → the phone has taken a call through another node: {took:?}");
+    assert_eq!(phone.calls(), before + 1, "the first call arrives");
+    assert!(took < AT_ONCE, "took {took:?}");
+    heir
+}
+
+#[test]
+fn a_registered_phone_is_called_at_once_through_one_heir_after_the_other() {
+    let hosts = BareHosts::start_with(settings("regs")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let phone = hosts.phone().unwrap();
+    phone.register(hosts.sip(active), 600).unwrap();
+    wait_known(&hosts, 1, AT_ONCE);
+    let heir = fail_over(&hosts, active, &phone);
+
+    // It does not register again, and the old active comes back as a standby.
+    hosts.wait_whole(PATIENCE).unwrap();
+    wait_known(&hosts, 1, PATIENCE);
+    let asked_again = || {
+        Ok(phone
+            .take_askers()
+            .contains(&IpAddr::V4(hosts.host(heir).address)))
+    };
+    wait_until("the new active to ask the phone", PATIENCE, asked_again).unwrap();
+    phone.take_askers();
+    std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
+    let active: IpAddr = hosts.host(heir).address.into();
+    assert_eq!(phone.take_askers(), [active].into(), "no standby asks it");
+    fail_over(&hosts, heir, &phone);
+}
+
+#[test]
+fn a_thousand_phones_are_on_every_node_a_second_after_the_last_and_on_a_returning_one_when_it_is_ready()
+ {
+    let mut settings = settings("manyregs");
+    let (_, phones) = settings.files.last_mut().unwrap();
+    phones.push_str("\n[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=1\nqualify_frequency=60\n");
+    let names: Vec<String> = (1000..2000).map(|number| number.to_string()).collect();
+    for name in &names {
+        writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
+    }
+    let mut hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let memory = || -> Vec<u64> {
+        let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
+        sidecars.map(resident_kib).collect()
+    };
+    let before = memory();
+    let phone = hosts.phone().unwrap();
+    for name in &names {
+        phone.register_as(name, hosts.sip(active), 600).unwrap();
+    }
+    wait_known(&hosts, 1000, AT_ONCE);
+    println!(
+        "KiB of the sidecars, active is {active}: {before:?} → {:?}",
+        memory()
+    );
+    phone.register(hosts.sip(active), 600).unwrap();
+    wait_known(&hosts, 1001, AT_ONCE);
+
+    let standby = usize::from(active == 0);
+    hosts.crash(standby).unwrap();
+    std::fs::remove_file(hosts.astdb(standby)).unwrap();
+    hosts.boot(standby).unwrap();
+    wait_until("the standby to be ready", PATIENCE, || {
+        Ok(hosts.report(standby).is_ok_and(|report| report.ready))
+    })
+    .unwrap();
+    let shown = hosts.console(standby, "database show registrar").unwrap();
+    assert_eq!(shown.matches("/registrar/contact/").count(), 1001);
+    hosts.wait_whole(PATIENCE).unwrap();
+    fail_over(&hosts, active, &phone);
+}
+
+fn resident_kib(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let number = line.unwrap().trim().trim_end_matches(" kB");
+    number.parse().unwrap()
+}
+
+#[test]
+fn a_phone_that_unregistered_is_not_called() {
+    let hosts = BareHosts::start_with(settings("unregs")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let phone = hosts.phone().unwrap();
+    phone.register(hosts.sip(active), 600).unwrap();
+    wait_known(&hosts, 1, AT_ONCE);
+    phone.register(hosts.sip(active), 0).unwrap();
+    wait_known(&hosts, 0, AT_ONCE);
+    hosts.kill_asterisk(active).unwrap();
+    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    assert!(hosts.dial(heir, "500").is_err());
+    assert_eq!(phone.calls(), 0);
+}
+
+#[test]
+fn a_cold_standby_calls_it_once_it_has_booted() {
+    let hosts = BareHosts::start_with(BareSettings {
+        standby: StandbyMode::Cold,
+        ..settings("coldregs")
+    })
+    .unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let phone = hosts.phone().unwrap();
+    wait_until("the active to take the phone", PATIENCE, || {
+        Ok(phone.register(hosts.sip(active), 600).is_ok())
+    })
+    .unwrap();
+    wait_known(&hosts, 1, AT_ONCE);
+    hosts.kill_asterisk(active).unwrap();
+    let heir = wait_for_other(&hosts, active, Duration::from_secs(3)).unwrap();
+    wait_until("a call to arrive", Duration::from_secs(10), || {
+        Ok(hosts.dial(heir, "500").is_ok())
+    })
+    .unwrap();
+    assert_eq!(phone.calls(), 1);
+}
+
+/// Three hosts with a queue, and extensions that save something.
+fn saving(name: &str) -> BareSettings {
+    let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
+    BareSettings {
+        clients: 2,
+        files: vec![
+            (
+                "extensions.conf".into(),
+                format!("[default]\n{SAVING}{SAVING_MANY}"),
+            ),
+            ("queues.conf".into(), queues.into()),
+        ],
+        ..BareSettings::plain(name, 3)
+    }
+}
+
+/// Waits until every host knows `count` keys and has written them to its Asterisk.
+fn wait_saved(hosts: &BareHosts, count: u32, limit: Duration) {
+    let known = format!("pbxha_astdb_keys {count}");
+    let lines = [&*known, "pbxha_astdb_lag_seconds 0.0"];
+    let began = Instant::now();
+    hosts.wait_metrics(&lines, limit).unwrap();
+    println!("saved → {count} keys on every host: {:?}", began.elapsed());
+}
+
+#[test]
+fn a_call_forward_an_agent_and_a_lamp_outlive_one_active_after_the_other() {
+    let hosts = BareHosts::start_with(saving("saved")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    assert!(hosts.dial(active, "602").is_err(), "nothing is saved yet");
+    hosts.dial(active, "601").unwrap();
+    wait_saved(&hosts, 3, SAVED);
+    hosts.kill_asterisk(active).unwrap();
+    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    hosts.dial(heir, "602").expect("the heir has all of it");
+
+    // The saved settings are undone while the old active is away.
+    hosts.dial(heir, "603").unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    wait_saved(&hosts, 1, SAVED);
+    for index in 0..hosts.count() {
+        hosts
+            .dial(index, "604")
+            .expect("every node knows that they are gone");
+    }
+}
+
+#[test]
+fn ten_thousand_keys_are_on_every_node_and_new_ones_within_two_seconds() {
+    let hosts = BareHosts::start_with(saving("manykeys")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let memory = || -> Vec<u64> {
+        let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
+        sidecars.map(resident_kib).collect()
+    };
+    let before = memory();
+    hosts.console(active, TEN_THOUSAND_KEYS).unwrap();
+    wait_saved(&hosts, 10_000, 5 * SAVED);
+    println!(
+        "KiB of the sidecars, active is {active}: {before:?} → {:?}",
+        memory()
+    );
+    hosts.dial(active, "611").unwrap();
+    wait_saved(&hosts, 10_300, SAVED);
+}
+
+const LEAVING: &str = "exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
+/// Time for a message to reach every node.
+const MESSAGE: Duration = Duration::from_secs(4);
+
+/// Three hosts with a mailbox, and a phone that has its lamp.
+fn voicemail(name: &str) -> BareSettings {
+    let phone = "[100]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\naors=100\nmailboxes=100@default\n\n\
+                 [100]\ntype=aor\nmax_contacts=1\n";
+    BareSettings {
+        clients: 2,
+        files: vec![
+            ("extensions.conf".into(), format!("[default]\n{LEAVING}")),
+            ("voicemail.conf".into(), MAILBOX.into()),
+            ("modules.conf".into(), ONE_VOICEMAIL.into()),
+            ("phones.conf".into(), phone.into()),
+        ],
+        ..BareSettings::plain(name, 3)
+    }
+}
+
+/// Each message's text, if its sound is there too.
+fn messages(folder: &Path) -> Vec<String> {
+    let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
+    let paths = files.map(|file| file.path());
+    let texts = paths.filter(|path| path.extension().is_some_and(|kind| kind == "txt"));
+    let whole = texts.filter(|path| path.with_extension("wav").exists());
+    let mut messages: Vec<_> = whole
+        .map(|path| std::fs::read_to_string(path).unwrap())
+        .collect();
+    messages.sort();
+    messages
+}
+
+/// Waits until every host has the active's messages.
+fn wait_copied(hosts: &BareHosts, active: usize, count: usize, limit: Duration) {
+    let began = Instant::now();
+    let at = |index: usize| messages(&hosts.voicemail(index).join(INBOX));
+    wait_until("every host to have the messages", limit, || {
+        let wanted = at(active);
+        let metric = format!("\npbxha_voicemail_messages {count}\n");
+        Ok(wanted.len() == count
+            && (0..hosts.count()).all(|index| {
+                at(index) == wanted && hosts.metrics(index).is_ok_and(|all| all.contains(&metric))
+            }))
+    })
+    .unwrap();
+    println!(
+        "left or deleted → {count} messages on every host: {:?}",
+        began.elapsed()
+    );
+}
+
+#[test]
+fn a_message_is_heard_at_the_heir_and_a_deleted_one_stays_deleted() {
+    let hosts = BareHosts::start_with(voicemail("vmail")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let phone = hosts.phone().unwrap();
+    hosts.leave_message(active, "msg0000.txt").unwrap();
+    hosts.leave_message(active, "msg0001.txt").unwrap();
+    wait_copied(&hosts, active, 2, MESSAGE);
+    let inbox = hosts.voicemail(active).join(INBOX);
+    let first = std::fs::read_to_string(inbox.join("msg0000.txt")).unwrap();
+    let id = first
+        .lines()
+        .find_map(|line| line.strip_prefix("msg_id="))
+        .unwrap();
+    hosts
+        .console(active, &format!("voicemail remove 100 default INBOX {id}"))
+        .unwrap();
+    wait_copied(&hosts, active, 1, MESSAGE);
+    // A stale lock, as left by an Asterisk that died while writing.
+    std::fs::write(inbox.join(".lock"), "").unwrap();
+    hosts.kill_asterisk(active).unwrap();
+
+    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    assert_eq!(hosts.new_messages(heir).unwrap(), "1");
+    phone.register(hosts.sip(heir), 600).unwrap();
+    let address = IpAddr::V4(hosts.host(heir).address);
+    wait_until("the phone's lamp to be lit", MESSAGE, || {
+        Ok(phone.was_told_by(address, "Messages-Waiting: yes"))
+    })
+    .unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    assert!(!inbox.join(".lock").exists(), "the mailbox is free");
+    hosts.leave_message(heir, "msg0001.txt").unwrap();
+    wait_copied(&hosts, heir, 2, MESSAGE);
+}
+
+#[test]
+fn a_message_that_only_the_lost_node_had_is_kept_there() {
+    let mut hosts = BareHosts::start_with(voicemail("vmkept")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    hosts.leave_message(active, "msg0000.txt").unwrap();
+    wait_copied(&hosts, active, 1, MESSAGE);
+    hosts.leave_message(active, "msg0001.txt").unwrap();
+    hosts.crash(active).unwrap();
+    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    assert_eq!(
+        hosts.new_messages(heir).unwrap(),
+        "1",
+        "the second was never copied"
+    );
+    hosts.leave_message(heir, "msg0001.txt").unwrap();
+    let lost =
+        std::fs::read_to_string(hosts.voicemail(active).join(INBOX).join("msg0001.txt")).unwrap();
+
+    hosts.boot(active).unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    wait_copied(&hosts, heir, 2, PATIENCE);
+    let times = std::fs::read_dir(hosts.voicemail(active).join("pbx-ha-kept")).unwrap();
+    let kept: Vec<_> = times
+        .map(|time| messages(&time.unwrap().path().join(INBOX)))
+        .collect();
+    assert_eq!(kept, [[lost]]);
+}
+
+/// 8… records the call, 9… a greeting, as Debian's sounds have it: `recordings` is a link to /var/lib/asterisk/sounds/custom.
+const RECORDING: &str = "\
+exten => _8XX,1,Answer()
+ same => n,MixMonitor(2026/${EXTEN}.wav)
+ same => n,Wait(60)
+exten => _9XX,1,Answer()
+ same => n,Record(recordings/${EXTEN}.wav,0,0,k)
+";
+/// Time for a recording to reach every node.
+const RECORDED: Duration = Duration::from_secs(4);
+const CALLS: &str = "spool/asterisk/monitor";
+const GREETINGS: &str = "lib/asterisk/sounds/custom";
+
+fn recording(name: &str) -> BareSettings {
+    BareSettings {
+        clients: 2,
+        files: vec![("extensions.conf".into(), format!("[default]\n{RECORDING}"))],
+        ..BareSettings::plain(name, 3)
+    }
+}
+
+/// All files below a folder of a host's /var, but the sidecar's own.
+fn files(hosts: &BareHosts, index: usize, folder: &str) -> Vec<(String, Vec<u8>)> {
+    let var = hosts.voicemail(index);
+    let root = var.ancestors().nth(3).unwrap().join(folder);
+    let (mut files, mut folders) = (Vec::new(), vec![root.clone()]);
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).into_iter().flatten() {
+            let path = entry.unwrap().path();
+            let name = path.strip_prefix(&root).unwrap().display().to_string();
+            if path.is_dir() {
+                folders.push(path);
+            } else if !name.starts_with("pbx-ha-new") {
+                files.push((name, std::fs::read(path).unwrap_or_default()));
+            }
+        }
+    }
+    files.sort();
+    files
+}
+
+/// Waits until every host has exactly the given host's files, byte for byte.
+fn wait_same_files(
+    hosts: &BareHosts,
+    of: usize,
+    (calls, greetings): (&[&str], &[&str]),
+    limit: Duration,
+) {
+    let began = Instant::now();
+    let is_same = |index: usize, folder: &str, names: &[&str]| {
+        let (own, wanted) = (files(hosts, index, folder), files(hosts, of, folder));
+        let own = own
+            .iter()
+            .filter(|(name, _)| !name.starts_with("pbx-ha-kept"));
+        let named = wanted
+            .iter()
+            .filter(|(name, _)| !name.starts_with("pbx-ha-kept"));
+        named.clone().map(|(name, _)| name).eq(names)
+            && named.clone().all(|(_, sound)| sound.len() > 1000)
+            && own.eq(named)
+    };
+    wait_until("every host to have the recordings", limit, || {
+        Ok((0..hosts.count())
+            .all(|index| is_same(index, CALLS, calls) && is_same(index, GREETINGS, greetings)))
+    })
+    .unwrap();
+    println!("recorded or deleted → on every host: {:?}", began.elapsed());
+}
+
+#[test]
+fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
+    let hosts = BareHosts::start_with(recording("records")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    for extension in ["801", "802", "901"] {
+        hosts.talk(active, extension).unwrap().hang_up().unwrap();
+    }
+    wait_same_files(
+        &hosts,
+        active,
+        (&["2026/801.wav", "2026/802.wav"], &["901.wav"]),
+        RECORDED,
+    );
+    let calls = hosts.voicemail(active).with_file_name("monitor");
+    std::fs::remove_file(calls.join("2026/801.wav")).unwrap();
+    wait_same_files(&hosts, active, (&["2026/802.wav"], &["901.wav"]), RECORDED);
+    let _cut_off = hosts.talk(active, "803").unwrap();
+    let before = files(&hosts, active, CALLS);
+    hosts.kill_asterisk(active).unwrap();
+
+    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    assert_eq!(files(&hosts, heir, CALLS), before[..1]);
+    hosts.talk(heir, "804").unwrap().hang_up().unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    wait_same_files(
+        &hosts,
+        heir,
+        (&["2026/802.wav", "2026/804.wav"], &["901.wav"]),
+        RECORDED,
+    );
+    let kept = files(&hosts, active, CALLS);
+    let is_cut_off =
+        |name: &str| name.starts_with("pbx-ha-kept") && name.ends_with("-cut-off/2026/803.wav");
+    assert!(kept.iter().any(|(name, _)| is_cut_off(name)));
+    assert_eq!(kept.len(), 3);
+}
+
+#[test]
+fn a_recording_that_only_the_lost_node_had_is_everywhere_once_that_serves_again() {
+    let mut hosts = BareHosts::start_with(recording("reckept")).unwrap();
+    let active = hosts.wait_whole(PATIENCE).unwrap();
+    hosts.talk(active, "801").unwrap().hang_up().unwrap();
+    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), RECORDED);
+    let call = hosts.talk(active, "802").unwrap();
+    hosts.crash(active).unwrap();
+    drop(call);
+    let lost = files(&hosts, active, CALLS).pop().unwrap().1;
+    assert!(!lost.is_empty());
+    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    hosts.boot(active).unwrap();
+    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.ask_for(heir, &format!("pbx-{active}")).unwrap();
+    wait_for_other(&hosts, heir, PATIENCE).unwrap();
+    assert_eq!(hosts.actives(), [active]);
+    let both = files(&hosts, active, CALLS);
+    assert_eq!((both.len(), &both[1].1), (2, &lost));
+    wait_until("every host to have both recordings", PATIENCE, || {
+        Ok((0..hosts.count()).all(|index| files(&hosts, index, CALLS) == both))
+    })
+    .unwrap();
+}

@@ -1,0 +1,5 @@
+//! The role moves when its node fails, and two nodes never serve.
+
+mod heartbeat_key;
+mod quorum;
+mod vip;

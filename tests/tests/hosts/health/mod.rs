@@ -1,0 +1,4 @@
+//! Supervision of Asterisk, and readiness.
+
+mod readiness;
+mod supervision;

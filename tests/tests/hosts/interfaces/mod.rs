@@ -1,0 +1,7 @@
+//! The interfaces for other programs, with unmodified clients.
+
+mod ami;
+mod bad_input;
+mod events;
+mod linux_ha;
+mod webrtc;

@@ -1,0 +1,111 @@
+//! A WebRTC phone in a real browser, on the configuration of `examples/webrtc.yaml`: it registers over wss, calls, hears itself, and
+//! registers again and goes on with its call where the role has moved. On servers with a floating address.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pbx_crds::calls::CallsSpec;
+use pbx_crds::cluster::PbxCluster;
+use pbx_tests::bare_hosts::{ARI_PATH, BareHosts, BareSettings, VIP};
+use pbx_tests::browser_phone::{Account, BrowserPhone};
+use pbx_tests::netns::Host;
+use pbx_tests::progress::output_of;
+use serde::Deserialize as _;
+use serde_yaml::{Deserializer, Value};
+
+const PATIENCE: Duration = Duration::from_mins(2);
+const STEP: Duration = Duration::from_secs(30);
+const ARI: &str = "[general]\nenabled = yes\n[desk]\ntype = user\npassword = s3cret\n";
+const EXAMPLE: &str = include_str!("../../../../examples/webrtc.yaml");
+/// The supplied image's modules.conf, which excludes [`ARI_MODULES`].
+const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
+const ARI_MODULES: [&str; 3] = ["res_ari", "res_stasis", "res_websocket_client"];
+
+#[test]
+fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
+    let hosts = BareHosts::start_with(BareSettings {
+        has_vip: true,
+        clients: 1,
+        has_webrtc: true,
+        calls: CallsSpec { recover: true },
+        files: files(),
+        ..BareSettings::plain("webrtc", 3)
+    })
+    .unwrap();
+    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let client = hosts.lan().hosts().last().unwrap();
+    let account = Account {
+        server: &format!("wss://{VIP}:8089/ws"),
+        user: "200",
+        password: "change-me-200",
+        echo: "600",
+    };
+    let phone = BrowserPhone::start(client, account, &hosts.certificate()).unwrap();
+    for step in ["registered", "answered", "heard", "ended", "heard"] {
+        phone.wait_for(step, STEP).unwrap();
+    }
+    assert_unlisted_paths_are_refused(client, &VIP.to_string());
+    assert_listed_paths_reach_asterisk(client, &VIP.to_string());
+    let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
+    let refused = ask(client, &hosts.host(standby).address.to_string(), "/ws");
+    assert!(
+        refused.starts_with("503 this node is not active"),
+        "{refused}"
+    );
+
+    hosts.ask_for(first, "any").unwrap();
+    assert_eq!(phone.wait_recovered(STEP).unwrap(), "600");
+    let second = hosts.wait_whole(PATIENCE).unwrap();
+    hosts.kill_asterisk(second).unwrap();
+    assert_eq!(phone.wait_recovered(STEP).unwrap(), "600");
+}
+
+/// The files of Asterisk that the example brings, and ARI with a user.
+fn files() -> Vec<(String, String)> {
+    let parts = Deserializer::from_str(EXAMPLE).map(|part| Value::deserialize(part).unwrap());
+    let [files, cluster]: [Value; 2] = parts.collect::<Vec<_>>().try_into().unwrap();
+    let cluster: PbxCluster = serde_yaml::from_value(cluster).unwrap();
+    assert!(cluster.spec.doors.webrtc.enabled);
+    let mut files: BTreeMap<String, String> =
+        serde_yaml::from_value(files["data"].clone()).unwrap();
+    let is_of_ari = |line: &&str| ARI_MODULES.iter().any(|module| line.contains(module));
+    let modules = MODULES.lines().filter(|line| !is_of_ari(line));
+    files.insert(
+        "modules.conf".into(),
+        modules.collect::<Vec<_>>().join("\n"),
+    );
+    files.insert("ari.conf".into(), ARI.into());
+    files.into_iter().collect()
+}
+
+/// Asterisk has these paths too, for programs on the host itself.
+fn assert_unlisted_paths_are_refused(client: &Host, address: &str) {
+    for path in ["/ari", "/ari/channels", "/httpstatus", "/static/", "/"] {
+        let refused = ask(client, address, path);
+        assert!(
+            refused.starts_with("404 nothing is served"),
+            "{path}: {refused}"
+        );
+    }
+}
+
+/// Listed paths reach Asterisk, which authenticates with ARI's own users.
+fn assert_listed_paths_reach_asterisk(client: &Host, address: &str) {
+    let info = |key: &str| ask(client, address, &format!("{ARI_PATH}/info?api_key={key}"));
+    assert!(info("desk:wrong").starts_with("401 "));
+    let told = info("desk:s3cret");
+    assert!(
+        told.starts_with("200 ") && told.contains("\"version\""),
+        "{told}"
+    );
+}
+
+/// Status and text of an answer.
+fn ask(client: &Host, address: &str, path: &str) -> String {
+    let mut curl = client.command("curl");
+    curl.args(["-sk", "--max-time", "10", "-w", "\n%{http_code}"]);
+    curl.arg(format!("https://{address}:8089{path}"));
+    let text = output_of(&mut curl).unwrap();
+    let (body, status) = text.trim_end().rsplit_once('\n').unwrap();
+    format!("{status} {body}")
+}

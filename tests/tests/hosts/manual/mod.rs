@@ -1,0 +1,4 @@
+//! The manual's commands work as they are printed.
+
+mod curl;
+mod systemd;

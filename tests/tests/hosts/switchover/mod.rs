@@ -1,0 +1,3 @@
+//! The role moves on request.
+
+mod strategies;

@@ -1,0 +1,3 @@
+//! Calls and trunks through failovers and switchovers.
+
+mod service;

@@ -1,0 +1,99 @@
+//! Calls through the Service outlive their Asterisk.
+
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use pbx_tests::call::Call;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::office::{NAME, SIP_PORT, create_namespace, is_whole, remove_namespace};
+use pbx_tests::watcher::Watcher;
+use rustix::process::Signal;
+
+use crate::support::office;
+
+const PATIENCE: Duration = Duration::from_mins(1);
+const SOON: Duration = Duration::from_secs(10);
+
+#[test]
+fn calls_through_the_service_go_on_at_the_other_pod() {
+    const NAMESPACE: &str = "pbx-calls";
+    let cluster = &office().cluster;
+    remove_namespace(cluster, NAMESPACE).unwrap();
+    create_namespace(cluster, NAMESPACE).unwrap();
+    let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
+    let example = include_str!("../../../../examples/office.yaml").replace(
+        "\nspec:\n",
+        "\nspec:\n  calls: {recover: true}\n  network: {service: {type: LoadBalancer}}\n",
+    );
+    cluster
+        .apply_text(&["--namespace", NAMESPACE], &example)
+        .unwrap();
+    let wait_whole = || {
+        watcher
+            .wait_until("a whole system", PATIENCE, |view| is_whole(&view.status))
+            .unwrap()
+            .status
+            .active
+            .unwrap()
+    };
+    let active = cluster.running_pod(NAMESPACE, &wait_whole()).unwrap();
+    let service = cluster
+        .kubectl(&[
+            "--namespace",
+            NAMESPACE,
+            "get",
+            "service",
+            NAME,
+            "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
+        ])
+        .unwrap();
+    let (service, node_port) = service.split_once(' ').unwrap();
+    let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
+    let node_port = SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
+    let pod = (
+        office().active_pod().unwrap().network_namespace(),
+        office().serving_address().unwrap(),
+    );
+    let other = *cluster
+        .nodes()
+        .iter()
+        .find(|node| **node != active.node)
+        .unwrap();
+    let machine = (cluster.netns_of_node(other), cluster.address_of(other));
+    let mut calls = [
+        ("from a pod", &pod, service),
+        (
+            "from a node, whose source port kube-proxy changes",
+            &machine,
+            service,
+        ),
+        (
+            "to the node port, as a load balancer passes it on",
+            &machine,
+            node_port,
+        ),
+    ]
+    .map(|(way, (place, address), target)| {
+        let call = Call::begin_talk(place, *address, target, "100").expect(way);
+        wait_until("the echo", SOON, || Ok(call.take_pause().is_some())).expect(way);
+        (way, call)
+    });
+    std::thread::sleep(Duration::from_millis(500));
+    active.processes_of("asterisk").unwrap()[0]
+        .signal(Signal::KILL)
+        .unwrap();
+    for (way, call) in &mut calls {
+        call.wait_moved(SOON).expect(way);
+    }
+    std::thread::sleep(Duration::from_secs(2));
+    for (way, call) in calls {
+        let pause = call.take_pause().unwrap();
+        println!("{way}: the sound paused for {pause:?}");
+        assert!(
+            pause < Duration::from_secs(2),
+            "{way}: the echo has not come back"
+        );
+        call.hang_up().expect(way);
+    }
+    remove_namespace(cluster, NAMESPACE).unwrap();
+}

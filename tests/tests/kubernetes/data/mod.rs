@@ -1,0 +1,3 @@
+//! Registrations, AstDB, voicemail and recordings outlive their node.
+
+mod volumes;

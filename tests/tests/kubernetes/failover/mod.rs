@@ -1,0 +1,9 @@
+//! The role moves when its node fails, and two nodes never serve.
+
+mod causes;
+mod forged_heartbeats;
+mod freezes;
+mod host_network;
+mod lease;
+mod outages;
+mod scaling;

@@ -1,0 +1,4 @@
+//! The chart and the custom resource.
+
+mod chart;
+mod validation;

@@ -1,0 +1,180 @@
+//! API server validation of a `PbxCluster`: each violation is rejected with a remedy, and the fields are documented.
+
+use std::fs;
+use std::process::Stdio;
+use std::time::Duration;
+
+use pbx_tests::cluster::wait_until;
+use pbx_tests::office::{NAMESPACE, repository};
+
+use crate::support::office;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[test]
+fn broken_rules_are_refused_with_their_remedy() {
+    let cluster = &office().cluster;
+    let folder = repository().join("operator/tests/cases");
+    let mut cases: Vec<_> = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
+    cases.sort();
+    assert!(cases.len() >= 20, "{} cases", cases.len());
+    let mut wrong = Vec::new();
+    for case in cases {
+        let text = fs::read_to_string(&case).unwrap();
+        let expected = text.lines().next().unwrap();
+        let expected = expected.strip_prefix("# expect: ").expect("a first line");
+        let output = cluster
+            .kubectl_command()
+            .args(["apply", "--dry-run=server", "--namespace", NAMESPACE, "-f"])
+            .arg(&case)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() || !said.contains(expected) {
+            wrong.push(format!("{}: {said}", case.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn explain_is_the_manual() {
+    let cluster = &office().cluster;
+    for field in [
+        "pbx",
+        "pbx.spec.asterisk.config.configMap",
+        "pbx.spec.failover.deadtime",
+        "pbx.spec.network.service.ports",
+        "pbx.status.failoverHistory",
+    ] {
+        let text = cluster.kubectl(&["explain", field]).unwrap();
+        let (_, description) = text.split_once("DESCRIPTION:").expect("a description");
+        assert!(description.trim().len() > 20, "{field}: {text}");
+        assert!(!description.contains("<empty>"), "{field}: {text}");
+    }
+}
+
+#[test]
+fn list_shows_active_readiness_epoch_and_failovers() {
+    let office = office();
+    let text = office
+        .cluster
+        .kubectl(&["get", "pbx", "--namespace", NAMESPACE])
+        .unwrap();
+    let head = text.lines().next().unwrap();
+    for column in ["ACTIVE", "READY", "EPOCH", "FAILOVERS", "LAST-CAUSE", "AGE"] {
+        assert!(head.contains(column), "{text}");
+    }
+    let active = office.active().unwrap();
+    assert!(text.contains(&active) && text.contains("1/1"), "{text}");
+}
+
+#[test]
+fn scale_changes_the_number_of_nodes_or_says_what_to_do() {
+    let cluster = &office().cluster;
+    let scale = |nodes: &str| {
+        let to = format!("--replicas={nodes}");
+        let scale = ["scale", "pbx", "office", "--namespace", NAMESPACE];
+        cluster.kubectl(&[&scale[..], &[&to, "--dry-run=server"]].concat())
+    };
+    assert!(scale("3").unwrap().contains("scaled"));
+    for (nodes, expected) in [
+        ("4", "for another size make a new PbxCluster"),
+        ("1", "should be greater than or equal to 2"),
+    ] {
+        let error = scale(nodes).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+/// A cluster with an invalid name may predate the rule. It never served, and its owner must be able to change and delete it.
+#[test]
+fn a_name_that_was_allowed_once_keeps_nothing_from_being_edited() {
+    let cluster = &office().cluster;
+    let crd = ["crd", "pbxclusters.pbxha.dev"];
+    let rules_at = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
+    let get = "jsonpath={.spec.versions[0].schema.openAPIV3Schema.x-kubernetes-validations}";
+    let rules = cluster
+        .kubectl(&[&["get"], &crd[..], &["-o", get]].concat())
+        .unwrap();
+    let patch = |patch: &str| {
+        let patch = format!("[{patch}]");
+        cluster.kubectl(&[&["patch"], &crd[..], &["--type=json", "-p", &patch]].concat())
+    };
+    patch(&format!(r#"{{"op": "remove", "path": "{rules_at}"}}"#)).unwrap();
+    let text =
+        fs::read_to_string(repository().join("operator/tests/cases/name_with_digit_first.yaml"));
+    let made = wait_until("the rules to be gone", PATIENCE, || {
+        Ok(cluster
+            .apply_text(&["--namespace", NAMESPACE], text.as_ref().unwrap())
+            .is_ok())
+    });
+    patch(&format!(
+        r#"{{"op": "add", "path": "{rules_at}", "value": {rules}}}"#
+    ))
+    .unwrap();
+    made.unwrap();
+    let own = ["pbx", "2nd-office", "--namespace", NAMESPACE];
+    wait_until("the rules to be back", PATIENCE, || {
+        let bad = r#"{"spec": {"failover": {"warntime": "790ms"}}}"#;
+        let patch = [
+            &["patch"],
+            &own[..],
+            &["--type=merge", "-p", bad, "--dry-run=server"],
+        ]
+        .concat();
+        Ok(cluster.kubectl(&patch).is_err())
+    })
+    .unwrap();
+    let pause = r#"{"spec": {"paused": true}}"#;
+    let edited = cluster.kubectl(&[&["patch"], &own[..], &["--type=merge", "-p", pause]].concat());
+    cluster.kubectl(&[&["delete"], &own[..]].concat()).unwrap();
+    edited.unwrap();
+}
+
+#[test]
+fn a_resource_as_people_save_it_is_read_alike_or_refused_with_the_cause() {
+    const CLEAN: &str = "apiVersion: pbxha.dev/v1alpha1\nkind: PbxCluster\nmetadata:\n  name: saved # Büro\nspec:\n  nodes: 3\n  asterisk: {config: {configMap: saved}}\n";
+    let marked = format!("\u{feff}{CLEAN}");
+    let variants: [(Vec<u8>, &str); 6] = [
+        (marked.clone().into(), "nodes=3"),
+        (CLEAN.replace('\n', "\r\n").into(), "nodes=3"),
+        (
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            "nodes=3",
+        ),
+        (
+            CLEAN.chars().map(|letter| letter as u8).collect(),
+            "nodes=3",
+        ),
+        (
+            CLEAN.replace("nodes", "Nodes").into(),
+            "unknown field \"spec.Nodes\"",
+        ),
+        (CLEAN.replace("  nodes", "\tnodes").into(), "line 6"),
+    ];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (bytes, expected) in variants {
+        fs::write(&file, bytes).unwrap();
+        let path = file.path().to_str().unwrap();
+        let apply = [
+            "apply",
+            "--dry-run=server",
+            "-n",
+            NAMESPACE,
+            "-o",
+            "jsonpath=nodes={.spec.nodes}",
+            "-f",
+            path,
+        ];
+        let said = office()
+            .cluster
+            .kubectl(&apply)
+            .unwrap_or_else(|error| error.to_string());
+        assert!(said.contains(expected), "{expected}: {said}");
+    }
+}

@@ -1,0 +1,4 @@
+//! The interfaces for other programs, with unmodified clients.
+
+mod clients;
+mod webrtc;

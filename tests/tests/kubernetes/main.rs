@@ -1,0 +1,15 @@
+//! End-to-end tests on the local Kubernetes. One module for each topic of `cargo xtask test`.
+
+#![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
+
+mod calls;
+mod configuration;
+mod data;
+mod failover;
+mod install;
+mod interfaces;
+mod manual;
+mod status;
+mod support;
+mod switchover;
+mod upgrade;

@@ -1,0 +1,95 @@
+//! Runs the manual's kubectl and helm commands, as they are printed. A command that changes Kubernetes is a dry run at
+//! the API server. Leaves out commands that never end or need the reader's own objects and files: see `LEFT_OUT`.
+
+use std::process::Command;
+
+use pbx_tests::manual::commands_of;
+use pbx_tests::office::{NAMESPACE, repository};
+use pbx_tests::progress::output_of;
+use pbx_tests::tools::{helm, kubectl};
+
+use crate::support::office;
+
+const LEFT_OUT: [&str; 11] = [
+    "--watch",
+    " -it ",
+    " edit ",
+    " port-forward ",
+    " cp ",
+    " jq ",
+    "--from-file",
+    "--cert",
+    "office.json",
+    " pvc asterisk-data",
+    "HeartbeatKeyRotated",
+];
+const KUBECTL: &str = r#"set -eo pipefail
+kubectl() {
+    case "$*" in
+        *--dry-run*|get*|describe*|explain*|wait*|exec*|*logs*) ;;
+        *) set -- "$@" --dry-run=server ;;
+    esac
+    "$KUBECTL" --cache-dir cache --namespace "$OWN_NAMESPACE" "$@"
+}
+"#;
+
+#[test]
+fn the_helm_commands_of_the_manual_work() {
+    for line in commands_of("helm").unwrap() {
+        let line = line
+            .replace("REGISTRY", "registry.example")
+            .replace('…', "replicas=1");
+        let mut command = Command::new(helm().unwrap());
+        command
+            .args(line.split_whitespace().skip(1))
+            .arg(if line.contains("uninstall") {
+                "--dry-run"
+            } else {
+                "--dry-run=server"
+            });
+        output_of(
+            command
+                .current_dir(repository())
+                .env("KUBECONFIG", office().cluster.kubeconfig()),
+        )
+        .unwrap();
+    }
+}
+
+#[test]
+fn the_kubectl_commands_of_the_manual_work() {
+    let office = office();
+    let node = office.active_pod().unwrap().node.to_string();
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(
+        repository().join("examples"),
+        folder.path().join("examples"),
+    )
+    .unwrap();
+    let commands: Vec<String> = commands_of("kubectl")
+        .unwrap()
+        .into_iter()
+        .filter(|line| !LEFT_OUT.iter().any(|word| line.contains(word)))
+        // The last step of a key rotation needs the first to be stored.
+        .filter(|line| !line.contains(r#""op":"move""#))
+        .collect();
+    assert!(commands.len() >= 30, "{commands:#?}");
+    let failures = commands.iter().filter_map(|line| {
+        let script = KUBECTL.to_owned()
+            + &line
+                .replace("NAMESPACE", NAMESPACE)
+                .replace("NODE", &node)
+                .replace("phones-0", "office-0");
+        let mut shell = Command::new("bash");
+        shell.args(["-c", &script]).current_dir(&folder);
+        shell
+            .env("KUBECTL", kubectl().unwrap())
+            .env("KUBECONFIG", office.cluster.kubeconfig())
+            .env("OWN_NAMESPACE", NAMESPACE);
+        output_of(&mut shell)
+            .err()
+            .map(|error| format!("{error:#}"))
+    });
+    let failures: Vec<String> = failures.collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}

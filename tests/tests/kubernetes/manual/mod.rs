@@ -1,0 +1,3 @@
+//! The manual's commands work as they are printed.
+
+mod commands;

@@ -1,0 +1,4 @@
+//! What the status reports.
+
+mod blocked_ports;
+mod conditions;

@@ -1,0 +1,3 @@
+//! Upgrades of a running cluster.
+
+mod image;
