@@ -2,12 +2,14 @@
 //! namespaces that enforce Pod Security `restricted`. The faults applied to it are in `scenario`.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use pbx_crds::PbxClusterStatus;
+
+pub use pbx_testkit::repository;
 
 use crate::cluster::pods::RunningPod;
 use crate::cluster::{Cluster, NodeId, NodeState, Process};
@@ -134,11 +136,6 @@ pub fn chart() -> Result<String> {
     let text = chart.to_str();
     text.map(str::to_owned)
         .ok_or_else(|| anyhow!("the path of the repository is not UTF-8"))
-}
-
-/// The repository's folder.
-pub fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Creates a namespace that enforces Pod Security `restricted`; one that is there is used.

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
+use pbx_tests::asterisk_chroot;
+use pbx_tests::config_reader::ROOTFS_VARIABLE;
 use pbx_tests::office::{chart, ready, repository};
 use pbx_tests::progress::{Step, output_of, tail};
 use pbx_tests::tools::{cargo, helm};
@@ -162,6 +164,9 @@ impl Tally {
         // The error chain is more useful to a reader than a backtrace through the harness.
         let mut command = cargo();
         command.args(arguments).env("RUST_BACKTRACE", "0");
+        if arguments.contains(&"--ignored") {
+            command.envs(asterisk_chroot::rootfs().map(|root| (ROOTFS_VARIABLE, root)));
+        }
         let result = step.run(&mut command, &log);
         let counted = counts_in(&fs::read_to_string(&log).unwrap_or_default());
         self.passed += counted.passed;

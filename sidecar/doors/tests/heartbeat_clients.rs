@@ -10,7 +10,7 @@ use pbx_crds::status::LinkState;
 use pbx_doors::heartbeat::{ApiAuth, Rule, Settings};
 use pbx_doors::view::View;
 use pbx_doors::{Action, fixtures};
-use pbx_tests::linux_ha::{API_TEST, HB_STANDBY, HB_TAKEOVER, IPFAIL, answer_of};
+use pbx_testkit::linux_ha::{API_TEST, HB_STANDBY, HB_TAKEOVER, IPFAIL, answer_of};
 use support::Nodes;
 
 const PATIENCE: Duration = Duration::from_secs(20);

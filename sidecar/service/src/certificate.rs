@@ -98,7 +98,7 @@ mod tests {
     use std::fs;
     use std::net::{IpAddr, Ipv4Addr};
 
-    use pbx_tests::certificate::self_signed;
+    use pbx_testkit::certificate::self_signed;
 
     use super::*;
 

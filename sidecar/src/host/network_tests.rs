@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use pbx_tests::netns::{Host, Lan, run_in};
-use pbx_tests::progress::output_of;
+use pbx_testkit::netns::{Host, Lan, run_in};
+use pbx_testkit::progress::output_of;
 use tokio::runtime::LocalOptions;
 
 use super::*;

@@ -16,13 +16,14 @@ use crate::netns::{Lan, processes_in, run_in};
 use crate::plain_asterisk::PlainAsterisk;
 
 pub mod abuse;
-pub mod client;
 pub mod crash;
 pub mod fanout;
 pub mod others;
 pub mod ping;
 pub mod same;
 pub mod transact;
+
+pub use pbx_testkit::ami_client::{self as client, Door, SECRET};
 
 /// Asterisk's own manager.
 pub const DIRECT: Door = Door {
@@ -38,8 +39,6 @@ pub const HUB: Door = Door {
 pub const TLS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5040);
 /// The hub's HTTP transaction API.
 pub const HTTP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8099);
-/// The password of every AMI user.
-pub const SECRET: &str = "s3cret";
 const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 68, 0);
 /// Long enough for Asterisk to load all modules on a busy machine.
 const BOOT_TIMEOUT: Duration = Duration::from_mins(2);
@@ -72,15 +71,6 @@ const CONFIG: [(&str, &str); 7] = [
 const MUSIC_BYTES: usize = 10 * 8000 * 2;
 const AGI_PATH: &str = "usr/share/asterisk/agi-bin/client.agi";
 const AGI: &str = include_str!("../../assets/ami/client.agi");
-
-/// An AMI endpoint.
-#[derive(Clone, Copy, Debug)]
-pub struct Door {
-    /// The address to connect to.
-    pub address: SocketAddrV4,
-    /// The user to log in as.
-    pub user: &'static str,
-}
 
 /// A running Asterisk and hub, torn down on drop.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use pbx_doors::heartbeat::peers::{PeerChannel, border};
 use pbx_doors::heartbeat::{FromPeer, Settings, bind, serve};
 use pbx_doors::{Action, OnDropped, Request, View, fixtures};
-use pbx_tests::linux_ha::{self, Client, answer_of, compiled, with_socket};
+use pbx_testkit::linux_ha::{self, Client, answer_of, compiled, with_socket};
 use tokio::sync::{mpsc, watch};
 
 use runtime::on_a_thread;

@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use pbx_core::{Effect, GuardEvent};
-use pbx_tests::netns::{Lan, run_in};
-use pbx_tests::packages;
+use pbx_testkit::netns::{Lan, run_in};
+use pbx_testkit::packages;
 
 use super::*;
 use crate::host::announce::Announcers;

@@ -1,6 +1,6 @@
 //! Random files, read here and by a real Asterisk: both must have the same sections.
 
-use pbx_tests::config_reader::{ConfigReader, Section};
+use pbx_testkit::config_reader::{ConfigReader, Section};
 
 use super::super::dialect;
 use super::super::error::ConfigError;

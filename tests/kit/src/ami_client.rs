@@ -1,16 +1,25 @@
-//! A minimal AMI client for benchmarks: requests are built in advance, and responses are parsed no further than needed.
+//! A minimal AMI client for tests and benchmarks: requests are built in advance, and responses are parsed no further than needed.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddrV4, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::{Door, SECRET};
-
+/// The password of every AMI user.
+pub const SECRET: &str = "s3cret";
 /// Connect and read timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const END: &[u8] = b"\r\n\r\n";
+
+/// An AMI endpoint.
+#[derive(Clone, Copy, Debug)]
+pub struct Door {
+    /// The address to connect to.
+    pub address: SocketAddrV4,
+    /// The user to log in as.
+    pub user: &'static str,
+}
 
 /// A connection that is logged in.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, anyhow};
 use rustix::process::Signal;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::cluster::Process;
+use crate::process::Process;
 use crate::progress::output_of;
 
 /// The link of a host inside its namespace.
@@ -317,7 +317,7 @@ fn sweep(name: &str, count: u8) -> Result<()> {
 }
 
 /// All processes in a network namespace.
-pub(crate) fn processes_in(namespace: &str) -> Result<Vec<Process>> {
+pub fn processes_in(namespace: &str) -> Result<Vec<Process>> {
     let pids = output_of(Command::new("ip").args(["netns", "pids", namespace]))?;
     let processes = pids.lines().filter_map(|pid| {
         let pid: u32 = pid.trim().parse().ok()?;
@@ -367,7 +367,7 @@ fn hardware_text(hardware: [u8; 6]) -> String {
 }
 
 /// Runs `ip` with these arguments.
-pub(crate) fn ip(arguments: &[&str]) -> Result<()> {
+pub fn ip(arguments: &[&str]) -> Result<()> {
     output_of(Command::new("ip").args(arguments)).map(drop)
 }
 

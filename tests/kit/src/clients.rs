@@ -133,9 +133,7 @@ pub fn said(client: &mut Command) -> Result<Vec<String>> {
 
 /// A file of `assets/clients`.
 pub fn asset(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("assets/clients")
-        .join(name)
+    crate::repository().join("tests/assets/clients").join(name)
 }
 
 fn mark(scratch: &Path) -> Result<PathBuf> {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::ami::Door;
-use crate::ami::client::Client;
-use crate::asterisk_chroot;
-use crate::cluster::wait_until;
+use crate::ami_client::{Client, Door};
 use crate::netns::{Lan, run_in};
+use crate::process::wait_until;
 
+/// The environment variable that names a root file system with Asterisk in it.
+pub const ROOTFS_VARIABLE: &str = "PBXHA_ASTERISK_ROOTFS";
 const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 88, 0);
 const DOOR: Door = Door {
     address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5038),
@@ -57,7 +57,9 @@ pub struct ConfigReader {
 impl ConfigReader {
     /// Starts Asterisk with `files` in its configuration folder. `name` (at most 8 bytes) must be unique to the test.
     pub fn start(name: &str, files: &[(String, Vec<u8>)]) -> Result<Self> {
-        let rootfs = asterisk_chroot::rootfs()?;
+        let rootfs = std::env::var_os(ROOTFS_VARIABLE).map(PathBuf::from).with_context(|| {
+            format!("{ROOTFS_VARIABLE} is not set: run `cargo xtask test`, or set it to a root file system with Asterisk")
+        })?;
         let folder = std::env::temp_dir().join(format!("pbxha-{name}"));
         fs::remove_dir_all(&folder).ok();
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;

@@ -32,7 +32,7 @@ pub fn cache_dir() -> Result<PathBuf> {
 /// Cargo, in this repository.
 pub fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.current_dir(crate::office::repository());
+    cargo.current_dir(crate::repository());
     // Cargo sets these for the program that it runs. The build script of ring watches them, so ring, rustls and kube would be compiled anew.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -200,7 +200,7 @@ fn cached_if_found(
 }
 
 /// Waits for the exclusive lock on a file, held until the returned file is dropped.
-pub(crate) fn lock(path: &Path) -> Result<File> {
+pub fn lock(path: &Path) -> Result<File> {
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     flock(&file, FlockOperation::LockExclusive)
         .with_context(|| format!("lock {}", path.display()))?;

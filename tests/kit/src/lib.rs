@@ -1,0 +1,20 @@
+//! Fixtures for unit and crate-level tests. This crate depends on no other crate of the workspace and not on Kubernetes, so a change
+//! of the end-to-end fixtures (`pbx-tests`, which re-exports these modules) recompiles no unit test.
+
+use std::path::{Path, PathBuf};
+
+pub mod ami_client;
+pub mod certificate;
+pub mod clients;
+pub mod config_reader;
+pub mod linux_ha;
+pub mod netns;
+pub mod packages;
+pub mod process;
+pub mod progress;
+pub mod tools;
+
+/// The repository's folder.
+pub fn repository() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
