@@ -42,6 +42,8 @@ pub mod network;
 pub mod pod_parts;
 pub mod quorum;
 pub mod report;
+#[cfg(test)]
+mod sample_tests;
 pub mod service;
 pub mod sidecar_config;
 pub mod sidecar_doors;

@@ -16,6 +16,8 @@ mod http;
 mod leader;
 mod metrics;
 mod observe;
+#[cfg(test)]
+mod sample_tests;
 mod scope;
 mod settings;
 #[cfg(test)]

@@ -180,6 +180,10 @@ async fn post(url: String, json: String, limit: Duration) -> Result<(), HookErro
 }
 
 #[cfg(test)]
+#[path = "hooks_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use std::io::{Read, Write};
 

@@ -30,6 +30,8 @@ mod peer;
 mod phones;
 mod recorder;
 mod redundancy;
+#[cfg(test)]
+mod sample_tests;
 mod services;
 mod signpost;
 mod telling;

@@ -227,6 +227,10 @@ pub fn read_secret(path: &Path) -> std::io::Result<String> {
 }
 
 #[cfg(test)]
+#[path = "config_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

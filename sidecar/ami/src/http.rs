@@ -273,3 +273,7 @@ fn unauthorized() -> Response {
 fn problem(status: StatusCode, reason: &str, message: String) -> Response {
     (status, Json(Problem { reason, message })).into_response()
 }
+
+#[cfg(test)]
+#[path = "http_sample_tests.rs"]
+mod sample_tests;

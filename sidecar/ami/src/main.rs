@@ -111,6 +111,10 @@ fn run(
 }
 
 #[cfg(test)]
+#[path = "main_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

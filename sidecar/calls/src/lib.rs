@@ -25,6 +25,8 @@ pub mod recovery;
 pub mod refusals;
 pub mod relay;
 pub mod ringing;
+#[cfg(test)]
+mod sample_tests;
 pub mod session;
 pub mod station;
 pub mod tracker;

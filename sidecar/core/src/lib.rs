@@ -59,6 +59,8 @@ mod rivals;
     allow(dead_code, reason = "named where applied")
 )]
 mod rule;
+#[cfg(test)]
+mod sample_tests;
 mod seat_count;
 mod seats;
 mod settings;

@@ -142,3 +142,7 @@ pub struct Step {
     /// 0 for success, otherwise an error code; `None` until the step ends.
     pub return_code: Option<i32>,
 }
+
+#[cfg(test)]
+#[path = "job_sample_tests.rs"]
+mod sample_tests;

@@ -176,6 +176,10 @@ fn parse_seed(arguments: &[OsString]) -> Result<Vec<Seed>, ArgumentsError> {
 }
 
 #[cfg(test)]
+#[path = "arguments_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -3,3 +3,4 @@
 pub mod certificate;
 pub mod folder_watch;
 pub mod log;
+pub mod samples;

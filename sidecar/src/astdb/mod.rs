@@ -16,6 +16,8 @@ mod members;
 mod peers;
 mod queries;
 mod replica;
+#[cfg(test)]
+mod sample_tests;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -15,6 +15,8 @@ mod pace;
 mod report;
 mod restore;
 mod revisions;
+#[cfg(test)]
+mod sample_tests;
 mod save;
 #[cfg(test)]
 mod tests;

@@ -62,3 +62,7 @@ impl Revisions {
         self.0.borrow().clone()
     }
 }
+
+#[cfg(test)]
+#[path = "revisions_sample_tests.rs"]
+mod sample_tests;

@@ -19,6 +19,8 @@ mod pace;
 mod passage;
 mod records;
 mod redial;
+#[cfg(test)]
+mod sample_tests;
 mod stream;
 mod voice;
 mod whereabouts;

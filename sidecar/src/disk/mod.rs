@@ -3,6 +3,8 @@
 
 mod place;
 mod recent;
+#[cfg(test)]
+mod sample_tests;
 mod thread;
 
 use std::ffi::OsStr;

@@ -240,6 +240,10 @@ async fn stream_end(mut stream: PeerStream) -> Result<(), ChannelError> {
 }
 
 #[cfg(test)]
+#[path = "actions_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

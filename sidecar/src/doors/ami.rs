@@ -267,6 +267,10 @@ async fn join(incoming: Incoming, local: &Local) -> io::Result<()> {
 }
 
 #[cfg(test)]
+#[path = "ami_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use pbx_ami::user::Proof;
 

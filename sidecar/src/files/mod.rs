@@ -17,6 +17,8 @@ mod hear;
 mod listing;
 mod placing;
 mod plan;
+#[cfg(test)]
+mod sample_tests;
 mod store;
 mod tell;
 #[cfg(test)]

@@ -105,3 +105,7 @@ fn arrivals(before: &Lease, now: &Lease, own: Seat) -> Vec<ByteString> {
 fn annotation(from: Seat, to: Seat) -> String {
     format!("{}/from-{}-to-{}", names::GROUP, from.0, to.0)
 }
+
+#[cfg(test)]
+#[path = "detour_sample_tests.rs"]
+mod sample_tests;

@@ -145,6 +145,10 @@ fn is_in_memory(folder: &Path) -> bool {
 }
 
 #[cfg(test)]
+#[path = "record_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -1,6 +1,8 @@
 //! Counters and gauges of a sidecar, in OpenMetrics text. What changes with every beat is an atomic; nothing here is locked.
 
 mod ami_hub;
+#[cfg(test)]
+mod sample_tests;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};

@@ -109,3 +109,7 @@ impl Sealer {
         datagram.extend(tag.as_ref());
     }
 }
+
+#[cfg(test)]
+#[path = "seal_sample_tests.rs"]
+mod sample_tests;

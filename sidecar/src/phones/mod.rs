@@ -15,6 +15,8 @@ mod peers;
 mod placing;
 mod registration;
 mod replica;
+#[cfg(test)]
+mod sample_tests;
 mod served_time;
 
 use std::sync::Arc;

@@ -12,6 +12,8 @@ pub mod keeper;
 pub mod replay;
 mod ring;
 #[cfg(test)]
+mod sample_tests;
+#[cfg(test)]
 mod tests;
 
 use std::time::Duration;

@@ -216,6 +216,10 @@ impl Services {
 }
 
 #[cfg(test)]
+#[path = "host_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use pbx_crds::ledger::Ledger;
 

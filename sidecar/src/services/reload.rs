@@ -209,3 +209,7 @@ impl Services {
         }
     }
 }
+
+#[cfg(test)]
+#[path = "reload_sample_tests.rs"]
+mod sample_tests;

@@ -354,6 +354,10 @@ impl Services {
 }
 
 #[cfg(test)]
+#[path = "serving_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use pbx_crds::ledger::Ledger;
 

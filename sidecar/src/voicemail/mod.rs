@@ -18,6 +18,8 @@ mod placing;
 mod plan;
 mod removals;
 pub mod restoring;
+#[cfg(test)]
+mod sample_tests;
 pub mod saving;
 mod store;
 mod tell;

@@ -5,6 +5,8 @@
 
 mod list;
 mod record;
+#[cfg(test)]
+mod sample_tests;
 mod scheduler;
 mod store;
 

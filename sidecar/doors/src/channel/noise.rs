@@ -166,6 +166,10 @@ fn read<const N: usize>(
 }
 
 #[cfg(test)]
+#[path = "noise_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

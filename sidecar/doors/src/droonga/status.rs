@@ -81,6 +81,10 @@ fn to_signed(duration: std::time::Duration) -> jiff::SignedDuration {
 }
 
 #[cfg(test)]
+#[path = "status_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 pub(crate) mod tests {
     use std::time::Duration;
 

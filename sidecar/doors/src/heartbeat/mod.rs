@@ -17,6 +17,8 @@ mod orders;
 pub mod peers;
 pub mod permission;
 pub mod requests;
+#[cfg(test)]
+mod sample_tests;
 pub mod server;
 mod signals;
 mod signon;

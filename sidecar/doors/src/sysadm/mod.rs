@@ -6,6 +6,8 @@ pub mod codec;
 pub mod events;
 pub mod hub;
 pub mod original;
+#[cfg(test)]
+mod sample_tests;
 pub mod server;
 pub mod session;
 pub mod storage;

@@ -401,4 +401,6 @@ impl ExitKind {
 }
 
 #[cfg(test)]
+mod sample_tests;
+#[cfg(test)]
 mod tests;

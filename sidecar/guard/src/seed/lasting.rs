@@ -282,6 +282,10 @@ impl Ledger {
 }
 
 #[cfg(test)]
+#[path = "lasting_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -129,3 +129,7 @@ fn replaced(text: Vec<u8>, place: &Finder<'_>, own: &[u8]) -> Vec<u8> {
     changed.extend(&text[start..]);
     changed
 }
+
+#[cfg(test)]
+#[path = "parcel_sample_tests.rs"]
+mod sample_tests;

@@ -61,3 +61,7 @@ pub fn other_proven(out_dir: &Path, built: Option<&str>) -> Option<Snapshot> {
         sources: None,
     })
 }
+
+#[cfg(test)]
+#[path = "proven_sample_tests.rs"]
+mod sample_tests;

@@ -140,3 +140,7 @@ fn action(name: &str, body: &[u8]) -> Result<Action, Refused> {
     }
     Ok(action)
 }
+
+#[cfg(test)]
+#[path = "actions_sample_tests.rs"]
+mod sample_tests;

@@ -171,3 +171,7 @@ fn cluster(view: &View) -> Cluster<'_> {
         nodes: nodes.collect(),
     }
 }
+
+#[cfg(test)]
+#[path = "events_sample_tests.rs"]
+mod sample_tests;

@@ -162,3 +162,7 @@ pub async fn flight(State(shared): State<Shared>) -> Response {
             .into_response(),
     }
 }
+
+#[cfg(test)]
+#[path = "status_sample_tests.rs"]
+mod sample_tests;

@@ -196,3 +196,7 @@ fn read_moment(header: &Header, text: &str) -> Result<BootTime, String> {
     let ahead = moment.as_nanosecond() - taken.as_nanosecond() + i128::from(header.taken_at.0);
     Ok(BootTime(u64::try_from(ahead.max(0)).unwrap_or(u64::MAX)))
 }
+
+#[cfg(test)]
+#[path = "show_sample_tests.rs"]
+mod sample_tests;

@@ -1,0 +1,79 @@
+//! What sidecars and the operator of released versions exchange and store. The spec's names are held by the CRD in the chart.
+
+use pbx_service::samples::{assert_exact_round_trip, assert_has_lines, assert_round_trip};
+use serde_json::Value;
+
+use crate::ledger::Ledger;
+use crate::quorum::QuorumRecord;
+use crate::report::Report;
+use crate::sidecar_config::SidecarConfig;
+use crate::{PbxCluster, PbxClusterStatus, last_good, names};
+
+fn as_json(yaml: &str) -> String {
+    serde_yaml::from_str::<Value>(yaml).unwrap().to_string()
+}
+
+#[test]
+fn reports() {
+    assert_round_trip::<Report>(include_str!("samples/0.1.0/reports.jsonl"));
+}
+
+/// Peers compare digests of this text, and exchange their ledgers for as long as those differ.
+#[test]
+fn ledger() {
+    assert_exact_round_trip::<Ledger>(include_str!("samples/0.1.0/ledger.json"));
+}
+
+#[test]
+fn witness_annotation() {
+    assert_round_trip::<QuorumRecord>(include_str!("samples/0.1.0/witness.jsonl"));
+}
+
+#[test]
+fn resource_and_status() {
+    assert_round_trip::<PbxCluster>(&as_json(include_str!("samples/0.1.0/pbxcluster.yaml")));
+    assert_round_trip::<PbxClusterStatus>(include_str!("samples/0.1.0/status.json"));
+}
+
+#[test]
+fn sidecar_configuration() {
+    assert_round_trip::<SidecarConfig>(include_str!("samples/0.1.0/sidecar-every-field.json"));
+    assert_round_trip::<SidecarConfig>(&as_json(include_str!(
+        "samples/0.1.0/sidecar-by-operator.yaml"
+    )));
+}
+
+#[test]
+fn names_of_objects_and_annotations() {
+    let constants = [
+        format!("role label: {}", names::ROLE_LABEL),
+        format!("cluster label: {}", names::CLUSTER_LABEL),
+        format!("witness annotation: {}", names::LEASE_ANNOTATION),
+        format!("epoch annotation: {}", names::EPOCH_ANNOTATION),
+        format!("ports annotation: {}", names::PORTS_ANNOTATION),
+        format!("switchover annotation: {}", names::SWITCHOVER_ANNOTATION),
+        format!(
+            "user configuration annotation: {}",
+            names::USER_CONFIG_ANNOTATION
+        ),
+        format!("hash annotation: {}", names::CONFIG_HASH_ANNOTATION),
+        format!("operator annotation: {}", names::OPERATOR_ANNOTATION),
+        format!("boot annotation: {}", names::boot_annotation(1)),
+        format!("boot: {}", names::boot("pod", "boot")),
+        format!("field manager of the operator: {}", names::OPERATOR_MANAGER),
+        format!("field manager of the sidecar: {}", names::SIDECAR_MANAGER),
+        format!("heartbeat port: {}", names::HEARTBEAT_PORT),
+        format!("HTTP port: {}", names::HTTP_PORT),
+        format!("report stream: {}", names::REPORT_STREAM_PATH),
+        format!("witness: {}", names::lease("office")),
+        format!("detour: {}", names::detour("office")),
+        format!("slice: {}", names::endpoint_slice("office")),
+        format!("key: {}", names::heartbeat_secret("office")),
+        format!("last good: {}", last_good::name("office")),
+        format!("last good folder: {}", last_good::DIR),
+        format!("last good key: {}", last_good::CONFIGURATION),
+        format!("last good key: {}", last_good::HASH),
+        format!("last good key: {}", last_good::KEPT_AT),
+    ];
+    assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);
+}

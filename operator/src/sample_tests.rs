@@ -1,0 +1,52 @@
+//! The flags and metrics of released operators.
+
+use clap::CommandFactory as _;
+use pbx_crds::PbxClusterStatus;
+use pbx_crds::status::FailoverRecord;
+use pbx_service::samples::{assert_has_lines, metric_series};
+
+use crate::cluster_key::ClusterKey;
+use crate::metrics::Metrics;
+use crate::settings::Settings;
+
+#[test]
+fn flags_and_their_variables() {
+    let command = Settings::command();
+    let flags = command.get_arguments().filter_map(|flag| {
+        Some(format!(
+            "--{} {}",
+            flag.get_long()?,
+            flag.get_env()?.display()
+        ))
+    });
+    assert_has_lines(
+        include_str!("samples/0.1.0/flags.txt"),
+        &flags.collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn metrics_and_their_labels() {
+    let metrics = Metrics::new();
+    let key = ClusterKey {
+        namespace: "pbx".into(),
+        name: "office".into(),
+    };
+    let mut record: FailoverRecord =
+        serde_json::from_str(include_str!("samples/0.1.0/failover.json")).unwrap();
+    for planned in [false, true] {
+        record.planned = planned;
+        metrics.changed(&key, &record);
+    }
+    metrics.reconcile_failed("Reason");
+    metrics.restarted(&key, "office-0", 1);
+    metrics.show_cluster(
+        &key,
+        ["office-0".into()].into_iter(),
+        &PbxClusterStatus::default(),
+    );
+    assert_has_lines(
+        include_str!("samples/0.1.0/metrics.txt"),
+        &metric_series(&metrics.text().unwrap()),
+    );
+}

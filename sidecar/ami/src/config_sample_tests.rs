@@ -1,0 +1,8 @@
+//! The hub's settings in released versions.
+
+#[test]
+fn settings() {
+    pbx_service::samples::assert_round_trip::<super::AmiConfig>(include_str!(
+        "samples/0.1.0/hub.json"
+    ));
+}

@@ -1,0 +1,28 @@
+//! The queue's file and its records as released versions wrote them.
+
+use std::fs::File;
+
+use flate2::read::GzDecoder;
+use pbx_service::samples::{assert_round_trip, assert_serializes};
+
+use super::list::{Entry, Wanted};
+use super::record::Record;
+use super::store::Store;
+
+#[test]
+fn records() {
+    assert_round_trip::<Record>(include_str!("samples/0.1.0/records.jsonl"));
+    assert_round_trip::<Entry>(include_str!("samples/0.1.0/list-entry.json"));
+}
+
+#[test]
+fn queue_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("ami-queue.redb");
+    let mut sample = GzDecoder::new(&include_bytes!("samples/0.1.0/ami-queue.redb.gz")[..]);
+    std::io::copy(&mut sample, &mut File::create(&path).unwrap()).unwrap();
+    let store = Store::open(&path).unwrap();
+    assert_eq!(store.all().unwrap().len(), 2);
+    let listed = store.list(&Wanted::parse("desk", "").unwrap()).unwrap();
+    assert_serializes(include_str!("samples/0.1.0/ami-queue-listed.json"), &listed);
+}

@@ -1,0 +1,79 @@
+//! The frames of released versions. A guard outlives the upgrade of its sidecar.
+
+use pbx_service::samples::{assert_encodes, hex_lines};
+
+use super::{Command, Event, ExitKind, RunId, StartRefusal};
+
+const RUN: RunId = RunId(0x0102);
+
+#[test]
+fn commands() {
+    let (sample, run, deadline_ns) = (include_str!("samples/0.1.0/commands.hex"), RUN, 3);
+    let commands = [
+        Command::Hello,
+        Command::Start { deadline_ns: None },
+        Command::Start {
+            deadline_ns: Some(3),
+        },
+        Command::Arm { run, deadline_ns },
+        Command::Stop { run },
+        Command::Exit,
+        Command::Extend { run, deadline_ns },
+    ];
+    assert_encodes(sample, &commands, |command| {
+        let mut frame = Vec::new();
+        command.encode(&mut frame);
+        frame
+    });
+    for (frame, command) in hex_lines(sample).iter().zip(commands) {
+        assert_eq!(Command::decode(frame), Ok(Some((command, frame.len()))));
+    }
+}
+
+#[test]
+fn events() {
+    let (sample, run, deadline_ns) = (include_str!("samples/0.1.0/events.hex"), RUN, 3);
+    let (pid, at_ns, asked) = (4, 5, true);
+    let mut events = vec![
+        Event::Started { run, pid },
+        Event::Armed { run, deadline_ns },
+        Event::ArmRefused { run, deadline_ns },
+        Event::Terminating {
+            at_ns,
+            grace_ends_ns: 6,
+        },
+        Event::Doomed { run, at_ns, asked },
+    ];
+    events.extend([None, Some(run)].map(|run| Event::State {
+        run,
+        pid,
+        deadline_ns,
+        terminating: true,
+        boot_now_ns: 7,
+    }));
+    let refusals = [
+        StartRefusal::AlreadyRunning,
+        StartRefusal::DeadlinePassed,
+        StartRefusal::SpawnFailed,
+    ];
+    events.extend(refusals.map(|reason| Event::StartRefused { reason }));
+    let exits = [
+        ExitKind::Code(8),
+        ExitKind::Signal(9),
+        ExitKind::SpawnError(10),
+    ];
+    events.extend(exits.map(|status| Event::Exited {
+        run,
+        status,
+        at_ns,
+        asked,
+    }));
+    assert_encodes(sample, &events, |event| {
+        let mut frame = Vec::new();
+        event.encode(&mut frame);
+        frame
+    });
+    for (frame, event) in hex_lines(sample).iter().zip(events) {
+        assert_eq!(Event::decode(frame), Ok(Some((event, frame.len()))));
+    }
+}

@@ -1,0 +1,20 @@
+//! AstDB as released versions replicate it, and the keys that they leave in it.
+
+use pbx_service::samples::{assert_has_lines, assert_round_trip};
+
+use super::{families, peers, queries};
+
+#[test]
+fn replication_messages() {
+    assert_round_trip::<peers::Part>(include_str!("samples/0.1.0/stream.json"));
+}
+
+#[test]
+fn own_keys() {
+    let constants = [
+        format!("own family: {}", families::OWN),
+        format!("keys set aside: {}", families::KEPT),
+        format!("marker: {}", queries::MARK),
+    ];
+    assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);
+}

@@ -1,0 +1,54 @@
+//! Backups of released versions, and the report of a restore.
+
+use pbx_service::samples::{assert_round_trip, assert_serializes};
+
+use super::entries;
+use super::format::{KeyLine, Manifest, Part, RegistrationLine, part_of};
+use super::report::{Left, Origin, Report, Tally};
+use super::restore::Stage;
+
+#[test]
+fn fields() {
+    assert_round_trip::<Manifest>(include_str!("samples/0.1.0/manifest.json"));
+    assert_round_trip::<KeyLine>(include_str!("samples/0.1.0/astdb.jsonl"));
+    assert_round_trip::<RegistrationLine>(include_str!("samples/0.1.0/registrations.jsonl"));
+}
+
+#[test]
+fn archive() {
+    let sample = &include_bytes!("samples/0.1.0/backup.tar.gz")[..];
+    entries::read(sample, |file, _| {
+        assert_ne!(part_of(file.path).unwrap(), Part::Foreign, "{file:?}");
+        Ok(())
+    })
+    .unwrap();
+    let stage = Stage::read(sample, None).unwrap();
+    assert_eq!((stage.keys.len(), stage.registrations.len()), (3, 1));
+}
+
+#[test]
+fn restore_report() {
+    let counts = Tally {
+        restored: 1,
+        present: 2,
+        left: 3,
+    };
+    let archive = Origin {
+        cluster: "office".into(),
+        node: "office-0".into(),
+        created_at: "2026-01-02T03:04:05Z".parse().unwrap(),
+    };
+    let report = Report {
+        archive,
+        messages: counts,
+        greetings: counts,
+        keys: counts,
+        registrations: counts,
+        left: vec![Left {
+            what: "a".into(),
+            why: "b".into(),
+        }],
+        left_unnamed: 4,
+    };
+    assert_serializes(include_str!("samples/0.1.0/restore-report.json"), &report);
+}

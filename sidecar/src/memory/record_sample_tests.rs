@@ -1,0 +1,40 @@
+//! The files in `recordDir` as a released version wrote them.
+
+use pbx_core::Record;
+use pbx_crds::ledger::Ledger;
+use pbx_service::samples::{assert_round_trip, assert_serializes};
+
+use super::super::history::History;
+use super::{RecordStore, Stored};
+
+const RECORD: &str = include_str!("samples/0.1.0/record.json");
+const LEDGER: &str = include_str!("samples/0.1.0/ledger.json");
+const SESSION: &str = include_str!("samples/0.1.0/session.json");
+
+#[test]
+fn fields() {
+    assert_round_trip::<Stored<Record>>(include_str!("samples/0.1.0/record-every-field.json"));
+    assert_round_trip::<Stored<Ledger>>(LEDGER);
+}
+
+#[test]
+fn files() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        ("record.json", RECORD),
+        ("ledger.json", LEDGER),
+        ("session.json", SESSION),
+    ] {
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
+    let session: Stored<u64> = serde_json::from_str(SESSION).unwrap();
+    let store = RecordStore {
+        folder: folder.path().into(),
+        boot_id: session.boot_id,
+    };
+    assert!(store.read_record().is_some());
+    assert_eq!(store.begin_session(0), session.content + 1);
+    // Every heartbeat carries this digest.
+    let digest = History::open(store, "pbx-a".into()).digest();
+    assert_serializes(include_str!("samples/0.1.0/ledger-digest.json"), &digest);
+}

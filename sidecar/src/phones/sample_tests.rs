@@ -1,0 +1,8 @@
+//! Registrations as released versions replicate them.
+
+#[test]
+fn replication_messages() {
+    pbx_service::samples::assert_round_trip::<super::peers::Part>(include_str!(
+        "samples/0.1.0/stream.json"
+    ));
+}

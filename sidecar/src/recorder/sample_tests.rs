@@ -1,0 +1,56 @@
+//! Flight recordings of released versions. The core's own types have their samples in `pbx-core`.
+
+use pbx_core::{BootTime, CallId, Epoch, Input, Seat};
+use pbx_service::samples::assert_encodes;
+
+use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
+use super::{file, layout, replay};
+
+#[test]
+fn entries() {
+    let marks = [
+        Mark::EndSeen,
+        Mark::AsteriskGone,
+        Mark::HandoverSent { to: Seat(1) },
+        Mark::LeaseAsked(CallId(2)),
+        Mark::LeaseAnswered(CallId(3)),
+        Mark::TrafficAsked(Epoch(4)),
+        Mark::TrafficWritten(Epoch(5)),
+        Mark::AsteriskStarted,
+        Mark::AsteriskBooted,
+    ];
+    let at = BootTime(1000);
+    let mut entries = vec![Entry::Step {
+        at,
+        input: Input::Tick,
+        digest: entry::digest_of(&[]),
+    }];
+    entries.extend(marks.map(|mark| Entry::Mark { at, mark }));
+    assert_encodes(
+        include_str!("samples/0.1.0/entries.hex"),
+        &entries,
+        |entry| {
+            let mut buffer = [0; MAX_ENTRY_BYTES];
+            let length = entry::encode(entry, &mut buffer).unwrap();
+            buffer[..length].to_vec()
+        },
+    );
+}
+
+#[test]
+fn recording_replays() {
+    let flight = file::parse(include_bytes!("samples/0.1.0/promoted.pbxflight"), layout()).unwrap();
+    let header = &flight.header;
+    assert_eq!(
+        [
+            &header.program,
+            &header.cluster,
+            &header.node,
+            &header.occasion
+        ],
+        ["0.1.0", "office", "pbx-a", "promoted"]
+    );
+    let replayed = replay::replay(&flight);
+    assert!(replayed.steps > 0);
+    assert_eq!(replayed.different, 0);
+}

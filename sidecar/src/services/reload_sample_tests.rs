@@ -1,0 +1,8 @@
+//! The datagram in which released versions report a configuration that works. They refuse it with any other field.
+
+#[test]
+fn datagram() {
+    pbx_service::samples::assert_exact_round_trip::<super::LivesWith>(include_str!(
+        "samples/0.1.0/configuration-works.json"
+    ));
+}
