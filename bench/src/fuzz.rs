@@ -22,6 +22,9 @@ pub(crate) struct Arguments {
     /// How many inputs for each codec
     #[arg(long, default_value_t = 1_000_000)]
     inputs: u64,
+    /// Go on with as many further inputs until each codec has had this many seconds
+    #[arg(long, default_value_t = 0)]
+    seconds: u32,
     /// The first seed
     #[arg(long, default_value_t = FIRST_SEED)]
     from: u64,
@@ -117,13 +120,22 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         .filter(|target| target.name.contains(&arguments.only));
     let mut count = 0;
     for target in chosen {
-        let outcome = fuzz(target, arguments.from, arguments.inputs)?;
-        if let Some(failure) = outcome.failure {
-            bail!("{} failed with {failure}", target.name);
+        let (mut inputs, mut seconds, mut grown_kib) = (0, 0.0, 0);
+        loop {
+            let outcome = fuzz(target, arguments.from + inputs, arguments.inputs)?;
+            if let Some(failure) = outcome.failure {
+                bail!("{} failed with {failure}", target.name);
+            }
+            inputs += arguments.inputs;
+            seconds += outcome.seconds;
+            grown_kib += outcome.grown_kib;
+            if seconds >= f64::from(arguments.seconds) {
+                break;
+            }
         }
         println!(
-            "{}: {} inputs in {:.0} s, no panic, {} KiB of growth",
-            target.name, arguments.inputs, outcome.seconds, outcome.grown_kib
+            "{}: {inputs} inputs in {seconds:.0} s, no panic, {grown_kib} KiB of growth",
+            target.name
         );
         count += 1;
     }

@@ -36,6 +36,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    pbx_tests::programs::build_on_demand();
     exit_code(run(Command::parse()))
 }
 

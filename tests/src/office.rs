@@ -2,7 +2,7 @@
 //! namespaces that enforce Pod Security `restricted`. The faults applied to it are in `scenario`.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub use pbx_testkit::repository;
 
 use crate::cluster::pods::RunningPod;
 use crate::cluster::{Cluster, NodeId, NodeState, Process};
-use crate::images::{Profile, ProjectImages, build_project_images};
+use crate::images::{Profile, ProjectImages, build_project_images, images_of};
 use crate::probe::{INTERVAL, Probe, ProbeSettings};
 use crate::progress::{Step, output_of};
 use crate::watcher::{View, Watcher};
@@ -31,7 +31,8 @@ pub const RELEASE: &str = "pbx-ha";
 pub const CONFIG_MAP: &str = "office-asterisk";
 /// Asterisk's port, and the Service's.
 pub const SIP_PORT: u16 = 5060;
-const NODES: u8 = 3;
+/// The machines of the local cluster.
+pub const NODES: u8 = 3;
 const WHOLE_TIMEOUT: Duration = Duration::from_mins(2);
 const PROBE_LIMIT: Duration = Duration::from_mins(5);
 /// Records the digests of the deployed images, whose names do not change with their content.
@@ -55,9 +56,18 @@ pub fn ready() -> Result<Office> {
 /// Like `ready`, with the programs built in `profile`.
 pub fn ready_from(profile: Profile) -> Result<Office> {
     let cluster = Cluster::up(NODES)?;
-    let images = build_project_images(profile)?;
-    load(&cluster, &images)?;
-    install(&cluster, &images)?;
+    ready_with(cluster, &build_project_images(profile)?)
+}
+
+/// Like `ready`, on this cluster and with the programs in this folder.
+pub fn ready_on(cluster: Cluster, programs: &Path) -> Result<Office> {
+    ready_with(cluster, &images_of(programs)?)
+}
+
+fn ready_with(cluster: Cluster, images: &ProjectImages) -> Result<Office> {
+    cluster.repair()?;
+    load(&cluster, images)?;
+    install(&cluster, images)?;
     let step = Step::begin("Telephone system: applied, until it is whole", "5 s");
     let office = Office::deploy(cluster)?;
     step.done();
@@ -85,7 +95,7 @@ pub fn install(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
         .iter()
         .map(|image| image.digest.as_str())
         .collect();
-    let digests = digests.join(",");
+    let digests = digests.join("-");
     if made_from(cluster)? != digests {
         remove(cluster)?;
         let annotation = format!("{IMAGES_ANNOTATION}={digests}");
@@ -97,7 +107,14 @@ pub fn install(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
             &annotation,
         ])?;
     }
-    let operator = format!("podAnnotations.image={}", images.operator.digest);
+    install_chart(cluster)?;
+    step.done();
+    Ok(())
+}
+
+/// Installs or upgrades the chart for the images of the last [`install`].
+pub fn install_chart(cluster: &Cluster) -> Result<()> {
+    let operator = format!("podAnnotations.images={}", made_from(cluster)?);
     // A test edits the CRD directly, and an older chart may be installed; without forcing, helm would leave both unchanged.
     let options = ["--wait", "--timeout", "2m", "--force-conflicts"];
     helm(
@@ -105,9 +122,8 @@ pub fn install(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
         &["upgrade", "--install", RELEASE, chart()?.as_str()],
         &[&options[..], &["--set-string", &operator]].concat(),
     )
-    .context("install the chart")?;
-    step.done();
-    Ok(())
+    .context("install the chart")
+    .map(drop)
 }
 
 /// Runs helm in the operator's namespace: `command`, then `options`.
@@ -230,6 +246,23 @@ impl Office {
     pub fn watch(cluster: Cluster) -> Result<Self> {
         let watcher = Watcher::start(&cluster, NAMESPACE, NAME)?;
         Ok(Self { cluster, watcher })
+    }
+
+    /// The PBX that [`ready`] has installed, healthy and as the example describes it, whatever an earlier test has left behind.
+    pub fn attach() -> Result<Self> {
+        let remedy = "tests install nothing: run this one by `cargo xtask test TOPIC [FILTER]`";
+        let cluster = Cluster::attach().context(remedy)?;
+        cluster.repair()?;
+        made_from(&cluster).context(remedy)?;
+        let pristine = cluster.layout().run().join("office.pristine");
+        if std::fs::read_to_string(&pristine).ok() == Some(definitions(&cluster)?) {
+            return Self::deploy(cluster);
+        }
+        cluster.kubectl(&["delete", "pbxclusters", "--all", "--all-namespaces"])?;
+        remove(&cluster)?;
+        let office = Self::deploy(cluster)?;
+        std::fs::write(pristine, definitions(&office.cluster)?).context("note the example")?;
+        Ok(office)
     }
 
     /// Applies the example and waits until it is healthy. Recreates a PBX that a failed test left broken.
@@ -396,6 +429,14 @@ impl Office {
         let first = nodes.first().copied();
         first.context("no node but the active's is on")
     }
+}
+
+/// The specifications of all PBXs, and the example's files.
+fn definitions(cluster: &Cluster) -> Result<String> {
+    let path =
+        format!("jsonpath={{.items[*].spec}}{{.items[?(@.metadata.name=='{CONFIG_MAP}')].data}}");
+    let kinds = "pbxclusters,configmaps";
+    cluster.kubectl(&["get", kinds, "--all-namespaces", "-o", &path])
 }
 
 fn made_from(cluster: &Cluster) -> Result<String> {

@@ -8,13 +8,13 @@ use clap::{Args, Parser, Subcommand};
 use pbx_tests::results::exit_code;
 use pbx_tests::tools::cargo;
 
-mod checks;
 mod citations;
 mod cluster;
 mod demo;
 mod generate;
 mod licences;
 mod samples;
+mod suite;
 mod tidy;
 
 /// The project's own commands.
@@ -32,8 +32,8 @@ enum Command {
     Cluster(cluster::Command),
     /// Show a failover on a real Kubernetes, from nothing (needs root)
     Demo(demo::Arguments),
-    /// Run all tests, those on a local Kubernetes too (needs root)
-    Test,
+    /// Run lints, unit tests, and end-to-end tests on hosts and on a local Kubernetes (needs root)
+    Test(suite::Arguments),
     /// Run everything that needs neither root nor a cluster: format, lints, tidy, licences, unit tests, generated files, chart
     Ci,
     /// Check the rules that neither rustfmt nor clippy knows, and the licences
@@ -68,19 +68,11 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> Result<ExitCode> {
-    let mut tally = checks::Tally::default();
     match command {
         Command::Cluster(command) => cluster::run(command)?,
         Command::Demo(arguments) => demo::run(&arguments)?,
-        Command::Test => {
-            checks::without_cluster(&mut tally);
-            checks::on_cluster(&mut tally);
-            return Ok(tally.close());
-        }
-        Command::Ci => {
-            checks::without_cluster(&mut tally);
-            return Ok(tally.close());
-        }
+        Command::Test(arguments) => return suite::run(&arguments),
+        Command::Ci => return suite::run(&suite::Arguments::ci()),
         Command::Tidy => {
             tidy::check()?;
             licences::check()?;
@@ -91,7 +83,8 @@ fn run(command: Command) -> Result<ExitCode> {
         | Command::Fuzz(_)
         | Command::Bench(_) => {
             let mut bench = cargo();
-            bench.args(["run", "--example", "bench", "--"]);
+            bench.arg("run").args(&suite::WORKSPACE[1..]);
+            bench.args(["--example", "bench", "--"]);
             // Files that the arguments name are relative to the caller's folder.
             bench.current_dir(std::env::current_dir()?);
             return Err(bench.args(std::env::args_os().skip(1)).exec()).context("start cargo");

@@ -250,17 +250,21 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    #[tokio::test]
-    async fn all_are_woken_in_their_order() {
-        let began = Instant::now();
-        let after = async |pause| {
-            sleep(in_ms(pause)).await;
-            began.elapsed()
-        };
-        let (late, early, soon) = tokio::join!(after(60), after(20), after(0));
-        assert!(soon < in_ms(15), "{soon:?}");
-        assert!(early >= in_ms(20) && early < in_ms(55), "{early:?}");
-        assert!(late >= in_ms(60), "{late:?}");
+    mod timing {
+        use super::*;
+
+        #[tokio::test]
+        async fn all_are_woken_in_their_order() {
+            let began = Instant::now();
+            let after = async |pause| {
+                sleep(in_ms(pause)).await;
+                began.elapsed()
+            };
+            let (late, early, soon) = tokio::join!(after(60), after(20), after(0));
+            assert!(soon < in_ms(15), "{soon:?}");
+            assert!(early >= in_ms(20) && early < in_ms(55), "{early:?}");
+            assert!(late >= in_ms(60), "{late:?}");
+        }
     }
 
     #[tokio::test]

@@ -201,6 +201,7 @@ pub struct Lan {
     bridge: String,
     hosts: Vec<Host>,
     cables: Vec<Cable>,
+    _name_lock: File,
 }
 
 impl Lan {
@@ -208,12 +209,14 @@ impl Lan {
     /// `name` (at most 8 bytes) must be the test's own, since links and namespaces carry it.
     pub fn create(name: &str, network: Ipv4Addr, count: u8) -> Result<Self> {
         let bridge = format!("{name}-br");
+        let name_lock = lock_name(name)?;
         sweep(name, count)?;
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         let mut lan = Self {
             bridge,
             hosts: Vec::new(),
             cables: Vec::new(),
+            _name_lock: name_lock,
         };
         ip(&["link", "set", &lan.bridge, "up"])?;
         let [a, b, c, _] = network.octets();
@@ -293,6 +296,16 @@ impl Drop for Lan {
         }
         ip(&["link", "del", &self.bridge]).ok();
     }
+}
+
+/// Waits until no other process uses `name`, whose hosts would otherwise be swept away as left-overs.
+fn lock_name(name: &str) -> Result<File> {
+    let folder = Path::new("/run/lock/pbxha");
+    std::fs::create_dir_all(folder).context("create the folder of locks (as root)")?;
+    let file = File::create(folder.join(name)).context("create a lock")?;
+    rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockExclusive)
+        .with_context(|| format!("lock the name {name}"))?;
+    Ok(file)
 }
 
 /// Removes the processes, namespaces and links that a killed run left under `name`.

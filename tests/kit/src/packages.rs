@@ -82,28 +82,6 @@ pub const MANUAL: PackageSet = PackageSet {
     packages: &["curl", "jq", "nftables", "systemd"],
 };
 
-/// The libraries of Fluentd and of SysAdm's client, which Debian does not package themselves.
-pub const ORIGINALS: PackageSet = PackageSet {
-    purpose: "Fluentd and SysAdm's client",
-    packages: &[
-        "g++",
-        "libqt5websockets5-dev",
-        "libssl-dev",
-        "make",
-        "qt5-qmake",
-        "qtbase5-dev",
-        "ruby-cool.io",
-        "ruby-http-parser.rb",
-        "ruby-msgpack",
-        "ruby-serverengine",
-        "ruby-strptime",
-        "ruby-tzinfo",
-        "ruby-webrick",
-        "ruby-yajl",
-        "socat",
-    ],
-};
-
 /// A browser for WebRTC phones.
 pub const BROWSER: PackageSet = PackageSet {
     purpose: "a phone in a browser",

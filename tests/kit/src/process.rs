@@ -55,12 +55,13 @@ pub fn wait_until(
     timeout: Duration,
     mut condition: impl FnMut() -> Result<bool>,
 ) -> Result<()> {
-    let deadline = Instant::now() + timeout;
+    let began = Instant::now();
     while !condition().with_context(|| format!("wait for {what}"))? {
-        if Instant::now() > deadline {
+        if began.elapsed() > timeout {
             bail!("waited {timeout:?} in vain for {what}");
         }
-        std::thread::sleep(POLL_INTERVAL);
+        // Long waits poll less often, which leaves the processors to other tests and ends a wait 2 % late at most.
+        std::thread::sleep(POLL_INTERVAL.max(began.elapsed() / 50));
     }
     Ok(())
 }

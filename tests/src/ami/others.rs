@@ -35,6 +35,12 @@ pub struct Told {
     pub by_the_hub: String,
 }
 
+/// Downloads the clients in Perl and Java.
+pub fn install() -> Result<()> {
+    clients::debian(PERL.0)?;
+    clients::maven(JAVA.0).map(drop)
+}
+
 /// Runs every client against both Asterisk and the hub.
 pub fn run(stand: &Stand) -> Result<Vec<Told>> {
     stand.run(same::fill)??;

@@ -21,13 +21,11 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{
-    Profile, build_dynamic_programs, build_first_release, build_programs, uses_first_release,
-};
+use crate::images::{Profile, build_first_release, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
-use crate::packages;
 use crate::progress::{output_of, tail};
 use crate::slow_path::SlowPath;
+use crate::{logs, packages, programs};
 
 mod callers;
 mod setup;
@@ -169,9 +167,9 @@ impl BareHosts {
         let programs = match settings.release {
             Release::Present if !settings.clocks_ahead.is_empty() => {
                 packages::ensure(&[packages::FALSE_CLOCKS])?;
-                build_dynamic_programs()?
+                programs::dynamic_folder()?
             }
-            Release::Present => build_programs(settings.profile)?,
+            Release::Present => programs::folder(settings.profile)?,
             Release::First => build_first_release(settings.profile)?,
         };
         let rootfs = asterisk_chroot::rootfs()?;
@@ -339,7 +337,7 @@ impl BareHosts {
                 Ok(service.try_wait()?.is_some())
             })?;
         }
-        self.programs[index] = build_programs(self.settings.profile)?;
+        self.programs[index] = programs::folder(self.settings.profile)?;
         self.start_host(index)
     }
 
@@ -543,6 +541,12 @@ impl Drop for BareHosts {
         if std::thread::panicking() {
             self.show_logs();
         }
+        for index in 0..self.count() {
+            for log in ["sidecar.log", "asterisk.log"] {
+                let name = format!("{}-{}-{log}", self.settings.name, name_of(index));
+                logs::keep(&self.home(index).join(log), &name);
+            }
+        }
         if let Err(error) = self.stop_all() {
             eprintln!(
                 "bare hosts are left in {}: {error:#}",
@@ -572,7 +576,7 @@ fn write(path: &Path, bytes: &[u8]) -> Result<()> {
 
 /// Runs `pbx-sidecar replay` on a flight recording and returns the exit code and output.
 pub fn replay(flight: &Path, arguments: &[&str]) -> Result<(i32, String)> {
-    let programs = build_programs(Profile::Local)?;
+    let programs = programs::folder(Profile::Local)?;
     let output = Command::new(programs.join("pbx-sidecar"))
         .arg("replay")
         .arg(flight)
@@ -589,7 +593,7 @@ pub fn replay(flight: &Path, arguments: &[&str]) -> Result<(i32, String)> {
 
 /// Runs `pbx-sidecar check` on a configuration and returns the exit code and stderr.
 pub fn check_file(text: &str) -> Result<(i32, String)> {
-    let programs = build_programs(Profile::Local)?;
+    let programs = programs::folder(Profile::Local)?;
     let path = std::env::temp_dir().join(format!("pbxha-check-{}.yaml", std::process::id()));
     write(&path, text.as_bytes())?;
     let output = Command::new(programs.join("pbx-sidecar"))

@@ -219,12 +219,15 @@ fn wait_until_usable(cluster: &Cluster) -> Result<()> {
     let mut objects: Vec<&str> = nodes.iter().map(String::as_str).collect();
     objects.push("serviceaccount/default");
     // `kubectl wait --for=create` gives up at once when several are named.
-    let get = || cluster.kubectl(&[&["get"], objects.as_slice()].concat());
+    let mut missing = None;
     let waited = process::wait_until("nodes and service account", USABLE_TIMEOUT, || {
-        Ok(get().is_ok())
+        missing = cluster
+            .kubectl(&[&["get"], objects.as_slice()].concat())
+            .err();
+        Ok(missing.is_none())
     });
     // kubectl's own error names the object that is missing.
-    waited.or_else(|late| get().map(drop).context(late))?;
+    waited.with_context(|| missing.map(|error| error.to_string()).unwrap_or_default())?;
     objects.pop();
     cluster
         .kubectl(

@@ -169,6 +169,7 @@ impl Cluster {
 
     /// Silently drops all traffic from a node and its pods to the API server.
     pub fn cut_api(&self, node: NodeId) -> Result<()> {
+        write(&self.api_outage_mark(), "")?;
         node::cut_api(self.known(node)?)
     }
 
@@ -185,6 +186,7 @@ impl Cluster {
 
     /// Kills the API server.
     pub fn stop_apiserver(&self) -> Result<()> {
+        write(&self.api_outage_mark(), "")?;
         process::kill(&self.layout.log(), control_plane::API_SERVER)
     }
 
@@ -202,6 +204,30 @@ impl Cluster {
             self.kubectl(&["get", "--raw=/readyz"]).is_ok()
         })?;
         control_plane::start_controllers(&self.layout, &self.kube)
+    }
+
+    /// Undoes every fault: all nodes are on, connected and schedulable, and reach the API server.
+    pub fn repair(&self) -> Result<()> {
+        self.start_apiserver()?;
+        let had_outage = fs::remove_file(self.api_outage_mark()).is_ok();
+        for &node in &self.nodes {
+            match self.node_state(node) {
+                NodeState::Off => self.start(node)?,
+                NodeState::Cut => self.heal(node)?,
+                NodeState::On => {}
+            }
+            self.heal_api(node)?;
+            // After an outage kube-proxy's watches back off, and it misses the next move for seconds.
+            if had_outage {
+                node::restart_proxy(&self.layout, node, &self.kube)?;
+            }
+        }
+        self.kubectl(&["uncordon", "--selector=kubernetes.io/hostname"])
+            .map(drop)
+    }
+
+    fn api_outage_mark(&self) -> PathBuf {
+        self.layout.run().join("api-outage")
     }
 
     /// Runs `work` beside a second API server, with the kubectl option that selects that server.

@@ -63,17 +63,23 @@ pub(super) fn start_runtime(layout: &Layout, node: NodeId, others: &[NodeId]) ->
 
 /// Starts the node's kubelet and kube-proxy.
 pub(super) fn start_agents(layout: &Layout, node: NodeId, kube: &Path) -> Result<()> {
-    let folder = layout.log();
     process::start(
-        &folder,
+        &layout.log(),
         &format!("kubelet-{node}"),
         &inside(node, kubelet(layout, node, kube)),
     )?;
-    process::start(
-        &folder,
-        &format!("proxy-{node}"),
-        &inside(node, proxy(layout, node, kube)),
-    )
+    start_proxy(layout, node, kube)
+}
+
+/// Replaces the node's kube-proxy. Its rules stay in place meanwhile.
+pub(super) fn restart_proxy(layout: &Layout, node: NodeId, kube: &Path) -> Result<()> {
+    process::kill(&layout.log(), &format!("proxy-{node}"))?;
+    start_proxy(layout, node, kube)
+}
+
+fn start_proxy(layout: &Layout, node: NodeId, kube: &Path) -> Result<()> {
+    let command = inside(node, proxy(layout, node, kube));
+    process::start(&layout.log(), &format!("proxy-{node}"), &command)
 }
 
 /// Powers the node off. The link is cut first, so no packet escapes; all its processes are dead on return.

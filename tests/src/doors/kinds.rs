@@ -2,6 +2,8 @@
 
 use anyhow::{Context, Result};
 
+use crate::images::Profile;
+use crate::programs;
 use crate::tools::cargo;
 
 /// A test, and the clients that it takes through a failover.
@@ -54,6 +56,7 @@ pub fn measure() -> Result<Worked> {
         "--",
         "--test-threads=1",
     ]);
+    command.env(programs::VARIABLE, programs::folder(Profile::Local)?);
     let names = TESTS.iter().map(|through| through.test);
     let output = command
         .args(names)

@@ -15,8 +15,8 @@ mod layer;
 mod project;
 
 pub use project::{
-    FIRST_RELEASE, Profile, ProjectImages, build_ami_hub, build_dynamic_programs,
-    build_first_release, build_programs, build_project_images, sources, use_first_release,
+    FIRST_RELEASE, Profile, ProjectImages, build_dynamic_programs, build_first_release,
+    build_programs, build_project_images, images_of, sources, use_first_release,
     uses_first_release,
 };
 

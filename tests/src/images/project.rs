@@ -96,19 +96,14 @@ pub fn sources() -> Result<PathBuf> {
 /// Compiles operator, sidecar and guard and makes their images and that of Asterisk, the archives
 /// below `target/images`. Quick when nothing changed.
 pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
-    let target = target_folder()?;
     thread::scope(|scope| {
         // Mostly waiting for the network, while the compiler uses the cores.
         let asterisk = scope.spawn(asterisk_chroot::image);
-        let (operator, sidecar) = build_own_images(profile, &target)?;
-        let asterisk = asterisk
+        let programs = build_programs(profile)?;
+        asterisk
             .join()
             .map_err(|_| anyhow!("making the Asterisk image panicked"))??;
-        Ok(ProjectImages {
-            operator,
-            sidecar,
-            asterisk,
-        })
+        images_of(&programs)
     })
 }
 
@@ -127,7 +122,11 @@ pub fn build_dynamic_programs() -> Result<PathBuf> {
     let step = Step::begin("Sidecar and guard: compiling (dev)", "a minute");
     // With the examples, Cargo reuses the dependencies that it compiled for the tests.
     let build = ["build", "--workspace", "--bins", "--examples"];
-    step.run(cargo().args(build), &crate::tools::log_path("dynamic")?)?;
+    let features = ["--features", "pbx-tests/e2e"];
+    step.run(
+        cargo().args(build).args(features),
+        &crate::tools::log_path("dynamic")?,
+    )?;
     step.done();
     Ok(target_folder()?.join("debug"))
 }
@@ -160,23 +159,18 @@ pub fn build_first_release(profile: Profile) -> Result<PathBuf> {
     Ok(folder.join(TARGET).join(profile.name()))
 }
 
-/// Compiles the programs, and returns the stand-alone AMI hub.
-pub fn build_ami_hub(profile: Profile) -> Result<PathBuf> {
-    Ok(build_programs(profile)?.join("pbx-ami"))
-}
-
-/// Builds the operator and sidecar images.
-fn build_own_images(profile: Profile, target: &Path) -> Result<(Image, Image)> {
-    let programs = build_programs(profile)?;
-    let archives = target.join("images");
+/// Like `build_project_images`, of programs that are compiled already.
+pub fn images_of(programs: &Path) -> Result<ProjectImages> {
+    let archives = target_folder()?.join("images");
     std::fs::create_dir_all(&archives).with_context(|| format!("create {}", archives.display()))?;
-    let operator = small_image("operator", &programs, &["pbx-operator"]);
-    let mut sidecar = small_image("sidecar", &programs, &["pbx-sidecar", "pbx-guard"]);
+    let operator = small_image("operator", programs, &["pbx-operator"]);
+    let mut sidecar = small_image("sidecar", programs, &["pbx-sidecar", "pbx-guard"]);
     sidecar.files.extend(nft_files()?);
-    Ok((
-        build_image(&operator, &archives.join("operator.tar"))?,
-        build_image(&sidecar, &archives.join("sidecar.tar"))?,
-    ))
+    Ok(ProjectImages {
+        operator: build_image(&operator, &archives.join("operator.tar"))?,
+        sidecar: build_image(&sidecar, &archives.join("sidecar.tar"))?,
+        asterisk: asterisk_chroot::image()?,
+    })
 }
 
 /// An image of static programs in /usr/bin, started by the first, as an unprivileged user.

@@ -1,15 +1,14 @@
-//! The shared fixture of the cluster tests: a healthy PBX, created on first use.
+//! The fixture of the tests on Kubernetes: the PBX that `cargo xtask test` has installed.
 
 use std::sync::OnceLock;
 
-use pbx_tests::office::{Office, ready};
+use pbx_tests::office::Office;
 
-/// The shared PBX, once it is healthy. Run these tests with `--test-threads=1`: there is only one, and each test breaks it.
+/// The PBX, once it is healthy. There is only one, and most tests break it: they run one at a time, each in a process of its own,
+/// whose first call undoes what the test before has left.
 pub fn office() -> &'static Office {
     static OFFICE: OnceLock<Office> = OnceLock::new();
-    let office = OFFICE.get_or_init(|| ready().expect("the telephone system can be made"));
-    office
-        .wait_whole()
-        .expect("the test before has left a whole system");
+    let office = OFFICE.get_or_init(|| Office::attach().unwrap());
+    office.wait_whole().unwrap();
     office
 }

@@ -19,6 +19,7 @@ const DECIDED: Duration = Duration::from_secs(8);
 const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
 /// Any sound will do.
 const MUSIC: &str = "[default]\nmode=files\ndirectory=/usr/share/asterisk/sounds/en\n";
+const SESSION_TIMERS: &str = "timers=always\ntimers_sess_expires=90\n";
 const PHONES: [&str; 3] = ["100", "101", "102"];
 
 /// Three hosts and three phones.
@@ -256,7 +257,7 @@ fn keys_told_by_sip_in_a_call_that_was_taken_over_reach_the_other_phone() {
     stage.wait_known(1);
     let active = stage.hosts.actives()[0];
     stage.hosts.kill_asterisk(active).unwrap();
-    call.wait_moved(AT_ONCE).unwrap();
+    call.wait_moved(DECIDED).unwrap();
     // A key that is pressed before the other phone is back reaches nobody.
     stage.hosts.wait_recovered(active, 1).unwrap();
     let mark = bob.mark().unwrap();
@@ -285,41 +286,6 @@ fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
     false
 }
 
-/// Its long wait also serves to see the end of the 20 seconds in which the fence holds back 481.
-#[test]
-fn session_timers_go_on_whichever_side_refreshes() {
-    const REFRESH: Duration = Duration::from_secs(40);
-    /// Beyond three refreshes, and beyond two lists of Asterisk's channels.
-    const LONG: Duration = Duration::from_secs(150);
-    let timers = "timers=always\ntimers_sess_expires=90\n";
-    let stage = Stage::start("timers", timers);
-    let [_, bob, _] = &stage.phones;
-    let place = stage.hosts.host(stage.hosts.count() + PHONES.len());
-    let mut call = Call::begin_timed(&place.path(), place.address, PBX, "101").unwrap();
-    bob.wait_hears(true).unwrap();
-    stage.wait_known(1);
-    stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
-    call.wait_moved(DECIDED).unwrap();
-    bob.wait_hears(true).unwrap();
-    let replacing = |number| gets_481(place, number, &call.replaces());
-    assert!(!replacing(1), "Asterisk's 481 is held back at first");
-    let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
-    while begun_at.elapsed() < LONG {
-        thread::sleep(REFRESH.min(LONG.saturating_sub(begun_at.elapsed())));
-        call.refresh().unwrap();
-    }
-    let asked =
-        bob.times_said("\nINVITE ", mark).unwrap() + bob.times_said("\nUPDATE ", mark).unwrap();
-    assert!(asked >= 3, "bob's session was refreshed {asked} times");
-    assert!(replacing(2), "Asterisk does not know the old dialog");
-    assert!(bob.hears().unwrap());
-    bob.ask("hold").unwrap();
-    bob.ask("resume").unwrap();
-    bob.wait_hears(true).unwrap();
-    call.hang_up().unwrap();
-    bob.wait_calls(0).unwrap();
-}
-
 #[test]
 fn a_second_death_soon_after_the_first_leaves_no_phone_in_silence() {
     let stage = Stage::start("twice", "");
@@ -330,7 +296,7 @@ fn a_second_death_soon_after_the_first_leaves_no_phone_in_silence() {
         stage.wait_known(1);
         stage.hosts.kill_asterisk(active).unwrap();
         let killed_at = Instant::now();
-        let heir = wait_for_other(&stage.hosts, active, AT_ONCE).unwrap();
+        let heir = wait_for_other(&stage.hosts, active, DECIDED).unwrap();
         thread::sleep(wait.saturating_sub(killed_at.elapsed()));
         stage.hosts.kill_asterisk(heir).unwrap();
         thread::sleep(AT_ONCE);
@@ -434,4 +400,58 @@ fn a_restart_of_the_sidecar_leaves_a_call_that_was_taken_over_whole() {
     stage.fail_over(1);
     wait_talk([alice, bob]);
     stage.end(bob, alice);
+}
+
+mod slow {
+    use super::*;
+
+    /// Its long wait also serves to see the end of the 20 seconds in which the fence holds back 481.
+    #[test]
+    fn session_timers_go_on_whichever_side_refreshes() {
+        const REFRESH: Duration = Duration::from_secs(40);
+        /// Beyond three refreshes, and beyond two lists of Asterisk's channels.
+        const LONG: Duration = Duration::from_secs(150);
+        let stage = Stage::start("timers", SESSION_TIMERS);
+        let [_, bob, _] = &stage.phones;
+        let place = stage.hosts.host(stage.hosts.count() + PHONES.len());
+        let mut call = Call::begin_timed(&place.path(), place.address, PBX, "101").unwrap();
+        bob.wait_hears(true).unwrap();
+        stage.wait_known(1);
+        stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
+        call.wait_moved(DECIDED).unwrap();
+        bob.wait_hears(true).unwrap();
+        let replacing = |number| gets_481(place, number, &call.replaces());
+        assert!(!replacing(1), "Asterisk's 481 is held back at first");
+        let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
+        while begun_at.elapsed() < LONG {
+            thread::sleep(REFRESH.min(LONG.saturating_sub(begun_at.elapsed())));
+            call.refresh().unwrap();
+        }
+        let asked =
+            bob.times_said("\nINVITE ", mark).unwrap() + bob.times_said("\nUPDATE ", mark).unwrap();
+        assert!(asked >= 3, "bob's session was refreshed {asked} times");
+        assert!(replacing(2), "Asterisk does not know the old dialog");
+        assert!(bob.hears().unwrap());
+        bob.ask("hold").unwrap();
+        bob.ask("resume").unwrap();
+        bob.wait_hears(true).unwrap();
+        call.hang_up().unwrap();
+        bob.wait_calls(0).unwrap();
+    }
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_call_with_a_session_timer_is_recovered_within_a_second() {
+        let stage = Stage::start("timed", SESSION_TIMERS);
+        let [_, bob, _] = &stage.phones;
+        let place = stage.hosts.host(stage.hosts.count() + PHONES.len());
+        let mut call = Call::begin_timed(&place.path(), place.address, PBX, "101").unwrap();
+        bob.wait_hears(true).unwrap();
+        stage.wait_known(1);
+        stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
+        call.wait_moved(AT_ONCE).unwrap();
+    }
 }

@@ -11,6 +11,8 @@ use pbx_tests::phone::Phone;
 use pbx_tests::softphone::Softphone;
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
 /// From the promotion until a phone knows that its call is over.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -47,7 +49,7 @@ fn hosts(name: &str, recover: bool) -> BareHosts {
 fn wait_calls(hosts: &BareHosts, count: u32) {
     let legs = format!("pbxha_call_legs {}", 2 * count);
     let calls = format!("pbxha_calls {count}");
-    hosts.wait_metrics(&[&legs, &calls], AT_ONCE).unwrap();
+    hosts.wait_metrics(&[&legs, &calls], SOON).unwrap();
 }
 
 fn begin(hosts: &BareHosts) -> Call {
@@ -55,88 +57,6 @@ fn begin(hosts: &BareHosts) -> Call {
     let call = Call::begin_talk(&caller.path(), caller.address, PBX, "500").unwrap();
     wait_calls(hosts, 1);
     call
-}
-
-/// Kills the active's Asterisk, and checks that both phones get a BYE; returns the new active.
-fn lose(hosts: &BareHosts, active: usize, call: Call, phone: &Phone) -> usize {
-    let ended = phone.ended();
-    hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
-    let promoted_at = Instant::now();
-    let said = call.wait_ended(AT_ONCE).unwrap();
-    wait_until("the callee to be told", AT_ONCE, || {
-        Ok(phone.ended() > ended)
-    })
-    .unwrap();
-    let took = promoted_at.elapsed();
-    println!("promoted → both phones know that their call is over: {took:?}");
-    assert!(took < AT_ONCE, "took {took:?}");
-    assert!(said.contains("\r\nReason: Q.850;cause=41;"), "{said}");
-    heir
-}
-
-#[test]
-fn phones_of_a_dead_asterisk_are_told_at_once_that_their_call_is_over() {
-    let hosts = hosts("calls", false);
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let place = hosts.host(hosts.count());
-    let phone = Phone::start(&place.path(), place.address, "100").unwrap();
-    phone.register(PBX, 600).unwrap();
-
-    begin(&hosts).hang_up().unwrap();
-    wait_calls(&hosts, 0);
-
-    let call = begin(&hosts);
-    let heir = lose(&hosts, active, call, &phone);
-    wait_calls(&hosts, 0);
-    let metrics = hosts.metrics(heir).unwrap();
-    for line in [
-        "pbxha_calls_lost_total 1\n",
-        "pbxha_calls_ended_legs_total{reason=\"Answered\"} 2\n",
-    ] {
-        assert!(metrics.contains(line), "{line} is missing in {metrics}");
-    }
-    let history = hosts.report(heir).unwrap().ledger.history();
-    let counted = (history[0].calls_before, history[0].calls_lost);
-    assert_eq!(counted, (Some(1), Some(1)));
-
-    // A sidecar that has been restarted knows the call from its peers.
-    hosts.wait_whole(PATIENCE).unwrap();
-    let call = begin(&hosts);
-    hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
-    wait_until("the sidecar to be back", AT_ONCE, || {
-        Ok(hosts.actives() == [heir])
-    })
-    .unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    wait_calls(&hosts, 1);
-    lose(&hosts, heir, call, &phone);
-}
-
-#[test]
-fn an_answered_call_goes_on_through_the_next_active_and_the_one_after_it() {
-    let hosts = hosts("recovery", true);
-    let mut active = hosts.wait_whole(PATIENCE).unwrap();
-    let place = hosts.host(hosts.count());
-    let phone = Phone::start(&place.path(), place.address, "100").unwrap();
-    phone.register(PBX, 600).unwrap();
-
-    let mut call = begin(&hosts);
-    let killed = |active| hosts.kill_asterisk(active).unwrap();
-    let asked = |active| hosts.ask_for(active, "any Immediate").unwrap();
-    for end in [&killed as &dyn Fn(usize), &killed, &asked] {
-        active = move_on(&hosts, active, end, &mut call, &phone);
-    }
-    call.hang_up().unwrap();
-    wait_until("the callee to be told", AT_ONCE, || Ok(phone.ended() == 1)).unwrap();
-    wait_calls(&hosts, 0);
-
-    hosts.wait_whole(PATIENCE).unwrap();
-    let mut call = begin(&hosts);
-    move_on(&hosts, active, &killed, &mut call, &phone);
-    phone.hang_up().unwrap();
-    call.wait_ended(AT_ONCE).unwrap();
-    wait_calls(&hosts, 0);
 }
 
 /// One softphone rings another, and the active's Asterisk dies. Returns the caller and the callee, whose first ringing was cancelled.
@@ -197,12 +117,12 @@ fn a_lamp_is_right_at_once_after_a_failover() {
     call.hang_up().unwrap();
 
     let wait_lamp = |state: &str| {
-        wait_until(state, AT_ONCE, || Ok(phone.was_told(state))).unwrap();
+        wait_until(state, SOON, || Ok(phone.was_told(state))).unwrap();
     };
     phone.subscribe(PBX, "700").unwrap();
     wait_lamp("<state>confirmed</state>");
     hosts
-        .wait_metrics(&["pbxha_subscriptions 1"], AT_ONCE)
+        .wait_metrics(&["pbxha_subscriptions 1"], SOON)
         .unwrap();
     // The value of the lamp is on every host within two seconds.
     std::thread::sleep(SAVED);
@@ -213,35 +133,121 @@ fn a_lamp_is_right_at_once_after_a_failover() {
     wait_lamp("<state>confirmed</state>");
 }
 
-/// The role leaves the active, and the call goes on; returns the heir.
-fn move_on(
-    hosts: &BareHosts,
-    active: usize,
-    end: &dyn Fn(usize),
-    call: &mut Call,
-    phone: &Phone,
-) -> usize {
-    hosts.wait_whole(PATIENCE).unwrap();
-    let pauses = || [call.take_pause(), phone.take_pause()];
-    wait_until("both to hear each other", AT_ONCE, || {
-        Ok(pauses().iter().all(Option::is_some))
-    })
-    .unwrap();
-    end(active);
-    let ended_at = Instant::now();
-    call.wait_moved(AT_ONCE).unwrap();
-    println!("the caller's call goes on after {:?}", ended_at.elapsed());
-    std::thread::sleep(HEARD);
-    for pause in [call.take_pause(), phone.take_pause()] {
-        println!("heard nothing for {pause:?}");
-        assert!(pause.unwrap() < HEARD, "{pause:?}");
+mod timing {
+    use super::*;
+
+    /// Kills the active's Asterisk, and checks that both phones get a BYE; returns the new active.
+    fn lose(hosts: &BareHosts, active: usize, call: Call, phone: &Phone) -> usize {
+        let ended = phone.ended();
+        hosts.kill_asterisk(active).unwrap();
+        let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
+        let promoted_at = Instant::now();
+        let said = call.wait_ended(AT_ONCE).unwrap();
+        wait_until("the callee to be told", AT_ONCE, || {
+            Ok(phone.ended() > ended)
+        })
+        .unwrap();
+        let took = promoted_at.elapsed();
+        println!("promoted → both phones know that their call is over: {took:?}");
+        assert!(took < AT_ONCE, "took {took:?}");
+        assert!(said.contains("\r\nReason: Q.850;cause=41;"), "{said}");
+        heir
     }
-    let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
-    wait_until("the call to be counted", AT_ONCE, || {
-        let history = hosts.report(heir)?.ledger.history();
-        let counted = (history[0].calls_before, history[0].calls_recovered);
-        Ok(counted == (Some(1), Some(1)))
-    })
-    .unwrap();
-    heir
+
+    #[test]
+    fn phones_of_a_dead_asterisk_are_told_at_once_that_their_call_is_over() {
+        let hosts = hosts("calls", false);
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let place = hosts.host(hosts.count());
+        let phone = Phone::start(&place.path(), place.address, "100").unwrap();
+        phone.register(PBX, 600).unwrap();
+
+        begin(&hosts).hang_up().unwrap();
+        wait_calls(&hosts, 0);
+
+        let call = begin(&hosts);
+        let heir = lose(&hosts, active, call, &phone);
+        wait_calls(&hosts, 0);
+        let metrics = hosts.metrics(heir).unwrap();
+        for line in [
+            "pbxha_calls_lost_total 1\n",
+            "pbxha_calls_ended_legs_total{reason=\"Answered\"} 2\n",
+        ] {
+            assert!(metrics.contains(line), "{line} is missing in {metrics}");
+        }
+        let history = hosts.report(heir).unwrap().ledger.history();
+        let counted = (history[0].calls_before, history[0].calls_lost);
+        assert_eq!(counted, (Some(1), Some(1)));
+
+        // A sidecar that has been restarted knows the call from its peers.
+        hosts.wait_whole(PATIENCE).unwrap();
+        let call = begin(&hosts);
+        hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
+        wait_until("the sidecar to be back", AT_ONCE, || {
+            Ok(hosts.actives() == [heir])
+        })
+        .unwrap();
+        hosts.wait_whole(PATIENCE).unwrap();
+        wait_calls(&hosts, 1);
+        lose(&hosts, heir, call, &phone);
+    }
+
+    /// The role leaves the active, and the call goes on; returns the heir.
+    fn move_on(
+        hosts: &BareHosts,
+        active: usize,
+        end: &dyn Fn(usize),
+        call: &mut Call,
+        phone: &Phone,
+    ) -> usize {
+        hosts.wait_whole(PATIENCE).unwrap();
+        let pauses = || [call.take_pause(), phone.take_pause()];
+        wait_until("both to hear each other", AT_ONCE, || {
+            Ok(pauses().iter().all(Option::is_some))
+        })
+        .unwrap();
+        end(active);
+        let ended_at = Instant::now();
+        call.wait_moved(AT_ONCE).unwrap();
+        println!("the caller's call goes on after {:?}", ended_at.elapsed());
+        std::thread::sleep(HEARD);
+        for pause in [call.take_pause(), phone.take_pause()] {
+            println!("heard nothing for {pause:?}");
+            assert!(pause.unwrap() < HEARD, "{pause:?}");
+        }
+        let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
+        wait_until("the call to be counted", AT_ONCE, || {
+            let history = hosts.report(heir)?.ledger.history();
+            let counted = (history[0].calls_before, history[0].calls_recovered);
+            Ok(counted == (Some(1), Some(1)))
+        })
+        .unwrap();
+        heir
+    }
+
+    #[test]
+    fn an_answered_call_goes_on_through_the_next_active_and_the_one_after_it() {
+        let hosts = hosts("recovery", true);
+        let mut active = hosts.wait_whole(PATIENCE).unwrap();
+        let place = hosts.host(hosts.count());
+        let phone = Phone::start(&place.path(), place.address, "100").unwrap();
+        phone.register(PBX, 600).unwrap();
+
+        let mut call = begin(&hosts);
+        let killed = |active| hosts.kill_asterisk(active).unwrap();
+        let asked = |active| hosts.ask_for(active, "any Immediate").unwrap();
+        for end in [&killed as &dyn Fn(usize), &killed, &asked] {
+            active = move_on(&hosts, active, end, &mut call, &phone);
+        }
+        call.hang_up().unwrap();
+        wait_until("the callee to be told", AT_ONCE, || Ok(phone.ended() == 1)).unwrap();
+        wait_calls(&hosts, 0);
+
+        hosts.wait_whole(PATIENCE).unwrap();
+        let mut call = begin(&hosts);
+        move_on(&hosts, active, &killed, &mut call, &phone);
+        phone.hang_up().unwrap();
+        call.wait_ended(AT_ONCE).unwrap();
+        wait_calls(&hosts, 0);
+    }
 }

@@ -15,8 +15,9 @@ use pbx_tests::failover::probe::{AskSettings, Asking};
 use pbx_tests::failover::reach_all;
 use pbx_tests::netns::Host;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
-const AT_ONCE: Duration = Duration::from_secs(1);
 const CALLS: u16 = 6;
 
 fn start(name: &str, strategy: SwitchoverStrategy) -> BareHosts {
@@ -80,7 +81,7 @@ fn move_all<'a>(
     .unwrap();
     println!("{cause}: nothing was heard for {:?}", moved.pauses);
     assert_eq!(moved.talks.len(), count as usize, "{cause}");
-    let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
+    let heir = wait_for_other(hosts, active, SOON).unwrap();
     wait_until("the calls to be counted", PATIENCE, || {
         let history = hosts.report(heir)?.ledger.history();
         let counts = (history[0].calls_before, history[0].calls_recovered);
@@ -99,7 +100,7 @@ fn each_planned_move_takes_the_calls_along() {
 
     talks = move_all(&hosts, talks, Cause::Switchover, |active| {
         hosts.ask_for(active, "any").unwrap();
-        wait_until("the move to be told", AT_ONCE, || {
+        wait_until("the move to be told", SOON, || {
             let told = hosts.report(active)?.switchover;
             Ok(told.is_some_and(|told| {
                 told.state == SwitchoverState::Done
@@ -121,29 +122,6 @@ fn each_planned_move_takes_the_calls_along() {
     wait_known(&hosts, 0);
 }
 
-/// Asterisk names a channel by the second and a counter, so both Asterisks come to the same names here.
-#[test]
-fn calls_that_began_in_the_second_of_the_move_go_on() {
-    let hosts = start("plYoung", SwitchoverStrategy::Move);
-    hosts.wait_whole(PATIENCE).unwrap();
-    let people = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
-    let passed = UNIX_EPOCH.elapsed().unwrap().subsec_millis();
-    std::thread::sleep(Duration::from_millis((1000 - passed).into()));
-    let talks = move_all(
-        &hosts,
-        people.begin().unwrap(),
-        Cause::Switchover,
-        |active| {
-            hosts.ask_for(active, "any").unwrap();
-        },
-    );
-    let channels = hosts
-        .console(hosts.actives()[0], "core show channels concise")
-        .unwrap();
-    let ids: BTreeSet<_> = channels.lines().map(|row| row.rsplit('!').next()).collect();
-    assert_eq!(ids.len(), 2 * talks.len(), "{channels}");
-}
-
 /// Without calls: a thousand probes a second would delay the phones.
 #[test]
 fn two_never_answer_while_the_role_moves() {
@@ -157,4 +135,31 @@ fn two_never_answer_while_the_role_moves() {
     })
     .unwrap();
     assert_eq!(asking.finish().unwrap().by_two(), 0);
+}
+
+mod timing {
+    use super::*;
+
+    /// Asterisk names a channel by the second and a counter, so both Asterisks come to the same names here.
+    #[test]
+    fn calls_that_began_in_the_second_of_the_move_go_on() {
+        let hosts = start("plYoung", SwitchoverStrategy::Move);
+        hosts.wait_whole(PATIENCE).unwrap();
+        let people = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
+        let passed = UNIX_EPOCH.elapsed().unwrap().subsec_millis();
+        std::thread::sleep(Duration::from_millis((1000 - passed).into()));
+        let talks = move_all(
+            &hosts,
+            people.begin().unwrap(),
+            Cause::Switchover,
+            |active| {
+                hosts.ask_for(active, "any").unwrap();
+            },
+        );
+        let channels = hosts
+            .console(hosts.actives()[0], "core show channels concise")
+            .unwrap();
+        let ids: BTreeSet<_> = channels.lines().map(|row| row.rsplit('!').next()).collect();
+        assert_eq!(ids.len(), 2 * talks.len(), "{channels}");
+    }
 }

@@ -14,6 +14,8 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::spool::{differing, leave_messages, record, spool};
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_mins(1);
 
 fn keys(hosts: &BareHosts, index: usize) -> usize {
@@ -168,88 +170,90 @@ fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {
     );
 }
 
-#[test]
-#[ignore = "compiles the sidecar a second time, for a preloaded clock"]
-fn with_clocks_an_hour_apart_all_data_outlives_each_active() {
-    const HOUR: i32 = 3600;
-    const EXPIRY: u32 = 600;
-    let clocks_ahead = vec![0, HOUR, -HOUR];
-    let dialplan = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\n\
-                    exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
-    let hosts = BareHosts::start_with(BareSettings {
-        clients: 2,
-        clocks_ahead: clocks_ahead.clone(),
-        files: vec![
-            ("extensions.conf".into(), dialplan.into()),
-            ("voicemail.conf".into(), MAILBOX.into()),
-            ("modules.conf".into(), ONE_VOICEMAIL.into()),
-            ("phones.conf".into(), phone_section("100", "")),
-        ],
-        ..BareSettings::plain("clocks", 3)
-    })
-    .unwrap();
-    let mut active = hosts.wait_whole(PATIENCE).unwrap();
-    let (phone, mut files) = (hosts.phone().unwrap(), Vec::new());
-    for round in 0..3 {
-        phone.register(hosts.sip(active), EXPIRY).unwrap();
-        let ends_at = UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(EXPIRY);
-        hosts
-            .console(active, &format!("database put N {round} x"))
-            .unwrap();
-        hosts
-            .leave_message(active, &format!("msg000{round}.txt"))
-            .unwrap();
-        files.extend(record(&spool(&hosts, active), round..round + 1).unwrap());
-        let heir = (active + 1) % 3;
-        wait_until("the copies", Duration::from_secs(5), || {
-            let missing = differing(&spool(&hosts, active), &spool(&hosts, heir), &files);
-            let messages = hosts.new_messages(heir)?.parse()?;
-            Ok((missing, keys(&hosts, heir), messages) == (0, round + 1, round + 1))
-        })
-        .unwrap();
-        hosts.ask_for(active, &format!("pbx-{heir}")).unwrap();
-        active = wait_for_other(&hosts, active, PATIENCE).unwrap();
-        assert_eq!(active, heir);
-        hosts.dial(heir, "500").unwrap();
-        // The registration ends at the same moment, told by the heir's own clock.
-        let shown = hosts.console(heir, "database show registrar").unwrap();
-        let (_, after) = shown.split_once("\"expiration_time\":\"").unwrap();
-        let told: i64 = after.split('"').next().unwrap().parse().unwrap();
-        let error = told - i64::from(clocks_ahead[heir]) - ends_at.cast_signed();
-        assert!(error.abs() <= 3, "the expiry is wrong by {error} s");
-        hosts.wait_whole(PATIENCE).unwrap();
-    }
-    for index in 0..3 {
-        let spool = spool(&hosts, index);
-        assert!(!spool.join("monitor/pbx-ha-kept").exists());
-        assert!(!spool.join("voicemail/pbx-ha-kept").exists());
-    }
-}
+mod extended {
+    use super::*;
 
-#[test]
-#[ignore = "writes a million files, which takes minutes"]
-fn a_million_small_files_are_reported_cost_bounded_memory_and_hold_up_no_other_data() {
-    let hosts = BareHosts::start_with(settings("million")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let (source, standby) = (spool(&hosts, active), usize::from(active == 0));
-    let wait_copied = |names: &[String]| {
-        wait_until("the copy", PATIENCE, || {
-            Ok(differing(&source, &spool(&hosts, standby), names) == 0)
+    #[test]
+    fn with_clocks_an_hour_apart_all_data_outlives_each_active() {
+        const HOUR: i32 = 3600;
+        const EXPIRY: u32 = 600;
+        let clocks_ahead = vec![0, HOUR, -HOUR];
+        let dialplan = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\n\
+                        exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
+        let hosts = BareHosts::start_with(BareSettings {
+            clients: 2,
+            clocks_ahead: clocks_ahead.clone(),
+            files: vec![
+                ("extensions.conf".into(), dialplan.into()),
+                ("voicemail.conf".into(), MAILBOX.into()),
+                ("modules.conf".into(), ONE_VOICEMAIL.into()),
+                ("phones.conf".into(), phone_section("100", "")),
+            ],
+            ..BareSettings::plain("clocks", 3)
         })
         .unwrap();
-    };
-    let early = record(&source, 0..1).unwrap();
-    wait_copied(&early);
-    let folder = source.join("dictate");
-    for number in 0..1_000_000 {
-        fs::write(folder.join(number.to_string()), "").unwrap();
+        let mut active = hosts.wait_whole(PATIENCE).unwrap();
+        let (phone, mut files) = (hosts.phone().unwrap(), Vec::new());
+        for round in 0..3 {
+            phone.register(hosts.sip(active), EXPIRY).unwrap();
+            let ends_at = UNIX_EPOCH.elapsed().unwrap().as_secs() + u64::from(EXPIRY);
+            hosts
+                .console(active, &format!("database put N {round} x"))
+                .unwrap();
+            hosts
+                .leave_message(active, &format!("msg000{round}.txt"))
+                .unwrap();
+            files.extend(record(&spool(&hosts, active), round..round + 1).unwrap());
+            let heir = (active + 1) % 3;
+            wait_until("the copies", SOON, || {
+                let missing = differing(&spool(&hosts, active), &spool(&hosts, heir), &files);
+                let messages = hosts.new_messages(heir)?.parse()?;
+                Ok((missing, keys(&hosts, heir), messages) == (0, round + 1, round + 1))
+            })
+            .unwrap();
+            hosts.ask_for(active, &format!("pbx-{heir}")).unwrap();
+            active = wait_for_other(&hosts, active, PATIENCE).unwrap();
+            assert_eq!(active, heir);
+            hosts.dial(heir, "500").unwrap();
+            // The registration ends at the same moment, told by the heir's own clock.
+            let shown = hosts.console(heir, "database show registrar").unwrap();
+            let (_, after) = shown.split_once("\"expiration_time\":\"").unwrap();
+            let told: i64 = after.split('"').next().unwrap().parse().unwrap();
+            let error = told - i64::from(clocks_ahead[heir]) - ends_at.cast_signed();
+            assert!(error.abs() <= 3, "the expiry is wrong by {error} s");
+            hosts.wait_whole(PATIENCE).unwrap();
+        }
+        for index in 0..3 {
+            let spool = spool(&hosts, index);
+            assert!(!spool.join("monitor/pbx-ha-kept").exists());
+            assert!(!spool.join("voicemail/pbx-ha-kept").exists());
+        }
     }
-    wait_copied(&leave_messages(&source, 0..1).unwrap());
-    wait_copied(&early);
-    let log = fs::read_to_string(hosts.folder(active).join("sidecar.log")).unwrap();
-    assert!(log.contains("dictate has more than 200000 files"));
-    let peak = hosts.sidecar(active).unwrap().memory_kib("VmHWM").unwrap();
-    println!("the active's sidecar took {peak} KiB at most");
-    assert!(peak < 100_000.0);
-    assert_eq!(hosts.actives(), [active]);
+
+    #[test]
+    fn a_million_small_files_are_reported_cost_bounded_memory_and_hold_up_no_other_data() {
+        let hosts = BareHosts::start_with(settings("million")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let (source, standby) = (spool(&hosts, active), usize::from(active == 0));
+        let wait_copied = |names: &[String]| {
+            wait_until("the copy", PATIENCE, || {
+                Ok(differing(&source, &spool(&hosts, standby), names) == 0)
+            })
+            .unwrap();
+        };
+        let early = record(&source, 0..1).unwrap();
+        wait_copied(&early);
+        let folder = source.join("dictate");
+        for number in 0..1_000_000 {
+            fs::write(folder.join(number.to_string()), "").unwrap();
+        }
+        wait_copied(&leave_messages(&source, 0..1).unwrap());
+        wait_copied(&early);
+        let log = fs::read_to_string(hosts.folder(active).join("sidecar.log")).unwrap();
+        assert!(log.contains("dictate has more than 200000 files"));
+        let peak = hosts.sidecar(active).unwrap().memory_kib("VmHWM").unwrap();
+        println!("the active's sidecar took {peak} KiB at most");
+        assert!(peak < 100_000.0);
+        assert_eq!(hosts.actives(), [active]);
+    }
 }

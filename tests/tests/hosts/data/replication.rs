@@ -13,6 +13,8 @@ use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::phone::Phone;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
 /// From the registration at the active until every peer has it, and from the death of the active until a call arrives.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -92,74 +94,6 @@ fn fail_over(hosts: &BareHosts, active: usize, phone: &Phone) -> usize {
     heir
 }
 
-#[test]
-fn a_registered_phone_is_called_at_once_through_one_heir_after_the_other() {
-    let hosts = BareHosts::start_with(settings("regs")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let phone = hosts.phone().unwrap();
-    phone.register(hosts.sip(active), 600).unwrap();
-    wait_known(&hosts, 1, AT_ONCE);
-    let heir = fail_over(&hosts, active, &phone);
-
-    // It does not register again, and the old active comes back as a standby.
-    hosts.wait_whole(PATIENCE).unwrap();
-    wait_known(&hosts, 1, PATIENCE);
-    let asked_again = || {
-        Ok(phone
-            .take_askers()
-            .contains(&IpAddr::V4(hosts.host(heir).address)))
-    };
-    wait_until("the new active to ask the phone", PATIENCE, asked_again).unwrap();
-    phone.take_askers();
-    std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
-    let active: IpAddr = hosts.host(heir).address.into();
-    assert_eq!(phone.take_askers(), [active].into(), "no standby asks it");
-    fail_over(&hosts, heir, &phone);
-}
-
-#[test]
-fn a_thousand_phones_are_on_every_node_a_second_after_the_last_and_on_a_returning_one_when_it_is_ready()
- {
-    let mut settings = settings("manyregs");
-    let (_, phones) = settings.files.last_mut().unwrap();
-    phones.push_str("\n[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=1\nqualify_frequency=60\n");
-    let names: Vec<String> = (1000..2000).map(|number| number.to_string()).collect();
-    for name in &names {
-        writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
-    }
-    let mut hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let memory = || -> Vec<u64> {
-        let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
-        sidecars.map(resident_kib).collect()
-    };
-    let before = memory();
-    let phone = hosts.phone().unwrap();
-    for name in &names {
-        phone.register_as(name, hosts.sip(active), 600).unwrap();
-    }
-    wait_known(&hosts, 1000, AT_ONCE);
-    println!(
-        "KiB of the sidecars, active is {active}: {before:?} → {:?}",
-        memory()
-    );
-    phone.register(hosts.sip(active), 600).unwrap();
-    wait_known(&hosts, 1001, AT_ONCE);
-
-    let standby = usize::from(active == 0);
-    hosts.crash(standby).unwrap();
-    std::fs::remove_file(hosts.astdb(standby)).unwrap();
-    hosts.boot(standby).unwrap();
-    wait_until("the standby to be ready", PATIENCE, || {
-        Ok(hosts.report(standby).is_ok_and(|report| report.ready))
-    })
-    .unwrap();
-    let shown = hosts.console(standby, "database show registrar").unwrap();
-    assert_eq!(shown.matches("/registrar/contact/").count(), 1001);
-    hosts.wait_whole(PATIENCE).unwrap();
-    fail_over(&hosts, active, &phone);
-}
-
 fn resident_kib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -173,11 +107,11 @@ fn a_phone_that_unregistered_is_not_called() {
     let active = hosts.wait_whole(PATIENCE).unwrap();
     let phone = hosts.phone().unwrap();
     phone.register(hosts.sip(active), 600).unwrap();
-    wait_known(&hosts, 1, AT_ONCE);
+    wait_known(&hosts, 1, SOON);
     phone.register(hosts.sip(active), 0).unwrap();
-    wait_known(&hosts, 0, AT_ONCE);
+    wait_known(&hosts, 0, SOON);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     assert!(hosts.dial(heir, "500").is_err());
     assert_eq!(phone.calls(), 0);
 }
@@ -195,10 +129,10 @@ fn a_cold_standby_calls_it_once_it_has_booted() {
         Ok(phone.register(hosts.sip(active), 600).is_ok())
     })
     .unwrap();
-    wait_known(&hosts, 1, AT_ONCE);
+    wait_known(&hosts, 1, SOON);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(3)).unwrap();
-    wait_until("a call to arrive", Duration::from_secs(10), || {
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
+    wait_until("a call to arrive", SOON, || {
         Ok(hosts.dial(heir, "500").is_ok())
     })
     .unwrap();
@@ -236,15 +170,15 @@ fn a_call_forward_an_agent_and_a_lamp_outlive_one_active_after_the_other() {
     let active = hosts.wait_whole(PATIENCE).unwrap();
     assert!(hosts.dial(active, "602").is_err(), "nothing is saved yet");
     hosts.dial(active, "601").unwrap();
-    wait_saved(&hosts, 3, SAVED);
+    wait_saved(&hosts, 3, SOON);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     hosts.dial(heir, "602").expect("the heir has all of it");
 
     // The saved settings are undone while the old active is away.
     hosts.dial(heir, "603").unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
-    wait_saved(&hosts, 1, SAVED);
+    wait_saved(&hosts, 1, SOON);
     for index in 0..hosts.count() {
         hosts
             .dial(index, "604")
@@ -252,28 +186,7 @@ fn a_call_forward_an_agent_and_a_lamp_outlive_one_active_after_the_other() {
     }
 }
 
-#[test]
-fn ten_thousand_keys_are_on_every_node_and_new_ones_within_two_seconds() {
-    let hosts = BareHosts::start_with(saving("manykeys")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let memory = || -> Vec<u64> {
-        let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
-        sidecars.map(resident_kib).collect()
-    };
-    let before = memory();
-    hosts.console(active, TEN_THOUSAND_KEYS).unwrap();
-    wait_saved(&hosts, 10_000, 5 * SAVED);
-    println!(
-        "KiB of the sidecars, active is {active}: {before:?} → {:?}",
-        memory()
-    );
-    hosts.dial(active, "611").unwrap();
-    wait_saved(&hosts, 10_300, SAVED);
-}
-
 const LEAVING: &str = "exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
-/// Time for a message to reach every node.
-const MESSAGE: Duration = Duration::from_secs(4);
 
 /// Three hosts with a mailbox, and a phone that has its lamp.
 fn voicemail(name: &str) -> BareSettings {
@@ -330,7 +243,7 @@ fn a_message_is_heard_at_the_heir_and_a_deleted_one_stays_deleted() {
     let phone = hosts.phone().unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
     hosts.leave_message(active, "msg0001.txt").unwrap();
-    wait_copied(&hosts, active, 2, MESSAGE);
+    wait_copied(&hosts, active, 2, SOON);
     let inbox = hosts.voicemail(active).join(INBOX);
     let first = std::fs::read_to_string(inbox.join("msg0000.txt")).unwrap();
     let id = first
@@ -340,23 +253,23 @@ fn a_message_is_heard_at_the_heir_and_a_deleted_one_stays_deleted() {
     hosts
         .console(active, &format!("voicemail remove 100 default INBOX {id}"))
         .unwrap();
-    wait_copied(&hosts, active, 1, MESSAGE);
+    wait_copied(&hosts, active, 1, SOON);
     // A stale lock, as left by an Asterisk that died while writing.
     std::fs::write(inbox.join(".lock"), "").unwrap();
     hosts.kill_asterisk(active).unwrap();
 
-    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     assert_eq!(hosts.new_messages(heir).unwrap(), "1");
     phone.register(hosts.sip(heir), 600).unwrap();
     let address = IpAddr::V4(hosts.host(heir).address);
-    wait_until("the phone's lamp to be lit", MESSAGE, || {
+    wait_until("the phone's lamp to be lit", SOON, || {
         Ok(phone.was_told_by(address, "Messages-Waiting: yes"))
     })
     .unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
     assert!(!inbox.join(".lock").exists(), "the mailbox is free");
     hosts.leave_message(heir, "msg0001.txt").unwrap();
-    wait_copied(&hosts, heir, 2, MESSAGE);
+    wait_copied(&hosts, heir, 2, SOON);
 }
 
 #[test]
@@ -364,7 +277,7 @@ fn a_message_that_only_the_lost_node_had_is_kept_there() {
     let mut hosts = BareHosts::start_with(voicemail("vmkept")).unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
-    wait_copied(&hosts, active, 1, MESSAGE);
+    wait_copied(&hosts, active, 1, SOON);
     hosts.leave_message(active, "msg0001.txt").unwrap();
     hosts.crash(active).unwrap();
     let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
@@ -395,8 +308,6 @@ exten => _8XX,1,Answer()
 exten => _9XX,1,Answer()
  same => n,Record(recordings/${EXTEN}.wav,0,0,k)
 ";
-/// Time for a recording to reach every node.
-const RECORDED: Duration = Duration::from_secs(4);
 const CALLS: &str = "spool/asterisk/monitor";
 const GREETINGS: &str = "lib/asterisk/sounds/custom";
 
@@ -467,16 +378,16 @@ fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
         &hosts,
         active,
         (&["2026/801.wav", "2026/802.wav"], &["901.wav"]),
-        RECORDED,
+        SOON,
     );
     let calls = hosts.voicemail(active).with_file_name("monitor");
     std::fs::remove_file(calls.join("2026/801.wav")).unwrap();
-    wait_same_files(&hosts, active, (&["2026/802.wav"], &["901.wav"]), RECORDED);
+    wait_same_files(&hosts, active, (&["2026/802.wav"], &["901.wav"]), SOON);
     let _cut_off = hosts.talk(active, "803").unwrap();
     let before = files(&hosts, active, CALLS);
     hosts.kill_asterisk(active).unwrap();
 
-    let heir = wait_for_other(&hosts, active, AT_ONCE).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     assert_eq!(files(&hosts, heir, CALLS), before[..1]);
     hosts.talk(heir, "804").unwrap().hang_up().unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
@@ -484,7 +395,7 @@ fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
         &hosts,
         heir,
         (&["2026/802.wav", "2026/804.wav"], &["901.wav"]),
-        RECORDED,
+        SOON,
     );
     let kept = files(&hosts, active, CALLS);
     let is_cut_off =
@@ -498,7 +409,7 @@ fn a_recording_that_only_the_lost_node_had_is_everywhere_once_that_serves_again(
     let mut hosts = BareHosts::start_with(recording("reckept")).unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
     hosts.talk(active, "801").unwrap().hang_up().unwrap();
-    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), RECORDED);
+    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), SOON);
     let call = hosts.talk(active, "802").unwrap();
     hosts.crash(active).unwrap();
     drop(call);
@@ -516,4 +427,103 @@ fn a_recording_that_only_the_lost_node_had_is_everywhere_once_that_serves_again(
         Ok((0..hosts.count()).all(|index| files(&hosts, index, CALLS) == both))
     })
     .unwrap();
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_registered_phone_is_called_at_once_through_one_heir_after_the_other() {
+        let hosts = BareHosts::start_with(settings("regs")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let phone = hosts.phone().unwrap();
+        phone.register(hosts.sip(active), 600).unwrap();
+        wait_known(&hosts, 1, AT_ONCE);
+        let heir = fail_over(&hosts, active, &phone);
+
+        // It does not register again, and the old active comes back as a standby.
+        hosts.wait_whole(PATIENCE).unwrap();
+        wait_known(&hosts, 1, PATIENCE);
+        let asked_again = || {
+            Ok(phone
+                .take_askers()
+                .contains(&IpAddr::V4(hosts.host(heir).address)))
+        };
+        wait_until("the new active to ask the phone", PATIENCE, asked_again).unwrap();
+        phone.take_askers();
+        std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
+        let active: IpAddr = hosts.host(heir).address.into();
+        assert_eq!(phone.take_askers(), [active].into(), "no standby asks it");
+        fail_over(&hosts, heir, &phone);
+    }
+}
+
+mod extended {
+    use super::*;
+
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn a_thousand_phones_are_on_every_node_a_second_after_the_last_and_on_a_returning_one_when_it_is_ready()
+         {
+            let mut settings = settings("manyregs");
+            let (_, phones) = settings.files.last_mut().unwrap();
+            phones.push_str("\n[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=1\nqualify_frequency=60\n");
+            let names: Vec<String> = (1000..2000).map(|number| number.to_string()).collect();
+            for name in &names {
+                writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
+            }
+            let mut hosts = BareHosts::start_with(settings).unwrap();
+            let active = hosts.wait_whole(PATIENCE).unwrap();
+            let memory = || -> Vec<u64> {
+                let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
+                sidecars.map(resident_kib).collect()
+            };
+            let before = memory();
+            let phone = hosts.phone().unwrap();
+            for name in &names {
+                phone.register_as(name, hosts.sip(active), 600).unwrap();
+            }
+            wait_known(&hosts, 1000, AT_ONCE);
+            println!(
+                "KiB of the sidecars, active is {active}: {before:?} → {:?}",
+                memory()
+            );
+            phone.register(hosts.sip(active), 600).unwrap();
+            wait_known(&hosts, 1001, AT_ONCE);
+
+            let standby = usize::from(active == 0);
+            hosts.crash(standby).unwrap();
+            std::fs::remove_file(hosts.astdb(standby)).unwrap();
+            hosts.boot(standby).unwrap();
+            wait_until("the standby to be ready", PATIENCE, || {
+                Ok(hosts.report(standby).is_ok_and(|report| report.ready))
+            })
+            .unwrap();
+            let shown = hosts.console(standby, "database show registrar").unwrap();
+            assert_eq!(shown.matches("/registrar/contact/").count(), 1001);
+            hosts.wait_whole(PATIENCE).unwrap();
+            fail_over(&hosts, active, &phone);
+        }
+
+        #[test]
+        fn ten_thousand_keys_are_on_every_node_and_new_ones_within_two_seconds() {
+            let hosts = BareHosts::start_with(saving("manykeys")).unwrap();
+            let active = hosts.wait_whole(PATIENCE).unwrap();
+            let memory = || -> Vec<u64> {
+                let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
+                sidecars.map(resident_kib).collect()
+            };
+            let before = memory();
+            hosts.console(active, TEN_THOUSAND_KEYS).unwrap();
+            wait_saved(&hosts, 10_000, 5 * SAVED);
+            println!(
+                "KiB of the sidecars, active is {active}: {before:?} → {:?}",
+                memory()
+            );
+            hosts.dial(active, "611").unwrap();
+            wait_saved(&hosts, 10_300, SAVED);
+        }
+    }
 }

@@ -11,6 +11,8 @@ use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(90);
 /// The silence tolerated on a busy test machine. Nodes without a common key would be silent for seconds.
 const BUSY: Duration = Duration::from_millis(1500);
@@ -153,7 +155,7 @@ fn restart(hosts: &BareHosts, index: usize) {
     .unwrap();
     // Outlast the link timeout, so that heartbeats from before the restart no longer count.
     std::thread::sleep(Duration::from_secs(2));
-    wait_until("the others to hear it", Duration::from_secs(5), || {
+    wait_until("the others to hear it", SOON, || {
         let heard = others().map(received).collect::<Result<Vec<_>, _>>()?;
         Ok(heard.iter().all(|is_heard| *is_heard))
     })

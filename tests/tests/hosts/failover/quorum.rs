@@ -10,6 +10,8 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings, check_file, replay};
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -17,7 +19,7 @@ fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
     let hosts = BareHosts::start("bare", 3).unwrap();
     let first = hosts.wait_whole(PATIENCE).unwrap();
     hosts.kill_asterisk(first).unwrap();
-    wait_until("another active", Duration::from_secs(2), || {
+    wait_until("another active", SOON, || {
         let actives = hosts.actives();
         Ok(actives.len() == 1 && actives[0] != first)
     })
@@ -27,7 +29,7 @@ fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
 
     let old = hosts.asterisk(second).unwrap();
     hosts.host(second).cut().unwrap();
-    wait_until("a third active", Duration::from_secs(3), || {
+    wait_until("a third active", SOON, || {
         Ok(hosts.actives().iter().any(|index| *index != second))
     })
     .unwrap();
@@ -40,7 +42,7 @@ fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
     let third = hosts.wait_whole(PATIENCE).unwrap();
     assert_ne!(third, second);
     // Records that only the isolated host had are shared after it rejoins.
-    wait_until("exact counts on every host", Duration::from_secs(5), || {
+    wait_until("exact counts on every host", SOON, || {
         Ok((0..hosts.count()).all(|index| {
             hosts.report(index).is_ok_and(|report| {
                 let counts = report.ledger.cluster_counts();
@@ -92,7 +94,7 @@ fn two_hosts_and_one_that_only_votes_bear_the_loss_of_a_host() {
     .unwrap();
 
     hosts.crash(active).unwrap();
-    wait_until("the other host active", Duration::from_secs(2), || {
+    wait_until("the other host active", SOON, || {
         Ok(hosts.actives() == [1 - active])
     })
     .unwrap();
@@ -119,7 +121,7 @@ fn flight_of_the_survivor_tells_why_it_was_promoted() {
     let first = hosts.wait_whole(PATIENCE).unwrap();
     let epoch = hosts.report(first).unwrap().epoch;
     hosts.kill_asterisk(first).unwrap();
-    wait_until("another active", Duration::from_secs(2), || {
+    wait_until("another active", SOON, || {
         Ok(hosts.actives().iter().any(|index| *index != first))
     })
     .unwrap();
@@ -153,16 +155,12 @@ fn flight_of_the_survivor_tells_why_it_was_promoted() {
     let (code, told) = replay(&hosts.take_flight(heir).unwrap(), &[]).unwrap();
     assert!(code == 0 && told.contains(&promotion), "{told}");
     hosts.sidecar(heir).unwrap().signal(Signal::USR1).unwrap();
-    wait_until(
-        "the flight that was asked for",
-        Duration::from_secs(2),
-        || {
-            Ok(hosts
-                .flights(heir)?
-                .iter()
-                .any(|path| path.to_string_lossy().ends_with("-asked.pbxflight")))
-        },
-    )
+    wait_until("the flight that was asked for", SOON, || {
+        Ok(hosts
+            .flights(heir)?
+            .iter()
+            .any(|path| path.to_string_lossy().ends_with("-asked.pbxflight")))
+    })
     .unwrap();
 }
 
@@ -175,7 +173,7 @@ fn two_links_bear_one_cut_and_a_slow_one_is_said() {
 
     let began = Instant::now();
     hosts.cable(first).cut().unwrap();
-    wait_until("another active", Duration::from_secs(3), || {
+    wait_until("another active", SOON, || {
         Ok(hosts.actives().iter().any(|index| *index != first))
     })
     .unwrap();
@@ -198,27 +196,27 @@ fn two_links_bear_one_cut_and_a_slow_one_is_said() {
 }
 
 fn wait_for_all_links(hosts: &BareHosts, index: usize) {
-    wait_until("all links", Duration::from_secs(5), || {
+    wait_until("all links", SOON, || {
         Ok(hosts.links(index, LinkState::Up)?.len() == 4)
     })
     .unwrap();
 }
 
-/// A cut link must be reported within a second, and the role must stay for three times deadtime.
-fn cut_one_link(hosts: &BareHosts, active: usize) {
+/// A cut link must be reported, and the role must stay for three times deadtime. Returns the time until the report.
+fn cut_one_link(hosts: &BareHosts, active: usize) -> Duration {
     let epoch = hosts.report(active).unwrap().epoch;
     let began = Instant::now();
     hosts.host(active).cut().unwrap();
-    wait_until("the cut link to be told", Duration::from_secs(2), || {
+    wait_until("the cut link to be told", SOON, || {
         let down = hosts.links(active, LinkState::Down)?;
         Ok(down.len() == 2 && down.iter().all(|name| name.ends_with("/lan")))
     })
     .unwrap();
-    println!("a cut link is told after {:?}", began.elapsed());
-    assert!(began.elapsed() < Duration::from_secs(1));
+    let took = began.elapsed();
     std::thread::sleep(Duration::from_millis(2400));
     assert_eq!(hosts.actives(), [active], "a path was left");
     assert_eq!(hosts.report(active).unwrap().epoch, epoch);
+    took
 }
 
 /// A slow link must be measured correctly and named in the problem report, and the role must stay.
@@ -258,12 +256,9 @@ fn hosts_told_to_continue_serve_on_alone_and_agree_when_they_meet_again() {
     let first = hosts.wait_whole(PATIENCE).unwrap();
     let alone = hosts.asterisk(first).unwrap().pid;
     hosts.host(first).cut().unwrap();
-    wait_until("two actives", Duration::from_secs(3), || {
-        Ok(hosts.actives().len() == 2)
-    })
-    .unwrap();
+    wait_until("two actives", SOON, || Ok(hosts.actives().len() == 2)).unwrap();
     let second = hosts.actives().into_iter().find(|index| *index != first);
-    wait_until("the one alone to say so", Duration::from_secs(2), || {
+    wait_until("the one alone to say so", SOON, || {
         let problem = hosts.report(first)?.problem;
         Ok(problem.is_some_and(|problem| problem.reason == WITHOUT_QUORUM))
     })
@@ -271,7 +266,7 @@ fn hosts_told_to_continue_serve_on_alone_and_agree_when_they_meet_again() {
     assert_eq!(hosts.asterisk(first).unwrap().pid, alone, "it serves on");
 
     hosts.host(first).heal().unwrap();
-    wait_until("one to give way", Duration::from_secs(3), || {
+    wait_until("one to give way", SOON, || {
         Ok(Some(hosts.actives()) == second.map(|second| vec![second]))
     })
     .unwrap();
@@ -295,5 +290,18 @@ fn broken_file_is_refused_with_every_problem_and_exit_code_2() {
         "failover.warntime",
     ] {
         assert!(said.contains(path), "{path} is not in: {said}");
+    }
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_cut_link_is_reported_within_a_second() {
+        let hosts = BareHosts::start_linked("cutlink", 3).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        wait_for_all_links(&hosts, active);
+        let took = cut_one_link(&hosts, active);
+        assert!(took < Duration::from_secs(1), "{took:?}");
     }
 }

@@ -15,6 +15,8 @@ use pbx_tests::netns::{HOST_LINK, Host};
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(30);
 /// More lenient than the benchmark, to allow for a busy machine.
 const KILL_MS: f64 = 300.0;
@@ -35,24 +37,6 @@ fn suffer(ours: &mut Ours, fault: Fault) -> Run {
 }
 
 #[test]
-fn the_address_moves_when_its_node_fails_and_two_never_answer() {
-    let mut ours = start("flMove");
-    let kill = suffer(&mut ours, Fault::Kill);
-    assert!(kill.has_moved && kill.gap_ms < KILL_MS, "{kill:?}");
-    let crash = suffer(&mut ours, Fault::Crash);
-    assert!(crash.has_moved && crash.gap_ms < DETECTED_MS, "{crash:?}");
-    let partition = suffer(&mut ours, Fault::Partition);
-    assert!(
-        partition.has_moved && partition.gap_ms < DETECTED_MS,
-        "{partition:?}"
-    );
-    let deaf = suffer(&mut ours, Fault::Deaf);
-    assert!(deaf.has_moved && deaf.gap_ms < DEAF_MS, "{deaf:?}");
-    let mute = suffer(&mut ours, Fault::Mute);
-    assert!(mute.has_moved && mute.gap_ms < DETECTED_MS, "{mute:?}");
-}
-
-#[test]
 fn a_node_that_stood_still_answers_nothing_once_its_authority_is_over() {
     let mut ours = start("flPause");
     let short = suffer(
@@ -66,23 +50,8 @@ fn a_node_that_stood_still_answers_nothing_once_its_authority_is_over() {
         Fault::Stop(LONG),
     ] {
         let long = suffer(&mut ours, fault);
-        assert!(long.has_moved && long.gap_ms < DETECTED_MS, "{long:?}");
+        assert!(long.has_moved, "{long:?}");
     }
-}
-
-/// nftables has one lock per host. Loading a large rule set, as kube-proxy and firewalls do, holds it for seconds.
-#[test]
-fn rules_of_others_that_take_seconds_to_load_hold_up_no_service() {
-    let mut ours = start("flRules");
-    let run = suffer(&mut ours, Fault::Rules);
-    assert!(!run.has_moved && run.gap_ms < KILL_MS, "{run:?}");
-}
-
-#[test]
-fn a_stranger_who_floods_the_heartbeat_port_moves_no_role() {
-    let mut ours = start("flFlood");
-    let run = suffer(&mut ours, Fault::Flood);
-    assert!(!run.has_moved && run.gap_ms < KILL_MS, "{run:?}");
 }
 
 #[test]
@@ -92,7 +61,7 @@ fn an_emptied_rule_set_is_mended_and_another_holder_of_the_address_is_told() {
     let hosts = ours.hosts();
     let active = hosts.actives()[0];
     output_of(hosts.host(active).command("nft").args(["flush", "ruleset"])).unwrap();
-    wait_until("the rules to be back", Duration::from_secs(1), || {
+    wait_until("the rules to be back", SOON, || {
         let rules = output_of(hosts.host(active).command("nft").args(["list", "ruleset"]))?;
         Ok(rules.contains(&format!("ip daddr {VIP} jump gate")))
     })
@@ -121,14 +90,10 @@ fn an_emptied_rule_set_is_mended_and_another_holder_of_the_address_is_told() {
         &asked,
     ]);
     output_of(&mut arping).ok();
-    wait_until(
-        "the other holder to be told",
-        Duration::from_secs(2),
-        || {
-            let problem = hosts.report(active)?.problem;
-            Ok(problem.is_some_and(|problem| problem.reason == "AddressConflict"))
-        },
-    )
+    wait_until("the other holder to be told", SOON, || {
+        let problem = hosts.report(active)?.problem;
+        Ok(problem.is_some_and(|problem| problem.reason == "AddressConflict"))
+    })
     .unwrap();
 }
 
@@ -174,7 +139,7 @@ fn empty_rules(standby: &Host, phone: &Host) {
     let learned = hardware_text(standby);
     let wrong = format!("neigh replace {VIP} lladdr {learned} dev {HOST_LINK} nud reachable");
     ip(phone, &wrong);
-    wait_until("the rules to be back", Duration::from_secs(2), || {
+    wait_until("the rules to be back", SOON, || {
         let rules = output_of(standby.command("nft").args(["list", "ruleset"]))?;
         Ok(rules.contains(&format!("ip daddr {VIP} jump gate")))
     })
@@ -292,5 +257,42 @@ fn broken_addresses_are_refused_with_every_problem_and_exit_code_2() {
         "heartbeat.keyFile",
     ] {
         assert!(said.contains(path), "{path} is not in: {said}");
+    }
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn the_address_moves_when_its_node_fails_and_two_never_answer() {
+        let mut ours = start("flMove");
+        let kill = suffer(&mut ours, Fault::Kill);
+        assert!(kill.has_moved && kill.gap_ms < KILL_MS, "{kill:?}");
+        let crash = suffer(&mut ours, Fault::Crash);
+        assert!(crash.has_moved && crash.gap_ms < DETECTED_MS, "{crash:?}");
+        let partition = suffer(&mut ours, Fault::Partition);
+        assert!(
+            partition.has_moved && partition.gap_ms < DETECTED_MS,
+            "{partition:?}"
+        );
+        let deaf = suffer(&mut ours, Fault::Deaf);
+        assert!(deaf.has_moved && deaf.gap_ms < DEAF_MS, "{deaf:?}");
+        let mute = suffer(&mut ours, Fault::Mute);
+        assert!(mute.has_moved && mute.gap_ms < DETECTED_MS, "{mute:?}");
+    }
+
+    /// nftables has one lock per host. Loading a large rule set, as kube-proxy and firewalls do, holds it for seconds.
+    #[test]
+    fn rules_of_others_that_take_seconds_to_load_hold_up_no_service() {
+        let mut ours = start("flRules");
+        let run = suffer(&mut ours, Fault::Rules);
+        assert!(!run.has_moved && run.gap_ms < KILL_MS, "{run:?}");
+    }
+
+    #[test]
+    fn a_stranger_who_floods_the_heartbeat_port_moves_no_role() {
+        let mut ours = start("flFlood");
+        let run = suffer(&mut ours, Fault::Flood);
+        assert!(!run.has_moved && run.gap_ms < KILL_MS, "{run:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! "Ready" and "serving" must mean that a call would be answered. Covers missing and restarted guards, restarted networking, an
 //! Asterisk without SIP, and a fault that hits whichever node serves. On bare hosts with real Asterisks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pbx_crds::Cause;
 use pbx_crds::report::{FAULT_FOLLOWS, GUARD_MISSING, Report, SIP_SILENT};
@@ -12,9 +12,9 @@ use pbx_tests::care::{
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
-/// Deadtime plus one second.
-const OUTAGE: Duration = Duration::from_millis(1800);
 /// The time allowed to report a host that cannot serve.
 const TOLD: Duration = Duration::from_secs(10);
 /// A transport bound to an address that no test host has.
@@ -33,7 +33,7 @@ fn a_standby_without_its_guard_is_named_and_never_elected() {
     let active = hosts.wait_whole(PATIENCE).unwrap();
     let (dead, well) = ((active + 1) % 3, (active + 2) % 3);
     hosts.kill_guard(dead).unwrap();
-    wait_until("the standby not to be ready", OUTAGE, || {
+    wait_until("the standby not to be ready", SOON, || {
         Ok(!hosts.report(dead)?.ready)
     })
     .unwrap();
@@ -42,7 +42,7 @@ fn a_standby_without_its_guard_is_named_and_never_elected() {
     })
     .unwrap();
     hosts.crash(active).unwrap();
-    assert_eq!(wait_for_other(&hosts, active, OUTAGE).unwrap(), well);
+    assert_eq!(wait_for_other(&hosts, active, SOON).unwrap(), well);
     assert_eq!(end_calls(begin_calls(&hosts, well, 1).unwrap()), 0);
     hosts.revive_guard(dead).unwrap();
     wait_until("the standby to be ready again", PATIENCE, || {
@@ -57,11 +57,8 @@ fn a_standby_without_its_guard_is_named_and_never_elected() {
 fn an_active_without_its_guard_hands_over_and_guards_restarted_in_turn_end_no_service() {
     let mut hosts = BareHosts::start_with(settings("guards")).unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
-    let began = Instant::now();
     hosts.kill_guard(active).unwrap();
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(5)).unwrap();
-    println!("another is active after {:?}", began.elapsed());
-    assert!(began.elapsed() < OUTAGE, "{:?}", began.elapsed());
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     assert_eq!(end_calls(begin_calls(&hosts, heir, 1).unwrap()), 0);
     hosts.revive_guard(active).unwrap();
     hosts.wait_whole(PATIENCE).unwrap();
@@ -84,7 +81,7 @@ fn asterisk_waits_for_its_addresses_when_networking_is_restarted() {
     let serving = hosts.wait_whole(PATIENCE).unwrap();
     if serving != active {
         hosts.ask_for(serving, &format!("pbx-{active}")).unwrap();
-        assert_eq!(wait_for_other(&hosts, serving, OUTAGE).unwrap(), active);
+        assert_eq!(wait_for_other(&hosts, serving, SOON).unwrap(), active);
     }
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
@@ -146,7 +143,7 @@ fn a_fault_that_follows_the_role_is_not_moved_on() {
             .unwrap()
             .signal(Signal::SEGV)
             .unwrap();
-        active = wait_for_other(&hosts, active, OUTAGE).unwrap();
+        active = wait_for_other(&hosts, active, SOON).unwrap();
         let report = hosts.report(active).unwrap();
         assert_eq!(last_cause(&report), Some(Cause::AsteriskExited));
         hosts.wait_whole(PATIENCE).unwrap();
@@ -166,4 +163,16 @@ fn a_fault_that_follows_the_role_is_not_moved_on() {
     assert_eq!(hosts.actives(), [active]);
     assert_eq!(reason(&hosts.report(active).unwrap()), Some(FAULT_FOLLOWS));
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn an_active_without_its_guard_is_replaced_within_deadtime_and_a_second() {
+        let mut hosts = BareHosts::start_with(settings("guardms")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        hosts.kill_guard(active).unwrap();
+        wait_for_other(&hosts, active, Duration::from_millis(1800)).unwrap();
+    }
 }

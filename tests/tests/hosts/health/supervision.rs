@@ -12,20 +12,11 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::care::{Hang, begin_calls, end_calls, hang, last_cause, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
 /// The failover time allowed for a hung Asterisk with default settings.
 const HUNG_LIMIT: Duration = Duration::from_secs(2);
-
-#[test]
-fn a_hung_asterisk_is_replaced_within_two_seconds() {
-    let hosts = BareHosts::start_with(settings("hung")).unwrap();
-    for how in [Hang::Stopped, Hang::Blocked] {
-        let (took, cause) = hang(&hosts, how).unwrap();
-        println!("{how:?}: another is active after {took:?}");
-        assert_eq!(cause, Cause::AsteriskHung);
-        assert!(took < HUNG_LIMIT, "took {took:?}");
-    }
-}
 
 /// Adds a sensor that fails while the host's address is listed in the file `sick`.
 fn with_sensor(name: &str) -> BareSettings {
@@ -72,7 +63,7 @@ fn a_sick_active_gives_way_to_a_healthier_node_and_never_to_a_sicker_one() {
     })
     .unwrap();
     make_sick(&hosts, name, &[0, 1, 2]);
-    wait_until("the refusal to be counted", Duration::from_secs(10), || {
+    wait_until("the refusal to be counted", SOON, || {
         Ok(hosts
             .metrics(active)?
             .contains("moves_suppressed_total{reason=\"HeirSicker\"}"))
@@ -98,7 +89,7 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
         hook(format!(
             "{{name: note, events: [Promote, Failover], command: [sh, -c, 'cat > {told}/$PBXHA_EVENT.$$']}}"
         )),
-        hook("{name: slow, events: [Demote, Promote], command: [sleep, '60'], timeout: 2s}".into()),
+        hook("{name: slow, events: [Demote, Promote], command: [sleep, '60'], timeout: 6s}".into()),
     ];
     let hosts = BareHosts::start_with(BareSettings {
         hooks,
@@ -107,8 +98,9 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
     .unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
     hosts.kill_asterisk(active).unwrap();
-    wait_for_other(&hosts, active, Duration::from_millis(900)).unwrap();
-    wait_until("the hook to be told", Duration::from_secs(15), || {
+    // Less than the slow hook's timeout.
+    wait_for_other(&hosts, active, SOON).unwrap();
+    wait_until("the hook to be told", PATIENCE, || {
         let files = fs::read_dir(&folder)?.flatten();
         let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
         Ok(texts
@@ -116,16 +108,12 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
             .any(|text| text.contains("\"event\":\"Failover\"") && text.contains("AsteriskExited")))
     })
     .unwrap();
-    wait_until(
-        "the slow one to be given up",
-        Duration::from_secs(15),
-        || {
-            Ok((0..hosts.count()).any(|index| {
-                let metrics = hosts.metrics(index).unwrap_or_default();
-                metrics.contains("hooks_total{reason=\"TimedOut\"}")
-            }))
-        },
-    )
+    wait_until("the slow one to be given up", PATIENCE, || {
+        Ok((0..hosts.count()).any(|index| {
+            let metrics = hosts.metrics(index).unwrap_or_default();
+            metrics.contains("hooks_total{reason=\"TimedOut\"}")
+        }))
+    })
     .unwrap();
     drop(hosts);
     fs::remove_dir_all(folder).unwrap();
@@ -152,7 +140,7 @@ fn a_cold_standby_runs_nothing_and_takes_over() {
         assert!(hosts.asterisk(index).is_err());
     }
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(3)).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     wait_until("its Asterisk to answer", PATIENCE, || {
         Ok(begin_calls(&hosts, heir, 1).is_ok_and(|calls| end_calls(calls) == 0))
     })
@@ -161,4 +149,19 @@ fn a_cold_standby_runs_nothing_and_takes_over() {
         Ok(hosts.report(active)?.detail == "Cold" && hosts.asterisk(active).is_err())
     })
     .unwrap();
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_hung_asterisk_is_replaced_within_two_seconds() {
+        let hosts = BareHosts::start_with(settings("hung")).unwrap();
+        for how in [Hang::Stopped, Hang::Blocked] {
+            let (took, cause) = hang(&hosts, how).unwrap();
+            println!("{how:?}: another is active after {took:?}");
+            assert_eq!(cause, Cause::AsteriskHung);
+            assert!(took < HUNG_LIMIT, "took {took:?}");
+        }
+    }
 }

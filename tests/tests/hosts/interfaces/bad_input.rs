@@ -10,6 +10,8 @@ use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::doors::raw;
 use pbx_tests::netns::run_in;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_mins(1);
 /// After this much silence, no further response is expected.
 const QUIET: Duration = Duration::from_millis(400);
@@ -98,7 +100,8 @@ fn bad_input_is_refused_closed_and_counted_and_changes_nothing() {
     half_a_request_is_closed(half);
     let report = hosts.report(0).unwrap();
     assert_eq!((report.epoch, hosts.actives()), (epoch, vec![active]));
-    let (_, jobs) = talk(&mut *tcp(&hosts, HTTP), &get("/v1/jobs"), false);
+    let list = answered("jobs", get("/v1/jobs"), "\r\n\r\n[");
+    let (_, jobs) = talk(&mut *tcp(&hosts, HTTP), &list);
     assert!(
         String::from_utf8_lossy(&jobs).ends_with("\r\n\r\n[]"),
         "a job was begun"
@@ -128,12 +131,12 @@ fn check(
         let name = format!("{door}: {}", case.name);
         let before = case.counts.map(|reason| dropped(hosts, reason));
         let mut connection = connect();
-        connection.set_patience(QUIET);
+        connection.set_patience(SOON);
         if !head.is_empty() {
             connection.write_all(head).unwrap();
             read_to(&mut *connection, b"\r\n\r\n");
         }
-        let (closes, said) = talk(&mut *connection, &case.input, case.is_split);
+        let (closes, said) = talk(&mut *connection, case);
         let said = String::from_utf8_lossy(&said);
         assert!(said.contains(case.says), "{name}: {said:?}");
         assert_eq!(closes, case.closes, "{name}: {said:?}");
@@ -150,10 +153,11 @@ fn check(
     }
 }
 
-/// Sends `input` and reads until silence. Returns whether the connection was closed, and the response.
-fn talk(connection: &mut dyn Connection, input: &[u8], is_split: bool) -> (bool, Vec<u8>) {
+/// Sends the input and reads until the silence after the expected outcome. Returns whether the connection was closed, and the response.
+fn talk(connection: &mut dyn Connection, case: &Case) -> (bool, Vec<u8>) {
+    let (input, deadline) = (&case.input, Instant::now() + SOON);
     connection.set_patience(QUIET);
-    let piece = if is_split { 1 } else { input.len().max(1) };
+    let piece = if case.is_split { 1 } else { input.len().max(1) };
     for piece in input.chunks(piece) {
         // The door may close the connection mid-write.
         if connection.write_all(piece).is_err() {
@@ -166,7 +170,11 @@ fn talk(connection: &mut dyn Connection, input: &[u8], is_split: bool) -> (bool,
             Ok(0) => return (true, said),
             Ok(bytes) => said.extend_from_slice(&piece[..bytes]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                return (false, said);
+                let is_expected =
+                    !case.closes && String::from_utf8_lossy(&said).contains(case.says);
+                if is_expected || Instant::now() > deadline {
+                    return (false, said);
+                }
             }
             Err(_) => return (true, said),
         }

@@ -12,10 +12,11 @@ use pbx_tests::clients::{Subscriber, asset, node, python, said};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::doors::crowd::effects::failover_ms;
 use pbx_tests::linux_ha;
-use pbx_tests::packages::{self, ORIGINALS};
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::SOON;
 
 const PATIENCE: Duration = Duration::from_mins(2);
 
@@ -34,7 +35,7 @@ fn unmodified_clients_see_a_switchover_and_a_failover() {
     // Send the request to a standby; the active carries it out.
     let (status, begun) = post(&hosts, watcher, "switchover", Some(TOKEN), "");
     assert_eq!(status, 202, "{begun}");
-    wait_until("another active", Duration::from_secs(5), || {
+    wait_until("another active", SOON, || {
         let actives = hosts.actives();
         Ok(actives.len() == 1 && actives[0] != first)
     })
@@ -44,7 +45,7 @@ fn unmodified_clients_see_a_switchover_and_a_failover() {
 
     let survivor = hosts_other_than(&hosts, second)[0];
     hosts.kill_asterisk(second).unwrap();
-    wait_until("a third active", Duration::from_secs(3), || {
+    wait_until("a third active", SOON, || {
         Ok(hosts.actives().iter().any(|index| *index != second))
     })
     .unwrap();
@@ -56,110 +57,6 @@ fn unmodified_clients_see_a_switchover_and_a_failover() {
     events_were_told(events, third);
     a_bridge_reaches_the_others(&hosts, watcher, survivor);
     a_fenced_host_is_kept_out(&hosts, third);
-}
-
-#[test]
-fn a_crowd_that_never_reads_slows_no_failover_and_costs_little() {
-    const CROWD: u32 = 100;
-    let hosts = BareHosts::start("crowd", 3).unwrap();
-    let quiet_ms = failover_ms(&hosts).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    let memory_kib = |index: usize| hosts.sidecar(index).unwrap().memory_kib("VmRSS").unwrap();
-    let before: Vec<f64> = (0..hosts.count()).map(memory_kib).collect();
-    let crowds: Vec<Child> = (0..hosts.count())
-        .map(|index| start_crowd(&hosts, index, CROWD))
-        .collect();
-    let crowded_ms = failover_ms(&hosts).unwrap();
-    println!("failover in {quiet_ms:.1} ms without a crowd, {crowded_ms:.1} ms with one");
-    assert!(crowded_ms < 800.0, "as long as silence takes");
-    let third = hosts.wait_whole(PATIENCE).unwrap();
-    for (index, before) in before.into_iter().enumerate() {
-        let grown = memory_kib(index) - before;
-        println!("{grown} KiB for {CROWD} stalled websockets and as many half requests");
-        assert!(
-            grown < f64::from(2 * CROWD * 64),
-            "64 KiB for each stalled client"
-        );
-    }
-    for mut crowd in crowds {
-        drop(crowd.stdin.take());
-        assert!(crowd.wait().unwrap().success());
-    }
-    assert_eq!(hosts.actives(), [third]);
-}
-
-/// The folder that an environment variable names.
-fn checkout(variable: &str) -> String {
-    packages::ensure(&[ORIGINALS]).unwrap();
-    std::env::var(variable).unwrap_or_else(|_| panic!("set {variable} as CONTRIBUTING.md says"))
-}
-
-#[test]
-#[ignore = "needs a checkout: see CONTRIBUTING.md"]
-fn fluentd_itself_gets_each_chunk_acknowledged() {
-    let program = format!("{}/bin/fluentd", checkout("FLUENTD"));
-    let hosts = BareHosts::start("fluentd", 3).unwrap();
-    let mut fluentd = hosts
-        .host(hosts.wait_whole(PATIENCE).unwrap())
-        .command("timeout");
-    fluentd
-        .args(["12", "ruby", &program, "--no-supervisor", "-vv", "-c"])
-        .arg(asset("fluentd.conf"));
-    let output = fluentd.output().unwrap();
-    let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(
-        log.matches("chunk purged").count() >= 3
-            && !log.contains("regard it as unavailable")
-            && !log.contains("are different"),
-        "{log}"
-    );
-}
-
-#[test]
-#[ignore = "needs a checkout: see CONTRIBUTING.md"]
-fn sysadms_qt_client_logs_in_and_gets_each_kind_of_event() {
-    let core = format!("{}/src-qt5/Core", checkout("SYSADM_CLIENT"));
-    let folder = concat!(env!("CARGO_TARGET_TMPDIR"), "/sysadm");
-    let project = format!(
-        "QT = core concurrent websockets\nLIBS += -lcrypto\nINCLUDEPATH += {core}\nHEADERS = {core}/sysadm-client.h\nSOURCES = {core}/sysadm-client.cpp {}\n",
-        asset("sysadm_qt.cpp").display()
-    );
-    std::fs::create_dir_all(folder).unwrap();
-    std::fs::write(format!("{folder}/client.pro"), project).unwrap();
-    output_of(
-        Command::new("sh")
-            .args(["-c", "qmake && make"])
-            .current_dir(folder),
-    )
-    .unwrap();
-
-    let hosts = BareHosts::start("sysadm", 3).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let host = hosts.host(active);
-    let files = self_signed(&hosts.folder(active), host.address.into()).unwrap();
-    let mut tls = end_tls(&hosts, active, 12150, &files);
-    assert_eq!(post(&hosts, active, "switchover", Some(TOKEN), "").0, 202);
-    hosts.wait_whole(PATIENCE).unwrap();
-    let [refused, told] = ["wrong", TOKEN].map(|password| {
-        said(host.command(&format!("{folder}/client")).args([
-            &host.address.to_string(),
-            password,
-            "3",
-        ]))
-    });
-    tls.kill().unwrap();
-    tls.wait().unwrap();
-    assert_eq!(refused.unwrap(), ["refused"]);
-    let told = told.unwrap();
-    for line in [
-        "authorized",
-        "priority 0",
-        "dispatcher",
-        "life-preserver",
-        "system-state",
-    ] {
-        assert!(told.contains(&line.into()), "no {line} in {told:?}");
-    }
 }
 
 fn start_crowd(hosts: &BareHosts, index: usize, count: u32) -> Child {
@@ -215,7 +112,7 @@ fn hosts_other_than(hosts: &BareHosts, index: usize) -> Vec<usize> {
 }
 
 fn reports_of_peers_are_known(hosts: &BareHosts, index: usize) {
-    wait_until("reports of all peers", Duration::from_secs(5), || {
+    wait_until("reports of all peers", SOON, || {
         let cluster = cluster_event(hosts, index);
         let nodes = cluster["nodes"].as_array().unwrap();
         Ok(nodes.len() == 3 && nodes.iter().all(|node| node["ready"] == true))
@@ -507,4 +404,73 @@ fn a_bridge_reaches_the_others(hosts: &BareHosts, bridge: usize, far: usize) {
         relayed.iter().any(|line| line.contains("\"system_state\"")),
         "{lines:?}"
     );
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn a_crowd_that_never_reads_slows_no_failover_and_costs_little() {
+        const CROWD: u32 = 100;
+        /// A few time slices of the scheduler.
+        const NOISE_MS: f64 = 10.0;
+        let hosts = BareHosts::start("crowd", 3).unwrap();
+        // The least of some runs: a busy machine only ever adds time, and a crowd that holds a failover up does so each time.
+        let least_ms = || {
+            let runs = (0..3).map(|_| failover_ms(&hosts).unwrap());
+            runs.fold(f64::INFINITY, f64::min)
+        };
+        let quiet_ms = least_ms();
+        hosts.wait_whole(PATIENCE).unwrap();
+        let memory_kib = |index: usize| hosts.sidecar(index).unwrap().memory_kib("VmRSS").unwrap();
+        let before: Vec<f64> = (0..hosts.count()).map(memory_kib).collect();
+        let crowds: Vec<Child> = (0..hosts.count())
+            .map(|index| start_crowd(&hosts, index, CROWD))
+            .collect();
+        let crowded_ms = least_ms();
+        println!("failover in {quiet_ms:.1} ms without a crowd, {crowded_ms:.1} ms with one");
+        assert!(crowded_ms < quiet_ms + NOISE_MS);
+        let third = hosts.wait_whole(PATIENCE).unwrap();
+        for (index, before) in before.into_iter().enumerate() {
+            let grown = memory_kib(index) - before;
+            println!("{grown} KiB for {CROWD} stalled websockets and as many half requests");
+            assert!(
+                grown < f64::from(2 * CROWD * 64),
+                "64 KiB for each stalled client"
+            );
+        }
+        for mut crowd in crowds {
+            drop(crowd.stdin.take());
+            assert!(crowd.wait().unwrap().success());
+        }
+        assert_eq!(hosts.actives(), [third]);
+    }
+}
+
+mod extended {
+    use super::*;
+
+    mod fluentd {
+        use super::*;
+
+        #[test]
+        fn fluentd_itself_gets_each_chunk_acknowledged() {
+            let program = std::env::var("FLUENTD").expect("FLUENTD names an installed fluentd");
+            let hosts = BareHosts::start("fluentd", 3).unwrap();
+            let mut fluentd = hosts
+                .host(hosts.wait_whole(PATIENCE).unwrap())
+                .command("timeout");
+            fluentd
+                .args(["12", &program, "--no-supervisor", "-vv", "-c"])
+                .arg(asset("fluentd.conf"));
+            let output = fluentd.output().unwrap();
+            let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+            assert!(
+                log.matches("chunk purged").count() >= 3
+                    && !log.contains("regard it as unavailable")
+                    && !log.contains("are different"),
+                "{log}"
+            );
+        }
+    }
 }

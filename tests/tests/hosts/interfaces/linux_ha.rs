@@ -16,65 +16,6 @@ use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-#[test]
-fn clients_of_heartbeat_and_haast_see_a_switchover_and_a_death() {
-    linux_ha::ensure().unwrap();
-    let failover = "{keepalive: 50ms, warntime: 150ms, deadtime: 300ms}";
-    let failover: FailoverSpec = serde_yaml::from_str(failover).unwrap();
-    let mut hosts = BareHosts::start_with(BareSettings {
-        failover,
-        ..BareSettings::plain("linuxha", 3)
-    })
-    .unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let standby = (active + 1) % 3;
-    cl_status_tells_the_roles(&hosts, active, standby);
-    haast_tells_both_sides(&hosts, active, standby);
-
-    let mut clients: Vec<Client> = (0..3).map(|host| client(&hosts, host, "phones")).collect();
-    messages_reach_every_host(&mut clients);
-
-    // Send the request to the standby that is to become active.
-    let answer = ask_haast(&hosts.haast_socket(standby), &["promote"]).unwrap();
-    assert_eq!(answer["result"], "ok", "{answer}");
-    wait_until("the switchover", Duration::from_secs(5), || {
-        Ok(hosts.actives() == [standby])
-    })
-    .unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    cl_status_tells_the_roles(&hosts, standby, active);
-    let shown = status(&hosts, standby);
-    assert_eq!(
-        shown["local previous fail over cause formatted"],
-        "Switchover requested"
-    );
-    assert_eq!(shown["local previous haast state formatted"], "Standby");
-
-    let watching = active;
-    let api_test = start_api_test(&hosts, watching);
-    let died_at = Instant::now();
-    hosts.crash(standby).unwrap();
-    let dead = format!("node pbx-{standby} dead");
-    let (seen_at, _) = clients[watching].expect_at(&dead).unwrap();
-    let took = seen_at.duration_since(died_at);
-    println!("a death was told after {took:?}, deadtime 300 ms");
-    assert!(
-        (250..1000).contains(&took.as_millis()),
-        "told after {took:?}"
-    );
-    let status_of_dead = ["nodestatus", &format!("pbx-{standby}")];
-    assert_eq!(
-        cl_status(&hosts, watching, &status_of_dead),
-        (1, "dead".into())
-    );
-    hosts.boot(standby).unwrap();
-    let back = format!("node pbx-{standby} active");
-    clients[watching].expect(&back).unwrap();
-    api_test_was_told(api_test, standby);
-    drop(clients);
-    heartbeats_programs_move_the_role(&hosts);
-}
-
 /// Moves the role with `ipfail`, by telling the active's instance from another host that its connectivity is worse, and then with
 /// the administrator's `hb_standby`.
 fn heartbeats_programs_move_the_role(hosts: &BareHosts) {
@@ -222,5 +163,68 @@ fn messages_reach_every_host(clients: &mut [Client]) {
     let only = "text pbx-2 phones: only for you";
     if !clients[1].seen().iter().any(|line| line == only) {
         clients[1].expect(only).unwrap();
+    }
+}
+
+mod timing {
+    use super::*;
+
+    #[test]
+    fn clients_of_heartbeat_and_haast_see_a_switchover_and_a_death() {
+        linux_ha::ensure().unwrap();
+        let failover = "{keepalive: 50ms, warntime: 150ms, deadtime: 300ms}";
+        let failover: FailoverSpec = serde_yaml::from_str(failover).unwrap();
+        let mut hosts = BareHosts::start_with(BareSettings {
+            failover,
+            ..BareSettings::plain("linuxha", 3)
+        })
+        .unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let standby = (active + 1) % 3;
+        cl_status_tells_the_roles(&hosts, active, standby);
+        haast_tells_both_sides(&hosts, active, standby);
+
+        let mut clients: Vec<Client> = (0..3).map(|host| client(&hosts, host, "phones")).collect();
+        messages_reach_every_host(&mut clients);
+
+        // Send the request to the standby that is to become active.
+        let answer = ask_haast(&hosts.haast_socket(standby), &["promote"]).unwrap();
+        assert_eq!(answer["result"], "ok", "{answer}");
+        wait_until("the switchover", Duration::from_secs(5), || {
+            Ok(hosts.actives() == [standby])
+        })
+        .unwrap();
+        hosts.wait_whole(PATIENCE).unwrap();
+        cl_status_tells_the_roles(&hosts, standby, active);
+        let shown = status(&hosts, standby);
+        assert_eq!(
+            shown["local previous fail over cause formatted"],
+            "Switchover requested"
+        );
+        assert_eq!(shown["local previous haast state formatted"], "Standby");
+
+        let watching = active;
+        let api_test = start_api_test(&hosts, watching);
+        let died_at = Instant::now();
+        hosts.crash(standby).unwrap();
+        let dead = format!("node pbx-{standby} dead");
+        let (seen_at, _) = clients[watching].expect_at(&dead).unwrap();
+        let took = seen_at.duration_since(died_at);
+        println!("a death was told after {took:?}, deadtime 300 ms");
+        assert!(
+            (250..1000).contains(&took.as_millis()),
+            "told after {took:?}"
+        );
+        let status_of_dead = ["nodestatus", &format!("pbx-{standby}")];
+        assert_eq!(
+            cl_status(&hosts, watching, &status_of_dead),
+            (1, "dead".into())
+        );
+        hosts.boot(standby).unwrap();
+        let back = format!("node pbx-{standby} active");
+        clients[watching].expect(&back).unwrap();
+        api_test_was_told(api_test, standby);
+        drop(clients);
+        heartbeats_programs_move_the_role(&hosts);
     }
 }

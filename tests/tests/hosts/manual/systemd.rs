@@ -11,11 +11,11 @@ use pbx_crds::names::HTTP_PORT;
 use pbx_crds::report::Report;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::images::{Profile, build_programs};
+use pbx_tests::images::Profile;
 use pbx_tests::netns::{HOST_LINK, Host, Lan};
 use pbx_tests::office::repository;
 use pbx_tests::progress::{output_of, tail};
-use pbx_tests::{asterisk_chroot, http, packages};
+use pbx_tests::{asterisk_chroot, http, packages, programs};
 use tempfile::TempDir;
 
 const PAGE: &str = include_str!("../../../../docs/standalone.md");
@@ -59,7 +59,7 @@ impl Server {
         ] {
             fs::write(files.join("etc/pbx-ha").join(name), text).unwrap();
         }
-        let programs = build_programs(Profile::Local).unwrap();
+        let programs = programs::folder(Profile::Local).unwrap();
         for program in ["pbx-sidecar", "pbx-guard"] {
             fs::copy(programs.join(program), files.join("usr/bin").join(program)).unwrap();
         }

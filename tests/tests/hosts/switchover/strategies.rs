@@ -11,6 +11,8 @@ use pbx_tests::care::{
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
+use crate::SOON;
+
 const PATIENCE: Duration = Duration::from_secs(40);
 const TEXT_MESSAGE: &str = "MESSAGE sip:200@pbx SIP/2.0\r\nVia: SIP/2.0/UDP 198.18.65.4;rport;branch=z9hG4bK1\r\nFrom: <sip:a@pbx>;tag=1\r\n\
                             To: <sip:200@pbx>\r\nCall-ID: text\r\nCSeq: 1 MESSAGE\r\nContent-Type: text/plain\r\nContent-Length: 2\r\n\r\nhi";
@@ -32,7 +34,7 @@ fn when_idle_waits_for_the_last_call_and_can_be_called_off() {
     let calls = begin_calls(&hosts, active, 2).unwrap();
     hosts.ask_for(active, "any WhenIdle").unwrap();
     wait_state(&hosts, active, SwitchoverState::Waiting).unwrap();
-    wait_until("the calls to be told", Duration::from_secs(10), || {
+    wait_until("the calls to be told", SOON, || {
         let told = hosts
             .report(active)?
             .switchover
@@ -52,7 +54,7 @@ fn when_idle_waits_for_the_last_call_and_can_be_called_off() {
     hosts.act(standby, "cancel-switchover", "").unwrap();
     wait_state(&hosts, active, SwitchoverState::Cancelled).unwrap();
     for index in [active, standby] {
-        wait_until("all jobs to end", Duration::from_secs(10), || {
+        wait_until("all jobs to end", SOON, || {
             let jobs = hosts.ask(index, "/v1/jobs")?.to_lowercase();
             Ok(jobs.contains("\"finished\"") && !jobs.contains("\"running\""))
         })
@@ -73,7 +75,7 @@ fn when_idle_waits_for_the_last_call_and_can_be_called_off() {
     hosts.ask_for(active, "any WhenIdle").unwrap();
     wait_state(&hosts, active, SwitchoverState::Waiting).unwrap();
     assert_eq!(end_calls(calls), 0);
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(5)).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     assert_eq!(
         last_cause(&hosts.report(heir).unwrap()),
         Some(Cause::Switchover)
@@ -87,7 +89,7 @@ fn a_drill_is_counted_as_one_and_a_pause_forbids_it() {
     hosts.ask_for(active, "pause").unwrap();
     std::thread::sleep(Duration::from_secs(1));
     hosts.ask_for(active, "drill").unwrap();
-    wait_until("the refusal to be counted", Duration::from_secs(5), || {
+    wait_until("the refusal to be counted", SOON, || {
         Ok(hosts
             .metrics(active)?
             .contains("moves_suppressed_total{reason=\"Paused\"} 1"))
@@ -97,7 +99,7 @@ fn a_drill_is_counted_as_one_and_a_pause_forbids_it() {
     hosts.ask_for(active, "resume").unwrap();
     std::thread::sleep(Duration::from_secs(1));
     hosts.ask_for(active, "drill").unwrap();
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(5)).unwrap();
+    let heir = wait_for_other(&hosts, active, SOON).unwrap();
     let report = hosts.report(heir).unwrap();
     assert_eq!(last_cause(&report), Some(Cause::Drill));
     let counts = report.ledger.cluster_counts();

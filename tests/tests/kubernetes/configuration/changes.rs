@@ -138,78 +138,81 @@ fn the_traffic_follows_a_changed_port_when_the_role_is_where_asterisk_listens_on
     office().patch("pbxcluster", NAME, default).unwrap();
 }
 
-/// Sixteen `ConfigMap`s of 960 kB each, so that the image's files still fit into 16 MiB. The first three are dialplan, and the others stand for sounds.
-fn large_files(turn: usize) -> serde_json::Value {
-    let map = |part: usize| {
-        let mut text = String::new();
-        for line in 0..12_000 {
-            if line % 100 == 0 {
-                writeln!(text, "[c{part}-{line}]").unwrap();
-            }
-            writeln!(text, "exten => {line:05},1,NoOp({turn:056})").unwrap();
-        }
-        let file = format!("{part}.{}", if part < 3 { "conf" } else { "ulaw" });
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("part-{part}")}, "data": {file: text}})
-    };
-    json!({"apiVersion": "v1", "kind": "List", "items": (0..16).map(map).collect::<Vec<_>>()})
-}
+mod extended {
+    use super::*;
 
-#[test]
-#[ignore = "at a limit: see CONTRIBUTING.md"]
-fn the_largest_configuration_is_changed_four_times_and_a_failover_follows() {
-    let office = office();
-    let write = |turn| {
-        let options = ["--server-side", "--namespace", NAMESPACE];
-        office
-            .cluster
-            .apply_text(&options, &large_files(turn).to_string())
-            .unwrap();
-    };
-    let set_sources = |sources: serde_json::Value| {
-        let (old, patch) = (
-            lives(office),
-            json!({"spec": {"asterisk": {"config": {"sources": sources}}}}),
-        );
-        office
-            .patch("pbxcluster", NAME, &patch.to_string())
-            .unwrap();
-        wait_for_other_lives_within(office, &old, REJECTED_WITHIN).unwrap();
-        office.wait_whole().unwrap().status.epoch
-    };
-    write(0);
-    let epoch = set_sources(
-        (0..16)
-            .map(|part| json!({"configMap": format!("part-{part}"), "folder": "parts"}))
-            .collect(),
-    );
-    let (old, (place, client), service) = (
-        lives(office),
-        office.client().unwrap(),
-        office.service().unwrap(),
-    );
-    for turn in 1..=4 {
-        write(turn);
-        let dialplan = format!(
-            "[default]\nexten => {turn},1,Answer()\n same => n,Echo()\n#include parts/*.conf\n"
-        );
-        write_files(office, &json!({"extensions.conf": dialplan})).unwrap();
-        wait_until("the new dialplan", REJECTED_WITHIN, || {
-            std::thread::sleep(Duration::from_millis(500));
-            Ok(Call::begin(&place, client, service, &turn.to_string())
-                .and_then(Call::hang_up)
-                .is_ok())
-        })
-        .unwrap();
+    /// Sixteen `ConfigMap`s of 960 kB each, so that the image's files still fit into 16 MiB. The first three are dialplan, and the others stand for sounds.
+    fn large_files(turn: usize) -> serde_json::Value {
+        let map = |part: usize| {
+            let mut text = String::new();
+            for line in 0..12_000 {
+                if line % 100 == 0 {
+                    writeln!(text, "[c{part}-{line}]").unwrap();
+                }
+                writeln!(text, "exten => {line:05},1,NoOp({turn:056})").unwrap();
+            }
+            let file = format!("{part}.{}", if part < 3 { "conf" } else { "ulaw" });
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("part-{part}")}, "data": {file: text}})
+        };
+        json!({"apiVersion": "v1", "kind": "List", "items": (0..16).map(map).collect::<Vec<_>>()})
     }
-    assert_eq!(
-        (office.wait_whole().unwrap().status.epoch, lives(office)),
-        (epoch, old)
-    );
-    kill_asterisk(office).unwrap();
-    Call::begin(&place, client, service, "4")
-        .unwrap()
-        .hang_up()
-        .unwrap();
-    apply(&office.cluster).unwrap();
-    set_sources(json!(null));
+
+    #[test]
+    fn the_largest_configuration_is_changed_four_times_and_a_failover_follows() {
+        let office = office();
+        let write = |turn| {
+            let options = ["--server-side", "--namespace", NAMESPACE];
+            office
+                .cluster
+                .apply_text(&options, &large_files(turn).to_string())
+                .unwrap();
+        };
+        let set_sources = |sources: serde_json::Value| {
+            let (old, patch) = (
+                lives(office),
+                json!({"spec": {"asterisk": {"config": {"sources": sources}}}}),
+            );
+            office
+                .patch("pbxcluster", NAME, &patch.to_string())
+                .unwrap();
+            wait_for_other_lives_within(office, &old, REJECTED_WITHIN).unwrap();
+            office.wait_whole().unwrap().status.epoch
+        };
+        write(0);
+        let epoch = set_sources(
+            (0..16)
+                .map(|part| json!({"configMap": format!("part-{part}"), "folder": "parts"}))
+                .collect(),
+        );
+        let (old, (place, client), service) = (
+            lives(office),
+            office.client().unwrap(),
+            office.service().unwrap(),
+        );
+        for turn in 1..=4 {
+            write(turn);
+            let dialplan = format!(
+                "[default]\nexten => {turn},1,Answer()\n same => n,Echo()\n#include parts/*.conf\n"
+            );
+            write_files(office, &json!({"extensions.conf": dialplan})).unwrap();
+            wait_until("the new dialplan", REJECTED_WITHIN, || {
+                std::thread::sleep(Duration::from_millis(500));
+                Ok(Call::begin(&place, client, service, &turn.to_string())
+                    .and_then(Call::hang_up)
+                    .is_ok())
+            })
+            .unwrap();
+        }
+        assert_eq!(
+            (office.wait_whole().unwrap().status.epoch, lives(office)),
+            (epoch, old)
+        );
+        kill_asterisk(office).unwrap();
+        Call::begin(&place, client, service, "4")
+            .unwrap()
+            .hang_up()
+            .unwrap();
+        apply(&office.cluster).unwrap();
+        set_sources(json!(null));
+    }
 }

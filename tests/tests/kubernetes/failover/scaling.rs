@@ -34,35 +34,38 @@ fn two_nodes_become_three_and_two_again_while_they_serve() {
     kills::kill_asterisk(office()).unwrap();
 }
 
-/// Five pods share three machines, so two of them may be gone at once.
-#[test]
-#[ignore = "at a limit: see CONTRIBUTING.md"]
-fn one_of_five_nodes_gets_its_seat_back_after_an_eviction() {
-    let office = office();
-    // Two nodes cannot be resized to five.
-    remove(&office.cluster).unwrap();
-    let five = include_str!("../../../../examples/office.yaml")
-        .replace("\nspec:\n", "\nspec:\n  nodes: 5\n");
-    office
-        .cluster
-        .apply_text(&["--namespace", NAMESPACE], &five)
-        .unwrap();
-    let all_ready = || {
-        office
-            .watcher
-            .wait_until("five nodes", Duration::from_mins(2), |view| {
-                view.status.ready.as_deref() == Some("4/4")
-            })
-    };
-    let returned = all_ready()
-        .and_then(|_| nodes::return_after_eviction(office))
-        .and_then(|()| kills::kill_asterisk(office));
-    remove(&office.cluster).unwrap();
-    apply(&office.cluster).unwrap();
-    returned.unwrap();
-}
-
 #[test]
 fn when_both_machines_were_off_until_their_pods_were_deleted_the_service_returns() {
     nodes::return_of_all_after_eviction(office()).unwrap();
+}
+
+mod extended {
+    use super::*;
+
+    /// Five pods share three machines, so two of them may be gone at once.
+    #[test]
+    fn one_of_five_nodes_gets_its_seat_back_after_an_eviction() {
+        let office = office();
+        // Two nodes cannot be resized to five.
+        remove(&office.cluster).unwrap();
+        let five = include_str!("../../../../examples/office.yaml")
+            .replace("\nspec:\n", "\nspec:\n  nodes: 5\n");
+        office
+            .cluster
+            .apply_text(&["--namespace", NAMESPACE], &five)
+            .unwrap();
+        let all_ready = || {
+            office
+                .watcher
+                .wait_until("five nodes", Duration::from_mins(2), |view| {
+                    view.status.ready.as_deref() == Some("4/4")
+                })
+        };
+        let returned = all_ready()
+            .and_then(|_| nodes::return_after_eviction(office))
+            .and_then(|()| kills::kill_asterisk(office));
+        remove(&office.cluster).unwrap();
+        apply(&office.cluster).unwrap();
+        returned.unwrap();
+    }
 }

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use pbx_tests::cluster::{Cluster, wait_until};
-use pbx_tests::images::{Profile, build_project_images};
-use pbx_tests::office::{NAMESPACE, OPERATOR_NAMESPACE, RELEASE, chart, helm, helm_in, install};
+use pbx_tests::office::{
+    NAMESPACE, OPERATOR_NAMESPACE, RELEASE, chart, helm, helm_in, install_chart,
+};
 use pbx_tests::scenario::{kills, pods};
 
 use crate::support::office;
@@ -14,11 +15,31 @@ use crate::support::office;
 const OTHER: &str = "telephony";
 const PATIENCE: Duration = Duration::from_mins(1);
 
+/// The other tests need the usual operator, and no second one.
+struct RestoreOnFailure<'a>(&'a Cluster);
+
+impl Drop for RestoreOnFailure<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let removed = helm_in(
+                OTHER,
+                self.0,
+                &["uninstall", OTHER],
+                &["--ignore-not-found"],
+            );
+            if let Err(error) = removed.and_then(|_| install_chart(self.0)) {
+                eprintln!("cannot restore the operator: {error:#}");
+            }
+        }
+    }
+}
+
 #[test]
 fn upgrade_and_removal_leave_the_telephone_system_alone() {
     let office = office();
     let lives = pods::lives(office);
     let cluster = &office.cluster;
+    let _restore = RestoreOnFailure(cluster);
     let set = ["--wait", "--timeout", "2m", "--set", "replicas=2"];
     helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &set).unwrap();
     assert_eq!(pods::lives(office), lives);
@@ -61,8 +82,7 @@ fn upgrade_and_removal_leave_the_telephone_system_alone() {
     cluster
         .kubectl(&["delete", "namespace", OTHER, "--wait=false"])
         .unwrap();
-    let images = build_project_images(Profile::Local).unwrap();
-    install(cluster, &images).unwrap();
+    install_chart(cluster).unwrap();
     office.wait_whole().unwrap();
     assert_eq!(pods::lives(office), lives);
     kills::kill_asterisk(office).unwrap();

@@ -159,35 +159,39 @@ fn closes_too_much(text: &[u8]) -> bool {
     lines.any(|line| line.depth_after < 0)
 }
 
-#[test]
-#[ignore = "needs root and a real Asterisk: cargo xtask test runs it"]
-fn random_files_have_the_same_sections_here_and_in_asterisk() {
-    let files: Vec<_> = (0..FILES).flat_map(files_of).collect();
-    let reader = ConfigReader::start("dialect", &files).unwrap();
-    let names: Vec<String> = (0..FILES).map(name_of).collect();
-    let theirs = reader.read(&names).unwrap();
-    let here = sources::read_dir(reader.folder()).unwrap();
-    let accepted = theirs.iter().flatten().count();
-    assert!(
-        accepted > names.len() / 3,
-        "only {accepted} files are sound"
-    );
-    let mut compared = 0;
-    for (name, theirs) in names.iter().zip(&theirs) {
-        // Asterisk silently reads a faulty included file up to the fault; the sidecar refuses it.
-        let Ok(ours) = read_here(&here, name) else {
-            continue;
-        };
-        let part = name.replace("seed", "part").replace(".conf", "-T");
-        if closes_too_much(&here[name]) || closes_too_much(&here[&part]) {
-            continue;
-        }
-        compared += 1;
-        let [text, part] = [name, &part].map(|name| String::from_utf8_lossy(&here[name]));
-        assert_eq!(
-            ours, *theirs,
-            "{name}, ours first:\n{text}\nIts part:\n{part}"
+mod with_asterisk {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root and a real Asterisk: cargo xtask test runs it"]
+    fn random_files_have_the_same_sections_here_and_in_asterisk() {
+        let files: Vec<_> = (0..FILES).flat_map(files_of).collect();
+        let reader = ConfigReader::start("dialect", &files).unwrap();
+        let names: Vec<String> = (0..FILES).map(name_of).collect();
+        let theirs = reader.read(&names).unwrap();
+        let here = sources::read_dir(reader.folder()).unwrap();
+        let accepted = theirs.iter().flatten().count();
+        assert!(
+            accepted > names.len() / 3,
+            "only {accepted} files are sound"
         );
+        let mut compared = 0;
+        for (name, theirs) in names.iter().zip(&theirs) {
+            // Asterisk silently reads a faulty included file up to the fault; the sidecar refuses it.
+            let Ok(ours) = read_here(&here, name) else {
+                continue;
+            };
+            let part = name.replace("seed", "part").replace(".conf", "-T");
+            if closes_too_much(&here[name]) || closes_too_much(&here[&part]) {
+                continue;
+            }
+            compared += 1;
+            let [text, part] = [name, &part].map(|name| String::from_utf8_lossy(&here[name]));
+            assert_eq!(
+                ours, *theirs,
+                "{name}, ours first:\n{text}\nIts part:\n{part}"
+            );
+        }
+        assert!(compared > names.len() / 3, "only {compared} were compared");
     }
-    assert!(compared > names.len() / 3, "only {compared} were compared");
 }

@@ -1,0 +1,32 @@
+//! Installs what the end-to-end tests need of others, before the first of them runs: no test then waits for a download, or shares
+//! the processors with an installation.
+
+use anyhow::Result;
+
+use crate::{ami, asterisk_chroot, clients, linux_ha, packages};
+
+/// Debian's packages, Asterisk and the clients. Quick when all are there.
+pub fn install() -> Result<()> {
+    packages::ensure(&[
+        packages::ARPING,
+        packages::ASTERISK_CHROOT,
+        packages::BROWSER,
+        packages::CLUSTER,
+        packages::COMPILER,
+        packages::FALSE_CLOCKS,
+        packages::FENCE,
+        packages::LINPHONE,
+        packages::MANUAL,
+        packages::NETWORK_FAULTS,
+        packages::SIP_LOAD,
+        packages::SOFTPHONE,
+        linux_ha::CLIENTS,
+    ])?;
+    asterisk_chroot::rootfs()?;
+    linux_ha::compiled()?;
+    clients::python("")?;
+    clients::node("")?;
+    clients::jssip()?;
+    clients::debian("fail2ban")?;
+    ami::others::install()
+}

@@ -1,0 +1,68 @@
+//! Where fixtures find the programs under test. `cargo xtask test` builds them once and hands copies to the tests, so that no test
+//! waits for a compiler and an edit during a run changes nothing. Benchmarks build what they need themselves.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::images::{Profile, build_dynamic_programs, build_programs};
+
+/// The environment variable that names the folder with the programs.
+pub const VARIABLE: &str = "PBXHA_PROGRAMS";
+const NAMES: [&str; 4] = ["pbx-ami", "pbx-guard", "pbx-operator", "pbx-sidecar"];
+const DYNAMIC: &str = "dynamic";
+
+static BUILDS_ON_DEMAND: AtomicBool = AtomicBool::new(false);
+
+/// Lets the fixtures of this process call cargo. For benchmarks, never for tests.
+pub fn build_on_demand() {
+    BUILDS_ON_DEMAND.store(true, Ordering::Relaxed);
+}
+
+/// The folder with the static programs. Only benchmarks can choose the profile.
+pub fn folder(profile: Profile) -> Result<PathBuf> {
+    if BUILDS_ON_DEMAND.load(Ordering::Relaxed) {
+        return build_programs(profile);
+    }
+    prebuilt("")
+}
+
+/// The folder with programs that are linked dynamically, so that a library can be preloaded.
+pub fn dynamic_folder() -> Result<PathBuf> {
+    prebuilt(DYNAMIC)
+}
+
+/// Builds what [`folder`] returns once [`VARIABLE`] names `target`.
+pub fn build_into(target: &Path) -> Result<()> {
+    copy(&build_programs(Profile::Local)?, target)
+}
+
+/// Like [`build_into`], for [`dynamic_folder`].
+pub fn build_dynamic_into(target: &Path) -> Result<()> {
+    copy(&build_dynamic_programs()?, &target.join(DYNAMIC))
+}
+
+fn prebuilt(part: &str) -> Result<PathBuf> {
+    let remedy = format!(
+        "tests build no programs: run this one by `cargo xtask test TOPIC [FILTER]`, \
+         or set {VARIABLE} to a folder with pbx-sidecar, pbx-guard and pbx-ami"
+    );
+    let base = std::env::var_os(VARIABLE).with_context(|| remedy.clone())?;
+    let folder = Path::new(&base).join(part);
+    ensure!(
+        folder.join("pbx-sidecar").exists(),
+        "{} has no pbx-sidecar; {remedy}",
+        folder.display()
+    );
+    Ok(folder)
+}
+
+fn copy(source: &Path, target: &Path) -> Result<()> {
+    fs::create_dir_all(target).with_context(|| format!("create {}", target.display()))?;
+    for name in NAMES {
+        fs::copy(source.join(name), target.join(name)).with_context(|| format!("copy {name}"))?;
+    }
+    Ok(())
+}

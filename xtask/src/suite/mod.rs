@@ -1,0 +1,330 @@
+//! `cargo xtask test` and `cargo xtask ci`: which tests run, in which order, and what is built for them first. Tests are selected by
+//! package and module path, never by name. The last line of output is the summary.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
+use pbx_tests::cluster::{Cluster, Layout};
+use pbx_tests::office::{self, repository};
+use pbx_tests::progress::{Step, output_of};
+use pbx_tests::tools::cargo;
+use pbx_tests::{asterisk_chroot, config_reader, logs, prerequisites, programs};
+
+use nextest::{Nextest, Selection};
+use tally::Tally;
+use topics::Topic;
+
+mod lints;
+mod nextest;
+mod tally;
+mod topics;
+
+/// Every call of cargo selects these: any other selection has other features, and compiles everything again.
+pub(crate) const WORKSPACE: [&str; 3] = ["--workspace", "--features", "pbx-tests/e2e"];
+/// The approximate disk space needed for test binaries, images, Kubernetes and its containers. With less, whichever step runs last fails.
+const WANTED_FREE_BYTES: u64 = 12 << 30;
+/// Tests on hosts mostly wait. More at a time would delay heartbeats while their Asterisks start.
+const HOST_TESTS_PER_PROCESSOR: usize = 2;
+
+const END_TO_END: &str = "(package(=pbx-tests) & kind(=test))";
+const EXTENDED: &str = "test(/(^|::)extended::/)";
+/// Unit tests that a plain `cargo test` ignores: they need root, or also a real Asterisk.
+const AS_ROOT: &str = "test(as_root)";
+const WITH_ASTERISK: &str = "test(/(^|::)with_asterisk::/)";
+/// Tests of programs that no package source has: the module, and the variable that names the installed program.
+const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
+
+/// What to test.
+#[derive(Args, Default)]
+pub(crate) struct Arguments {
+    /// Only the unit and end-to-end tests of this topic, without lints
+    #[arg(value_parser = topics::parser())]
+    topic: Option<&'static Topic>,
+    /// Only the tests whose path contains this
+    filter: Option<String>,
+    /// Also the long and large tests and further variants; without a topic, a minute of each fuzzer too
+    #[arg(long)]
+    all: bool,
+    /// Only these stages
+    #[arg(long, value_enum, value_delimiter = ',')]
+    only: Vec<Stage>,
+}
+
+/// The parts of a run, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Stage {
+    Lints,
+    Unit,
+    Hosts,
+    Kubernetes,
+    Fuzz,
+}
+
+impl Arguments {
+    /// Everything that needs neither root nor a cluster.
+    pub(crate) fn ci() -> Self {
+        Self {
+            only: vec![Stage::Lints, Stage::Unit],
+            ..Self::default()
+        }
+    }
+
+    fn has(&self, stage: Stage) -> bool {
+        match stage {
+            _ if !self.only.is_empty() => self.only.contains(&stage),
+            Stage::Lints => self.topic.is_none(),
+            Stage::Fuzz => self.topic.is_none() && self.all,
+            Stage::Unit | Stage::Hosts | Stage::Kubernetes => true,
+        }
+    }
+
+    /// Narrows a filterset to the topic, the filter and the tier.
+    fn narrow(&self, tests: &str) -> String {
+        let mut parts = vec![format!("({tests})")];
+        if let Some(Topic { name, packages }) = self.topic {
+            let packages = packages.iter().map(|name| format!("package(={name})"));
+            let packages: Vec<String> = packages.chain(["none()".to_owned()]).collect();
+            parts.push(format!(
+                "(({END_TO_END} & test(/^{name}::/)) + (({}) - {END_TO_END}))",
+                packages.join(" + ")
+            ));
+        }
+        parts.extend(self.filter.iter().map(|text| format!("test({text})")));
+        if !self.all {
+            parts.push(format!("not {EXTENDED}"));
+        }
+        parts.join(" & ")
+    }
+}
+
+/// One run of the suite.
+struct Run<'a> {
+    arguments: &'a Arguments,
+    nextest: Nextest,
+    logs: &'a Path,
+    tally: &'a mut Tally,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+    let (began, logs, mut tally) = (Instant::now(), log_folder()?, Tally::default());
+    warn_of_little_space();
+    if arguments.has(Stage::Lints) {
+        lints::run(&logs, &mut tally);
+    }
+    if let Some(nextest) = tally.require("Compiling the tests", Nextest::compile(&logs)) {
+        let mut run = Run {
+            arguments,
+            nextest,
+            logs: &logs,
+            tally: &mut tally,
+        };
+        let unit = run.unit();
+        run.tally.require("Unit tests", unit);
+        let end_to_end = run.end_to_end();
+        run.tally.require("End-to-end tests", end_to_end);
+    }
+    if arguments.has(Stage::Fuzz) {
+        let fuzz = ["xtask", "fuzz", "--seconds=60"];
+        run_cargo("Fuzzers", "a minute each", &fuzz, &logs, &mut tally);
+    }
+    if tally == Tally::default() {
+        tally.require::<()>("Selecting", Err(anyhow::anyhow!("no test matches")));
+    }
+    warn_of_little_space();
+    let minutes = began.elapsed().as_secs_f64() / 60.0;
+    println!("{minutes:.1} minutes; the logs are in {}", logs.display());
+    Ok(tally.close())
+}
+
+impl Run<'_> {
+    fn unit(&mut self) -> Result<()> {
+        if !self.arguments.has(Stage::Unit) {
+            return Ok(());
+        }
+        let unit = self.unit_tests("unit", &format!("not {END_TO_END}"), false);
+        self.nextest.run(&unit, &[], self.tally)?;
+        let as_root = self.unit_tests("as-root", &format!("{AS_ROOT} - {WITH_ASTERISK}"), true);
+        if rustix::process::geteuid().is_root() {
+            self.nextest.run(&as_root, &[], self.tally)?;
+        } else {
+            self.skip(&as_root, "they need root")?;
+        }
+        if self.arguments.topic.is_none() {
+            let doc = [&["test", "--doc"], &WORKSPACE[..]].concat();
+            run_cargo("Doctests", "10 s", &doc, self.logs, self.tally);
+        }
+        Ok(())
+    }
+
+    fn end_to_end(&mut self) -> Result<()> {
+        let (mut on_hosts, mut on_kubernetes) = (Vec::new(), Vec::new());
+        if self.arguments.has(Stage::Hosts) {
+            on_hosts.push(self.unit_tests("with-asterisk", WITH_ASTERISK, true));
+            on_hosts.push(self.host_tests()?);
+        }
+        if self.arguments.has(Stage::Kubernetes) {
+            on_kubernetes.push(self.end_to_end_tests("kubernetes", "binary(=kubernetes)"));
+        }
+        let (on_hosts, on_kubernetes) = (self.filled(on_hosts)?, self.filled(on_kubernetes)?);
+        if on_hosts.is_empty() && on_kubernetes.is_empty() {
+            return Ok(());
+        }
+        ensure!(
+            rustix::process::geteuid().is_root(),
+            "they need root; `cargo xtask ci` and `--only unit` run the others"
+        );
+        // Everything is built first: no test shares the processors with a compiler.
+        let folder = tempfile::tempdir_in(self.logs).context("make a folder for the programs")?;
+        std::thread::scope(|scope| {
+            let installed = scope.spawn(prerequisites::install);
+            self.build_programs(folder.path())?;
+            installed.join().expect("installing does not panic")
+        })?;
+        let rootfs = asterisk_chroot::rootfs()?;
+        let variables = [
+            (config_reader::ROOTFS_VARIABLE, rootfs.as_path()),
+            (programs::VARIABLE, folder.path()),
+            (logs::VARIABLE, self.logs),
+        ];
+        // An idle cluster would take a third of a processor from the hosts.
+        for tests in &on_hosts {
+            self.nextest.run(tests, &variables, self.tally)?;
+        }
+        for tests in &on_kubernetes {
+            let was_running = Cluster::attach().is_ok();
+            let ran = self
+                .install_on_kubernetes(folder.path())
+                .and_then(|()| self.nextest.run(tests, &variables, self.tally));
+            self.keep_cluster_logs("cluster");
+            if !was_running {
+                self.tally.require("Stopping Kubernetes", Cluster::down());
+            }
+            ran?;
+        }
+        Ok(())
+    }
+
+    fn build_programs(&self, folder: &Path) -> Result<()> {
+        programs::build_into(folder)?;
+        let data = self.end_to_end_tests("data", "test(/^data::/)");
+        if self.arguments.all && self.nextest.count(&data)? > 0 {
+            programs::build_dynamic_into(folder)?;
+        }
+        Ok(())
+    }
+
+    /// The only retry of the suite: Kubernetes' own start says nothing about pbx-ha.
+    fn install_on_kubernetes(&self, programs: &Path) -> Result<()> {
+        let cluster = Cluster::up(office::NODES).or_else(|error| {
+            eprintln!("RETRY: the local Kubernetes did not start: {error:#}");
+            self.keep_cluster_logs("cluster-first-start");
+            Cluster::up(office::NODES)
+        })?;
+        office::ready_on(cluster, programs).map(drop)
+    }
+
+    fn keep_cluster_logs(&self, name: &str) {
+        let copied = Layout::from_environment().and_then(|layout| {
+            let pods = Cluster::attach().and_then(|cluster| cluster.pod_log_folders());
+            let mut copy = Command::new("cp");
+            copy.arg("-r").arg(layout.log().join("."));
+            fs::create_dir_all(self.logs.join(name))?;
+            output_of(
+                copy.args(pods.unwrap_or_default())
+                    .arg(self.logs.join(name)),
+            )
+        });
+        if let Err(error) = copied {
+            eprintln!("cannot keep the cluster's logs: {error:#}");
+        }
+    }
+
+    fn host_tests(&mut self) -> Result<Selection> {
+        let mut tests = vec!["binary(=hosts)".to_owned()];
+        for (module, variable) in INSTALLED {
+            if self.arguments.all && std::env::var_os(variable).is_none() {
+                let own = format!("test(/::extended::{module}::/)");
+                let selection = self.end_to_end_tests(module, &own);
+                self.skip(&selection, &format!("{variable} names no program"))?;
+                tests.push(own);
+            }
+        }
+        Ok(self.end_to_end_tests("hosts", &tests.join(" - ")))
+    }
+
+    fn unit_tests(&self, name: &'static str, tests: &str, is_ignored: bool) -> Selection {
+        Selection {
+            name,
+            filter: self.arguments.narrow(tests),
+            is_ignored,
+            threads: std::thread::available_parallelism().map_or(1, usize::from),
+            prints_passes: false,
+        }
+    }
+
+    fn end_to_end_tests(&self, name: &'static str, tests: &str) -> Selection {
+        let plain = self.unit_tests(name, &format!("{END_TO_END} & ({tests})"), false);
+        Selection {
+            threads: HOST_TESTS_PER_PROCESSOR * plain.threads,
+            prints_passes: true,
+            ..plain
+        }
+    }
+
+    /// The selections that have any test.
+    fn filled(&self, selections: Vec<Selection>) -> Result<Vec<Selection>> {
+        let mut filled = Vec::new();
+        for selection in selections {
+            if self.nextest.count(&selection)? > 0 {
+                filled.push(selection);
+            }
+        }
+        Ok(filled)
+    }
+
+    fn skip(&mut self, selection: &Selection, reason: &str) -> Result<()> {
+        let count = self.nextest.count(selection)?;
+        if count > 0 {
+            eprintln!("skipped, {count} of {}: {reason}", selection.name);
+        }
+        self.tally.skipped += count;
+        Ok(())
+    }
+}
+
+/// Runs cargo as a step that passes or fails as a whole.
+fn run_cargo(title: &str, usually: &str, arguments: &[&str], logs: &Path, tally: &mut Tally) {
+    let step = Step::begin(title, usually);
+    let log = logs.join(format!("{}.log", title.to_lowercase()));
+    let result = step.run(cargo().args(arguments), &log);
+    let result = result.map(|()| step.done());
+    tally.passed += usize::from(tally.require(title, result).is_some());
+}
+
+/// A new folder for the logs of this run.
+fn log_folder() -> Result<PathBuf> {
+    let now = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+    let folder = repository().join(format!("target/test-logs/{now}"));
+    fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
+    folder.canonicalize().context("find the folder of the logs")
+}
+
+fn warn_of_little_space() {
+    let folder = repository();
+    let Ok(found) = rustix::fs::statvfs(&folder) else {
+        return;
+    };
+    let free = found.f_bavail.saturating_mul(found.f_frsize);
+    if free < WANTED_FREE_BYTES {
+        eprintln!(
+            "Only {} GiB are free in {}, and all tests need about {}: make room, or expect what comes last to fail.",
+            free >> 30,
+            folder.display(),
+            WANTED_FREE_BYTES >> 30
+        );
+    }
+}

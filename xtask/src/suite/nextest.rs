@@ -1,0 +1,189 @@
+//! Installs cargo-nextest, compiles the tests once, and runs selections of them. `.config/nextest.toml` has the groups and timeouts.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use pbx_tests::progress::{Step, output_of};
+use pbx_tests::tools::{cached, cargo, log_path};
+
+use super::WORKSPACE;
+use super::tally::Tally;
+
+/// Fixed, since its output is read.
+const VERSION: &str = "0.9.132";
+const BINARIES: &str = "binaries.json";
+const METADATA: &str = "metadata.json";
+
+/// The compiled tests.
+pub(super) struct Nextest {
+    program: PathBuf,
+    logs: PathBuf,
+}
+
+/// Tests that are run together.
+pub(super) struct Selection {
+    /// For the output and the name of the log.
+    pub(super) name: &'static str,
+    /// A filterset of nextest.
+    pub(super) filter: String,
+    /// Whether these are tests that a plain `cargo test` ignores.
+    pub(super) is_ignored: bool,
+    /// How many run at a time.
+    pub(super) threads: usize,
+    /// Whether tests that pass are printed as well as logged.
+    pub(super) prints_passes: bool,
+}
+
+impl Nextest {
+    /// Compiles all tests. Later edits do not reach them: cargo is not called again.
+    pub(super) fn compile(logs: &Path) -> Result<Self> {
+        let program = install()?.join("bin/cargo-nextest");
+        let step = Step::begin("Tests: compiling", "seconds to 8 minutes");
+        let build = ["test", "--no-run"];
+        step.run(cargo().args(build).args(WORKSPACE), &logs.join("build.log"))?;
+        let mut list = like_cargo(&program);
+        list.args(["list", "--list-type=binaries-only", "--message-format=json"]);
+        fs::write(logs.join(BINARIES), output_of(list.args(WORKSPACE))?)?;
+        let metadata = ["metadata", "--format-version=1", "--all-features"];
+        let platform = "--filter-platform=x86_64-unknown-linux-gnu";
+        let metadata = output_of(cargo().args(metadata).arg(platform))?;
+        fs::write(logs.join(METADATA), metadata)?;
+        step.done();
+        let logs = logs.to_owned();
+        Ok(Self { program, logs })
+    }
+
+    /// How many tests are selected.
+    pub(super) fn count(&self, selection: &Selection) -> Result<usize> {
+        let mut list = self.command("list", selection);
+        let names = output_of(list.arg("--message-format=oneline"))?;
+        Ok(names.lines().count())
+    }
+
+    /// Runs the tests with these variables set, and counts each. The log has the time of each test.
+    pub(super) fn run(
+        &self,
+        selection: &Selection,
+        variables: &[(&str, &Path)],
+        tally: &mut Tally,
+    ) -> Result<()> {
+        eprintln!("==> Tests: {}", selection.name);
+        let path = self.logs.join(format!("{}.log", selection.name));
+        let mut log = File::create(&path).with_context(|| format!("create {}", path.display()))?;
+        let mut child = self
+            .command("run", selection)
+            .args(["--no-tests=pass", "--show-progress=none"])
+            .arg(format!("--test-threads={}", selection.threads))
+            .envs(variables.iter().copied())
+            // The error chain is more useful to a reader than a backtrace through the harness.
+            .env("RUST_BACKTRACE", "0")
+            .stdin(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .context("start cargo-nextest")?;
+        let mut text = String::new();
+        let output = BufReader::new(child.stderr.take().expect("stderr is piped"));
+        for line in output.split(b'\n').map_while(Result::ok) {
+            let line = String::from_utf8_lossy(&line) + "\n";
+            log.write_all(line.as_bytes()).context("write the log")?;
+            if selection.prints_passes || !line.trim_start().starts_with("PASS [") {
+                eprint!("{line}");
+            }
+            text.push_str(&line);
+        }
+        let status = child.wait().context("wait for cargo-nextest")?;
+        let (passed, failed) = results_in(&text).context("cargo-nextest printed no summary")?;
+        tally.passed += passed;
+        let is_explained = status.success() || !failed.is_empty();
+        tally.failed.extend(failed);
+        ensure!(is_explained, "cargo-nextest ended with {status}");
+        Ok(())
+    }
+
+    fn command(&self, verb: &str, selection: &Selection) -> Command {
+        let mut command = like_cargo(&self.program);
+        command.args([verb, "--color=never", "--filterset", &selection.filter]);
+        for (option, file) in [
+            ("--binaries-metadata", BINARIES),
+            ("--cargo-metadata", METADATA),
+        ] {
+            command.arg(option).arg(self.logs.join(file));
+        }
+        if selection.is_ignored {
+            command.arg("--run-ignored=only");
+        }
+        command
+    }
+}
+
+/// `cargo nextest` in the folder and environment of [`cargo`], so that both compile alike.
+fn like_cargo(program: &Path) -> Command {
+    let (mut command, cargo) = (Command::new(program), cargo());
+    for (name, _) in cargo.get_envs().filter(|(_, value)| value.is_none()) {
+        command.env_remove(name);
+    }
+    command.current_dir(pbx_tests::office::repository());
+    command.arg("nextest");
+    command
+}
+
+/// The prefix that cargo-nextest is installed in: conda-forge's build where there is `micromamba`, otherwise compiled.
+fn install() -> Result<PathBuf> {
+    cached(&format!("cargo-nextest-{VERSION}"), |scratch| {
+        let step = Step::begin("cargo-nextest: installing, once", "10 s, or 10 minutes");
+        let prefix = scratch.join("prefix");
+        let mut install = Command::new("micromamba");
+        if output_of(Command::new("micromamba").arg("--version")).is_ok() {
+            install.args(["create", "--yes", "--channel", "conda-forge"]);
+            install.args([&format!("cargo-nextest={VERSION}"), "--prefix"]);
+        } else {
+            install = cargo();
+            install.args(["install", "--locked", "--debug"]);
+            install.args([&format!("cargo-nextest@{VERSION}"), "--root"]);
+        }
+        step.run(install.arg(&prefix), &log_path("cargo-nextest")?)?;
+        step.done();
+        Ok(prefix)
+    })
+}
+
+/// How many tests passed, and the names of the others, which follow the summary.
+fn results_in(log: &str) -> Option<(usize, Vec<String>)> {
+    let (_, end) = log.rsplit_once("\n     Summary [")?;
+    let (_, counts) = end.lines().next()?.split_once(" run: ")?;
+    let passed = counts.split(' ').next()?.parse().ok()?;
+    let failed = end.lines().skip(1).filter_map(|line| {
+        let (status, rest) = line.split_once(" [")?;
+        // Statuses are aligned to the right of twelve columns; the tests' own output is indented by four.
+        let is_status = status.len() == 12
+            && ["FAIL", "TIMEOUT", "SIG", "ABORT", "LEAK-FAIL", "XFAIL"]
+                .iter()
+                .any(|word| status.trim_start().starts_with(word));
+        let (_, name) = rest.split_once(") ").filter(|_| is_status)?;
+        Some(name.to_owned())
+    });
+    Some((passed, failed.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_and_timeouts_are_counted_once() {
+        let log = [
+            "        FAIL [   0.010s] (1/4) a x::one",
+            "     Summary [ 360.100s] 4 tests run: 2 passed (1 slow), 1 failed, 1 timed out, 7 skipped",
+            "        FAIL [   0.010s] (1/4) a x::one",
+            "  stdout ───",
+            "    FAIL [its own words] (1/2) b",
+            "     TIMEOUT [ 360.002s] (4/4) a x::two",
+        ];
+        let failed = ["a x::one", "a x::two"].map(String::from).to_vec();
+        assert_eq!(results_in(&log.join("\n")), Some((2, failed)));
+        assert_eq!(results_in("error: no such binary"), None);
+    }
+}
