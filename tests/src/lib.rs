@@ -43,4 +43,6 @@ pub mod sound;
 pub mod spool;
 pub mod watcher;
 
-pub use pbx_testkit::{certificate, clients, config_reader, linux_ha, netns, packages, progress, tools};
+pub use pbx_testkit::{
+    certificate, clients, config_reader, linux_ha, netns, packages, progress, tools,
+};

@@ -287,97 +287,6 @@ fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
 }
 
 #[test]
-fn a_second_death_soon_after_the_first_leaves_no_phone_in_silence() {
-    let stage = Stage::start("twice", "");
-    let [alice, bob, _] = &stage.phones;
-    for wait in [100, 250, 1000].map(Duration::from_millis) {
-        let active = stage.hosts.wait_whole(PATIENCE).unwrap();
-        talk(alice, bob, "101");
-        stage.wait_known(1);
-        stage.hosts.kill_asterisk(active).unwrap();
-        let killed_at = Instant::now();
-        let heir = wait_for_other(&stage.hosts, active, DECIDED).unwrap();
-        thread::sleep(wait.saturating_sub(killed_at.elapsed()));
-        stage.hosts.kill_asterisk(heir).unwrap();
-        thread::sleep(AT_ONCE);
-        let mut is_back = false;
-        wait_until(
-            "the call to be back, or over at both phones",
-            DECIDED,
-            || {
-                is_back = alice.hears()? && bob.hears()?;
-                Ok(is_back || (alice.has_calls(0)? && bob.has_calls(0)?))
-            },
-        )
-        .unwrap();
-        println!("killed again after {wait:?}: the call is back: {is_back}");
-        assert!(is_back, "after {wait:?}");
-        stage.end(alice, bob);
-    }
-}
-
-#[test]
-fn a_flood_at_the_relay_is_counted_and_logged_once_and_the_recovered_call_goes_on() {
-    const INVITE: &str = "INVITE sip:5@h SIP/2.0\r\nVia: SIP/2.0/UDP h;branch=z9hG4bK1\r\nFrom: <sip:x@h>;tag=x\r\nTo: <sip:5@h>\r\n\
-                          Call-ID: x\r\nCSeq: 1 INVITE\r\n\r\n";
-    const FLOOD: Duration = Duration::from_secs(3);
-    let stage = Stage::start("flood", "");
-    let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
-    talk(alice, bob, "101");
-    let heir = stage.fail_over(1);
-    let stranger = hosts.host(hosts.count() + PHONES.len());
-    let stranger = stranger.udp_socket(0).unwrap();
-    stranger.set_nonblocking(true).unwrap();
-    let responses = thread::scope(|scope| {
-        let flood = scope.spawn(|| {
-            let (began, mut responses) = (Instant::now(), 0);
-            while began.elapsed() < FLOOD {
-                for text in [INVITE, "\u{7}no SIP"].repeat(10) {
-                    stranger.send_to(text.as_bytes(), (VIP, 15061)).unwrap();
-                }
-                responses += std::iter::from_fn(|| stranger.recv(&mut [0; 512]).ok()).count();
-                thread::sleep(Duration::from_millis(1));
-            }
-            responses
-        });
-        alice.ask("hold").unwrap();
-        alice.wait_hears(false).unwrap();
-        alice.ask("resume").unwrap();
-        wait_talk([alice, bob]);
-        flood.join().unwrap()
-    });
-    assert!((100..=400).contains(&responses), "{responses} responses");
-    for reason in ["Malformed", "UnknownCall"] {
-        let name = format!("pbxha_calls_refused_total{{reason=\"{reason}\"}}");
-        assert!(hosts.metric(heir, &name).unwrap() > 1000.0, "{reason}");
-    }
-    let log = std::fs::read_to_string(hosts.folder(heir).join("sidecar.log")).unwrap();
-    assert_eq!(log.matches("the call relay refuses").count(), 1);
-    assert_eq!(hosts.actives(), [heir]);
-    stage.end(bob, alice);
-}
-
-#[test]
-fn a_restarted_sidecar_knows_its_recovered_call_without_a_peer() {
-    let stage = Stage::start("alone", "");
-    let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
-    talk(alice, bob, "101");
-    let heir = stage.fail_over(1);
-    hosts.wait_whole(PATIENCE).unwrap();
-    // Votes still pass, over UDP.
-    let no_streams = "add table ip cut; add chain ip cut out { type filter hook output priority 0; }; add rule ip cut out tcp dport 6940 drop";
-    hosts.host(heir).nft(no_streams).unwrap();
-    hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
-    alice.ask("hold").unwrap();
-    alice.wait_hears(false).unwrap();
-    alice.ask("resume").unwrap();
-    wait_talk([alice, bob]);
-    alice.ask("hangup").unwrap();
-    bob.wait_calls(0).unwrap();
-    assert_eq!(hosts.actives(), [heir]);
-}
-
-#[test]
 fn a_restart_of_the_sidecar_leaves_a_call_that_was_taken_over_whole() {
     let stage = Stage::start("again", "");
     let [alice, bob, _] = &stage.phones;
@@ -453,5 +362,100 @@ mod timing {
         stage.wait_known(1);
         stage.hosts.kill_asterisk(stage.hosts.actives()[0]).unwrap();
         call.wait_moved(AT_ONCE).unwrap();
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_second_death_soon_after_the_first_leaves_no_phone_in_silence() {
+        let stage = Stage::start("twice", "");
+        let [alice, bob, _] = &stage.phones;
+        for wait in [100, 250, 1000].map(Duration::from_millis) {
+            let active = stage.hosts.wait_whole(PATIENCE).unwrap();
+            talk(alice, bob, "101");
+            stage.wait_known(1);
+            stage.hosts.kill_asterisk(active).unwrap();
+            let killed_at = Instant::now();
+            let heir = wait_for_other(&stage.hosts, active, DECIDED).unwrap();
+            thread::sleep(wait.saturating_sub(killed_at.elapsed()));
+            stage.hosts.kill_asterisk(heir).unwrap();
+            thread::sleep(AT_ONCE);
+            let mut is_back = false;
+            wait_until(
+                "the call to be back, or over at both phones",
+                DECIDED,
+                || {
+                    is_back = alice.hears()? && bob.hears()?;
+                    Ok(is_back || (alice.has_calls(0)? && bob.has_calls(0)?))
+                },
+            )
+            .unwrap();
+            println!("killed again after {wait:?}: the call is back: {is_back}");
+            assert!(is_back, "after {wait:?}");
+            stage.end(alice, bob);
+        }
+    }
+
+    #[test]
+    fn a_flood_at_the_relay_is_counted_and_logged_once_and_the_recovered_call_goes_on() {
+        const INVITE: &str = "INVITE sip:5@h SIP/2.0\r\nVia: SIP/2.0/UDP h;branch=z9hG4bK1\r\nFrom: <sip:x@h>;tag=x\r\nTo: <sip:5@h>\r\n\
+                              Call-ID: x\r\nCSeq: 1 INVITE\r\n\r\n";
+        const FLOOD: Duration = Duration::from_secs(3);
+        let stage = Stage::start("flood", "");
+        let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
+        talk(alice, bob, "101");
+        let heir = stage.fail_over(1);
+        let stranger = hosts.host(hosts.count() + PHONES.len());
+        let stranger = stranger.udp_socket(0).unwrap();
+        stranger.set_nonblocking(true).unwrap();
+        let responses = thread::scope(|scope| {
+            let flood = scope.spawn(|| {
+                let (began, mut responses) = (Instant::now(), 0);
+                while began.elapsed() < FLOOD {
+                    for text in [INVITE, "\u{7}no SIP"].repeat(10) {
+                        stranger.send_to(text.as_bytes(), (VIP, 15061)).unwrap();
+                    }
+                    responses += std::iter::from_fn(|| stranger.recv(&mut [0; 512]).ok()).count();
+                    thread::sleep(Duration::from_millis(1));
+                }
+                responses
+            });
+            alice.ask("hold").unwrap();
+            alice.wait_hears(false).unwrap();
+            alice.ask("resume").unwrap();
+            wait_talk([alice, bob]);
+            flood.join().unwrap()
+        });
+        assert!((100..=400).contains(&responses), "{responses} responses");
+        for reason in ["Malformed", "UnknownCall"] {
+            let name = format!("pbxha_calls_refused_total{{reason=\"{reason}\"}}");
+            assert!(hosts.metric(heir, &name).unwrap() > 1000.0, "{reason}");
+        }
+        let log = std::fs::read_to_string(hosts.folder(heir).join("sidecar.log")).unwrap();
+        assert_eq!(log.matches("the call relay refuses").count(), 1);
+        assert_eq!(hosts.actives(), [heir]);
+        stage.end(bob, alice);
+    }
+
+    #[test]
+    fn a_restarted_sidecar_knows_its_recovered_call_without_a_peer() {
+        let stage = Stage::start("alone", "");
+        let ([alice, bob, _], hosts) = (&stage.phones, &stage.hosts);
+        talk(alice, bob, "101");
+        let heir = stage.fail_over(1);
+        hosts.wait_whole(PATIENCE).unwrap();
+        // Votes still pass, over UDP.
+        let no_streams = "add table ip cut; add chain ip cut out { type filter hook output priority 0; }; add rule ip cut out tcp dport 6940 drop";
+        hosts.host(heir).nft(no_streams).unwrap();
+        hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
+        alice.ask("hold").unwrap();
+        alice.wait_hears(false).unwrap();
+        alice.ask("resume").unwrap();
+        wait_talk([alice, bob]);
+        alice.ask("hangup").unwrap();
+        bob.wait_calls(0).unwrap();
+        assert_eq!(hosts.actives(), [heir]);
     }
 }

@@ -46,44 +46,6 @@ fn a_new_dialplan_is_tried_by_a_standby_and_reloaded_under_calls() {
     );
 }
 
-/// Reloading a large dialplan on a slow machine takes far longer than any other request to Asterisk.
-#[test]
-fn a_reload_that_takes_long_is_waited_for() {
-    let hosts = BareHosts::start_with(settings("slow")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let before = hosts.report(active).unwrap();
-    let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
-    let (lost, took) = reload(&hosts, 5, &large()).unwrap();
-    println!("the active has the new files after {took:?}");
-    assert_eq!(lost, 0);
-    drop(slowed);
-    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
-    let after = hosts.report(active).unwrap();
-    assert_eq!(after.problem, None);
-    assert_ne!(after.config_hash, before.config_hash);
-}
-
-/// The files passed a standby's trial, so the next Asterisk to start uses them.
-#[test]
-fn an_asterisk_that_ends_in_the_middle_of_a_reload_says_nothing_of_the_files() {
-    let hosts = BareHosts::start_with(settings("ended")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let before = hosts.report(active).unwrap();
-    let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
-    write_dialplan(&hosts, &large()).unwrap();
-    wait_files(&hosts, active, &before).unwrap();
-    hosts.kill_asterisk(active).unwrap();
-    drop(slowed);
-    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    let given = hosts.report(heir).unwrap().config_hash;
-    assert_ne!(given, before.config_hash);
-    for index in 0..hosts.count() {
-        let report = hosts.report(index).unwrap();
-        assert_eq!((report.problem, &report.config_hash), (None, &given));
-    }
-}
-
 /// A dialplan that is slow to load.
 fn large() -> String {
     let mut large = String::from("large");
@@ -280,25 +242,6 @@ fn an_endpoint_that_asterisk_leaves_out_never_reaches_the_active() {
     assert_eq!(hosts.report(active).unwrap().config_hash, before);
 }
 
-/// The dialplan module failed to load, and a reload skips such modules.
-#[test]
-fn a_dialplan_that_was_refused_from_the_start_is_there_once_it_is_mended() {
-    let mut settings = settings("mendlate");
-    settings.files = vec![("extensions.conf".into(), format!("{DIALPLAN}[sales\n"))];
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    wait_problem(&hosts, &[active], "ConfigIgnored", "extensions.conf:");
-    assert!(begin_calls(&hosts, active, 1).is_err());
-    let before = hosts.report(active).unwrap();
-    write_dialplan(&hosts, "mended").unwrap();
-    wait_files(&hosts, active, &before).unwrap();
-    wait_until("the active to know its dialplan", PATIENCE, || {
-        Ok(begin_calls(&hosts, active, 1).is_ok_and(|calls| end_calls(calls) == 0))
-    })
-    .unwrap();
-    assert_eq!(hosts.actives(), [active]);
-}
-
 /// Realistic configurations (`tests/assets/sets`), as: set, outcome, a CLI command, and output that only this set produces. A
 /// refused set is followed by the working set that its error message leads to.
 const SETS: [[&str; 4]; 15] = [
@@ -360,24 +303,6 @@ const SETS: [[&str; 4]; 15] = [
 ];
 
 #[test]
-fn sets_as_their_owners_have_them_run_or_say_what_to_write() {
-    let mut hosts = BareHosts::start_with(settings("sets")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let standby = usize::from(active == 0);
-    for [set, outcome, question, answer] in SETS {
-        let began = std::time::Instant::now();
-        let booted = boot_with(&mut hosts, standby, &files_of(set).unwrap(), outcome);
-        booted.unwrap_or_else(|error| panic!("{set}: {error:#}"));
-        println!("{set}: {outcome} after {:?}", began.elapsed());
-        if !question.is_empty() {
-            let said = hosts.console(standby, question).unwrap();
-            assert!(said.contains(answer), "{set}: {question}: {said}");
-        }
-    }
-    assert_eq!(hosts.actives(), [active]);
-}
-
-#[test]
 fn a_context_or_a_module_that_the_new_files_name_and_asterisk_lacks_is_named() {
     let hosts = BareHosts::start_with(settings("lacking")).unwrap();
     let active = hosts.wait_whole(PATIENCE).unwrap();
@@ -400,4 +325,83 @@ fn a_context_or_a_module_that_the_new_files_name_and_asterisk_lacks_is_named() {
         "ConfigRejected",
         "cdr_sqlite3_custom.so",
     );
+}
+
+mod extended {
+    use super::*;
+
+    /// Reloading a large dialplan on a slow machine takes far longer than any other request to Asterisk.
+    #[test]
+    fn a_reload_that_takes_long_is_waited_for() {
+        let hosts = BareHosts::start_with(settings("slow")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let before = hosts.report(active).unwrap();
+        let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+        let (lost, took) = reload(&hosts, 5, &large()).unwrap();
+        println!("the active has the new files after {took:?}");
+        assert_eq!(lost, 0);
+        drop(slowed);
+        assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+        let after = hosts.report(active).unwrap();
+        assert_eq!(after.problem, None);
+        assert_ne!(after.config_hash, before.config_hash);
+    }
+
+    /// The files passed a standby's trial, so the next Asterisk to start uses them.
+    #[test]
+    fn an_asterisk_that_ends_in_the_middle_of_a_reload_says_nothing_of_the_files() {
+        let hosts = BareHosts::start_with(settings("ended")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let before = hosts.report(active).unwrap();
+        let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+        write_dialplan(&hosts, &large()).unwrap();
+        wait_files(&hosts, active, &before).unwrap();
+        hosts.kill_asterisk(active).unwrap();
+        drop(slowed);
+        let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+        hosts.wait_whole(PATIENCE).unwrap();
+        let given = hosts.report(heir).unwrap().config_hash;
+        assert_ne!(given, before.config_hash);
+        for index in 0..hosts.count() {
+            let report = hosts.report(index).unwrap();
+            assert_eq!((report.problem, &report.config_hash), (None, &given));
+        }
+    }
+
+    #[test]
+    fn sets_as_their_owners_have_them_run_or_say_what_to_write() {
+        let mut hosts = BareHosts::start_with(settings("sets")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let standby = usize::from(active == 0);
+        for [set, outcome, question, answer] in SETS {
+            let began = std::time::Instant::now();
+            let booted = boot_with(&mut hosts, standby, &files_of(set).unwrap(), outcome);
+            booted.unwrap_or_else(|error| panic!("{set}: {error:#}"));
+            println!("{set}: {outcome} after {:?}", began.elapsed());
+            if !question.is_empty() {
+                let said = hosts.console(standby, question).unwrap();
+                assert!(said.contains(answer), "{set}: {question}: {said}");
+            }
+        }
+        assert_eq!(hosts.actives(), [active]);
+    }
+
+    /// The dialplan module failed to load, and a reload skips such modules.
+    #[test]
+    fn a_dialplan_that_was_refused_from_the_start_is_there_once_it_is_mended() {
+        let mut settings = settings("mendlate");
+        settings.files = vec![("extensions.conf".into(), format!("{DIALPLAN}[sales\n"))];
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        wait_problem(&hosts, &[active], "ConfigIgnored", "extensions.conf:");
+        assert!(begin_calls(&hosts, active, 1).is_err());
+        let before = hosts.report(active).unwrap();
+        write_dialplan(&hosts, "mended").unwrap();
+        wait_files(&hosts, active, &before).unwrap();
+        wait_until("the active to know its dialplan", PATIENCE, || {
+            Ok(begin_calls(&hosts, active, 1).is_ok_and(|calls| end_calls(calls) == 0))
+        })
+        .unwrap();
+        assert_eq!(hosts.actives(), [active]);
+    }
 }

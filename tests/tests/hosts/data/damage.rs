@@ -92,84 +92,6 @@ fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
     assert_eq!(keys(&hosts, active), 10_000);
 }
 
-/// Asterisk rolls its open transaction back when a commit of its own fails, which may be in the middle of the sidecar's batch.
-#[test]
-fn writes_that_asterisk_rolls_back_are_repeated_and_the_values_set_aside_stay() {
-    let hosts = BareHosts::start_with(settings("rollback")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let standby = usize::from(active == 0);
-    write_ten_thousand_keys(&hosts, active);
-    let query = |sql: &str| hosts.console(standby, &format!("database query \"{sql}\""));
-    // Without the sidecar's own keys, the standby's database has values that the active never knew.
-    query("UPDATE astdb SET value='own' WHERE key LIKE '/N/%0';DELETE FROM astdb WHERE key LIKE '/pbx-ha/%';COMMIT;BEGIN").unwrap();
-    let sidecar = hosts.sidecar(standby).unwrap();
-    sidecar.signal(Signal::KILL).unwrap();
-    let own = |keys: &str| {
-        let shown = query(&format!(
-            "SELECT key FROM astdb WHERE value='own' AND key LIKE '{keys}%'"
-        ))?;
-        anyhow::Ok(shown.matches("/N/").count())
-    };
-    let log = hosts.folder(standby).join("sidecar.log");
-    wait_until("a rollback to be noticed", PATIENCE, || {
-        query("ROLLBACK;BEGIN")?;
-        let is_noticed = fs::read_to_string(&log)?.contains("is not copied for now");
-        Ok(is_noticed || own("/N/")? == 0)
-    })
-    .unwrap();
-    wait_until("the active's values", PATIENCE, || Ok(own("/N/")? == 0)).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    assert_eq!(own("/pbx-ha-kept/N/").unwrap(), 1000);
-}
-
-/// Both faults share the half minute after which a copy counts as behind.
-#[test]
-fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {
-    let hosts = BareHosts::start_with(BareSettings {
-        has_small_disks: true,
-        ..settings("fulldisk")
-    })
-    .unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let (full, corrupt) = ((active + 1) % 3, (active + 2) % 3);
-    write_ten_thousand_keys(&hosts, active);
-    corrupt_database(&hosts, corrupt);
-    hosts
-        .sidecar(corrupt)
-        .unwrap()
-        .signal(Signal::KILL)
-        .unwrap();
-
-    // With a few pages free SQLite takes writes, and rolls them back when it cannot commit them.
-    let filler = File::create(spool(&hosts, full).join("filler")).unwrap();
-    let length = std::io::copy(&mut std::io::repeat(0), &mut &filler).map(drop);
-    assert_eq!(length.unwrap_err().kind(), ErrorKind::StorageFull);
-    let length = filler.metadata().unwrap().len();
-    filler.set_len(length - (64 << 10)).unwrap();
-    let more = TEN_THOUSAND_KEYS.replace("'/N/'", "'/N/more/'");
-    hosts.console(active, &more).unwrap();
-    let source = spool(&hosts, active);
-    let mut files = record(&source, 0..2).unwrap();
-    files.extend(leave_messages(&source, 0..2).unwrap());
-
-    wait_behind(&hosts, full, "astdb, voicemail, files");
-    wait_behind(&hosts, corrupt, "astdb");
-    assert_eq!(differing(&source, &spool(&hosts, corrupt), &files), 0);
-
-    filler.set_len(0).unwrap();
-    wait_until("the keys", PATIENCE, || Ok(keys(&hosts, full) == 20_000)).unwrap();
-    // A new stream spares the two minutes until the files are tried again.
-    hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
-    wait_until("the files", PATIENCE, || {
-        Ok(differing(&source, &spool(&hosts, full), &files) == 0)
-    })
-    .unwrap();
-    assert_eq!(
-        (hosts.actives(), keys(&hosts, active)),
-        (vec![active], 20_000)
-    );
-}
-
 mod extended {
     use super::*;
 
@@ -255,5 +177,83 @@ mod extended {
         println!("the active's sidecar took {peak} KiB at most");
         assert!(peak < 100_000.0);
         assert_eq!(hosts.actives(), [active]);
+    }
+
+    /// Both faults share the half minute after which a copy counts as behind.
+    #[test]
+    fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {
+        let hosts = BareHosts::start_with(BareSettings {
+            has_small_disks: true,
+            ..settings("fulldisk")
+        })
+        .unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let (full, corrupt) = ((active + 1) % 3, (active + 2) % 3);
+        write_ten_thousand_keys(&hosts, active);
+        corrupt_database(&hosts, corrupt);
+        hosts
+            .sidecar(corrupt)
+            .unwrap()
+            .signal(Signal::KILL)
+            .unwrap();
+
+        // With a few pages free SQLite takes writes, and rolls them back when it cannot commit them.
+        let filler = File::create(spool(&hosts, full).join("filler")).unwrap();
+        let length = std::io::copy(&mut std::io::repeat(0), &mut &filler).map(drop);
+        assert_eq!(length.unwrap_err().kind(), ErrorKind::StorageFull);
+        let length = filler.metadata().unwrap().len();
+        filler.set_len(length - (64 << 10)).unwrap();
+        let more = TEN_THOUSAND_KEYS.replace("'/N/'", "'/N/more/'");
+        hosts.console(active, &more).unwrap();
+        let source = spool(&hosts, active);
+        let mut files = record(&source, 0..2).unwrap();
+        files.extend(leave_messages(&source, 0..2).unwrap());
+
+        wait_behind(&hosts, full, "astdb, voicemail, files");
+        wait_behind(&hosts, corrupt, "astdb");
+        assert_eq!(differing(&source, &spool(&hosts, corrupt), &files), 0);
+
+        filler.set_len(0).unwrap();
+        wait_until("the keys", PATIENCE, || Ok(keys(&hosts, full) == 20_000)).unwrap();
+        // A new stream spares the two minutes until the files are tried again.
+        hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
+        wait_until("the files", PATIENCE, || {
+            Ok(differing(&source, &spool(&hosts, full), &files) == 0)
+        })
+        .unwrap();
+        assert_eq!(
+            (hosts.actives(), keys(&hosts, active)),
+            (vec![active], 20_000)
+        );
+    }
+
+    /// Asterisk rolls its open transaction back when a commit of its own fails, which may be in the middle of the sidecar's batch.
+    #[test]
+    fn writes_that_asterisk_rolls_back_are_repeated_and_the_values_set_aside_stay() {
+        let hosts = BareHosts::start_with(settings("rollback")).unwrap();
+        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let standby = usize::from(active == 0);
+        write_ten_thousand_keys(&hosts, active);
+        let query = |sql: &str| hosts.console(standby, &format!("database query \"{sql}\""));
+        // Without the sidecar's own keys, the standby's database has values that the active never knew.
+        query("UPDATE astdb SET value='own' WHERE key LIKE '/N/%0';DELETE FROM astdb WHERE key LIKE '/pbx-ha/%';COMMIT;BEGIN").unwrap();
+        let sidecar = hosts.sidecar(standby).unwrap();
+        sidecar.signal(Signal::KILL).unwrap();
+        let own = |keys: &str| {
+            let shown = query(&format!(
+                "SELECT key FROM astdb WHERE value='own' AND key LIKE '{keys}%'"
+            ))?;
+            anyhow::Ok(shown.matches("/N/").count())
+        };
+        let log = hosts.folder(standby).join("sidecar.log");
+        wait_until("a rollback to be noticed", PATIENCE, || {
+            query("ROLLBACK;BEGIN")?;
+            let is_noticed = fs::read_to_string(&log)?.contains("is not copied for now");
+            Ok(is_noticed || own("/N/")? == 0)
+        })
+        .unwrap();
+        wait_until("the active's values", PATIENCE, || Ok(own("/N/")? == 0)).unwrap();
+        hosts.wait_whole(PATIENCE).unwrap();
+        assert_eq!(own("/pbx-ha-kept/N/").unwrap(), 1000);
     }
 }

@@ -91,19 +91,6 @@ fn an_asterisk_without_sip_serves_only_while_no_other_is_heard() {
     of_hosts_without_sip_the_mended_one_serves("nosip", 1, ("pjsip.conf", NOWHERE, ANYWHERE));
 }
 
-/// Without the module, Asterisk does not even recognize the request to list transports.
-#[test]
-fn an_asterisk_without_its_sip_module_answers_nobody() {
-    let without = format!("{MODULES}noload => res_pjsip.so\n");
-    of_hosts_without_sip_the_mended_one_serves("nomodule", 1, ("modules.conf", &without, MODULES));
-}
-
-/// There is no standby that could try the file, and nothing to lose.
-#[test]
-fn an_active_without_sip_takes_its_mended_file_at_once() {
-    of_hosts_without_sip_the_mended_one_serves("mended", 0, ("pjsip.conf", NOWHERE, ANYWHERE));
-}
-
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
 fn of_hosts_without_sip_the_mended_one_serves(
     name: &str,
@@ -174,5 +161,26 @@ mod timing {
         let active = hosts.wait_whole(PATIENCE).unwrap();
         hosts.kill_guard(active).unwrap();
         wait_for_other(&hosts, active, Duration::from_millis(1800)).unwrap();
+    }
+}
+
+mod extended {
+    use super::*;
+
+    /// Without the module, Asterisk does not even recognize the request to list transports.
+    #[test]
+    fn an_asterisk_without_its_sip_module_answers_nobody() {
+        let without = format!("{MODULES}noload => res_pjsip.so\n");
+        of_hosts_without_sip_the_mended_one_serves(
+            "nomodule",
+            1,
+            ("modules.conf", &without, MODULES),
+        );
+    }
+
+    /// There is no standby that could try the file, and nothing to lose.
+    #[test]
+    fn an_active_without_sip_takes_its_mended_file_at_once() {
+        of_hosts_without_sip_the_mended_one_serves("mended", 0, ("pjsip.conf", NOWHERE, ANYWHERE));
     }
 }

@@ -41,36 +41,6 @@ fn changed_files_reach_the_active_by_a_reload_and_no_pod_is_replaced() {
     assert_eq!((carried.held.failed, carried.fresh.failed), (0, 0));
 }
 
-#[test]
-fn broken_files_never_reach_the_active_and_the_condition_says_why() {
-    let office = office();
-    let before = office.watcher.view().status;
-    let (old, active) = (lives(office), office.active_pod().unwrap());
-    let asterisk = office.asterisk_of(&active).unwrap().pid;
-    let begun_at = Moment::now();
-    write_files(office, &json!({ "modules.conf": BROKEN })).unwrap();
-    let told =
-        office
-            .watcher
-            .wait_until("the refusal in the conditions", REJECTED_WITHIN, |view| {
-                reason(view).is_some_and(|(reason, _)| reason == "ConfigRejected")
-            });
-    // Restore valid files for the next test before asserting.
-    write_files(office, &json!({ "modules.conf": null })).unwrap();
-    apply(&office.cluster).unwrap();
-    let (_, message) = reason(&told.unwrap()).unwrap();
-    println!("{message}");
-    assert!(message.contains("is not applied"), "{message}");
-    let after = office.wait_whole().unwrap().status;
-    assert_eq!((after.active, after.epoch), (before.active, before.epoch));
-    assert_eq!(lives(office), old, "a pod was replaced");
-    assert_eq!(office.asterisk_of(&active).unwrap().pid, asterisk);
-    let seen = office.watcher.seen_since(begun_at);
-    let is_down =
-        |change: &Change| matches!(change, Change::Status(status) if status.active.is_none());
-    assert!(!seen.iter().any(|seen| is_down(&seen.change)));
-}
-
 fn kept_hash(office: &Office) -> anyhow::Result<String> {
     let secret = format!("{NAME}-last-good");
     let template = "go-template={{with .data}}{{with .hash}}{{. | base64decode}}{{end}}{{end}}";
@@ -124,18 +94,6 @@ fn a_cluster_that_lost_all_pods_while_its_files_are_spoilt_serves_with_the_last_
         })
         .unwrap();
     office.wait_whole().unwrap();
-}
-
-#[test]
-fn the_traffic_follows_a_changed_port_when_the_role_is_where_asterisk_listens_on_it() {
-    // Change the port, then change it back.
-    for port in [5070, SIP_PORT] {
-        let gap_ms = move_sip_port(office(), port).unwrap();
-        println!("to port {port}: {gap_ms:.0} ms without an answer");
-        assert!(gap_ms < 2500.0, "{gap_ms} ms without an answer");
-    }
-    let default = r#"{"spec":{"network":null}}"#;
-    office().patch("pbxcluster", NAME, default).unwrap();
 }
 
 mod extended {
@@ -214,5 +172,47 @@ mod extended {
             .unwrap();
         apply(&office.cluster).unwrap();
         set_sources(json!(null));
+    }
+
+    #[test]
+    fn broken_files_never_reach_the_active_and_the_condition_says_why() {
+        let office = office();
+        let before = office.watcher.view().status;
+        let (old, active) = (lives(office), office.active_pod().unwrap());
+        let asterisk = office.asterisk_of(&active).unwrap().pid;
+        let begun_at = Moment::now();
+        write_files(office, &json!({ "modules.conf": BROKEN })).unwrap();
+        let told =
+            office
+                .watcher
+                .wait_until("the refusal in the conditions", REJECTED_WITHIN, |view| {
+                    reason(view).is_some_and(|(reason, _)| reason == "ConfigRejected")
+                });
+        // Restore valid files for the next test before asserting.
+        write_files(office, &json!({ "modules.conf": null })).unwrap();
+        apply(&office.cluster).unwrap();
+        let (_, message) = reason(&told.unwrap()).unwrap();
+        println!("{message}");
+        assert!(message.contains("is not applied"), "{message}");
+        let after = office.wait_whole().unwrap().status;
+        assert_eq!((after.active, after.epoch), (before.active, before.epoch));
+        assert_eq!(lives(office), old, "a pod was replaced");
+        assert_eq!(office.asterisk_of(&active).unwrap().pid, asterisk);
+        let seen = office.watcher.seen_since(begun_at);
+        let is_down =
+            |change: &Change| matches!(change, Change::Status(status) if status.active.is_none());
+        assert!(!seen.iter().any(|seen| is_down(&seen.change)));
+    }
+
+    #[test]
+    fn the_traffic_follows_a_changed_port_when_the_role_is_where_asterisk_listens_on_it() {
+        // Change the port, then change it back.
+        for port in [5070, SIP_PORT] {
+            let gap_ms = move_sip_port(office(), port).unwrap();
+            println!("to port {port}: {gap_ms:.0} ms without an answer");
+            assert!(gap_ms < 2500.0, "{gap_ms} ms without an answer");
+        }
+        let default = r#"{"spec":{"network":null}}"#;
+        office().patch("pbxcluster", NAME, default).unwrap();
     }
 }

@@ -128,38 +128,6 @@ fn volumes_are_turned_on_while_it_serves_and_keep_all_data_when_all_pods_are_los
     );
 }
 
-#[test]
-fn a_volume_that_does_not_come_is_named_and_keeps_nobody_from_serving() {
-    let office = office();
-    let _volumes = Volumes::provide(office).unwrap();
-    let (active, standby) = (
-        office.active().unwrap(),
-        office.standbys().unwrap().remove(0),
-    );
-    ask_for(
-        office,
-        &json!({"size": "1Gi", "storageClassName": "no-such-class"}),
-    )
-    .unwrap();
-    let claim = format!("claim asterisk-data-{standby}");
-    let view = office
-        .watcher
-        .wait_until("the claim in the conditions", TOLD_WITHIN, |view| {
-            let conditions = view.status.conditions.iter();
-            let mut redundant = conditions.filter(|one| one.type_ == "Redundant");
-            redundant.any(|one| one.status == "False" && one.message.contains(&claim))
-        })
-        .unwrap();
-    println!("{:?}", view.status.conditions);
-    assert_eq!(view.status.active, Some(active.clone()));
-    // Without it the pod is made as before, and the active never went.
-    ask_for(office, &json!(null)).unwrap();
-    let whole = office
-        .watcher
-        .wait_until("it to be whole", TOLD_WITHIN * 2, is_whole_as_asked);
-    assert_eq!(whole.unwrap().status.active, Some(active));
-}
-
 const DESK: &str = "pbx-host";
 const DESKS_ADDRESS: &str = "198.18.0.201";
 
@@ -170,48 +138,84 @@ fn at_desk(cluster: &Cluster, pod: &str) -> anyhow::Result<(PathBuf, String)> {
     Ok((format!("/proc/{asterisk}/root{SPOOL}").into(), pod.uid))
 }
 
-#[test]
-fn with_floating_addresses_a_node_that_gets_a_new_claim_gets_voicemail_too() {
-    let office = office();
-    let cluster = &office.cluster;
-    let _volumes = Volumes::provide(office).unwrap();
-    remove_namespace(cluster, DESK).unwrap();
-    create_namespace(cluster, DESK).unwrap();
-    let privileged = "pod-security.kubernetes.io/enforce=privileged";
-    let label = ["label", "namespace", DESK, "--overwrite", privileged];
-    cluster.kubectl(&label).unwrap();
-    let watcher = Watcher::start(cluster, DESK, "desk").unwrap();
-    let example = repository().join("examples/floating-address.yaml");
-    let storage = format!("asterisk:\n    storage: {{size: 1Gi, storageClassName: {CLASS}}}");
-    let text = fs::read_to_string(example).unwrap();
-    let text = text.replace("192.0.2.50", DESKS_ADDRESS);
-    let text = text.replace("asterisk:\n", &format!("{storage}\n"));
-    cluster.apply_text(&["--namespace", DESK], &text).unwrap();
-    let whole = watcher.wait_until("a whole system", TOLD_WITHIN, is_whole_as_asked);
-    let active = whole.unwrap().status.active.unwrap();
-    let standby = if active == "desk-0" {
-        "desk-1"
-    } else {
-        "desk-0"
-    };
-    let (spool, _) = at_desk(cluster, &active).unwrap();
-    write_file(&spool, MESSAGE, "[message]\n").unwrap();
-    let has_message = || Ok(at_desk(cluster, standby)?.0.join(MESSAGE).exists());
-    wait_until("the standby to have the message", SAVED_WITHIN, has_message).unwrap();
+mod extended {
+    use super::*;
 
-    let (_, old) = at_desk(cluster, standby).unwrap();
-    let claim = format!("asterisk-data-{standby}");
-    for delete in [
-        ["delete", "pvc", &claim, "--wait=false"],
-        ["delete", "pod", standby, "--wait"],
-    ] {
-        let delete = [&delete[..], &["--namespace", DESK]].concat();
-        cluster.kubectl(&delete).unwrap();
+    #[test]
+    fn a_volume_that_does_not_come_is_named_and_keeps_nobody_from_serving() {
+        let office = office();
+        let _volumes = Volumes::provide(office).unwrap();
+        let (active, standby) = (
+            office.active().unwrap(),
+            office.standbys().unwrap().remove(0),
+        );
+        ask_for(
+            office,
+            &json!({"size": "1Gi", "storageClassName": "no-such-class"}),
+        )
+        .unwrap();
+        let claim = format!("claim asterisk-data-{standby}");
+        let view = office
+            .watcher
+            .wait_until("the claim in the conditions", TOLD_WITHIN, |view| {
+                let conditions = view.status.conditions.iter();
+                let mut redundant = conditions.filter(|one| one.type_ == "Redundant");
+                redundant.any(|one| one.status == "False" && one.message.contains(&claim))
+            })
+            .unwrap();
+        println!("{:?}", view.status.conditions);
+        assert_eq!(view.status.active, Some(active.clone()));
+        // Without it the pod is made as before, and the active never went.
+        ask_for(office, &json!(null)).unwrap();
+        let whole = office
+            .watcher
+            .wait_until("it to be whole", TOLD_WITHIN * 2, is_whole_as_asked);
+        assert_eq!(whole.unwrap().status.active, Some(active));
     }
-    wait_until("the new pod to have the message", TOLD_WITHIN, || {
-        let found = at_desk(cluster, standby).ok();
-        Ok(found.is_some_and(|(spool, uid)| uid != old && spool.join(MESSAGE).exists()))
-    })
-    .unwrap();
-    remove_namespace(cluster, DESK).unwrap();
+
+    #[test]
+    fn with_floating_addresses_a_node_that_gets_a_new_claim_gets_voicemail_too() {
+        let office = office();
+        let cluster = &office.cluster;
+        let _volumes = Volumes::provide(office).unwrap();
+        remove_namespace(cluster, DESK).unwrap();
+        create_namespace(cluster, DESK).unwrap();
+        let privileged = "pod-security.kubernetes.io/enforce=privileged";
+        let label = ["label", "namespace", DESK, "--overwrite", privileged];
+        cluster.kubectl(&label).unwrap();
+        let watcher = Watcher::start(cluster, DESK, "desk").unwrap();
+        let example = repository().join("examples/floating-address.yaml");
+        let storage = format!("asterisk:\n    storage: {{size: 1Gi, storageClassName: {CLASS}}}");
+        let text = fs::read_to_string(example).unwrap();
+        let text = text.replace("192.0.2.50", DESKS_ADDRESS);
+        let text = text.replace("asterisk:\n", &format!("{storage}\n"));
+        cluster.apply_text(&["--namespace", DESK], &text).unwrap();
+        let whole = watcher.wait_until("a whole system", TOLD_WITHIN, is_whole_as_asked);
+        let active = whole.unwrap().status.active.unwrap();
+        let standby = if active == "desk-0" {
+            "desk-1"
+        } else {
+            "desk-0"
+        };
+        let (spool, _) = at_desk(cluster, &active).unwrap();
+        write_file(&spool, MESSAGE, "[message]\n").unwrap();
+        let has_message = || Ok(at_desk(cluster, standby)?.0.join(MESSAGE).exists());
+        wait_until("the standby to have the message", SAVED_WITHIN, has_message).unwrap();
+
+        let (_, old) = at_desk(cluster, standby).unwrap();
+        let claim = format!("asterisk-data-{standby}");
+        for delete in [
+            ["delete", "pvc", &claim, "--wait=false"],
+            ["delete", "pod", standby, "--wait"],
+        ] {
+            let delete = [&delete[..], &["--namespace", DESK]].concat();
+            cluster.kubectl(&delete).unwrap();
+        }
+        wait_until("the new pod to have the message", TOLD_WITHIN, || {
+            let found = at_desk(cluster, standby).ok();
+            Ok(found.is_some_and(|(spool, uid)| uid != old && spool.join(MESSAGE).exists()))
+        })
+        .unwrap();
+        remove_namespace(cluster, DESK).unwrap();
+    }
 }

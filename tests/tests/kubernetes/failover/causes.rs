@@ -36,17 +36,6 @@ fn deleted_pod_hands_over_before_it_ends() {
 }
 
 #[test]
-fn changed_pod_template_rolls_all_pods_and_moves_the_role_once() {
-    let mark = format!("test {:?}", std::time::SystemTime::now());
-    pods::roll(office(), &mark).unwrap();
-}
-
-#[test]
-fn drained_node_hands_over_before_it_is_empty() {
-    pods::drain(office()).unwrap();
-}
-
-#[test]
 fn silent_node_is_replaced_after_deadtime() {
     nodes::power_off(office()).unwrap();
     assert_eq!(last_cause(), Some(Cause::NodeSilent));
@@ -77,4 +66,19 @@ fn a_deleted_endpoint_slice_points_at_the_active_again_and_the_role_stays() {
     .unwrap();
     let after = office.wait_whole().unwrap();
     assert_eq!(after.status.epoch, before.status.epoch);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn changed_pod_template_rolls_all_pods_and_moves_the_role_once() {
+        let mark = format!("test {:?}", std::time::SystemTime::now());
+        pods::roll(office(), &mark).unwrap();
+    }
+
+    #[test]
+    fn drained_node_hands_over_before_it_is_empty() {
+        pods::drain(office()).unwrap();
+    }
 }

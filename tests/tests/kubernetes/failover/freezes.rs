@@ -17,19 +17,23 @@ fn short_freeze_by_the_freezer_moves_nothing() {
 }
 
 #[test]
-fn short_stop_by_a_signal_moves_nothing() {
-    let found = freeze_active(office(), Hold::Signal, SHORT).unwrap();
-    assert_eq!((found.moved, found.dual), (false, 0));
-}
-
-#[test]
 fn long_freeze_by_the_freezer_moves_the_role_and_thaws_silent() {
     let found = freeze_active(office(), Hold::Freezer, LONG).unwrap();
     assert_eq!((found.moved, found.dual), (true, 0));
 }
 
-#[test]
-fn long_stop_by_a_signal_moves_the_role_and_thaws_silent() {
-    let found = freeze_active(office(), Hold::Signal, LONG).unwrap();
-    assert_eq!((found.moved, found.dual), (true, 0));
+mod extended {
+    use super::*;
+
+    #[test]
+    fn short_stop_by_a_signal_moves_nothing() {
+        let found = freeze_active(office(), Hold::Signal, SHORT).unwrap();
+        assert_eq!((found.moved, found.dual), (false, 0));
+    }
+
+    #[test]
+    fn long_stop_by_a_signal_moves_the_role_and_thaws_silent() {
+        let found = freeze_active(office(), Hold::Signal, LONG).unwrap();
+        assert_eq!((found.moved, found.dual), (true, 0));
+    }
 }

@@ -18,25 +18,11 @@ const LAST: &str = "office-2";
 #[test]
 fn two_nodes_become_three_and_two_again_while_they_serve() {
     let more = resize(office(), 3).unwrap();
-    let unheard = heartbeats_alone(office(), Lost::BothWays, Duration::from_secs(10));
-    let returned = nodes::return_after_eviction(office());
-    let failed_over = kills::kill_asterisk(office());
-    let fewer = resize(office(), 2);
     assert_eq!((more.dual, more.moves), (0, 0), "{more:?}");
-    assert!(more.gap_ms <= BUSY_PROXY_MS, "{more:?}");
-    assert_eq!(unheard.unwrap(), Harm::default());
-    returned.unwrap();
-    failed_over.unwrap();
-    let fewer = fewer.unwrap();
+    kills::kill_asterisk(office()).unwrap();
+    let fewer = resize(office(), 2).unwrap();
     let moves = u64::from(fewer.active.0 == LAST);
     assert_eq!((fewer.dual, fewer.moves), (0, moves), "{fewer:?}");
-    assert!(fewer.gap_ms <= BUSY_PROXY_MS, "{fewer:?}");
-    kills::kill_asterisk(office()).unwrap();
-}
-
-#[test]
-fn when_both_machines_were_off_until_their_pods_were_deleted_the_service_returns() {
-    nodes::return_of_all_after_eviction(office()).unwrap();
 }
 
 mod extended {
@@ -67,5 +53,29 @@ mod extended {
         remove(&office.cluster).unwrap();
         apply(&office.cluster).unwrap();
         returned.unwrap();
+    }
+
+    #[test]
+    fn when_both_machines_were_off_until_their_pods_were_deleted_the_service_returns() {
+        nodes::return_of_all_after_eviction(office()).unwrap();
+    }
+
+    #[test]
+    fn a_third_node_bears_lost_heartbeats_and_an_eviction_before_it_is_removed() {
+        let more = resize(office(), 3).unwrap();
+        let unheard = heartbeats_alone(office(), Lost::BothWays, Duration::from_secs(10));
+        let returned = nodes::return_after_eviction(office());
+        let failed_over = kills::kill_asterisk(office());
+        let fewer = resize(office(), 2);
+        assert_eq!((more.dual, more.moves), (0, 0), "{more:?}");
+        assert!(more.gap_ms <= BUSY_PROXY_MS, "{more:?}");
+        assert_eq!(unheard.unwrap(), Harm::default());
+        returned.unwrap();
+        failed_over.unwrap();
+        let fewer = fewer.unwrap();
+        let moves = u64::from(fewer.active.0 == LAST);
+        assert_eq!((fewer.dual, fewer.moves), (0, moves), "{fewer:?}");
+        assert!(fewer.gap_ms <= BUSY_PROXY_MS, "{fewer:?}");
+        kills::kill_asterisk(office()).unwrap();
     }
 }

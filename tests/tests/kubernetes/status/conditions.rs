@@ -184,80 +184,6 @@ fn image_that_cannot_be_pulled_is_named() {
 }
 
 #[test]
-fn asterisk_that_dies_at_once_is_named() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply(
-        cluster,
-        "lab-dying",
-        r#"{"config": {"configMap": "lab-dying"}}"#,
-    );
-    lab.apply_config(DEADLY_CONFIG);
-    lab.assert_told("AsteriskCrashLoop", "lab-dying-");
-}
-
-/// As with a quota or a limit range: the API server refuses the pods, and only an Event of the StatefulSet says so.
-#[test]
-fn pods_that_kubernetes_refuses_are_named_with_its_reason() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply(
-        cluster,
-        "lab-refused",
-        r#"{"priorityClassName": "no-such-class", "config": {"configMap": "lab-refused"}}"#,
-    );
-    lab.apply_config(GOOD_CONFIG);
-    lab.assert_told("PodRefused", "no PriorityClass with name no-such-class");
-    lab.patch(r#"{"asterisk": {"priorityClassName": null}}"#);
-    lab.watcher
-        .wait_until("Available", PATIENCE, |view| view.status.active.is_some())
-        .unwrap();
-}
-
-/// The pod's one-hour grace period for draining calls must not apply to a hung sidecar.
-#[test]
-fn a_hung_sidecar_is_replaced_within_a_minute() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply_spec(
-        cluster,
-        "lab-hung",
-        r#"{"failover": {"switchover": {"strategy": "Drain", "timeout": "1h"}}, "asterisk": {"config": {"configMap": "lab-hung"}}}"#,
-    );
-    lab.apply_config(GOOD_CONFIG);
-    let active = lab.wait_standby().active.unwrap();
-    let standby = ["lab-hung-0", "lab-hung-1"];
-    let standby = standby.into_iter().find(|name| **name != active).unwrap();
-    let pod = cluster.running_pod(NAMESPACE, standby).unwrap();
-    let hung = pod.processes_of("pbx-sidecar").unwrap();
-    let _stopped = freeze::stop(&hung).unwrap();
-    wait_until("another life of the sidecar", PATIENCE, || {
-        let now = cluster.running_pod(NAMESPACE, standby)?;
-        let lives = now.processes_of("pbx-sidecar").unwrap_or_default();
-        Ok(now.uid == pod.uid && !lives.is_empty() && lives.iter().all(|one| !hung.contains(one)))
-    })
-    .unwrap();
-}
-
-#[test]
-fn one_machine_is_no_redundancy_and_a_cluster_made_again_has_no_old_counts() {
-    let cluster = &office().cluster;
-    let asterisk = r#"{"nodeSelector": {"kubernetes.io/hostname": "node-1"}, "config": {"configMap": "lab-again"}}"#;
-    let lab = Lab::apply(cluster, "lab-again", asterisk);
-    lab.apply_config(GOOD_CONFIG);
-    let active = lab.wait_standby().active.unwrap();
-    lab.wait_condition("Redundant", "OneMachine");
-    lab.asterisk(&active).signal(Signal::KILL).unwrap();
-    lab.watcher
-        .wait_until("the count", PATIENCE, |view| {
-            view.status.counts.failovers == 1
-        })
-        .unwrap();
-    drop(lab);
-    let lab = Lab::apply(cluster, "lab-again", asterisk);
-    lab.apply_config(GOOD_CONFIG);
-    let status = lab.wait_standby();
-    assert_eq!(status.counts.failovers, 0, "{status:?}");
-}
-
-#[test]
 fn a_shared_claim_is_not_copied_and_loses_the_locks_of_a_dead_asterisk() {
     let cluster = &office().cluster;
     let claim = SharedClaim::provide(cluster).unwrap();
@@ -325,4 +251,84 @@ fn the_heartbeat_key_is_rotated_without_a_move() {
         (after.active, after.active_since),
         (before.active, before.active_since)
     );
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn asterisk_that_dies_at_once_is_named() {
+        let cluster = &office().cluster;
+        let lab = Lab::apply(
+            cluster,
+            "lab-dying",
+            r#"{"config": {"configMap": "lab-dying"}}"#,
+        );
+        lab.apply_config(DEADLY_CONFIG);
+        lab.assert_told("AsteriskCrashLoop", "lab-dying-");
+    }
+
+    /// As with a quota or a limit range: the API server refuses the pods, and only an Event of the StatefulSet says so.
+    #[test]
+    fn pods_that_kubernetes_refuses_are_named_with_its_reason() {
+        let cluster = &office().cluster;
+        let lab = Lab::apply(
+            cluster,
+            "lab-refused",
+            r#"{"priorityClassName": "no-such-class", "config": {"configMap": "lab-refused"}}"#,
+        );
+        lab.apply_config(GOOD_CONFIG);
+        lab.assert_told("PodRefused", "no PriorityClass with name no-such-class");
+        lab.patch(r#"{"asterisk": {"priorityClassName": null}}"#);
+        lab.watcher
+            .wait_until("Available", PATIENCE, |view| view.status.active.is_some())
+            .unwrap();
+    }
+
+    /// The pod's one-hour grace period for draining calls must not apply to a hung sidecar.
+    #[test]
+    fn a_hung_sidecar_is_replaced_within_a_minute() {
+        let cluster = &office().cluster;
+        let lab = Lab::apply_spec(
+            cluster,
+            "lab-hung",
+            r#"{"failover": {"switchover": {"strategy": "Drain", "timeout": "1h"}}, "asterisk": {"config": {"configMap": "lab-hung"}}}"#,
+        );
+        lab.apply_config(GOOD_CONFIG);
+        let active = lab.wait_standby().active.unwrap();
+        let standby = ["lab-hung-0", "lab-hung-1"];
+        let standby = standby.into_iter().find(|name| **name != active).unwrap();
+        let pod = cluster.running_pod(NAMESPACE, standby).unwrap();
+        let hung = pod.processes_of("pbx-sidecar").unwrap();
+        let _stopped = freeze::stop(&hung).unwrap();
+        wait_until("another life of the sidecar", PATIENCE, || {
+            let now = cluster.running_pod(NAMESPACE, standby)?;
+            let lives = now.processes_of("pbx-sidecar").unwrap_or_default();
+            Ok(now.uid == pod.uid
+                && !lives.is_empty()
+                && lives.iter().all(|one| !hung.contains(one)))
+        })
+        .unwrap();
+    }
+
+    #[test]
+    fn one_machine_is_no_redundancy_and_a_cluster_made_again_has_no_old_counts() {
+        let cluster = &office().cluster;
+        let asterisk = r#"{"nodeSelector": {"kubernetes.io/hostname": "node-1"}, "config": {"configMap": "lab-again"}}"#;
+        let lab = Lab::apply(cluster, "lab-again", asterisk);
+        lab.apply_config(GOOD_CONFIG);
+        let active = lab.wait_standby().active.unwrap();
+        lab.wait_condition("Redundant", "OneMachine");
+        lab.asterisk(&active).signal(Signal::KILL).unwrap();
+        lab.watcher
+            .wait_until("the count", PATIENCE, |view| {
+                view.status.counts.failovers == 1
+            })
+            .unwrap();
+        drop(lab);
+        let lab = Lab::apply(cluster, "lab-again", asterisk);
+        lab.apply_config(GOOD_CONFIG);
+        let status = lab.wait_standby();
+        assert_eq!(status.counts.failovers, 0, "{status:?}");
+    }
 }
