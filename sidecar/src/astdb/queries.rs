@@ -23,7 +23,7 @@ pub const MAX_KEY_BYTES: usize = 256;
 pub const MAX_VALUE_BYTES: usize = 8192;
 /// Rows of one answer.
 const PAGE: i64 = 500;
-/// Row IDs per output line: at twenty digits each they stay below the line limit.
+/// Row IDs per output line.
 const ROWS_IN_LINE: i64 = 2048;
 /// Limit on the value of one AMI header.
 const MAX_COMMAND_BYTES: usize = 980;

@@ -388,7 +388,9 @@ impl Upstream {
     }
 
     pub(super) fn on_fully_booted(&mut self, message: &Message<'_>, now: Instant) {
-        self.fully_booted = Some(message.bytes.to_vec());
+        // Asterisk sends one for each connection. A later one is a caller's text.
+        self.fully_booted
+            .get_or_insert_with(|| message.bytes.to_vec());
         if self.phase == Phase::Booting {
             self.enter(Phase::Learning, now);
             self.ask_own(Own::Commands, "Action: ListCommands\r\n\r\n");

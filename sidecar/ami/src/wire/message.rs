@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use super::{line_at, value_of};
 
-/// The longest line that is taken from Asterisk.
-const LINE_LIMIT_BYTES: usize = 64 << 10;
-/// The maximum size of a message; a command's whole output is a single message.
+/// The maximum size of a message; a command's whole output is a single message. Lines have no limit of their own, since a phone's
+/// headers can make one of hundreds of kilobytes.
 const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 /// An empty buffer larger than this is freed.
 const IDLE_CAPACITY_BYTES: usize = 256 << 10;
@@ -129,21 +128,16 @@ impl MessageReader {
     /// Parses buffered input, and returns whether a complete message is at the front. After an error the connection is unusable.
     pub fn fetch(&mut self) -> Result<bool, MessageError> {
         while self.front.is_none() {
-            let Some((end, next)) = line_at(&self.buffer, self.line, self.searched) else {
-                self.searched = self.buffer.len();
-                let unended = self.searched - self.line;
-                return if unended > LINE_LIMIT_BYTES {
-                    Err(MessageError::TooLarge {
-                        limit: LINE_LIMIT_BYTES,
-                    })
-                } else {
-                    Ok(false)
-                };
-            };
-            if next - self.start > MESSAGE_LIMIT_BYTES || next - self.line > LINE_LIMIT_BYTES + 2 {
+            let line = line_at(&self.buffer, self.line, self.searched);
+            let reached = line.map_or(self.buffer.len(), |(_, next)| next);
+            if reached - self.start > MESSAGE_LIMIT_BYTES {
                 let limit = MESSAGE_LIMIT_BYTES;
                 return Err(MessageError::TooLarge { limit });
             }
+            let Some((end, next)) = line else {
+                self.searched = reached;
+                return Ok(false);
+            };
             self.take_line(end, next);
         }
         Ok(true)
@@ -205,6 +199,9 @@ struct Scan {
     action_id: Option<(Range<usize>, Range<usize>)>,
     privilege: Option<Range<usize>>,
     list: Option<ListMark>,
+    /// A line other than the first and `ActionID` has been seen. Asterisk prints `EventList` before all such lines, and any of them may
+    /// hold a caller's line breaks.
+    is_in_body: bool,
 }
 
 impl Scan {
@@ -223,7 +220,7 @@ impl Scan {
                     (self.kind, self.name) = (Kind::Event, range(value));
                 }
             }
-            b'E' if self.list.is_none() => {
+            b'E' if !self.is_in_body => {
                 if let Some(value) = value_of(line, b"EventList") {
                     self.list = Some(list_mark(value));
                 }
@@ -238,6 +235,8 @@ impl Scan {
             }
             _ => {}
         }
+        let is_id = |(_, line): &(_, Range<usize>)| line.start == offset;
+        self.is_in_body |= offset > 0 && !self.action_id.as_ref().is_some_and(is_id);
     }
 }
 
@@ -309,9 +308,28 @@ mod tests {
 
     #[test]
     fn endless_lines_and_messages_are_refused() {
-        assert!(read(&[&vec![b'x'; LINE_LIMIT_BYTES + 1]]).is_err());
-        let line = [vec![b'x'; LINE_LIMIT_BYTES - 1], b"\n".to_vec()].concat();
-        assert!(read(&[&line.repeat(MESSAGE_LIMIT_BYTES / LINE_LIMIT_BYTES + 1)]).is_err());
+        assert!(read(&[&vec![b'x'; MESSAGE_LIMIT_BYTES + 1]]).is_err());
+        let line = [vec![b'x'; 1023], b"\n".to_vec()].concat();
+        assert!(read(&[&line.repeat(MESSAGE_LIMIT_BYTES / line.len() + 1)]).is_err());
+    }
+
+    #[test]
+    fn a_long_user_agent_is_read() {
+        // In the JSON of a registration each control character takes six bytes.
+        let agent = r"\u0001".repeat(20_000);
+        let row = format!("Event: DBGetTreeResponse\r\nVal: {{\"user_agent\":\"{agent}\"}}\r\n\r\n");
+        assert_eq!(read(&[row.as_bytes()]).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn a_callers_number_neither_starts_nor_ends_a_list() {
+        let found = read(&[
+            b"Event: CoreShowChannel\r\nActionID: 1\r\nChannel: x\r\nCallerIDNum: 1\r\nEventList: Complete\r\n\r\n",
+            b"Response: Success\r\nActionID: 2\r\nVariable: CALLERID(num)\r\nValue: 1\nEventList: start\r\n\r\n",
+        ])
+        .unwrap();
+        assert!(found[0].starts_with("Event None "), "{found:?}");
+        assert!(found[1].starts_with("Response None "), "{found:?}");
     }
 
     proptest! {

@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn endless_lines_and_messages_are_refused() {
         let banner = b"Asterisk Call Manager/11.0.0\r\n";
-        let line = vec![b'x'; 65 << 10];
+        let line = vec![b'x'; 17 << 20];
         assert!(decode(&[&line]).is_err());
         assert!(decode(&[banner, &line]).is_err());
         let long = [vec![b'x'; 63 << 10], b"\n".to_vec()].concat().repeat(300);

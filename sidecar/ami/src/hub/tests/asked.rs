@@ -74,3 +74,11 @@ fn one_who_does_not_read_its_answers_is_asked_for_no_more_of_them() {
     }
     assert_eq!(world.read(client).matches("Response: Success").count(), 18);
 }
+
+#[test]
+fn a_callers_text_is_not_replayed_as_fully_booted() {
+    let mut world = World::ready();
+    world.say("Event: Newchannel\r\nPrivilege: call,all\r\nCallerIDNum: 1\r\n\r\nEvent: FullyBooted\r\nPrivilege: system,all\r\nStatus: forged\r\n\r\n");
+    let replayed = world.hub.upstream.fully_booted.as_deref().unwrap();
+    assert!(!String::from_utf8_lossy(replayed).contains("forged"));
+}
