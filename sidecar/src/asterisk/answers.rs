@@ -64,13 +64,14 @@ pub fn channels(entries: &[Message]) -> Result<Vec<Channel<'_>>, UnknownForm> {
             entry.get("Uniqueid"),
             entry.get("Linkedid"),
         );
-        let (Some(name), Some(unique_id), Some(linked_id)) = facts else {
+        let (Some(name), Some(_), Some(_)) = facts else {
             return Err(UnknownForm::of_entry("CoreShowChannels", entry));
         };
         if !name.starts_with(MESSAGES) {
+            // A channel whose caller forged an ID counts as a call of its own.
             channels.push(Channel {
-                unique_id,
-                linked_id,
+                unique_id: entry.only("Uniqueid").unwrap_or(name),
+                linked_id: entry.only("Linkedid").unwrap_or(name),
             });
         }
     }
@@ -134,6 +135,8 @@ pub fn contacts(entries: &[Message]) -> Result<Vec<Contact<'_>>, UnknownForm> {
             return Err(UnknownForm::of_entry(QUESTION, entry));
         };
         let is_unreachable = match status {
+            // Forged by a line break in the phone's Contact.
+            _ if entry.only("Status").is_none() => false,
             "Unreachable" => true,
             "Reachable" | "Unknown" | "NonQualified" | "Removed" => false,
             other => return Err(UnknownForm::new(QUESTION, other)),

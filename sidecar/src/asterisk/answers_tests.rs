@@ -207,3 +207,16 @@ fn subsystems_with_a_full_queue_are_named() {
     let unknown = alerted_subsystems(["No such command"]).unwrap_err();
     assert!(unknown.to_string().contains("No such command"), "{unknown}");
 }
+
+#[test]
+fn headers_in_a_number_or_a_contact_are_not_believed() {
+    let rows = read_messages(
+        "Event: CoreShowChannel\r\nChannel: PJSIP/a-1\r\nCallerIDNum: 1\nUniqueid: 7.7\nLinkedid: 7.7\r\nUniqueid: 1.1\r\nLinkedid: 1.1\r\n\r\n",
+    );
+    let channel = channels(&rows).unwrap()[0];
+    assert_eq!([channel.unique_id, channel.linked_id], ["PJSIP/a-1"; 2]);
+    let rows = read_messages(
+        "Event: ContactList\r\nObjectName: 100;@5d\r\nUri: sip:100@h;x=\"\nStatus: odd\r\nStatus: Reachable\r\n\r\n",
+    );
+    assert!(!contacts(&rows).unwrap()[0].is_unreachable);
+}

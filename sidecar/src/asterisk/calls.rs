@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::Configured;
-use super::ami::{Ami, AmiError, Message, Wanted};
+use super::ami::{Ami, AmiError, Message};
 use super::answers;
 
 const CONFIRM_RETRY: Duration = Duration::from_millis(5);
@@ -70,7 +70,7 @@ impl Closed {
     pub async fn next(&mut self) -> Option<u32> {
         let hangup = self.hangups.recv().await?;
         self.calls
-            .on_hangup(hangup.get("Uniqueid").unwrap_or_default());
+            .on_hangup(hangup.only("Uniqueid").unwrap_or_default());
         Some(self.count())
     }
 }
@@ -96,14 +96,8 @@ async fn calls_of(ami: &Ami) -> Result<CallSet, AmiError> {
 }
 
 async fn close_unbounded(configured: &Configured, deadline: Duration) -> Result<Closed, AmiError> {
-    let (heard, hangups) = mpsc::channel(HANGUPS);
-    let wanted = Wanted {
-        events: &["Hangup"],
-        to: heard,
-    };
-    let ami = configured.connect(deadline, Some(wanted)).await?;
+    let (ami, hangups) = configured.subscribe(deadline, &["Hangup"], HANGUPS).await?;
     let closer = configured.connect_quietly(deadline).await?;
-    ami.fully_booted().await?;
     let calls = calls_of(&ami).await?;
     spawn_local(async move {
         let command = [("Command", "core stop gracefully")];

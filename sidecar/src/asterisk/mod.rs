@@ -23,11 +23,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ami::{Ami, AmiError, Wanted};
+use ami::{Ami, AmiError, Message, Wanted};
 use ari::Ari;
 use config::{Inputs, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
+use tokio::sync::mpsc;
 use pbx_crds::sidecar_config::{AsteriskConfig, SidecarConfig};
 use proof::Found;
 
@@ -145,12 +146,24 @@ impl Configured {
         (address, (config::AMI_USER, self.secret.as_str()))
     }
 
-    /// Another connection, on which the events that are `wanted` are heard.
-    pub async fn connect(
+    /// Opens another connection to a fully booted Asterisk, with a queue of these events. Do not read variables on it: a value with an
+    /// empty line could forge an event.
+    pub async fn subscribe(
         &self,
         deadline: Duration,
-        wanted: Option<Wanted>,
-    ) -> Result<Ami, AmiError> {
+        events: &'static [&'static str],
+        capacity: usize,
+    ) -> Result<(Ami, mpsc::Receiver<Message>), AmiError> {
+        let (to, mut queue) = mpsc::channel(capacity);
+        let ami = self.connect(deadline, Some(Wanted { events, to })).await?;
+        ami.fully_booted().await?;
+        ami.filter_events(events).await?;
+        // These have not passed the filter.
+        while queue.try_recv().is_ok() {}
+        Ok((ami, queue))
+    }
+
+    async fn connect(&self, deadline: Duration, wanted: Option<Wanted>) -> Result<Ami, AmiError> {
         let (address, login) = self.manager();
         Ami::connect(address, login, deadline, wanted).await
     }

@@ -15,7 +15,7 @@ use super::records;
 use super::redial::{Dialler, is_done};
 use super::whereabouts::{self, Whereabouts};
 use crate::asterisk::Configured;
-use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
+use crate::asterisk::ami::{Ami, AmiError, Message};
 use crate::clock::now;
 
 /// A list of thousands takes Asterisk a while.
@@ -39,6 +39,8 @@ pub enum Heard {
     },
     /// The Call-IDs of all channels that there are.
     Living(BTreeSet<Box<str>>),
+    /// So many events or list entries had a line break in a value.
+    Ambiguous(u64),
     /// All events from before [`Asked::Settle`] have been delivered.
     Settled,
 }
@@ -98,14 +100,9 @@ struct Shell<'a> {
 impl Shell<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
         // A standby connects too, though it has no calls, so that a takeover does not wait for the login.
-        let (to, mut events) = mpsc::channel(EVENTS);
-        let wanted_events = whereabouts::events(self.recovers);
-        let wanted = Wanted {
-            events: wanted_events,
-            to,
-        };
-        let ami = self.configured.connect(DEADLINE, Some(wanted)).await?;
-        ami.fully_booted().await?;
+        let wanted = whereabouts::events(self.recovers);
+        let (feed, mut events) = self.configured.subscribe(DEADLINE, wanted, EVENTS).await?;
+        let ami = self.configured.connect_quietly(DEADLINE).await?;
         if !self.has_checked_module
             && !is_done(
                 ami.action("ModuleCheck", &[("Module", "res_hep_pjsip")])
@@ -117,17 +114,12 @@ impl Shell<'_> {
             );
         }
         self.has_checked_module = true;
-        for event in wanted_events {
-            let filter = format!("^Event: {event}[[:space:]]");
-            ami.action("Filter", &[("Operation", "Add"), ("Filter", &filter)])
-                .await?;
-        }
         let classes = if self.recovers {
             "call,dialplan"
         } else {
             "call"
         };
-        ami.action("Events", &[("EventMask", classes)]).await?;
+        feed.action("Events", &[("EventMask", classes)]).await?;
         let mut dialler = Dialler::default();
         let (mut list_at, mut record_at) = (Instant::now(), Instant::now());
         loop {
@@ -142,7 +134,7 @@ impl Shell<'_> {
                     }
                     Asked::Settle => {
                         // Asterisk sends the events that wait before it answers.
-                        ami.action("Ping", &[]).await?;
+                        feed.action("Ping", &[]).await?;
                         while let Ok(event) = events.try_recv() {
                             self.on_events(&ami, event, &mut events).await?;
                         }
@@ -195,7 +187,15 @@ impl Shell<'_> {
             self.call_ids.insert(channel.into(), call_id.clone());
             self.tell(Heard::Joined { call_id, joined }).await;
         }
+        self.report_ambiguous().await;
         Ok(())
+    }
+
+    async fn report_ambiguous(&mut self) {
+        match self.whereabouts.take_ambiguous() {
+            0 => {}
+            count => self.tell(Heard::Ambiguous(count)).await,
+        }
     }
 
     async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {
@@ -216,12 +216,8 @@ impl Shell<'_> {
         let mut channels = BTreeSet::new();
         for (row, channel, call_id) in found.into_iter().flatten() {
             self.call_ids.insert(channel.into(), call_id.clone());
-            let is_joined = row.get("BridgeId").is_some_and(|bridge| !bridge.is_empty());
-            self.whereabouts.on_listed(channel, is_joined);
-            if let Some(call) = row.get("Linkedid").filter(|_| is_joined) {
-                let (call_id, call) = (call_id.clone(), call.into());
-                let way = Way::Unknown;
-                let joined = Joined { call, way };
+            if let Some(joined) = self.whereabouts.on_listed(channel, row) {
+                let call_id = call_id.clone();
                 self.tell(Heard::Joined { call_id, joined }).await;
             }
             living.insert(call_id);
@@ -230,6 +226,7 @@ impl Shell<'_> {
         self.call_ids
             .retain(|channel, _| channels.contains(&**channel));
         self.whereabouts.keep(&channels);
+        self.report_ambiguous().await;
         self.tell(Heard::Living(living)).await;
         Ok(())
     }

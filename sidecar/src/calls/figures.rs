@@ -74,6 +74,13 @@ impl Figures {
         }
     }
 
+    pub fn on_ambiguous(&self, count: u64) {
+        let reason = Reason {
+            reason: "LineBreak",
+        };
+        self.metrics.refused.get_or_create(&reason).inc_by(count);
+    }
+
     pub fn on_lost(&self, loss: Loss) {
         let ended = loss.calls.saturating_sub(loss.recovered);
         tracing::warn!(

@@ -369,6 +369,7 @@ impl Keeper {
                         self.tracker.on_opened(now(), self.own_seat, Vec::new());
                     }
                 }
+                Heard::Ambiguous(count) => self.figures.on_ambiguous(count),
                 Heard::Settled => self.on_settled(),
             },
             Event::Server(number, server) if is_present(number) => {

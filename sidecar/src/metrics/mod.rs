@@ -219,7 +219,7 @@ impl CallMetrics {
             refused: registered(
                 all,
                 "calls_refused",
-                "Messages at the relay, and legs from other nodes, that could not be used",
+                "Messages at the relay, legs from other nodes, and events of Asterisk that could not be used",
             ),
         }
     }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::placing::Work;
 use super::registration::Registration;
 use crate::asterisk::Configured;
-use crate::asterisk::ami::{Ami, AmiError, Message, Wanted};
+use crate::asterisk::ami::{Ami, AmiError, Message};
 use crate::asterisk::ari::{Ari, AriError};
 use crate::asterisk::raw_text;
 use crate::clock::unix_time;
@@ -76,13 +76,8 @@ struct Shell<'a> {
 
 impl Shell<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
-        let (to, mut events) = mpsc::channel(EVENTS);
-        let wanted = Wanted {
-            events: &["ContactStatus"],
-            to,
-        };
-        let ami = self.configured.connect(DEADLINE, Some(wanted)).await?;
-        ami.fully_booted().await?;
+        let subscribed = self.configured.subscribe(DEADLINE, &["ContactStatus"], EVENTS);
+        let (ami, mut events) = subscribed.await?;
         self.listen(&ami).await?;
         self.list(&ami).await?;
         let mut list_at = Instant::now() + LIST_INTERVAL;
@@ -139,7 +134,7 @@ impl Shell<'_> {
     }
 
     async fn on_event(&mut self, ami: &Ami, event: &Message) -> Result<(), AmiError> {
-        let facts = (event.get("AOR"), event.get("URI"));
+        let facts = (event.only("AOR"), event.only("URI"));
         let (Some(aor), Some(uri)) = facts else {
             return Ok(());
         };
@@ -153,7 +148,7 @@ impl Shell<'_> {
             Err(AmiError::Refused { .. }) => None,
             Err(error) => return Err(error),
         };
-        let is_reachable = event.get("ContactStatus") != Some("Unreachable");
+        let is_reachable = event.only("ContactStatus") != Some("Unreachable");
         let found = found.map(|found| Registration {
             is_reachable,
             ..found
@@ -230,7 +225,7 @@ async fn silent(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
     };
     let silent = contacts
         .iter()
-        .filter(|one| one.get("Status") == Some("Unreachable"));
+        .filter(|one| one.only("Status") == Some("Unreachable"));
     Ok(silent
         .filter_map(|one| Some(one.get("ObjectName")?.to_owned()))
         .collect())

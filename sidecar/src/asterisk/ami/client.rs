@@ -5,7 +5,6 @@
 //! here.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt as _;
@@ -13,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
+use super::super::raw_text;
 use super::codec::{self, CodecError, Decoder, Message};
 use super::connection::{self, Listener, REQUESTS_LIMIT, Request, Response, Wanted};
 
@@ -108,7 +108,6 @@ pub struct Ami {
     requests: mpsc::Sender<Request>,
     fully_booted: watch::Receiver<bool>,
     deadline: Duration,
-    next_id: AtomicU64,
 }
 
 impl Ami {
@@ -146,7 +145,6 @@ impl Ami {
             requests,
             fully_booted,
             deadline,
-            next_id: AtomicU64::new(1),
         };
         ami.log_in(user, secret).await?;
         Ok(ami)
@@ -172,6 +170,31 @@ impl Ami {
         })
     }
 
+    /// Has Asterisk send only these events, and none with an empty line inside. Only Asterisk knows where such an event ends: here its
+    /// rest would pass for another event.
+    pub async fn filter_events(&self, events: &[&str]) -> Result<(), AmiError> {
+        // LF, an optional CR, LF. A header can hold neither, so each is the middle of a range.
+        const EMPTY_LINE: &str = "[\t-\x0b][\x0c-\x0e]?[\t-\x0b]";
+        let add = async |filter: &str| {
+            let headers = [("Operation", "Add"), ("Filter", filter)];
+            self.action("Filter", &headers).await.map(drop)
+        };
+        add(&format!("!{EMPTY_LINE}.")).await?;
+        // Asterisk's locale is UTF-8, in which `.` matches no invalid byte. A C library other than glibc may refuse this pattern.
+        let bytes: Vec<u8> = (0x80..=0xff).flat_map(|byte| [b'|', byte]).collect();
+        match add(&format!("!{EMPTY_LINE}({})", raw_text::decode(&bytes[1..]))).await {
+            Err(error @ AmiError::Refused { .. }) => tracing::warn!(
+                %error,
+                "a caller can forge AMI events with invalid UTF-8: use an Asterisk that is built with glibc"
+            ),
+            added => added?,
+        }
+        for event in events {
+            add(&format!("^Event: {event}[[:space:]]")).await?;
+        }
+        Ok(())
+    }
+
     /// Sends an action and waits for its answer, lists included. An answer of `Response: Error` is
     /// an error.
     pub async fn action(&self, name: &str, headers: &[(&str, &str)]) -> Result<Response, AmiError> {
@@ -184,7 +207,7 @@ impl Ami {
     }
 
     async fn ask(&self, name: &str, headers: &[(&str, &str)]) -> Result<Response, AmiError> {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed).to_string();
+        let id = codec::new_id();
         let bytes = codec::encode(name, &id, headers)?;
         let (answer, answered) = oneshot::channel();
         let exchange = async {

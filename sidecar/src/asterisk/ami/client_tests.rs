@@ -95,6 +95,40 @@ async fn a_list_is_collected_and_other_events_pass_by() {
 }
 
 #[tokio::test]
+async fn messages_inside_a_callers_number_stay_in_their_list_entry() {
+    let (ami, mut peer) = connect(BOOTED).await;
+    ami.fully_booted().await.unwrap();
+    let answer = async {
+        let (_, id) = peer.hear().await;
+        // The second action of a connection.
+        let number = "1\r\n\r\nEvent: X\r\nActionID: 2\r\nEventList: Complete\r\n\r\nA: b";
+        peer.say(&format!(
+            "Response: Success\r\nActionID: {id}\r\nEventList: start\r\n\r\n\
+             Event: CoreShowChannel\r\nActionID: {id}\r\nCallerIDNum: {number}\r\nUniqueid: 1.1\r\n\r\n\
+             Event: CoreShowChannel\r\nActionID: {id}\r\nUniqueid: 1.2\r\n\r\n\
+             Event: CoreShowChannelsComplete\r\nActionID: {id}\r\nEventList: Complete\r\n\r\n"
+        ))
+        .await;
+    };
+    let listed = tokio::join!(ami.action("CoreShowChannels", &[]), answer).0;
+    let entries = listed.unwrap().entries;
+    let ids: Vec<_> = entries.iter().map(|row| row.only("Uniqueid")).collect();
+    assert_eq!(ids, [Some("1.1"), Some("1.2")]);
+}
+
+#[tokio::test]
+async fn a_value_does_not_turn_its_response_into_an_event() {
+    let (ami, mut peer) = connect(BOOTED).await;
+    ami.fully_booted().await.unwrap();
+    let answer = async {
+        let (_, id) = peer.hear().await;
+        let text = format!("Response: Success\r\nActionID: {id}\r\nValue: 1\nEvent: X\r\n\r\n");
+        peer.say(&text).await;
+    };
+    assert!(tokio::join!(ami.action("Getvar", &[]), answer).0.is_ok());
+}
+
+#[tokio::test]
 async fn silence_and_loss_are_told_apart() {
     let (ami, peer) = connect(BOOTED).await;
     ami.fully_booted().await.unwrap();

@@ -2,7 +2,20 @@
 //!
 //! Asterisk reads a line of at most 1022 bytes, and a longer one spoils the next action too; CR or
 //! LF in a value would begin another header or action. Both are refused before they are sent.
+//!
+//! In the other direction Asterisk escapes caller names only. Numbers, extensions, application arguments and Contacts are printed with the
+//! line breaks that a remote party put into them, which can forge a header or, with an empty line, a message. The defences:
+//!
+//! | forged | defence |
+//! |---|---|
+//! | a header | the true one is there too: [`Message::only`] and [`Message::has_run`] |
+//! | an event inside an event | Asterisk drops it: `Ami::filter_events` |
+//! | a message inside a list entry | it is joined to the entry: `Response::append` |
+//! | a response | its `ActionID` cannot be guessed: [`new_id`] |
 
+use std::hash::{BuildHasher as _, RandomState};
+
+use pbx_ami::wire::message::ListMark;
 use pbx_ami::wire::{MessageError, MessageReader};
 
 use super::super::raw_text;
@@ -48,6 +61,8 @@ pub enum CodecError {
 pub struct Message {
     /// One allocation for all headers: a list of contacts has 10,000 messages of twenty.
     text: Box<str>,
+    /// Whether it starts or ends a list.
+    pub(super) list: Option<ListMark>,
 }
 
 impl Message {
@@ -56,23 +71,62 @@ impl Message {
         self.all(name).next()
     }
 
+    /// The value of a header that occurs once. For headers that follow a remote party's text.
+    pub fn only(&self, name: &str) -> Option<&str> {
+        let mut values = self.all(name);
+        values.next().filter(|_| values.next().is_none())
+    }
+
+    /// Whether each of these headers occurs once, on consecutive lines. Then none of them is forged, and none but the last is cut short by
+    /// a line break. `prefix` is part of every name, as in `ParkeeChannel`.
+    pub fn has_run(&self, prefix: &str, names: &[&str]) -> bool {
+        let mut previous = None;
+        names.iter().all(|name| {
+            let name = format!("{prefix}{name}");
+            let lines = self.text.lines().enumerate();
+            let mut found = lines.filter(|(_, line)| value_of(line, &name).is_some());
+            let (Some((index, _)), None) = (found.next(), found.next()) else {
+                return false;
+            };
+            previous.replace(index).is_none_or(|last| last + 1 == index)
+        })
+    }
+
+    /// Whether this header is the last line.
+    pub fn ends_with(&self, name: &str) -> bool {
+        let last = self.text.lines().rfind(|line| !line.is_empty());
+        last.is_some_and(|line| value_of(line, name).is_some())
+    }
+
+    /// Adds the text that followed an empty line inside a value.
+    pub(super) fn append(&mut self, rest: &Self) {
+        self.text = [&*self.text, &*rest.text].concat().into();
+    }
+
     /// All values of a header, in order.
     pub fn all<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a str> + use<'a, 'n> {
-        self.text
-            .lines()
-            .filter_map(move |line| {
-                let (found, rest) = line.split_at_checked(name.len())?;
-                rest.strip_prefix(':')
-                    .filter(|_| found.eq_ignore_ascii_case(name))
-            })
-            // Only one blank belongs to the protocol: the output of a command may begin with more.
-            .map(|value| value.strip_prefix(' ').unwrap_or(value))
+        let lines = self.text.lines();
+        lines.filter_map(move |line| value_of(line, name))
     }
 
     /// The event's name, if it is one. (`OriginateResponse` is an event with a `Response` header.)
     pub fn event(&self) -> Option<&str> {
-        self.get("Event")
+        value_of(self.text.lines().next()?, "Event")
     }
+}
+
+fn value_of<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    let (found, rest) = line.split_at_checked(name.len())?;
+    let value = rest
+        .strip_prefix(':')
+        .filter(|_| found.eq_ignore_ascii_case(name))?;
+    // Only one blank belongs to the protocol: the output of a command may begin with more.
+    Some(value.strip_prefix(' ').unwrap_or(value))
+}
+
+/// An `ActionID` that a remote party cannot guess: each `RandomState` has another secret key.
+pub(super) fn new_id() -> String {
+    format!("{:x}", RandomState::new().hash_one(()))
 }
 
 /// Parses `text` as the messages that follow the banner.
@@ -121,14 +175,10 @@ impl Decoder {
         if !self.read_banner()? || !self.reader.fetch()? {
             return Ok(None);
         }
-        let bytes = self
-            .reader
-            .front()
-            .expect("a message was just fetched")
-            .bytes;
-        let text = String::from_utf8_lossy(bytes).into();
+        let message = self.reader.front().expect("a message was just fetched");
+        let (text, list) = (String::from_utf8_lossy(message.bytes).into(), message.list);
         self.reader.pop();
-        Ok(Some(Message { text }))
+        Ok(Some(Message { text, list }))
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::io;
 
+use pbx_ami::wire::message::ListMark;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -54,11 +55,10 @@ impl Response {
     /// Takes the next message with this answer's `ActionID`, and says whether the answer is whole.
     pub(super) fn take(&mut self, message: Message) -> io::Result<bool> {
         if message.event().is_none() {
-            let announces_list = message.get("EventList") == Some("start");
             self.message = message;
-            return Ok(!announces_list);
+            return Ok(!self.is_list());
         }
-        if message.get("EventList") == Some("Complete") {
+        if message.list == Some(ListMark::End) {
             return Ok(true);
         }
         // An event that came before the response is no part of it.
@@ -69,6 +69,18 @@ impl Response {
             self.entries.push(message);
         }
         Ok(false)
+    }
+
+    fn is_list(&self) -> bool {
+        self.message.list == Some(ListMark::Start)
+    }
+
+    /// Takes a message without this answer's `ActionID`. Asterisk sends no event during a list, so it is the rest of the last entry, in
+    /// which a value had an empty line.
+    pub(super) fn append(&mut self, rest: &Message) {
+        if let Some(entry) = self.entries.last_mut() {
+            entry.append(rest);
+        }
     }
 }
 
@@ -153,27 +165,21 @@ fn dispatch(
     waiting: &mut HashMap<String, Waiting>,
     listener: &Listener,
 ) -> io::Result<()> {
-    let wanted = listener.wanted.as_ref();
-    match message.event() {
-        Some("FullyBooted") => {
-            listener.fully_booted.send_replace(true);
-            return Ok(());
-        }
-        Some(event) if wanted.is_some_and(|wanted| wanted.events.contains(&event)) => {
-            if let Some(wanted) = wanted {
-                // A subscriber that falls this far behind has to fetch the full list.
-                let _ = wanted.to.try_send(message);
-            }
-            return Ok(());
-        }
-        _ => {}
+    if message.event() == Some("FullyBooted") {
+        listener.fully_booted.send_replace(true);
     }
     let id = message.get("ActionID").unwrap_or_default().to_owned();
-    // A message without a waiter is an unsolicited event, or the response to a caller that gave up.
-    if let Some(waiter) = waiting.get_mut(&id)
-        && waiter.so_far.take(message)?
+    if let Some(waiter) = waiting.get_mut(&id) {
+        if waiter.so_far.take(message)? {
+            finish(&id, waiting);
+        }
+    } else if let Some(waiter) = waiting.values_mut().find(|one| one.so_far.is_list()) {
+        waiter.so_far.append(&message);
+    } else if let Some(wanted) = &listener.wanted
+        && (message.event()).is_some_and(|event| wanted.events.contains(&event))
     {
-        finish(&id, waiting);
+        // A subscriber that falls this far behind has to fetch the full list.
+        let _ = wanted.to.try_send(message);
     }
     Ok(())
 }

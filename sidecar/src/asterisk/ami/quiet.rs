@@ -17,7 +17,6 @@ const READ_BYTES: usize = 4 << 10;
 pub struct QuietAmi {
     socket: TcpStream,
     decoder: Decoder,
-    next_id: u64,
 }
 
 impl QuietAmi {
@@ -27,11 +26,7 @@ impl QuietAmi {
         (user, secret): (&str, &str),
     ) -> Result<Self, AmiError> {
         let (socket, decoder) = greeted(address).await?;
-        let mut ami = Self {
-            socket,
-            decoder,
-            next_id: 1,
-        };
+        let mut ami = Self { socket, decoder };
         let login = [("Username", user), ("Secret", secret), ("Events", "off")];
         logged_in(user, ami.action("Login", &login).await)?;
         Ok(ami)
@@ -43,8 +38,7 @@ impl QuietAmi {
         name: &str,
         headers: &[(&str, &str)],
     ) -> Result<Response, AmiError> {
-        let id = self.next_id.to_string();
-        self.next_id += 1;
+        let id = codec::new_id();
         self.socket
             .write_all(&codec::encode(name, &id, headers)?)
             .await
@@ -57,8 +51,9 @@ impl QuietAmi {
         let mut bytes = [0; READ_BYTES];
         loop {
             while let Some(message) = self.decoder.next_message()? {
-                let is_part = message.get("ActionID") == Some(id);
-                if is_part && answer.take(message).map_err(|_| lost(name))? {
+                if message.get("ActionID") != Some(id) {
+                    answer.append(&message);
+                } else if answer.take(message).map_err(|_| lost(name))? {
                     return Ok(answer);
                 }
             }
