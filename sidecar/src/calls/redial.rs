@@ -173,6 +173,11 @@ pub fn is_done(answer: Result<Response, AmiError>) -> Result<bool, AmiError> {
     match answer {
         Ok(_) => Ok(true),
         Err(AmiError::Refused { .. }) => Ok(false),
+        // Nothing was sent, and the connection is intact. A phone's Contact can exceed an AMI line.
+        Err(AmiError::Speak { source }) => {
+            tracing::warn!(error = %source, "an action for a call is not sent to Asterisk");
+            Ok(false)
+        }
         Err(error) => Err(error),
     }
 }
@@ -180,6 +185,17 @@ pub fn is_done(answer: Result<Response, AmiError>) -> Result<bool, AmiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_overlong_contact_does_not_end_the_session() {
+        let manager = crate::asterisk::ami::FakeManager::start(|_| "Response: Success\r\n\r\n".into());
+        let ami = manager.connect(Duration::from_secs(10)).await;
+        for (user, is_sent) in [("1".repeat(1100), false), ("1".into(), true)] {
+            let channel = format!("PJSIP/trunk/sip:{user}@192.0.2.1");
+            let answer = ami.action("Originate", &[("Channel", &channel)]).await;
+            assert_eq!(is_done(answer).unwrap(), is_sent);
+        }
+    }
 
     #[test]
     fn no_new_id_begins_with_another_and_each_leads_back_to_the_old_one() {
