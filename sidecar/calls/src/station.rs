@@ -52,8 +52,8 @@ impl Station {
         (context, extension, priority): (&str, &str, u32),
     ) -> Option<Self> {
         let is_meant = |known: &&str| known.eq_ignore_ascii_case(application);
-        // A caller may choose the extension, and Goto splits at commas.
-        if context.contains(',') || extension.contains(',') {
+        // A caller may choose the extension, and Goto splits at commas, GotoIf also at a colon.
+        if context.contains([',', ':']) || extension.contains([',', ':']) {
             return None;
         }
         if MENUS.iter().any(is_meant) {
@@ -95,6 +95,13 @@ impl Station {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_extension_cannot_name_another_target() {
+        for extension in ["1,2", "1:2"] {
+            assert_eq!(Station::of_step("Wait", "9", ("in", extension, 3)), None);
+        }
+    }
 
     #[test]
     fn only_harmless_applications_are_repeated() {
