@@ -35,6 +35,28 @@ pub struct Call {
     requests: AtomicU32,
     /// The session ends unless it is refreshed.
     is_timed: bool,
+    caller: Caller,
+}
+
+/// What a caller says about itself, as it stands in the headers.
+#[derive(Debug)]
+pub struct Caller {
+    /// The display name in From.
+    pub name: String,
+    /// The user in From.
+    pub number: String,
+    /// The user in Contact.
+    pub contact: String,
+}
+
+impl Default for Caller {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            number: "caller".into(),
+            contact: "caller".into(),
+        }
+    }
 }
 
 impl Call {
@@ -45,7 +67,18 @@ impl Call {
         target: SocketAddrV4,
         extension: &str,
     ) -> Result<Self> {
-        Self::begin_with(None, false, namespace, client, target, extension)
+        Self::begin_as(Caller::default(), namespace, client, target, extension)
+    }
+
+    /// Like [`begin`](Self::begin), from this caller.
+    pub fn begin_as(
+        caller: Caller,
+        namespace: &Path,
+        client: Ipv4Addr,
+        target: SocketAddrV4,
+        extension: &str,
+    ) -> Result<Self> {
+        Self::begin_with(None, false, caller, namespace, client, target, extension)
     }
 
     /// Like [`begin`](Self::begin), with audio.
@@ -56,7 +89,7 @@ impl Call {
         extension: &str,
     ) -> Result<Self> {
         let sound = Sound::start(namespace, client)?;
-        Self::begin_with(Some(sound), false, namespace, client, target, extension)
+        Self::begin_with(Some(sound), false, Caller::default(), namespace, client, target, extension)
     }
 
     /// Like [`begin`](Self::begin), with a session that ends after 60 seconds without a [`refresh`](Self::refresh).
@@ -67,12 +100,13 @@ impl Call {
         extension: &str,
     ) -> Result<Self> {
         let sound = Sound::start(namespace, client)?;
-        Self::begin_with(Some(sound), true, namespace, client, target, extension)
+        Self::begin_with(Some(sound), true, Caller::default(), namespace, client, target, extension)
     }
 
     fn begin_with(
         sound: Option<Sound>,
         is_timed: bool,
+        caller: Caller,
         namespace: &Path,
         client: Ipv4Addr,
         target: SocketAddrV4,
@@ -96,6 +130,7 @@ impl Call {
             sound,
             requests: AtomicU32::new(0),
             is_timed,
+            caller,
         };
         let (status, answer) = call.ask("INVITE", &call.session())?;
         ensure!(status == 200, "the call to {extension} got {status}");
@@ -254,13 +289,14 @@ impl Call {
             id,
             to,
             callee,
+            caller: Caller { name, number: user, .. },
             ..
         } = self;
         let mut text = format!(
             "{method} {callee} SIP/2.0\r\n\
              Via: SIP/2.0/UDP {client};rport;branch=z9hG4bK-{id}-{method}-{number}\r\n\
              Max-Forwards: 70\r\n\
-             From: <sip:caller@{client}>;tag=caller\r\n\
+             From: {name}<sip:{user}@{client}>;tag=caller\r\n\
              To: {to}\r\n\
              Call-ID: {id}\r\n\
              CSeq: {number} {method}\r\n"
@@ -281,7 +317,8 @@ impl Call {
         };
         write!(
             text,
-            "Contact: <sip:caller@{}>\r\n{kind}Content-Length: {}\r\n\r\n{body}",
+            "Contact: <sip:{}@{}>\r\n{kind}Content-Length: {}\r\n\r\n{body}",
+            self.caller.contact,
             self.client,
             body.len()
         )

@@ -2,6 +2,7 @@
 
 mod after_recovery;
 mod applications;
+mod caller_text;
 mod recovery;
 mod switchover;
 mod transports;
