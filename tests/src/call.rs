@@ -89,7 +89,15 @@ impl Call {
         extension: &str,
     ) -> Result<Self> {
         let sound = Sound::start(namespace, client)?;
-        Self::begin_with(Some(sound), false, Caller::default(), namespace, client, target, extension)
+        Self::begin_with(
+            Some(sound),
+            false,
+            Caller::default(),
+            namespace,
+            client,
+            target,
+            extension,
+        )
     }
 
     /// Like [`begin`](Self::begin), with a session that ends after 60 seconds without a [`refresh`](Self::refresh).
@@ -100,7 +108,15 @@ impl Call {
         extension: &str,
     ) -> Result<Self> {
         let sound = Sound::start(namespace, client)?;
-        Self::begin_with(Some(sound), true, Caller::default(), namespace, client, target, extension)
+        Self::begin_with(
+            Some(sound),
+            true,
+            Caller::default(),
+            namespace,
+            client,
+            target,
+            extension,
+        )
     }
 
     fn begin_with(
@@ -289,7 +305,9 @@ impl Call {
             id,
             to,
             callee,
-            caller: Caller { name, number: user, .. },
+            caller: Caller {
+                name, number: user, ..
+            },
             ..
         } = self;
         let mut text = format!(

@@ -28,9 +28,9 @@ use ari::Ari;
 use config::{Inputs, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
-use tokio::sync::mpsc;
 use pbx_crds::sidecar_config::{AsteriskConfig, SidecarConfig};
 use proof::Found;
+use tokio::sync::mpsc;
 
 /// AMI accepts connections a little after the process starts.
 const CONNECT_RETRY: Duration = Duration::from_millis(10);

@@ -188,7 +188,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_overlong_contact_does_not_end_the_session() {
-        let manager = crate::asterisk::ami::FakeManager::start(|_| "Response: Success\r\n\r\n".into());
+        let manager =
+            crate::asterisk::ami::FakeManager::start(|_| "Response: Success\r\n\r\n".into());
         let ami = manager.connect(Duration::from_secs(10)).await;
         for (user, is_sent) in [("1".repeat(1100), false), ("1".into(), true)] {
             let channel = format!("PJSIP/trunk/sip:{user}@192.0.2.1");

@@ -76,7 +76,9 @@ struct Shell<'a> {
 
 impl Shell<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
-        let subscribed = self.configured.subscribe(DEADLINE, &["ContactStatus"], EVENTS);
+        let subscribed = self
+            .configured
+            .subscribe(DEADLINE, &["ContactStatus"], EVENTS);
         let (ami, mut events) = subscribed.await?;
         self.listen(&ami).await?;
         self.list(&ami).await?;

@@ -317,7 +317,8 @@ mod tests {
     fn a_long_user_agent_is_read() {
         // In the JSON of a registration each control character takes six bytes.
         let agent = r"\u0001".repeat(20_000);
-        let row = format!("Event: DBGetTreeResponse\r\nVal: {{\"user_agent\":\"{agent}\"}}\r\n\r\n");
+        let row =
+            format!("Event: DBGetTreeResponse\r\nVal: {{\"user_agent\":\"{agent}\"}}\r\n\r\n");
         assert_eq!(read(&[row.as_bytes()]).unwrap().len(), 1);
     }
 

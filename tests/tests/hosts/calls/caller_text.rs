@@ -1,8 +1,6 @@
 //! Callers whose number, extension or headers hold line breaks, or are too long for AMI. Their calls may end at a failover, but they
 //! choose no dialplan location and disturb no other call.
 
-#![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -43,7 +41,9 @@ fn encoded(text: &str) -> String {
     let escapes = [("\r", "%0D"), ("\n", "%0A"), (" ", "%20"), (":", "%3A")];
     escapes
         .iter()
-        .fold(text.into(), |text: String, (sign, escape)| text.replace(sign, escape))
+        .fold(text.into(), |text: String, (sign, escape)| {
+            text.replace(sign, escape)
+        })
 }
 
 /// A complete event that puts `channel` into the context `outside`.
@@ -116,7 +116,9 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
     let forger = call(&hosts, forger, "17");
     std::thread::sleep(REPLICATION);
     let metrics = hosts.metrics(active).unwrap();
-    let before: Vec<_> = (0..hosts.count()).map(|index| sessions(&hosts, index)).collect();
+    let before: Vec<_> = (0..hosts.count())
+        .map(|index| sessions(&hosts, index))
+        .collect();
 
     hosts.kill_asterisk(active).unwrap();
     let mut calls: Vec<Call> = ended.into_iter().chain([ordinary, forger]).collect();
@@ -126,10 +128,17 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
         }
     });
     let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();
-    let mut locations: Vec<_> = channels(&hosts, successor).into_iter().map(|(_, location)| location).collect();
+    let mut locations: Vec<_> = channels(&hosts, successor)
+        .into_iter()
+        .map(|(_, location)| location)
+        .collect();
     locations.sort();
     let closed = &before[successor] - &sessions(&hosts, successor);
-    assert_eq!(locations, ["10@default", "17@default"], "closed AMI sessions: {closed:?}");
+    assert_eq!(
+        locations,
+        ["10@default", "17@default"],
+        "closed AMI sessions: {closed:?}"
+    );
     assert_eq!(closed, BTreeSet::new());
     hosts.wait_recovered(active, 2).unwrap();
     let history = hosts.report(successor).unwrap().ledger.history();
