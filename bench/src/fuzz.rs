@@ -58,7 +58,7 @@ const TARGETS: [Target; 7] = [
             b"state=failed&action=Originate&limit=2",
             b"call,system,12",
         ],
-        fuzz_one: pbx_ami::wire::fuzz_one,
+        fuzz_one: pbx_ami::fuzz::fuzz_one,
     },
     Target {
         name: "channel-frame",

@@ -6,6 +6,7 @@
 pub mod class;
 pub mod config;
 pub mod filter;
+pub mod fuzz;
 pub mod http;
 pub mod hub;
 pub mod queue;

@@ -110,11 +110,40 @@ fn destinations(
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use proptest::sample::{Index, select};
+
     use super::*;
 
     #[test]
     fn the_samples_pass_the_relay() {
         assert_eq!(destinations(SAMPLES, true), [PHONE, PBX, PBX]);
         assert_eq!(destinations(SAMPLES, false), [PHONE, PHONE, PBX, PBX]);
+    }
+
+    /// Random bytes rarely pass the start line, so pieces of a sample are replaced: by any byte, or by one with a meaning in SIP.
+    fn edited_sample() -> impl Strategy<Value = Vec<u8>> {
+        let byte = prop_oneof![any::<u8>(), select(&b"\r\n :;,<>@=%\"019"[..])];
+        let edit = (any::<Index>(), 0..8usize, prop::collection::vec(byte, 0..8));
+        let edits = prop::collection::vec(edit, 0..4);
+        (select(&SAMPLES[..]), edits).prop_map(|(sample, edits)| {
+            let mut bytes = sample.to_vec();
+            for (at, removed, inserted) in edits {
+                let at = at.index(bytes.len());
+                bytes.splice(at..bytes.len().min(at + removed), inserted);
+            }
+            bytes
+        })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
+
+        #[test]
+        fn no_message_causes_a_panic_or_a_send_to_a_third_party(
+            bytes in prop_oneof![9 => edited_sample(), 1 => prop::collection::vec(any::<u8>(), 0..300)],
+        ) {
+            fuzz_one(&bytes);
+        }
     }
 }

@@ -37,7 +37,8 @@ mod tests {
 
     /// Runs in a separate process, because memory stays locked.
     #[test]
-    fn memory_is_locked_where_that_is_allowed_and_a_limit_is_no_trap() {
+    #[ignore = "needs root"]
+    fn memory_is_locked_where_that_is_allowed_and_a_limit_is_no_trap_as_root() {
         const IS_CHILD: &str = "PBXHA_TEST_LOCKS";
         if let Ok(expected) = std::env::var(IS_CHILD) {
             assert_eq!(lock_memory().to_string(), expected);
@@ -46,15 +47,17 @@ mod tests {
             assert_eq!(line.unwrap().contains(" 0 kB"), expected == "false");
             return;
         }
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("to be allowed, and forbidden, needs root: nothing was tested");
-            return;
-        }
         let own = std::env::current_exe().unwrap();
-        let name = "memory::tests::memory_is_locked_where_that_is_allowed_and_a_limit_is_no_trap";
+        let name =
+            "memory::tests::memory_is_locked_where_that_is_allowed_and_a_limit_is_no_trap_as_root";
         let child = |expected: &str, before: &[&str]| {
             let mut all: Vec<&std::ffi::OsStr> = before.iter().map(AsRef::as_ref).collect();
-            let arguments = [own.as_os_str(), name.as_ref(), "--exact".as_ref()];
+            let arguments = [
+                own.as_os_str(),
+                name.as_ref(),
+                "--exact".as_ref(),
+                "--ignored".as_ref(),
+            ];
             all.extend(arguments);
             let mut command = std::process::Command::new(all[0]);
             let ended = command.args(&all[1..]).env(IS_CHILD, expected).output();

@@ -21,13 +21,9 @@ fn lacking_capabilities_are_named() {
     assert_eq!(lacking_of(both), None);
 }
 
-/// None without root. `name` is the test's own.
-fn lan(name: &str, third: u8) -> Option<Lan> {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("network namespaces need root: nothing was tested");
-        return None;
-    }
-    Some(Lan::create(name, [198, 18, third, 0].into(), 2).unwrap())
+/// `name` is the test's own.
+fn lan(name: &str, third: u8) -> Lan {
+    Lan::create(name, [198, 18, third, 0].into(), 2).unwrap()
 }
 
 fn ip(host: &Host, arguments: &str) -> String {
@@ -66,8 +62,9 @@ fn once_ready(host: &Host, plan: Plan, work: impl AsyncFnOnce() + Send) {
 }
 
 #[test]
-fn an_address_that_somebody_takes_away_comes_back_at_once() {
-    let Some(lan) = lan("nt", 77) else { return };
+#[ignore = "needs root"]
+fn an_address_that_somebody_takes_away_comes_back_at_once_as_root() {
+    let lan = lan("nt", 77);
     let host = &lan.hosts()[0];
     let address = "198.18.77.50/24";
     let stands = || ip(host, "addr show").contains(address);
@@ -84,8 +81,9 @@ fn an_address_that_somebody_takes_away_comes_back_at_once() {
 }
 
 #[test]
-fn an_address_that_failed_the_search_for_duplicates_is_put_there_anew() {
-    let Some(lan) = lan("ntdad", 78) else { return };
+#[ignore = "needs root"]
+fn an_address_that_failed_the_search_for_duplicates_is_put_there_anew_as_root() {
+    let lan = lan("ntdad", 78);
     let [host, other] = lan.hosts() else {
         panic!("two hosts")
     };

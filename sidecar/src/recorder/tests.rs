@@ -291,9 +291,8 @@ fn other_files_are_refused_with_what_to_do() {
     ));
 }
 
-/// `cargo test --release -p pbx-sidecar cost_of_a_step -- --nocapture`
-#[test]
-fn cost_of_a_step() {
+/// An active node's world after 200 ticks, and the steps that it recorded.
+fn recorded_steps() -> (World, Vec<(BootTime, Input)>) {
     let mut world = World::new(super::RING_BYTES);
     world.run_until_active();
     for _ in 0..200 {
@@ -304,7 +303,22 @@ fn cost_of_a_step() {
         Entry::Step { at, input, .. } => Some((at, input)),
         _ => None,
     });
-    let steps = steps.collect::<Vec<_>>();
+    let steps = steps.collect();
+    (world, steps)
+}
+
+#[test]
+fn recording_a_step_allocates_nothing() {
+    let (mut world, steps) = recorded_steps();
+    assert!(steps.len() > 100, "{}", steps.len());
+    assert_eq!(cost_of_recording(&mut world, &steps).1, 0);
+}
+
+/// `cargo test --release -p pbx-sidecar cost_of_a_step -- --nocapture`
+#[test]
+#[cfg_attr(debug_assertions, ignore = "a benchmark: needs --release")]
+fn cost_of_a_step() {
+    let (mut world, steps) = recorded_steps();
     let mut bare = World::new(super::RING_BYTES).node;
     let mut effects = Vec::with_capacity(64);
     let began = Instant::now();
@@ -313,20 +327,18 @@ fn cost_of_a_step() {
         bare.step(*at, *input, &mut effects);
     }
     let core = began.elapsed() / steps.len() as u32;
-    let took = cost_of_recording(&mut world, &steps);
+    let (took, _) = cost_of_recording(&mut world, &steps);
     let began = Instant::now();
     let copied = world.recorder.ring.copy().len();
     println!(
         "a step of the core: {core:?}; keeping it: {took:?}; a copy of {copied} bytes: {:?}",
         began.elapsed()
     );
-    assert!(
-        cfg!(debug_assertions) || took < Duration::from_micros(2),
-        "{took:?}"
-    );
+    assert!(took < Duration::from_micros(2), "{took:?}");
 }
 
-fn cost_of_recording(world: &mut World, steps: &[(BootTime, Input)]) -> Duration {
+/// The time to record one step, and the number of allocations for all.
+fn cost_of_recording(world: &mut World, steps: &[(BootTime, Input)]) -> (Duration, u64) {
     let mut node = World::new(super::RING_BYTES).node;
     let effects: Vec<_> = steps
         .iter()
@@ -338,12 +350,17 @@ fn cost_of_recording(world: &mut World, steps: &[(BootTime, Input)]) -> Duration
         .collect();
     let rounds = 50;
     let began = Instant::now();
-    for _ in 0..rounds {
-        for ((at, input), effects) in steps.iter().zip(&effects) {
-            world.recorder.on_step(*at, input, effects, &node);
+    let allocations = allocation_counter::measure(|| {
+        for _ in 0..rounds {
+            for ((at, input), effects) in steps.iter().zip(&effects) {
+                world.recorder.on_step(*at, input, effects, &node);
+            }
         }
-    }
-    began.elapsed() / (rounds * steps.len() as u32)
+    });
+    (
+        began.elapsed() / (rounds * steps.len() as u32),
+        allocations.count_total,
+    )
 }
 
 proptest! {

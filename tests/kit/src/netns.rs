@@ -416,11 +416,8 @@ mod tests {
     }
 
     #[test]
-    fn cut_host_is_reached_again_once_healed() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("network namespaces need root: nothing was tested");
-            return;
-        }
+    #[ignore = "needs root"]
+    fn cut_host_is_reached_again_once_healed_as_root() {
         let name = format!("t{}", std::process::id() % 1_000_000);
         let lan = Lan::create(&name, Ipv4Addr::new(198, 18, 64, 0), 2).unwrap();
         let [a, b] = lan.hosts() else {

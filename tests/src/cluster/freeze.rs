@@ -240,24 +240,22 @@ mod tests {
     }
 
     #[test]
-    fn frozen_process_does_nothing_until_thawed() {
-        if unified_mount().is_ok() && rustix::process::geteuid().is_root() {
-            check_both(|process| Ok(Box::new(freeze(std::slice::from_ref(process))?)));
-            if old_freezer_mount().is_ok() {
-                let old =
-                    |process: &Process| freeze_by(Freezer::Old, std::slice::from_ref(process));
-                check_both(|process| Ok(Box::new(old(process)?)));
-            }
-            let own = format!("pbxha-freezer-{}-", std::process::id());
-            let left = fs::read_dir(unified_mount().unwrap())
-                .unwrap()
-                .filter_map(Result::ok);
-            assert!(
-                !left
-                    .map(|e| e.file_name())
-                    .any(|n| n.to_string_lossy().starts_with(&own))
-            );
+    #[ignore = "needs root"]
+    fn frozen_process_does_nothing_until_thawed_as_root() {
+        check_both(|process| Ok(Box::new(freeze(std::slice::from_ref(process))?)));
+        if old_freezer_mount().is_ok() {
+            let old = |process: &Process| freeze_by(Freezer::Old, std::slice::from_ref(process));
+            check_both(|process| Ok(Box::new(old(process)?)));
         }
+        let own = format!("pbxha-freezer-{}-", std::process::id());
+        let left = fs::read_dir(unified_mount().unwrap())
+            .unwrap()
+            .filter_map(Result::ok);
+        assert!(
+            !left
+                .map(|e| e.file_name())
+                .any(|n| n.to_string_lossy().starts_with(&own))
+        );
     }
 
     #[test]

@@ -346,11 +346,8 @@ mod tests {
     }
 
     #[test]
-    fn disorder_doubles_and_overtakes_between_nodes_only_and_loses_nothing() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("network namespaces need root: nothing was tested");
-            return;
-        }
+    #[ignore = "needs root"]
+    fn disorder_doubles_and_overtakes_between_nodes_only_and_loses_nothing_as_root() {
         let name = format!("w{}", std::process::id() % 1_000_000);
         let lan = Lan::create(&name, Ipv4Addr::new(198, 18, 63, 0), 3).unwrap();
         let [one, other, client] = lan.hosts() else {

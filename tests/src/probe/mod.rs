@@ -367,11 +367,8 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_seen_in_both_flows_and_an_end_of_them_is_a_gap() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("packet sockets need root: nothing was tested");
-            return;
-        }
+    #[ignore = "needs root"]
+    fn answers_are_seen_in_both_flows_and_an_end_of_them_is_a_gap_as_root() {
         let is_ended = Arc::new(AtomicBool::new(false));
         let (target, server) = answering(Arc::clone(&is_ended));
         let probe = Probe::start(ProbeSettings {

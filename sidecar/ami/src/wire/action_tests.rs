@@ -125,9 +125,4 @@ proptest! {
         let (one, two) = bytes.as_bytes().split_at(at.index(bytes.len() + 1));
         prop_assert_eq!(read(&[one, two]), read(&[bytes.as_bytes()]));
     }
-
-    #[test]
-    fn any_bytes_are_read_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        super::super::fuzz_one(&bytes);
-    }
 }

@@ -43,12 +43,8 @@ impl Deref for Scene {
 }
 
 impl Scene {
-    /// None without root. `name` is the test's own.
-    fn new(name: &str, third: u8) -> Option<Self> {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("network namespaces need root: nothing was tested");
-            return None;
-        }
+    /// `name` is the test's own.
+    fn new(name: &str, third: u8) -> Self {
         packages::ensure(&[packages::FENCE]).unwrap();
         let lan = Lan::create(name, [198, 18, third, 0].into(), 2).unwrap();
         let addresses = [
@@ -89,7 +85,7 @@ impl Scene {
             states,
         };
         scene.run_until(|scene| scene.states.try_recv() == Ok(FenceEvent::Sound));
-        Some(scene)
+        scene
     }
 
     /// One step of the core's loop.
@@ -197,10 +193,9 @@ fn command(command: &mut Command) {
 }
 
 #[test]
-fn nothing_passes_until_opened_and_the_kernel_shuts_it_alone() {
-    let Some(mut scene) = Scene::new("fenceA", 66) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn nothing_passes_until_opened_and_the_kernel_shuts_it_alone_as_root() {
+    let mut scene = Scene::new("fenceA", 66);
     assert_eq!(scene.answers(), [false; 2]);
     let deadline = scene.open_for(Duration::from_millis(600));
     assert!(scene.are_open());
@@ -219,10 +214,9 @@ fn nothing_passes_until_opened_and_the_kernel_shuts_it_alone() {
 
 /// The fence's own looks play no part: nobody calls it here.
 #[test]
-fn emptied_rules_are_mended_when_the_kernel_tells_of_them() {
-    let Some(scene) = Scene::new("fenceB", 67) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn emptied_rules_are_mended_when_the_kernel_tells_of_them_as_root() {
+    let scene = Scene::new("fenceB", 67);
     for times in 1..=3 {
         scene.nft(&["flush", "ruleset"]);
         scene.wait_mended(times);
@@ -232,10 +226,9 @@ fn emptied_rules_are_mended_when_the_kernel_tells_of_them() {
 
 /// The gate remembers what was ordered last: nobody has to order it again.
 #[test]
-fn a_service_whose_rules_were_emptied_is_opened_again_for_the_same_deadline() {
-    let Some(scene) = Scene::new("fenceH", 73) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_service_whose_rules_were_emptied_is_opened_again_for_the_same_deadline_as_root() {
+    let scene = Scene::new("fenceH", 73);
     let Scene {
         ground,
         fence,
@@ -256,10 +249,9 @@ fn a_service_whose_rules_were_emptied_is_opened_again_for_the_same_deadline() {
 }
 
 #[test]
-fn a_fence_whose_rules_somebody_changed_is_not_opened_before_it_is_mended() {
-    let Some(mut scene) = Scene::new("fenceE", 70) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_fence_whose_rules_somebody_changed_is_not_opened_before_it_is_mended_as_root() {
+    let mut scene = Scene::new("fenceE", 70);
     for times in 1..=5 {
         scene.open_for(LONGEST);
         scene.nft(&["flush", "chain", "inet", "pbxha_test", "in"]);
@@ -274,10 +266,9 @@ fn a_fence_whose_rules_somebody_changed_is_not_opened_before_it_is_mended() {
 }
 
 #[test]
-fn a_sidecar_that_comes_back_finds_its_fence_open_and_keeps_it() {
-    let Some(mut scene) = Scene::new("fenceC", 68) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_sidecar_that_comes_back_finds_its_fence_open_and_keeps_it_as_root() {
+    let mut scene = Scene::new("fenceC", 68);
     scene.open_for(LONGEST);
     let Scene {
         ground,
@@ -302,10 +293,9 @@ fn a_sidecar_that_comes_back_finds_its_fence_open_and_keeps_it() {
 
 /// Loading rules holds the network namespace's nftables lock until all of them are loaded.
 #[test]
-fn a_large_rule_set_of_somebody_else_holds_up_no_renewal() {
-    let Some(mut scene) = Scene::new("fenceF", 71) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_large_rule_set_of_somebody_else_holds_up_no_renewal_as_root() {
+    let mut scene = Scene::new("fenceF", 71);
     let (mut renewals, mut longest) = (0, Duration::ZERO);
     let ahead = LONGEST / 2;
     scene.open_for(ahead);
@@ -331,10 +321,9 @@ fn a_large_rule_set_of_somebody_else_holds_up_no_renewal() {
 }
 
 #[test]
-fn a_fence_that_cannot_be_renewed_is_told_until_it_can() {
-    let Some(mut scene) = Scene::new("fenceG", 72) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_fence_that_cannot_be_renewed_is_told_until_it_can_as_root() {
+    let mut scene = Scene::new("fenceG", 72);
     let lose = [
         "add",
         "table",
@@ -355,10 +344,9 @@ fn a_fence_that_cannot_be_renewed_is_told_until_it_can() {
 
 /// Run with `--nocapture` to see the figures.
 #[test]
-fn a_renewal_costs_a_fraction_of_a_millisecond() {
-    let Some(mut scene) = Scene::new("fenceD", 69) else {
-        return;
-    };
+#[ignore = "needs root"]
+fn a_renewal_costs_a_fraction_of_a_millisecond_as_root() {
+    let mut scene = Scene::new("fenceD", 69);
     scene.open_for(LONGEST);
     let mut times: Vec<Duration> = (0..200)
         .map(|_| {
