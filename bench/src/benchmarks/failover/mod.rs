@@ -15,7 +15,7 @@ use pbx_tests::scenario::steady::SETTLED;
 
 pub(super) use self::plan::responder;
 use self::plan::{BEATS, CONTROL, DEFAULTS, FIGURES, Figure, SYSTEMS, System};
-use self::table::{Measured, Row, markdown};
+use self::table::{Measured, Row, ensure_met, markdown};
 use super::measured::chosen;
 use super::output::Output;
 
@@ -49,7 +49,7 @@ pub(crate) struct Arguments {
     release: bool,
 }
 
-/// Measures, prints the table, and fails when a goal is missed.
+/// Measures, prints the table, and fails when a goal is missed or could not be judged.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let systems = chosen(&SYSTEMS, &arguments.system, |system| system.name)?;
     let figures = chosen(&FIGURES, &arguments.only, |figure| figure.name)?;
@@ -73,13 +73,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
 fn report(arguments: &Arguments, rows: &[Row]) -> Result<()> {
     arguments.output.write("failover", &markdown(rows), rows)?;
-    let missed: Vec<String> = rows
-        .iter()
-        .filter(|row| row.met == Some(false))
-        .map(|row| format!("{} of {}", row.figure, row.system))
-        .collect();
-    ensure!(missed.is_empty(), "goals missed: {}", missed.join(", "));
-    Ok(())
+    ensure_met(rows)
 }
 
 /// Starts one system, injects every fault once, and tears the system down.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use anyhow::{Result, ensure};
 use pbx_tests::failover::cost::Cost;
 use pbx_tests::failover::{Fault, Run};
 use pbx_tests::measure::{Spread, median};
@@ -45,7 +46,10 @@ pub(super) struct Row {
     pub(super) peer: Option<f64>,
     pub(super) ratio: Option<f64>,
     pub(super) goal: String,
+    /// `None` without a goal, and where only the missing peer could decide it.
     pub(super) met: Option<bool>,
+    /// The goal depends on the peer's median, and the peer has no run without a stall.
+    pub(super) lacks_peer: bool,
     /// Runs excluded because the machine was too busy to probe.
     pub(super) stalled: usize,
     pub(super) values: Vec<f64>,
@@ -118,7 +122,9 @@ impl Measured {
                 row.max
             };
             let is_quick = goal.is_none_or(|most| compared <= most) && row.n > 0;
-            row.met = Some(dual == 0 && is_moved_right && is_quick && row.failures.is_empty());
+            let is_met = dual == 0 && is_moved_right && is_quick && row.failures.is_empty();
+            row.lacks_peer = peer.is_none() && needs_peer(figure.goal, system.name);
+            row.met = (!is_met || !row.lacks_peer).then_some(is_met);
         }
         Some(row)
     }
@@ -193,9 +199,18 @@ fn row_of(
         ratio: peer.filter(|peer| *peer > 0.0).map(|peer| median / peer),
         goal: String::new(),
         met: None,
+        lacks_peer: false,
         stalled: 0,
         values,
         failures: Vec::new(),
+    }
+}
+
+fn needs_peer(goal: Goal, system: &str) -> bool {
+    match goal {
+        Goal::None => false,
+        Goal::HalfOfPeer(_) => true,
+        Goal::Detected(_) => system == SHORTEST,
     }
 }
 
@@ -226,6 +241,21 @@ fn goal_text(figure: &Figure, limit: Option<f64>, moves: Option<bool>) -> String
     words.join(", ")
 }
 
+/// Fails if a row misses its goal or could not be judged.
+pub(super) fn ensure_met(rows: &[Row]) -> Result<()> {
+    let faults = rows.iter().filter_map(|row| {
+        let fault = match row.met {
+            Some(false) => "goal missed".to_owned(),
+            None if row.lacks_peer => format!("not judged, needs a run of {PEER} without a stall"),
+            _ => return None,
+        };
+        Some(format!("{} of {}: {fault}", row.figure, row.system))
+    });
+    let faults: Vec<String> = faults.collect();
+    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    Ok(())
+}
+
 /// Renders the rows as a Markdown table.
 pub(super) fn markdown(rows: &[Row]) -> String {
     let mut table = "| figure | system | runs | min | median | max | unit | longest | dual | moved | × peer | goal | met |\n\
@@ -238,6 +268,7 @@ pub(super) fn markdown(rows: &[Row]) -> String {
         let met = match row.met {
             Some(true) => "yes",
             Some(false) => "no",
+            None if row.lacks_peer => "not judged",
             None => "",
         };
         let longest = row
@@ -307,6 +338,31 @@ mod tests {
         assert_eq!(kill_row(24.0, run(8.0, 0, true)).met, Some(true));
         assert_eq!(kill_row(12.0, run(8.0, 0, true)).met, Some(false));
         assert_eq!(kill_row(90.0, run(11.0, 0, true)).met, Some(false));
+    }
+
+    #[test]
+    fn a_row_without_its_peer_is_not_judged_and_fails_the_command() {
+        let ours = SYSTEMS.iter().find(|one| one.name == SHORTEST).unwrap();
+        let with_goal = |figure: &&Figure| !matches!(figure.goal, Goal::None);
+        for figure in FIGURES.iter().filter(with_goal) {
+            let own = || run(1.0, 0, figure.moves_of(ours.name).unwrap_or(true));
+            let stalled = Run {
+                is_stalled: true,
+                ..own()
+            };
+            let mut measured = Measured::default();
+            measured.note(ours.name, figure.name, own());
+            measured.note(PEER, figure.name, stalled);
+            let rows = measured.rows(&[ours], &[figure]);
+            assert!(
+                markdown(&rows).ends_with("| not judged |\n"),
+                "{}",
+                figure.name
+            );
+            assert!(ensure_met(&rows).is_err());
+            measured.note(PEER, figure.name, run(24.0, 0, true));
+            ensure_met(&measured.rows(&[ours], &[figure])).unwrap();
+        }
     }
 
     #[test]
