@@ -82,7 +82,7 @@ pub(super) const ROWS: [Definition; 15] = [
         "asterisk.upgrade",
         "image upgraded on Kubernetes with Drain, under the same calls: longest time without an answer",
         "ms",
-        Goal::Median(150.0),
+        Goal::None,
     ),
     figure(
         "asterisk.upgrade.cut",

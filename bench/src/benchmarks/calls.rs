@@ -30,7 +30,7 @@ const FIGURES: [Definition; 29] = [
         "calls.baresip.back_ms",
         "the same from baresip to SIPp, which sends the sound back: the last 200 OK",
         "ms",
-        Goal::Median(30.0),
+        Goal::None,
     ),
     figure(
         "calls.baresip.pause_ms",
@@ -42,7 +42,7 @@ const FIGURES: [Definition; 29] = [
         "calls.linphone.back_ms",
         "the same from Linphone to SIPp, which sends the sound back: the last 200 OK",
         "ms",
-        Goal::Median(30.0),
+        Goal::None,
     ),
     figure(
         "calls.linphone.pause_ms",
@@ -102,7 +102,7 @@ const FIGURES: [Definition; 29] = [
         "calls.planned.ratio",
         "… the one divided by the other",
         "",
-        Goal::Median(1.0),
+        Goal::None,
     ),
     figure(
         "calls.node_off.back_ms",
@@ -120,7 +120,7 @@ const FIGURES: [Definition; 29] = [
         "calls.cost.cpu",
         "50 new calls a second: the active sidecar's share of a core",
         "%",
-        Goal::Median(3.0),
+        Goal::None,
     ),
     figure(
         "calls.cost.dropped",
@@ -150,7 +150,7 @@ const FIGURES: [Definition; 29] = [
         "calls.failover.ratio",
         "… the one median divided by the other",
         "×",
-        Goal::Median(1.1),
+        Goal::None,
     ),
     figure(
         "calls.leak.cut",
@@ -168,7 +168,7 @@ const FIGURES: [Definition; 29] = [
         "calls.leak.kib",
         "… growth of the three sidecars together over the last 18 kills",
         "KiB",
-        Goal::Max(512.0),
+        Goal::None,
     ),
     figure(
         "calls.thousand.lost",

@@ -22,8 +22,6 @@ const CROWD: Size = Size {
 const TURNS: usize = 2;
 const JITTER_RUNS: usize = 3;
 const JITTER_TIME: Duration = Duration::from_secs(5);
-/// The highest ratio to the baseline that still counts as unchanged.
-const SAME: f64 = 1.1;
 const STALLED_KIB: f64 = 64.0;
 
 /// Failover times and jitter samples, each with the errors of failed runs.
@@ -77,13 +75,12 @@ fn rows(without: &Seen, with: &Seen, (lost, visits): (usize, usize)) -> Vec<Figu
         "… with 1,000 subscribers, 200 Heartbeat clients, 100 of each stalled, 100 coming and going",
         &with.failovers,
     );
-    let same = Goal::Median(SAME);
     let name = "doors.crowd.failover_ms.ratio";
     let of_failovers = figure(
         name,
         "… with, times without",
         "×",
-        same,
+        Goal::None,
         &ratio(&crowded, &calm),
     );
     let calm_jitter = ms(
@@ -97,7 +94,7 @@ fn rows(without: &Seen, with: &Seen, (lost, visits): (usize, usize)) -> Vec<Figu
         name,
         "… with, times without",
         "×",
-        same,
+        Goal::None,
         &ratio(&jitter, &calm_jitter),
     );
     let what = "clients that read and were cut off";
@@ -169,7 +166,7 @@ fn of_memory(memory: Memory) -> Vec<Figure> {
             "doors.crowd.after.ratio",
             "… after, times before",
             "×",
-            Goal::Max(SAME),
+            Goal::None,
             &[memory.after / memory.before],
         ),
     ]

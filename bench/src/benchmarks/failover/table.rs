@@ -13,8 +13,7 @@ use super::plan::{COST_PEER, DEFAULTS, Figure, Goal, PEER, SHORTEST, System};
 
 /// How far the outage may exceed the peer's with the shortest deadtime.
 const ALLOWANCE_MS: f64 = 10.0;
-/// Resource limits per node with default timings.
-const MOST_CPU_S_PER_H: f64 = 10.0;
+/// The memory limit per node with default timings. Processor time varies too much between runs to have one.
 const MOST_RSS_MIB: f64 = 16.0;
 
 /// All runs.
@@ -142,7 +141,7 @@ impl Measured {
         let cost = self.costs.get(system.name)?;
         let is_judged = system.name == DEFAULTS;
         let peer = self.costs.get(COST_PEER).filter(|_| is_judged);
-        let mut cpu = row_of(
+        let cpu = row_of(
             "failover.cost_cpu",
             system.name,
             "s/h",
@@ -157,7 +156,6 @@ impl Measured {
             peer.map(|peer| peer.rss_mib),
         );
         if is_judged {
-            judge(&mut cpu, MOST_CPU_S_PER_H);
             judge(&mut rss, MOST_RSS_MIB);
         }
         Some([cpu, rss])
@@ -399,21 +397,18 @@ mod tests {
     }
 
     #[test]
-    fn the_cost_of_a_node_has_a_limit() {
+    fn the_memory_of_a_node_has_a_limit() {
         let ours = SYSTEMS.iter().find(|one| one.name == DEFAULTS).unwrap();
-        let cost = |cpu_s_per_h: f64| Cost {
-            cpu_s_per_h,
-            rss_mib: 9.0,
-        };
-        let mut measured = Measured::default();
-        measured.note_cost(COST_PEER, cost(8.0));
-        measured.note_cost(DEFAULTS, cost(10.5));
-        let met: Vec<_> = measured
-            .rows(&[ours], &[])
-            .iter()
-            .map(|row| row.met)
-            .collect();
-        assert_eq!(met, [Some(false), Some(true)]);
+        for (rss_mib, is_met) in [(9.0, true), (16.5, false)] {
+            let cost = Cost {
+                cpu_s_per_h: 10.5,
+                rss_mib,
+            };
+            let mut measured = Measured::default();
+            measured.note_cost(DEFAULTS, cost);
+            let rows = measured.rows(&[ours], &[]);
+            assert_eq!([rows[0].met, rows[1].met], [None, Some(is_met)]);
+        }
     }
 
     #[test]

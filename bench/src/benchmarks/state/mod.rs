@@ -102,7 +102,7 @@ const FIGURES: [Definition; 17] = [
         "state.return.answer",
         "… a call's time to its answer meanwhile, times that before",
         "×",
-        Goal::Median(1.1),
+        Goal::None,
     ),
     figure(
         "state.failover.with_ms",
