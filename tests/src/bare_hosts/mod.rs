@@ -21,7 +21,7 @@ use crate::asterisk_chroot;
 use crate::certificate;
 use crate::cluster::{Process, wait_until};
 use crate::http;
-use crate::images::{Profile, build_first_release, uses_first_release};
+use crate::images::{Profile, build_release, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::progress::{output_of, tail};
 use crate::slow_path::SlowPath;
@@ -31,6 +31,7 @@ mod callers;
 mod setup;
 mod told;
 
+pub use crate::images::Release;
 pub use callers::{INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section};
 pub use setup::{ARI_PATH, TOKEN};
 use setup::{HAAST_SOCKET, SMALL_DISK, mounts};
@@ -91,15 +92,8 @@ pub struct BareSettings {
     pub profile: Profile,
     /// The release that the hosts start with.
     pub release: Release,
-}
-
-/// The pbx-ha version installed on a host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Release {
-    /// The working tree.
-    Present,
-    /// The first release, for upgrade tests.
-    First,
+    /// The hosts that start with the working tree instead, as in the middle of an upgrade.
+    pub upgraded: Vec<usize>,
 }
 
 impl BareSettings {
@@ -123,6 +117,7 @@ impl BareSettings {
             has_small_disks: false,
             clocks_ahead: Vec::new(),
             profile: Profile::Local,
+            upgraded: Vec::new(),
             release: if uses_first_release() {
                 Release::First
             } else {
@@ -170,8 +165,12 @@ impl BareHosts {
                 programs::dynamic_folder()?
             }
             Release::Present => programs::folder(settings.profile)?,
-            Release::First => build_first_release(settings.profile)?,
+            release => build_release(release, settings.profile)?,
         };
+        let mut programs = vec![programs; usize::from(settings.hosts)];
+        for index in &settings.upgraded {
+            programs[*index] = programs::folder(settings.profile)?;
+        }
         let rootfs = asterisk_chroot::rootfs()?;
         let folder = std::env::temp_dir().join(format!("pbxha-{}", settings.name));
         let lan = Lan::create(&settings.name, NETWORK, settings.hosts + settings.clients)?;
@@ -187,7 +186,7 @@ impl BareHosts {
             certificate::self_signed(&folder, VIP.into())?;
         }
         let mut hosts = Self {
-            programs: vec![programs; usize::from(settings.hosts)],
+            programs,
             settings,
             lan,
             folder,
@@ -328,7 +327,7 @@ impl BareHosts {
         self.start_guard(index)
     }
 
-    /// Upgrades a host from the first release to the working tree: stops both services, Asterisk's last, and restarts them.
+    /// Upgrades a host to the working tree: stops both services, Asterisk's last, and restarts them.
     pub fn upgrade(&mut self, index: usize) -> Result<()> {
         for mut service in std::mem::take(&mut self.children[index]).into_iter().rev() {
             let pid = Pid::from_child(&service);

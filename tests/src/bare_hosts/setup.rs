@@ -231,7 +231,7 @@ impl BareHosts {
                 trunks: TrunkPolicy::default(),
                 standby: self.settings.standby,
                 // The first release does not know this field.
-                voicemail_dir: (self.settings.release == Release::Present)
+                voicemail_dir: (self.settings.release != Release::First)
                     .then(|| self.voicemail(index)),
                 copied_folders: Vec::new(),
             },

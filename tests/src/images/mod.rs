@@ -13,12 +13,13 @@ use layer::{HashingWriter, digest_of};
 
 mod layer;
 mod project;
+mod release;
 
 pub use project::{
-    FIRST_RELEASE, Profile, ProjectImages, build_dynamic_programs, build_first_release,
-    build_programs, build_project_images, images_of, sources, use_first_release,
-    uses_first_release,
+    Profile, ProjectImages, build_dynamic_programs, build_programs, build_project_images,
+    images_of, sources, use_first_release, uses_first_release,
 };
+pub use release::{Release, build_release};
 
 const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 const CONFIG_TYPE: &str = "application/vnd.oci.image.config.v1+json";

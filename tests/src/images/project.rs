@@ -8,22 +8,19 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 
-use super::{FileContent, Image, ImageFile, ImageSpec, build_image};
+use super::{FileContent, Image, ImageFile, ImageSpec, Release, build_image, build_release};
 use crate::asterisk_chroot;
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-const TARGET: &str = "x86_64-unknown-linux-gnu";
+pub(super) const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// Always compiled together: another selection has other features, and compiles the dependencies again.
-const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
+pub(super) const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
 /// Without it, glibc asks the network for names that /etc/hosts has.
 const NSSWITCH: &[u8] = b"passwd: files\ngroup: files\nhosts: files dns\n";
 const PASSWD: &[u8] =
     b"root:x:0:0:root:/:/sbin/nologin\npbx:x:65532:65532:pbx-ha:/:/sbin/nologin\n";
-
-/// The commit that stands for the first release, which users have installed.
-pub const FIRST_RELEASE: &str = "8d6c154";
 
 const NFT: &str = "/usr/sbin/nft";
 
@@ -75,7 +72,7 @@ impl ProjectImages {
     }
 }
 
-/// Makes every fixture of this process run the programs and the chart of [`FIRST_RELEASE`].
+/// Makes every fixture of this process run the programs and the chart of [`Release::First`].
 pub fn use_first_release() {
     USES_FIRST_RELEASE.store(true, Ordering::Relaxed);
 }
@@ -88,7 +85,7 @@ pub fn uses_first_release() -> bool {
 /// The sources that the programs are compiled from.
 pub fn sources() -> Result<PathBuf> {
     if uses_first_release() {
-        return Ok(target_folder()?.join("first-release/sources"));
+        return Release::First.sources();
     }
     Ok(REPOSITORY.into())
 }
@@ -110,7 +107,7 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 /// Compiles operator, sidecar and guard, and returns the folder that holds them: static programs, which run on the machine as well.
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
     if uses_first_release() {
-        return build_first_release(profile);
+        return build_release(Release::First, profile);
     }
     let target = target_folder()?;
     compile(profile, &target)?;
@@ -129,34 +126,6 @@ pub fn build_dynamic_programs() -> Result<PathBuf> {
     )?;
     step.done();
     Ok(target_folder()?.join("debug"))
-}
-
-/// Like `build_programs`, for [`FIRST_RELEASE`] from this repository's history. The first build takes some minutes.
-pub fn build_first_release(profile: Profile) -> Result<PathBuf> {
-    let folder = target_folder()?.join("first-release");
-    let sources = folder.join("sources");
-    if !sources.join("Cargo.toml").exists() {
-        std::fs::create_dir_all(&sources).context("make a folder for the first release")?;
-        let archive = folder.join("sources.tar");
-        let mut git = Command::new("git");
-        git.current_dir(REPOSITORY).args(["archive", "--output"]);
-        output_of(git.arg(&archive).arg(FIRST_RELEASE)).with_context(|| {
-            format!("take {FIRST_RELEASE} out of the history, which a shallow clone lacks")
-        })?;
-        let mut tar = Command::new("tar");
-        output_of(tar.arg("-xf").arg(&archive).arg("-C").arg(&sources))?;
-    }
-    let step = Step::begin(
-        format!("The first release, {FIRST_RELEASE}: compiling"),
-        "3 to 8 minutes, once",
-    );
-    let mut command = static_build(profile, &folder);
-    step.run(
-        command.current_dir(&sources),
-        &crate::tools::log_path("first-release")?,
-    )?;
-    step.done();
-    Ok(folder.join(TARGET).join(profile.name()))
 }
 
 /// Like `build_project_images`, of programs that are compiled already.
@@ -223,7 +192,7 @@ fn compile(profile: Profile, target: &Path) -> Result<()> {
     Ok(())
 }
 
-fn static_build(profile: Profile, target: &Path) -> Command {
+pub(super) fn static_build(profile: Profile, target: &Path) -> Command {
     let mut command = cargo();
     command.args(["build", "--profile", profile.name(), "--target", TARGET]);
     for package in PACKAGES {
@@ -240,7 +209,7 @@ fn static_build(profile: Profile, target: &Path) -> Command {
 }
 
 /// Cargo's target folder of this repository, as `CARGO_TARGET_DIR` and its settings have it.
-fn target_folder() -> Result<PathBuf> {
+pub(super) fn target_folder() -> Result<PathBuf> {
     let text = output_of(cargo().args(["metadata", "--format-version", "1", "--no-deps"]))?;
     let metadata: serde_json::Value = serde_json::from_str(&text).context("read cargo metadata")?;
     let folder = metadata["target_directory"].as_str();

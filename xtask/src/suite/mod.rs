@@ -9,6 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::cluster::{Cluster, Layout};
+use pbx_tests::images::{Profile, Release, build_release};
 use pbx_tests::office::{self, repository};
 use pbx_tests::progress::{Step, output_of};
 use pbx_tests::tools::cargo;
@@ -210,6 +211,10 @@ impl Run<'_> {
 
     fn build_programs(&self, folder: &Path) -> Result<()> {
         programs::build_into(folder)?;
+        let mixed = self.end_to_end_tests("mixed versions", "test(/::mixed_versions::/)");
+        if self.nextest.count(&mixed)? > 0 {
+            build_release(Release::Previous, Profile::Local)?;
+        }
         let data = self.end_to_end_tests("data", "test(/^data::/)");
         if self.arguments.all && self.nextest.count(&data)? > 0 {
             programs::build_dynamic_into(folder)?;

@@ -1,3 +1,4 @@
 //! The role moves on request.
 
+mod mixed_versions;
 mod strategies;
