@@ -162,7 +162,7 @@ fn results_in(log: &str) -> Option<(usize, Vec<String>)> {
             && ["FAIL", "TIMEOUT", "SIG", "ABORT", "LEAK-FAIL", "XFAIL"]
                 .iter()
                 .any(|word| status.trim_start().starts_with(word));
-        let (_, name) = rest.split_once(") ").filter(|_| is_status)?;
+        let (_, name) = rest.split_once("] ").filter(|_| is_status)?;
         Some(name.to_owned())
     });
     Some((passed, failed.collect()))
@@ -175,12 +175,12 @@ mod tests {
     #[test]
     fn failures_and_timeouts_are_counted_once() {
         let log = [
-            "        FAIL [   0.010s] (1/4) a x::one",
+            "        FAIL [   0.010s] a x::one",
             "     Summary [ 360.100s] 4 tests run: 2 passed (1 slow), 1 failed, 1 timed out, 7 skipped",
-            "        FAIL [   0.010s] (1/4) a x::one",
+            "        FAIL [   0.010s] a x::one",
             "  stdout ───",
-            "    FAIL [its own words] (1/2) b",
-            "     TIMEOUT [ 360.002s] (4/4) a x::two",
+            "    FAIL [its own words] b",
+            "     TIMEOUT [ 360.002s] a x::two",
         ];
         let failed = ["a x::one", "a x::two"].map(String::from).to_vec();
         assert_eq!(results_in(&log.join("\n")), Some((2, failed)));
