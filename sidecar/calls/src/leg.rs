@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::next_hop;
 use crate::connection::{Connection, Transport};
+use crate::identity::Identity;
 use crate::message::to_bytes;
 use crate::relay::Passage;
 use crate::ringing::Ringing;
@@ -64,6 +65,9 @@ pub struct Leg {
     /// The media lines of that SDP, without ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub media: Vec<Box<str>>,
+    /// The identity that the PBX last sent to the phone. None if the leg came from a node of an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
     /// The Event header of a subscription, such as a busy lamp or message waiting. None for the leg of a call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<Box<str>>,
@@ -108,6 +112,7 @@ impl Leg {
             own,
             origin: "".into(),
             media: Vec::new(),
+            identity: None,
             event: None,
             call: None,
             endpoint: None,
@@ -121,6 +126,12 @@ impl Leg {
     /// Whether the leg belongs to an answered call: it neither rings nor is a subscription.
     pub fn is_answered(&self) -> bool {
         self.event.is_none() && self.ringing.is_none()
+    }
+
+    /// Whether the partner's number is, or may be, withheld from this phone. Asterisk then names the caller "Anonymous", whatever its `from_user`.
+    pub fn is_partner_withheld(&self) -> bool {
+        self.identity.as_ref().is_none_or(Identity::is_private)
+            || self.local.to_ascii_lowercase().contains("anonymous")
     }
 
     /// Whether the leg has a connection with this transport.
@@ -162,7 +173,8 @@ impl Leg {
     pub fn is_sound(&self) -> bool {
         let fixed = [&self.call_id, &self.local, &self.local_tag, &self.remote];
         let more = [&self.remote_tag, &self.target, &self.origin].into_iter();
-        let lists = self.routes.iter().chain(&self.media);
+        let identity = self.identity.iter().flat_map(Identity::values);
+        let lists = self.routes.iter().chain(&self.media).chain(identity);
         let ringing = self
             .ringing
             .iter()

@@ -8,7 +8,7 @@
 //! A *leg* is what one phone or trunk has with the PBX, a dialog of RFC 3261; a call has one or more. Reading order: [`leg`] (what is known of
 //! one), [`hep`] and [`message`] (bytes), [`mirror`] (from messages to legs), [`book`] (all legs, and what each peer has been told), [`tracker`] (the machine that
 //! joins these); for calls that are taken over [`recovery`] (which, and when), [`station`] (queues, conferences, menus), [`relay`] (between their old and their new dialogs), [`session`] (session
-//! descriptions), [`transfer`] (calls that a phone names), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets), [`record`]
+//! descriptions), [`identity`] (caller ID and privacy), [`transfer`] (calls that a phone names), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets), [`record`]
 //! (call detail records), [`refusals`] (bad input). Not here: the keys of encrypted media, which are passed on and never kept.
 
 pub mod address;
@@ -17,6 +17,7 @@ pub mod connection;
 pub mod farewell;
 pub mod fuzz;
 pub mod hep;
+pub mod identity;
 pub mod leg;
 pub mod message;
 pub mod mirror;

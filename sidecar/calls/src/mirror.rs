@@ -8,6 +8,7 @@ use pbx_core::BootTime;
 use crate::address::{entries, next_hop, place, tag, uri, without_tag};
 use crate::book::Book;
 use crate::connection::{Connection, Transport, takes_replaces};
+use crate::identity::Identity;
 use crate::leg::{Leg, STEP, name};
 use crate::message::{Message, Start};
 use crate::ringing::Ringing;
@@ -45,6 +46,8 @@ struct Invite {
     event: Option<Box<str>>,
     /// The PBX's session description, if it has one.
     session: Option<(Box<str>, Vec<Box<str>>)>,
+    /// The identity, if the PBX sent the request.
+    identity: Option<Identity>,
     /// Goes into the book with the first provisional response.
     ringing: Option<Ringing>,
 }
@@ -182,6 +185,7 @@ fn invite(heard: &Heard, number: u32, ringing: Option<Ringing>) -> Invite {
         routes: routes(&heard.message),
         event: heard.message.get("event").map(Into::into),
         session: described(heard),
+        identity: sent_identity(heard),
     }
 }
 
@@ -207,10 +211,12 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
     let (origin, media) = described(heard)
         .or_else(|| invite.session.clone())
         .unwrap_or_default();
+    let identity = sent_identity(heard).or_else(|| invite.identity.clone());
     let hop = next_hop(&routes, &target, heard.other).unwrap_or(heard.other);
     Some(Leg {
         origin,
         media,
+        identity: Some(identity.unwrap_or_default()),
         local: without_tag(sides.local).into(),
         local_tag: tag(sides.local)?.into(),
         remote: without_tag(sides.remote).into(),
@@ -237,6 +243,10 @@ fn answered(invite: &Invite, heard: &Heard, sides: &Sides) -> Option<Leg> {
 fn described(heard: &Heard) -> Option<(Box<str>, Vec<Box<str>>)> {
     let body = &heard.message.body;
     heard.is_out.then(|| outline(body)).flatten()
+}
+
+fn sent_identity(heard: &Heard) -> Option<Identity> {
+    heard.is_out.then(|| Identity::of(&heard.message)).flatten()
 }
 
 /// Handles an in-dialog message.
@@ -285,6 +295,9 @@ fn go_on(
     }
     if let Some((origin, media)) = described(heard) {
         (leg.origin, leg.media) = (origin, media);
+    }
+    if let Some(identity) = sent_identity(heard) {
+        leg.identity = Some(identity);
     }
     let may_move = matches!(method, "INVITE" | "UPDATE" | "SUBSCRIBE")
         && matches!(

@@ -39,6 +39,8 @@ pub struct Redial {
     pub goal: Goal,
     /// The caller for the first and for the second phone, where a new dialog replaces the old one.
     pub shown: [Option<Shown>; 2],
+    /// Whether the first and the second phone's own number is withheld.
+    pub withheld: [bool; 2],
     /// The old linkedid. As the first channel's ID it becomes the new call's too, which joins their records.
     pub channel_id: Option<Box<str>>,
 }
@@ -270,7 +272,14 @@ impl Recovery {
             Some(partner) => Goal::Partner(self.dialled(book.get(partner)?)?),
             None => Goal::Station(first.station.clone().filter(|station| station.is_sound())?),
         };
+        let withheld = match &goal {
+            Goal::Partner(_) => {
+                [1, 0].map(|at| book.get(&legs[at]).is_none_or(Leg::is_partner_withheld))
+            }
+            Goal::Station(station) => [station.is_withheld(), false],
+        };
         Some(Redial {
+            withheld,
             phone: self.dialled(first)?,
             goal,
             shown: [0, 1].map(|at| self.shown(book.get(legs.get(at)?)?)),

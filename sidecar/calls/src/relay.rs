@@ -12,9 +12,11 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{entries, place, tag, uri};
+use crate::identity::Identity;
 use crate::leg::{Leg, STEP};
 use crate::message::{Message, Start};
 use crate::session;
+use crate::station::Station;
 use crate::transfer::encoded;
 
 /// Where the relay listens, on the address that phones know.
@@ -200,6 +202,15 @@ impl Relayed<'_> {
     /// Translates a message that the phone has sent to `port` into the PBX's dialog.
     pub fn from_phone(&self, phone: SocketAddr, port: u16, mut message: Message) -> Option<Sent> {
         let mut to = self.passage.pbx;
+        // An identity that a trunk asserts would replace the presentation that the dialplan had set.
+        if self
+            .leg
+            .station
+            .as_deref()
+            .is_some_and(Station::is_withheld)
+        {
+            Identity::default().write(&mut message);
+        }
         if let Start::Answer(_) = message.start {
             self.answer_of_phone(&mut message)?;
         } else {
@@ -335,8 +346,11 @@ impl Relayed<'_> {
         Some(to)
     }
 
-    /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines.
+    /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines. The partner's identity stays too.
     fn show_to_phone(&self, message: &mut Message) {
+        let has_identity = matches!(message.sequence(), Some((_, "INVITE" | "UPDATE")));
+        let identity = self.leg.identity.clone().filter(|_| has_identity);
+        identity.unwrap_or_default().write(message);
         if message.get("contact").is_some() {
             let contact = format!("<{}>", self.own_uri());
             message.set("contact", contact);

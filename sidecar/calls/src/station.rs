@@ -22,6 +22,8 @@ const GOTO: &str = "Goto";
 pub const QUEUE: &str = "Queue";
 /// The application of parking spaces.
 pub const PARK: &str = "Park";
+/// The variable that says whether the caller's number and name may be shown.
+pub const PRESENTATION: &str = "CALLERID(pres)";
 /// Limit that lets an escaped string fit into one AMI line.
 const MAX_TEXT_BYTES: usize = 450;
 const MAX_VARIABLES: usize = 8;
@@ -81,6 +83,15 @@ impl Station {
         (REPEATED.contains(&&*self.application) || *self.application == *GOTO)
             && self.variables.len() <= MAX_VARIABLES
             && texts.all(|text| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control))
+    }
+
+    /// Whether the caller has a number or a name, and is not known to allow its presentation. A node of an older release does not send that.
+    pub fn is_withheld(&self) -> bool {
+        let mut variables = self.variables.iter();
+        let mut names = variables.clone().map(|(name, _)| name);
+        names.any(|name| name.starts_with("CALLERID("))
+            && !variables
+                .any(|(name, value)| **name == *PRESENTATION && value.starts_with("allowed"))
     }
 
     /// The name of the queue, if this is one.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use pbx_calls::record::Record;
 use pbx_calls::recovery::Redial;
+use pbx_calls::station::PRESENTATION;
 use pbx_calls::{Joined, Way};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -178,6 +179,13 @@ impl Shell<'_> {
                 station.priority = priority
                     .and_then(|text| text.parse().ok())
                     .unwrap_or_default();
+            }
+            // No event has the presentation.
+            if let Way::At(_, station) = &mut joined.way
+                && station.is_withheld()
+                && let Some(value) = variable(ami, channel, PRESENTATION).await?
+            {
+                station.variables.push((PRESENTATION.into(), value));
             }
             let call_id = call_id(ami, call_ids, channel).await?;
             Ok::<_, AmiError>(call_id.map(|call_id| (channel, call_id, joined)))

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use pbx_calls::recovery::{Goal, PATIENCE, Redial, Shown};
+use pbx_calls::recovery::{Goal, PATIENCE, Redial};
+use pbx_calls::station::PRESENTATION;
 
 use crate::asterisk::ami::{Ami, AmiError, Response};
 use crate::clock::unix_time;
@@ -26,12 +27,19 @@ impl Dialler {
         let mut variables = Vec::new();
         if let Some(shown) = &redial.shown[0] {
             variables.push(assignment("CONNECTEDLINE(num,i)", &shown.number));
-            variables.extend(shown.has_new_domain.then(new_domain));
+            if shown.has_new_domain {
+                variables.push(new_domain());
+            } else if redial.withheld[1] {
+                variables.push(assignment("CONNECTEDLINE(pres,i)", "prohib"));
+            }
         }
         let (application, data) = match &redial.goal {
             Goal::Partner(partner) => {
-                let shown = dial_options(ami, redial.shown[1].as_ref()).await?;
-                ("Dial", format!("{partner},{}{shown}", PATIENCE.as_secs()))
+                let options = dial_options(ami, redial).await?;
+                (
+                    "Dial",
+                    format!("{partner},{},{options}", PATIENCE.as_secs()),
+                )
             }
             Goal::Station(station) => {
                 variables.extend(
@@ -49,6 +57,7 @@ impl Dialler {
                 (&*station.application, station.data.to_string())
             }
         };
+        variables.extend(redial.withheld[0].then(withhold));
         variables.push(assignment("PBXHA_DATA", &data));
         let channel_id = redial.channel_id.as_deref().map(unused_id);
         let wait = PATIENCE.as_millis().to_string();
@@ -94,27 +103,36 @@ impl Dialler {
     }
 }
 
-/// Dial's options that name the caller. A variable that the dialled channel inherited would also reach the targets of later transfers.
-async fn dial_options(ami: &Ami, shown: Option<&Shown>) -> Result<String, AmiError> {
-    let Some(Shown {
-        number,
-        has_new_domain,
-    }) = shown
-    else {
-        return Ok(String::new());
-    };
-    if *has_new_domain
-        && add_extension(
-            ami,
-            CONTEXT,
-            "domain",
-            &[("Set", &new_domain()), ("Return", "")],
-        )
-        .await?
-    {
-        return Ok(format!(",f({number})b({CONTEXT}^domain^1)"));
+/// Dial's options for the second phone. A variable that the dialled channel inherited would also reach the targets of later transfers.
+async fn dial_options(ami: &Ami, redial: &Redial) -> Result<String, AmiError> {
+    let mut options = Vec::new();
+    // The name and the assignment of each step of the pre-dial handler.
+    let mut handler = Vec::new();
+    // No relay filters a dialog that replaces the old one, and a connected line update would name the partner's endpoint.
+    if redial.shown.iter().any(Option::is_some) {
+        options.push("I".to_owned());
     }
-    Ok(format!(",f({number})"))
+    if let Some(shown) = &redial.shown[1] {
+        options.push(format!("f({})", shown.number));
+        if shown.has_new_domain {
+            handler.push(("domain", new_domain()));
+        } else if redial.withheld[0] {
+            options.push("u(prohib)".to_owned());
+        }
+    }
+    handler.extend(redial.withheld[1].then(|| ("withheld", withhold())));
+    let extension: String = handler.iter().map(|(name, _)| *name).collect();
+    let steps = handler.iter().map(|(_, assignment)| ("Set", &**assignment));
+    let steps: Vec<_> = steps.chain([("Return", "")]).collect();
+    if !handler.is_empty() && add_extension(ami, CONTEXT, &extension, &steps).await? {
+        options.push(format!("b({CONTEXT}^{extension}^1)"));
+    }
+    Ok(options.concat())
+}
+
+/// Hides a channel's number from whomever it is connected with later, by a queue or a transfer.
+fn withhold() -> String {
+    assignment(PRESENTATION, "prohib")
 }
 
 fn new_domain() -> String {

@@ -7,6 +7,8 @@ use crate::book::Way;
 use crate::hep;
 use crate::hep::tests::packet;
 
+mod privacy;
+
 const PBX: &str = "192.0.2.50:5060";
 const ALICE: &str = "192.0.2.21:5060";
 const BOB: &str = "192.0.2.22:5062";
@@ -455,6 +457,42 @@ fn heir() -> Tracker {
     heir
 }
 
+/// Alice's leg and Bob's.
+fn legs_of_call() -> Vec<Leg> {
+    pair().0.greeting().remove(0).legs
+}
+
+/// A standby that has received these legs, and its steps after its promotion.
+fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
+    let own = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut successor = Tracker::new(vec![own]);
+    successor.set_own([own].into());
+    successor.on_part(
+        at(0),
+        Part {
+            legs,
+            ..Part::default()
+        },
+    );
+    successor.on_office(at(15), active(2));
+    let steps = [at(15), at(16)].map(|now| steps(&mut successor, now));
+    (successor, steps.concat())
+}
+
+/// The same for Alice alone, in an application.
+fn promoted_in(station: crate::station::Station) -> (Tracker, Vec<Step>) {
+    let mut leg = legs_of_call().remove(0);
+    leg.station = Some(Box::new(station));
+    promoted_with(vec![leg])
+}
+
+fn redial(steps: &[Step]) -> &recovery::Redial {
+    match steps {
+        [Step::Dial(redial)] => redial,
+        _ => panic!("{steps:?}"),
+    }
+}
+
 fn dialled(steps: &[Step]) -> [String; 2] {
     let mut dialled = steps.iter().filter_map(|step| match step {
         Step::Dial(redial) => match &redial.goal {
@@ -495,7 +533,8 @@ fn responded(heir: &mut Tracker, phone: &str, dialled: &str, id: &str, status: &
     let token = token.unwrap().split('%').next().unwrap();
     let invite = format!(
         "INVITE sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};rport;branch=z9hG4bKb{id}\r\nRoute: <sip:{token}@{RELAY};lr>\r\n\
-         From: <sip:pbx>;tag=n{id}\r\nTo: <sip:x>\r\nCall-ID: new{id}\r\nCSeq: 5 INVITE\r\nContact: <sip:pbx@{PBX}>\r\n\r\n{SDP}"
+         From: <sip:pbx>;tag=n{id}\r\nTo: <sip:x>\r\nCall-ID: new{id}\r\nCSeq: 5 INVITE\r\nContact: <sip:pbx@{PBX}>\r\n\
+         P-Asserted-Identity: <sip:desk@h>\r\nRemote-Party-ID: <sip:desk@h>\r\n\r\n{SDP}"
     );
     heir.on_datagram(at(20), PBX.parse().unwrap(), invite.as_bytes());
     let (from, _, asked) = sent(&steps(heir, at(20)));
