@@ -27,6 +27,18 @@ pub const PATIENCE: Duration = Duration::from_secs(5);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
 pub const BRIDGING: Duration = Duration::from_millis(500);
 
+/// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
+const MAX_DIAL_STRING: usize = 255;
+
+/// Why a call is ended although its phones can be reached: its recovery would do harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unrecoverable {
+    /// The PBX would send the INVITE to an endpoint's `outbound_proxy` instead of the relay.
+    OutboundProxy,
+    /// The PBX would cut the dial string.
+    LongUri,
+}
+
 /// Names of legs.
 type Names = Vec<Arc<str>>;
 
@@ -39,6 +51,10 @@ pub struct Redial {
     pub goal: Goal,
     /// The caller for the first and for the second phone, where a new dialog replaces the old one.
     pub shown: [Option<Shown>; 2],
+    /// The first phone's leg.
+    pub leg: Arc<str>,
+    /// The phones' endpoints.
+    pub endpoints: Vec<Box<str>>,
     /// Whether the first and the second phone's own number is withheld.
     pub withheld: [bool; 2],
     /// The old linkedid. As the first channel's ID it becomes the new call's too, which joins their records.
@@ -70,6 +86,8 @@ pub enum Due {
     Dial(Box<Redial>),
     /// These phones are not taken over.
     GiveUp(Vec<Arc<str>>),
+    /// Nor are these, for this reason.
+    Refuse(Vec<Arc<str>>, Unrecoverable),
 }
 
 #[derive(Debug)]
@@ -238,7 +256,18 @@ impl Recovery {
 
     /// Calls that could be taken over.
     pub fn movable(&self, book: &Book) -> usize {
-        self.group(book, book.names()).0.len()
+        let calls = self.group(book, book.names()).0.into_iter();
+        calls
+            .filter(|legs| self.obstacle(book, legs).is_none())
+            .count()
+    }
+
+    fn obstacle(&self, book: &Book, legs: &[Arc<str>]) -> Option<Unrecoverable> {
+        let mut legs = legs.iter().filter_map(|name| book.get(name));
+        legs.find_map(|leg| {
+            let is_long = self.dialled(leg)?.len() > MAX_DIAL_STRING;
+            is_long.then_some(Unrecoverable::LongUri)
+        })
     }
 
     /// The legs of each call that can be taken over, and all other legs. Conversations come first, so that their agents are busy before a queue
@@ -278,7 +307,12 @@ impl Recovery {
             }
             Goal::Station(station) => [station.is_withheld(), false],
         };
+        let endpoints = legs
+            .iter()
+            .filter_map(|name| book.get(name)?.endpoint.clone());
         Some(Redial {
+            leg: legs.first()?.clone(),
+            endpoints: endpoints.collect(),
             withheld,
             phone: self.dialled(first)?,
             goal,
@@ -376,6 +410,9 @@ impl Recovery {
             return None;
         }
         let legs = self.waiting.pop_front()?;
+        if let Some(reason) = self.obstacle(book, &legs) {
+            return Some(Due::Refuse(legs, reason));
+        }
         let Some(redial) = self.redial(book, &legs) else {
             return Some(Due::GiveUp(legs));
         };
@@ -455,6 +492,14 @@ impl Recovery {
         if !attempt.is_back.contains(&false) {
             self.under_way.swap_remove(at);
             self.recovered += 1;
+        }
+    }
+
+    /// Gives up the call of this leg at the next step.
+    pub fn abandon(&mut self, now: BootTime, name: &Arc<str>) {
+        let mut attempts = self.under_way.iter_mut();
+        if let Some(attempt) = attempts.find(|one| one.legs.contains(name)) {
+            attempt.until = now;
         }
     }
 

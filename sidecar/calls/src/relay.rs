@@ -284,6 +284,10 @@ impl Relayed<'_> {
         message.set("call-id", self.passage.call_id.clone());
         message.set("cseq", cseq);
         message.remove("record-route");
+        // For the PBX this is a new call: it would follow a redirection, past the relay.
+        if matches!(message.start, Start::Answer(300..400)) {
+            message.remove("contact");
+        }
         if is_invite && message.get("contact").is_some() {
             let route = format!("<{};lr>", self.own_uri());
             message.put_first("record-route", route);

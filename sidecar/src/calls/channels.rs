@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use pbx_calls::record::Record;
-use pbx_calls::recovery::Redial;
+use pbx_calls::recovery::{Redial, Unrecoverable};
 use pbx_calls::station::PRESENTATION;
 use pbx_calls::{Joined, Way};
 use tokio::sync::{mpsc, watch};
@@ -42,6 +43,8 @@ pub enum Heard {
     Living(BTreeSet<Box<str>>),
     /// So many events or list entries had a line break in a value.
     Ambiguous(u64),
+    /// The [`Asked::Dial`] of this leg was not placed.
+    Unrecoverable(Arc<str>, Unrecoverable),
     /// All events from before [`Asked::Settle`] have been delivered.
     Settled,
 }
@@ -128,7 +131,11 @@ impl Shell<'_> {
                 // Redials come first: callers are waiting.
                 biased;
                 Some(asked) = self.asked.recv() => match asked {
-                    Asked::Dial(redial) => dialler.dial(&ami, &redial).await?,
+                    Asked::Dial(redial) => if dialler.has_outbound_proxy(&ami, &redial).await? {
+                        self.tell(Heard::Unrecoverable(redial.leg, Unrecoverable::OutboundProxy)).await;
+                    } else {
+                        dialler.dial(&ami, &redial).await?;
+                    },
                     Asked::Record(more) => {
                         self.records.extend(more);
                         record_at = Instant::now() + records::DELAY;

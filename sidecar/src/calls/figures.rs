@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pbx_calls::Tracker;
 use pbx_calls::book::MAX_LEGS;
+use pbx_calls::recovery::Unrecoverable;
 use pbx_calls::refusals::Refused;
 use pbx_calls::tracker::{Ending, Loss};
 use pbx_core::BootTime;
@@ -92,6 +93,18 @@ impl Figures {
         );
         self.metrics.lost.inc_by(ended.into());
         self.metrics.recovered.inc_by(loss.recovered.into());
+    }
+
+    pub fn on_unrecoverable(&self, reason: Unrecoverable) {
+        let reason = match reason {
+            Unrecoverable::OutboundProxy => "OutboundProxy",
+            Unrecoverable::LongUri => "LongUri",
+        };
+        tracing::warn!(
+            reason,
+            "a call is ended because it cannot be recovered safely: see docs/calls.md"
+        );
+        Metrics::count(&self.metrics.unrecoverable, reason);
     }
 
     pub fn on_ended(&self, ending: Ending) {

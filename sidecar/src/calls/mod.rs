@@ -370,6 +370,9 @@ impl Keeper {
                     }
                 }
                 Heard::Ambiguous(count) => self.figures.on_ambiguous(count),
+                Heard::Unrecoverable(leg, reason) => {
+                    self.tracker.on_unrecoverable(now(), &leg, reason);
+                }
                 Heard::Settled => self.on_settled(),
             },
             Event::Server(number, server) if is_present(number) => {
@@ -450,6 +453,7 @@ impl Keeper {
                         self.losses.send_replace(Some(loss));
                     }
                 }
+                Step::Unrecoverable(reason) => self.figures.on_unrecoverable(reason),
                 Step::Ended(ending) => self.figures.on_ended(ending),
             }
         }

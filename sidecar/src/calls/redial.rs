@@ -19,9 +19,47 @@ const SUFFIX: &str = "-pbxha";
 #[derive(Default)]
 pub struct Dialler {
     written_at: BTreeMap<Box<str>, Instant>,
+    /// By endpoint: whether it has an `outbound_proxy`, and when Asterisk said so.
+    proxies: BTreeMap<Box<str>, (bool, Instant)>,
 }
 
 impl Dialler {
+    /// Whether an INVITE would go to an `outbound_proxy`, whose Route comes before the dial string's. A provider takes it
+    /// for a new call.
+    pub async fn has_outbound_proxy(
+        &mut self,
+        ami: &Ami,
+        redial: &Redial,
+    ) -> Result<bool, AmiError> {
+        self.proxies.retain(|_, (_, at)| at.elapsed() < TRUSTED);
+        for endpoint in &redial.endpoints {
+            if !self.proxies.contains_key(endpoint) {
+                let has_proxy = match ami
+                    .action("PJSIPShowEndpoint", &[("Endpoint", endpoint)])
+                    .await
+                {
+                    // The endpoint comes first. Its AORs and contacts have the same header, for OPTIONS alone.
+                    Ok(answer) => {
+                        answer
+                            .entries
+                            .first()
+                            .and_then(|detail| detail.get("OutboundProxy"))
+                            != Some("")
+                    }
+                    // An unknown endpoint cannot be dialled.
+                    Err(AmiError::Refused { .. }) => false,
+                    Err(error) => return Err(error),
+                };
+                self.proxies
+                    .insert(endpoint.clone(), (has_proxy, Instant::now()));
+            }
+            if self.proxies[endpoint].0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// A refusal is no error: the tracker notices that the phone does not come back.
     pub async fn dial(&mut self, ami: &Ami, redial: &Redial) -> Result<(), AmiError> {
         let mut variables = Vec::new();

@@ -182,6 +182,8 @@ pub struct CallMetrics {
     pub recovered: Counter,
     /// Legs of such calls, by how they ended.
     pub ended_legs: Family<Reason, Counter>,
+    /// Lost calls whose recovery would have done harm.
+    pub unrecoverable: Family<Reason, Counter>,
     /// Messages at the relay, and legs from other nodes, that could not be used.
     pub refused: Family<Reason, Counter>,
 }
@@ -215,6 +217,11 @@ impl CallMetrics {
                 all,
                 "calls_ended_legs",
                 "Legs of such calls: whether the phone has answered that it knows",
+            ),
+            unrecoverable: registered(
+                all,
+                "calls_unrecoverable",
+                "Lost calls that were ended because they could not be recovered safely",
             ),
             refused: registered(
                 all,

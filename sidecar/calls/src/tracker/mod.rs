@@ -24,7 +24,7 @@ use crate::leg::Leg;
 use crate::message::{Message, to_bytes};
 use crate::mirror::{Heard, Mirror};
 use crate::record::Record;
-use crate::recovery::{self, Recovery};
+use crate::recovery::{self, Recovery, Unrecoverable};
 use crate::refusals::{Allowance, Refused};
 use crate::relay::{RELAY_PORT, Sent};
 use crate::transfer::Delayed;
@@ -110,6 +110,8 @@ pub enum Step {
     Replay(Box<Sent>),
     /// Report the loss, now that the number of recovered calls is known.
     Lost(Loss),
+    /// Report why a call is ended instead of recovered.
+    Unrecoverable(Unrecoverable),
     /// Report how a lost leg ended.
     Ended(Ending),
 }
@@ -182,6 +184,12 @@ impl Tracker {
     /// The result of [`Step::Probe`].
     pub fn on_probed(&mut self, place: SocketAddr, listens: bool) {
         self.recovery.on_probed(&self.book, place, listens);
+    }
+
+    /// The PBX was not asked to place the [`Step::Dial`] of this leg.
+    pub fn on_unrecoverable(&mut self, now: BootTime, leg: &Arc<str>, reason: Unrecoverable) {
+        self.recovery.abandon(now, leg);
+        self.steps.push_back(Step::Unrecoverable(reason));
     }
 
     /// The role or the epoch may have changed.
@@ -439,6 +447,10 @@ impl Tracker {
             match due {
                 recovery::Due::Dial(redial) => return Some(Step::Dial(redial)),
                 recovery::Due::GiveUp(names) => self.part_from(now, names),
+                recovery::Due::Refuse(names, reason) => {
+                    self.steps.push_back(Step::Unrecoverable(reason));
+                    self.part_from(now, names);
+                }
             }
         }
         self.tell_loss();

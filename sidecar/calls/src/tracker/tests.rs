@@ -8,6 +8,7 @@ use crate::hep;
 use crate::hep::tests::packet;
 
 mod privacy;
+mod route;
 
 const PBX: &str = "192.0.2.50:5060";
 const ALICE: &str = "192.0.2.21:5060";
