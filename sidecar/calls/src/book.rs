@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::connection::Transport;
 use crate::leg::Leg;
 use crate::record::{self, Record};
-use crate::station::Station;
+use crate::station::{Member, Station};
 
 /// Limit on mirrored legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
 pub const MAX_LEGS: usize = 10_000;
@@ -61,6 +61,8 @@ pub enum Way {
     InCompany,
     /// Running an application that can be repeated. Holds the channel's endpoint and its station.
     At(Box<str>, Box<Station>),
+    /// Still in the conference that is its station.
+    Member(Member),
     /// Neither bridged nor at a station.
     Elsewhere,
     /// Bridged, but the bridge's type is unknown.
@@ -73,6 +75,11 @@ impl Joined {
         let (endpoint, station) = match &self.way {
             // The bridge of its conference or its parking lot.
             Way::InCompany | Way::Unknown if leg.station.is_some() => return false,
+            Way::Member(member) => {
+                let station = leg.station.as_mut();
+                return station
+                    .is_some_and(|station| station.member.replace(*member) != Some(*member));
+            }
             Way::Alone(endpoint) => (Some(endpoint.clone()), None),
             Way::At(endpoint, station) if station.is_sound() => {
                 (Some(endpoint.clone()), Some(station.clone()))
@@ -318,6 +325,13 @@ impl Book {
         match joined.way {
             Way::Alone(_) | Way::At(..) if self.early.len() < MAX_LEGS => {
                 drop(self.early.insert(call_id.into(), joined.clone()));
+            }
+            Way::Member(member) => {
+                if let Some(Way::At(_, station)) =
+                    self.early.get_mut(call_id).map(|early| &mut early.way)
+                {
+                    station.member = Some(member);
+                }
             }
             Way::InCompany | Way::Unknown => {}
             _ => drop(self.early.remove(call_id)),

@@ -37,6 +37,8 @@ pub enum Unrecoverable {
     OutboundProxy,
     /// The PBX would cut the dial string.
     LongUri,
+    /// A member of a conference might become audible.
+    MuteUnknown,
 }
 
 /// Names of legs.
@@ -265,6 +267,13 @@ impl Recovery {
     fn obstacle(&self, book: &Book, legs: &[Arc<str>]) -> Option<Unrecoverable> {
         let mut legs = legs.iter().filter_map(|name| book.get(name));
         legs.find_map(|leg| {
+            if leg
+                .station
+                .as_ref()
+                .is_some_and(|station| station.keeping_mute().is_none())
+            {
+                return Some(Unrecoverable::MuteUnknown);
+            }
             let is_long = self.dialled(leg)?.len() > MAX_DIAL_STRING;
             is_long.then_some(Unrecoverable::LongUri)
         })
@@ -299,7 +308,13 @@ impl Recovery {
         let first = book.get(legs.first()?)?;
         let goal = match legs.get(1) {
             Some(partner) => Goal::Partner(self.dialled(book.get(partner)?)?),
-            None => Goal::Station(first.station.clone().filter(|station| station.is_sound())?),
+            None => {
+                let station = first
+                    .station
+                    .as_ref()
+                    .filter(|station| station.is_sound())?;
+                Goal::Station(Box::new(station.keeping_mute()?))
+            }
         };
         let withheld = match &goal {
             Goal::Partner(_) => {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 const REPEATED: [&str; 9] = [
     QUEUE,
     PARK,
-    "ConfBridge",
+    CONFBRIDGE,
     "Echo",
     "MusicOnHold",
     "Playback",
@@ -20,6 +20,8 @@ const MENUS: [&str; 2] = ["BackGround", "WaitExten"];
 const GOTO: &str = "Goto";
 /// The application of queues.
 pub const QUEUE: &str = "Queue";
+/// The application of conferences.
+pub const CONFBRIDGE: &str = "ConfBridge";
 /// The application of parking spaces.
 pub const PARK: &str = "Park";
 /// The variable that says whether the caller's number and name may be shown.
@@ -44,6 +46,19 @@ pub struct Station {
     pub priority: i32,
     /// When the caller came here, by the clock of the node that served.
     pub since: u64,
+    /// None until the caller has entered the conference, and from a node of an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<Member>,
+}
+
+/// Why the others in a conference may not hear a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Member {
+    /// By the user profile, a menu, AMI or the CLI.
+    pub is_muted: bool,
+    /// For a marked user (`wait_marked`).
+    pub is_waiting: bool,
 }
 
 impl Station {
@@ -92,6 +107,41 @@ impl Station {
         names.any(|name| name.starts_with("CALLERID("))
             && !variables
                 .any(|(name, value)| **name == *PRESENTATION && value.starts_with("allowed"))
+    }
+
+    /// The station for the new channel; none if a member of a conference might become audible.
+    pub fn keeping_mute(&self) -> Option<Self> {
+        let mut station = self.clone();
+        if self.conference().is_none() {
+            return Some(station);
+        }
+        let member = self.member?;
+        let mut arguments: Vec<&str> = self.data.split(',').collect();
+        // `CONFBRIDGE(user,…)` counts only if the arguments name no user profile.
+        let profile = arguments.get_mut(2).map(std::mem::take).unwrap_or_default();
+        if member.is_muted {
+            // Asterisk does not split at a comma that is quoted, escaped or in brackets.
+            if arguments.len() > 2 && self.data.contains(['"', '\\', '(', '[']) {
+                return None;
+            }
+            // Originate sets its variables from the last to the first, and a template overwrites all options.
+            let options = [("startmuted", "yes"), ("template", profile)];
+            let options = options.into_iter().filter(|(_, value)| !value.is_empty());
+            station
+                .variables
+                .extend(options.map(|(name, value)| {
+                    (format!("CONFBRIDGE(user,{name})").into(), value.into())
+                }));
+            station.data = arguments.join(",").into();
+        }
+        // A profile that the dialplan has built is lost, and with it `wait_marked`.
+        (!member.is_waiting || !profile.is_empty()).then_some(station)
+    }
+
+    /// The name of the conference, if this is one.
+    pub fn conference(&self) -> Option<&str> {
+        let name = self.data.split(',').next();
+        name.filter(|_| *self.application == *CONFBRIDGE)
     }
 
     /// The name of the queue, if this is one.

@@ -13,6 +13,7 @@ use pbx_calls::{Joined, Way};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::conferences::Conferences;
 use super::records;
 use super::redial::{Dialler, is_done};
 use super::whereabouts::{self, Whereabouts};
@@ -75,6 +76,7 @@ pub async fn listen(
         asked,
         recovers,
         whereabouts: Whereabouts::default(),
+        conferences: Conferences::new(),
         call_ids: BTreeMap::new(),
         records: Vec::new(),
         has_checked_module: false,
@@ -94,6 +96,7 @@ struct Shell<'a> {
     /// Calls are taken over, so each step of the dialplan counts.
     recovers: bool,
     whereabouts: Whereabouts,
+    conferences: Conferences,
     /// Not written yet.
     records: Vec<Record>,
     has_checked_module: bool,
@@ -146,9 +149,11 @@ impl Shell<'_> {
                         while let Ok(event) = events.try_recv() {
                             self.on_events(&ami, event, &mut events).await?;
                         }
+                        self.scan_conferences(&ami).await?;
                         self.tell(Heard::Settled).await;
                     }
                 },
+                () = self.conferences.due(), if self.recovers => self.scan_conferences(&ami).await?,
                 event = events.recv() => match event {
                     Some(event) => self.on_events(&ami, event, &mut events).await?,
                     None => return Err(AmiError::Lost { action: "an event".to_owned() }),
@@ -174,6 +179,9 @@ impl Shell<'_> {
     ) -> Result<(), AmiError> {
         let waiting = std::iter::from_fn(|| events.try_recv().ok()).take(BATCH);
         let batch: Vec<Message> = std::iter::once(first).chain(waiting).collect();
+        for conference in batch.iter().filter_map(|event| event.get("Conference")) {
+            self.conferences.invalidate(conference);
+        }
         let news = batch
             .iter()
             .filter_map(|event| self.whereabouts.on_event(now(), event));
@@ -199,6 +207,12 @@ impl Shell<'_> {
         });
         let completed = try_join_all(completed.collect::<Vec<_>>()).await?;
         for (channel, call_id, joined) in completed.into_iter().flatten() {
+            // The step may come after the member's ConfbridgeJoin.
+            if let Way::At(_, station) = &joined.way
+                && let Some(conference) = station.conference()
+            {
+                self.conferences.invalidate(conference);
+            }
             self.call_ids.insert(channel.into(), call_id.clone());
             self.tell(Heard::Joined { call_id, joined }).await;
         }
@@ -213,7 +227,21 @@ impl Shell<'_> {
         }
     }
 
+    async fn scan_conferences(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        for (channel, member) in self.conferences.scan(ami).await? {
+            if let Some(call_id) = call_id(ami, &self.call_ids, &channel).await? {
+                // The member stays in its call.
+                let (call, way) = (Box::default(), Way::Member(member));
+                let joined = Joined { call, way };
+                self.tell(Heard::Joined { call_id, joined }).await;
+            }
+        }
+        Ok(())
+    }
+
     async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        // Events may have been lost.
+        self.conferences = Conferences::new();
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
         let mut found = Vec::new();
         for batch in rows.chunks(BATCH) {

@@ -99,6 +99,7 @@ impl Figures {
         let reason = match reason {
             Unrecoverable::OutboundProxy => "OutboundProxy",
             Unrecoverable::LongUri => "LongUri",
+            Unrecoverable::MuteUnknown => "MuteUnknown",
         };
         tracing::warn!(
             reason,

@@ -5,13 +5,14 @@
 //! ```
 //!
 //! All decisions are made in `pbx-calls`. Around it: [`capture`] (copies of SIP messages), [`channels`] and [`whereabouts`] (which legs are one call,
-//! and where a single caller is), [`redial`] (how Asterisk
+//! and where a single caller is), [`conferences`] (who is muted), [`redial`] (how Asterisk
 //! takes a call over), [`stream`] (from
 //! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
 //! [`journal`] (the calls in a file), [`figures`] (metrics), [`pace`] (batches), and this file's loop. If any of these fails, everything else is as without them.
 
 mod capture;
 mod channels;
+mod conferences;
 mod connections;
 mod figures;
 mod journal;

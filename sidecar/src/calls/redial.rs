@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pbx_calls::recovery::{Goal, PATIENCE, Redial};
-use pbx_calls::station::PRESENTATION;
+use pbx_calls::station::{CONFBRIDGE, PRESENTATION};
 
 use crate::asterisk::ami::{Ami, AmiError, Response};
 use crate::clock::unix_time;
@@ -127,12 +127,15 @@ impl Dialler {
         {
             return Ok(true);
         }
-        let steps = [
-            (application, "${PBXHA_DATA}"),
-            ("GotoIf", "${LEN(${PBXHA_NEXT})}?${PBXHA_NEXT}"),
-        ];
-        // The step after the old Dial is not known.
-        let steps = &steps[..if application == "Dial" { 1 } else { 2 }];
+        let run = (application, "${PBXHA_DATA}");
+        let next = ("GotoIf", "${LEN(${PBXHA_NEXT})}?${PBXHA_NEXT}");
+        let steps: &[_] = match application {
+            // The step after the old Dial is not known.
+            "Dial" => &[run],
+            // A muted member's profile must not count in a later conference.
+            CONFBRIDGE => &[run, ("Set", "CONFBRIDGE(user,clear)=yes"), next],
+            _ => &[run, next],
+        };
         if !add_extension(ami, CONTEXT, application, steps).await? {
             return Ok(false);
         }

@@ -42,7 +42,16 @@ const SNAPSHOT: [&str; 14] = [
 /// The events to listen to. To count and end calls, one kind is enough.
 pub fn events(recovers: bool) -> &'static [&'static str] {
     if recovers {
-        &["BridgeEnter", "BridgeLeave", "Newexten", "ParkedCall"]
+        &[
+            "BridgeEnter",
+            "BridgeLeave",
+            "Newexten",
+            "ParkedCall",
+            "ConfbridgeJoin",
+            "ConfbridgeLeave",
+            "ConfbridgeMute",
+            "ConfbridgeUnmute",
+        ]
     } else {
         &["BridgeEnter"]
     }
@@ -67,6 +76,9 @@ impl Whereabouts {
     /// The event's channel and its news for the tracker, if there is any.
     pub fn on_event<'a>(&mut self, now: BootTime, event: &'a Message) -> Option<(&'a str, Joined)> {
         let kind = event.event()?;
+        if kind.starts_with("Confbridge") {
+            return None;
+        }
         let prefix = if kind == "ParkedCall" { "Parkee" } else { "" };
         let of = |name: &str| event.get(&format!("{prefix}{name}"));
         // The name of a bridge, which may be a caller's text, comes before the channel.

@@ -7,6 +7,7 @@ use crate::book::Way;
 use crate::hep;
 use crate::hep::tests::packet;
 
+mod mute;
 mod privacy;
 mod route;
 

@@ -1,0 +1,78 @@
+//! A recovery makes no member of a conference audible.
+
+use super::*;
+use crate::station::{Member, Station};
+
+const MUTED: Member = Member {
+    is_muted: true,
+    is_waiting: false,
+};
+const WAITING: Member = Member {
+    is_muted: false,
+    is_waiting: true,
+};
+
+fn conference(data: &str, member: Option<Member>) -> Station {
+    let station = Station::of_step("ConfBridge", data, ("in", "5", 1)).unwrap();
+    Station { member, ..station }
+}
+
+#[test]
+fn muted_member_rejoins_muted_with_the_same_profile() {
+    let muted = ("CONFBRIDGE(user,startmuted)", "yes");
+    let template = ("CONFBRIDGE(user,template)", "guest");
+    for (data, member, new_data, variables) in [
+        ("room", MUTED, "room", &[muted][..]),
+        ("room,b,guest,m", MUTED, "room,b,,m", &[muted, template]),
+        ("room,b,guest", Member::default(), "room,b,guest", &[]),
+        ("room,b,guest", WAITING, "room,b,guest", &[]),
+    ] {
+        let (_, steps) = promoted_in(conference(data, Some(member)));
+        let recovery::Goal::Station(station) = &redial(&steps).goal else {
+            panic!("{steps:?}")
+        };
+        let set = station
+            .variables
+            .iter()
+            .map(|(name, value)| (&**name, &**value));
+        assert_eq!(&*station.data, new_data);
+        assert_eq!(set.collect::<Vec<_>>(), variables);
+    }
+}
+
+#[test]
+fn member_who_might_become_audible_is_ended_and_counted() {
+    for (data, member) in [
+        ("room", None),
+        ("room", Some(WAITING)),
+        ("\"a,b\",c,guest", Some(MUTED)),
+    ] {
+        let (_, steps) = promoted_in(conference(data, member));
+        assert_eq!(steps[0], Step::Unrecoverable(Unrecoverable::MuteUnknown));
+        assert_eq!(byes(&steps).len(), 1, "{data}");
+    }
+}
+
+#[test]
+fn mute_is_kept_whether_it_comes_before_or_after_the_answer() {
+    for is_early in [false, true] {
+        let mut active = tracker(active(1));
+        if !is_early {
+            call(&mut active, "1");
+        }
+        let station = Box::new(conference("room", None));
+        for way in [
+            Way::At("alice".into(), station),
+            Way::Member(MUTED),
+            Way::InCompany,
+        ] {
+            let call = "x.1".into();
+            active.on_joined(at(0), "1", &Joined { call, way });
+        }
+        if is_early {
+            call(&mut active, "1");
+        }
+        let station = active.greeting()[0].legs[0].station.clone();
+        assert_eq!(station.unwrap().member, Some(MUTED));
+    }
+}
