@@ -173,6 +173,11 @@ impl Phone {
         self.noted.calls.load(Ordering::Relaxed)
     }
 
+    /// The latest INVITE or re-INVITE.
+    pub fn last_invite(&self) -> String {
+        lock(&self.noted.invite).clone()
+    }
+
     /// Calls that the other side has ended.
     pub fn ended(&self) -> u32 {
         self.noted.ended.load(Ordering::Relaxed)

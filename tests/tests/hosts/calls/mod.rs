@@ -4,6 +4,7 @@ mod after_recovery;
 mod applications;
 mod caller_text;
 mod recovery;
+mod safety;
 mod switchover;
 mod transports;
 mod trunks;
