@@ -306,15 +306,14 @@ impl Recovery {
 
     fn redial(&mut self, book: &Book, legs: &[Arc<str>]) -> Option<Redial> {
         let first = book.get(legs.first()?)?;
-        let goal = match legs.get(1) {
-            Some(partner) => Goal::Partner(self.dialled(book.get(partner)?)?),
-            None => {
-                let station = first
-                    .station
-                    .as_ref()
-                    .filter(|station| station.is_sound())?;
-                Goal::Station(Box::new(station.keeping_mute()?))
-            }
+        let goal = if let Some(partner) = legs.get(1) {
+            Goal::Partner(self.dialled(book.get(partner)?)?)
+        } else {
+            let station = first
+                .station
+                .as_ref()
+                .filter(|station| station.is_sound())?;
+            Goal::Station(Box::new(station.keeping_mute()?))
         };
         let withheld = match &goal {
             Goal::Partner(_) => {
