@@ -4,6 +4,7 @@
 pub mod agi;
 pub mod blocked;
 pub mod kubernetes;
+pub mod listeners;
 pub mod load;
 pub mod ports;
 pub mod sets;

@@ -6,6 +6,7 @@
 //! | modules.conf | modules are loaded in order at the start; unloading some is not safe under calls |
 //! | sorcery.conf | where objects live is bound when a module is loaded |
 //! | stasis.conf | the thread pool is made at the start |
+//! | iax.conf, extensions.ael and the like are removed | a module that misses its file at a reload keeps its socket, accounts and dialplan |
 //! | `type=transport`, `type=system` of pjsip.conf | a socket is opened, and the threads are made, at the start |
 //! | a certificate or key of a transport | Asterisk would start the transport anew, and may hang for ever on it (`transport_apply` and `ast_sip_get_transport_states` wait for each other) |
 //!
@@ -15,6 +16,7 @@ use std::path::Path;
 
 use super::dialect::Text;
 use super::error::ConfigError;
+use super::samples;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
 use super::tree::{Section, Tree, Unseen};
@@ -68,6 +70,10 @@ fn needs_start_of(
     let (before, now) = (at_start(old)?, at_start(new)?);
     if before != now {
         return Ok(start("the transports of pjsip.conf", false));
+    }
+    let is_removed = |file: &&String| samples::is_optional(file) && !new.contains_key(*file);
+    if let Some(file) = old.keys().find(is_removed) {
+        return Ok(start(&format!("the removal of {file}"), true));
     }
     let mut keys = now.iter().flat_map(|(_, variables)| keys(variables));
     let is_renewed = keys.any(|path| {
@@ -131,6 +137,13 @@ mod tests {
         // A certificate that no transport uses needs no restart.
         let other = [("pjsip.conf", PJSIP), ("keys/a.pem", "new")];
         assert_eq!(start_between(&[("pjsip.conf", PJSIP)], &other), None);
+    }
+
+    #[test]
+    fn a_listener_is_opened_by_a_reload_and_closed_by_a_start_that_can_wait() {
+        let iax = [("iax.conf", "[general]\n")];
+        assert_eq!(start_between(&[], &iax), None);
+        assert!(start_between(&iax, &[]).unwrap().can_wait);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! ConfigMap (that changes under both nodes at once).
 //!
 //! **Precedence**, later over earlier:
-//! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk);
+//! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`samples.rs`);
 //! 2. the user's files (`user_dirs`, in order): a file replaces the default of the same name as a
 //!    whole;
 //! 3. ours, added to what is there (`own.rs` says what; AMI and HTTP end up on loopback whatever
@@ -38,6 +38,7 @@ mod proven;
 mod reader;
 mod references;
 mod refused;
+mod samples;
 mod secret;
 mod snapshot;
 mod sources;
@@ -91,6 +92,7 @@ pub fn build(inputs: &Inputs) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let mut sources = sources::read(&inputs.defaults_dir, &inputs.user_dirs)?;
     references::lead(&mut sources, &config_dir);
+    samples::remove(&mut sources);
     wanted::turn_on(&mut sources);
     let reader = reader(&sources.files)?;
     let own = own::Own {

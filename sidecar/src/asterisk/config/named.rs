@@ -8,6 +8,7 @@ use super::databases::Databases;
 use super::dialect::Text;
 use super::error::ConfigError;
 use super::refused::READ;
+use super::samples;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
 use super::tree::{Tree, Unseen};
@@ -57,14 +58,8 @@ fn named_by(old: &Files, new: &Files) -> Result<Named, ConfigError> {
 /// Other files are includes, keys and scripts.
 fn is_of_module(name: &str) -> bool {
     READ.contains(&name)
-        || [
-            "cel_sqlite3_custom.conf",
-            "extensions.ael",
-            "extensions.lua",
-            "extconfig.conf",
-            "sorcery.conf",
-        ]
-        .contains(&name)
+        || samples::is_optional(name)
+        || ["cel_sqlite3_custom.conf", "extconfig.conf", "sorcery.conf"].contains(&name)
 }
 
 /// Each context with a hash of its lines: two large dialplans are not kept in memory at once.

@@ -1,3 +1,4 @@
 //! Changes of Asterisk's configuration.
 
 mod reloads;
+mod samples;

@@ -1,3 +1,4 @@
 //! Changes of Asterisk's configuration.
 
 mod changes;
+mod samples;
