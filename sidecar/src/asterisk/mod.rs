@@ -25,11 +25,12 @@ use std::time::Duration;
 
 use ami::{Ami, AmiError, Message, Wanted};
 use ari::Ari;
-use config::{Inputs, Snapshot, Trunks};
+use config::{ChangedFiles, Inputs, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use pbx_crds::sidecar_config::{AsteriskConfig, SidecarConfig};
 use proof::Found;
+use reload::ReloadEnd;
 use tokio::sync::mpsc;
 
 /// AMI accepts connections a little after the process starts.
@@ -207,15 +208,28 @@ impl Configured {
         }
     }
 
-    /// Reloads `modules`, or all modules if it is empty. Uses its own connection: with thousands of objects a reload takes many seconds, which would
+    /// Reloads `modules`. Uses its own connection: with thousands of objects a reload takes many seconds, which would
     /// exceed the shared connection's timeout and block its other users.
     pub async fn reload(&self, modules: &[&str]) -> Result<(), AmiError> {
         let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
-        if modules.is_empty() {
-            ami.reload_all().await?;
-            return ami.load_resting_modules().await;
-        }
         ami.reload_modules(modules).await
+    }
+
+    /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
+    pub async fn reload_all(&self, before: &Self) -> ReloadEnd {
+        let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
+        let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
+        let changed = match changed.await.expect("comparing snapshots does not panic") {
+            Ok(changed) => changed,
+            Err(error) => return ReloadEnd::Refused(chain(&error)),
+        };
+        let reload = async {
+            let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
+            ami.reload_all().await?;
+            ami.load_resting_modules(|module| changed.concern(module))
+                .await
+        };
+        ReloadEnd::of(reload.await)
     }
 }
 

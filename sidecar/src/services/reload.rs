@@ -79,13 +79,13 @@ impl Services {
         self.tell_reloading(true);
         let done = self.done.clone();
         spawn_local(async move {
-            let reload = configured.reload(&[]);
+            let reload = configured.reload_all(&before);
             let end = match tokio::time::timeout(RELOAD_PATIENCE, reload).await {
-                Ok(Ok(())) => {
+                Ok(ReloadEnd::Read) => {
                     let refused = configured.refused_trunks(&booted, &before).await;
                     refused.map_or(ReloadEnd::Read, ReloadEnd::Refused)
                 }
-                Ok(answer) => ReloadEnd::of(answer),
+                Ok(end) => end,
                 Err(_) => ReloadEnd::Refused(format!("no answer within {RELOAD_PATIENCE:?}")),
             };
             let _ = done.send(Done::Reloaded(end)).await;

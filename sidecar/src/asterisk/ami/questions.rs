@@ -32,15 +32,26 @@ impl Ami {
         self.reload(&[]).await
     }
 
-    /// Loads the modules that are not running, since a reload skips a module that failed to start. A load that fails again is harmless.
-    pub async fn load_resting_modules(&self) -> Result<(), AmiError> {
-        let lines = self.command("module show").await?;
-        for module in answers::modules(&lines, false) {
-            let load = [("Module", module.as_str()), ("LoadType", "load")];
-            match self.action("ModuleLoad", &load).await {
-                Err(AmiError::Refused { .. }) => {}
-                Err(error) => return Err(error),
-                Ok(_) => tracing::info!(module, "a module that did not run was started"),
+    /// Loads those of the modules that are not running for which `is_wanted` holds, since a reload skips a module that declined to load.
+    pub async fn load_resting_modules(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), AmiError> {
+        let mut pending = answers::modules(&self.command("module show").await?, false);
+        pending.retain(|module| is_wanted(module));
+        // Asterisk refuses a module whose dependency is not running yet, so each success earns the others another attempt.
+        let mut has_progress = true;
+        while std::mem::take(&mut has_progress) {
+            for module in pending.clone() {
+                let load = [("Module", module.as_str()), ("LoadType", "load")];
+                match self.action("ModuleLoad", &load).await {
+                    Err(AmiError::Refused { .. }) => {}
+                    Err(error) => return Err(error),
+                    Ok(_) => {
+                        tracing::info!(module, "a module that did not run was started");
+                        has_progress = pending.remove(&module);
+                    }
+                }
             }
         }
         Ok(())
@@ -78,6 +89,26 @@ mod tests {
 
     use super::super::FakeManager;
     use super::*;
+
+    #[tokio::test]
+    async fn only_wanted_modules_are_loaded_and_again_after_their_dependency() {
+        let loads = AtomicU32::new(0);
+        let manager = FakeManager::start(move |action| {
+            let answer = if action == "Command" {
+                "Response: Success\r\nOutput: cdr_odbc.so A 0 Not Running core\r\nOutput: func_odbc.so B 0 Not Running core\r\n\
+                 Output: res_odbc.so C 0 Not Running core\r\n\r\n"
+            } else if loads.fetch_add(1, Ordering::Relaxed) == 0 {
+                "Response: Error\r\nMessage: Could not load module.\r\n\r\n"
+            } else {
+                "Response: Success\r\n\r\n"
+            };
+            answer.to_owned()
+        });
+        let ami = manager.connect(Duration::from_secs(2)).await;
+        let is_wanted = |module: &str| module != "func_odbc.so";
+        ami.load_resting_modules(is_wanted).await.unwrap();
+        assert_eq!(manager.heard()[1..], ["ModuleLoad"; 3]);
+    }
 
     #[tokio::test]
     async fn a_reload_waits_for_the_end_of_another() {

@@ -7,6 +7,7 @@
 //! | sorcery.conf | where objects live is bound when a module is loaded |
 //! | stasis.conf | the thread pool is made at the start |
 //! | iax.conf, extensions.ael and the like are removed | a module that misses its file at a reload keeps its socket, accounts and dialplan |
+//! | func_odbc.conf becomes readable | the module that declined cannot be loaded again (`modules.rs`) |
 //! | `type=transport`, `type=system` of pjsip.conf | a socket is opened, and the threads are made, at the start |
 //! | a certificate or key of a transport | Asterisk would start the transport anew, and may hang for ever on it (`transport_apply` and `ast_sip_get_transport_states` wait for each other) |
 //!
@@ -16,6 +17,7 @@ use std::path::Path;
 
 use super::dialect::Text;
 use super::error::ConfigError;
+use super::modules::func_odbc_declines;
 use super::samples;
 use super::snapshot::Snapshot;
 use super::sources::{self, Files};
@@ -74,6 +76,9 @@ fn needs_start_of(
     let is_removed = |file: &&String| samples::is_optional(file) && !new.contains_key(*file);
     if let Some(file) = old.keys().find(is_removed) {
         return Ok(start(&format!("the removal of {file}"), true));
+    }
+    if func_odbc_declines(old) && !func_odbc_declines(new) {
+        return Ok(start("func_odbc.conf", true));
     }
     let mut keys = now.iter().flat_map(|(_, variables)| keys(variables));
     let is_renewed = keys.any(|path| {
@@ -144,6 +149,14 @@ mod tests {
         let iax = [("iax.conf", "[general]\n")];
         assert_eq!(start_between(&[], &iax), None);
         assert!(start_between(&iax, &[]).unwrap().can_wait);
+    }
+
+    #[test]
+    fn func_odbc_conf_needs_a_start_only_if_its_module_has_declined() {
+        let with = |text| [("func_odbc.conf", text)];
+        assert!(between(&[], &with("[a]\n")).is_some());
+        assert!(between(&with("[a\n"), &with("[a]\n")).is_some());
+        assert_eq!(between(&with(""), &with("[a]\n")), None);
     }
 
     #[test]

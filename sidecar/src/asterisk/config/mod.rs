@@ -19,7 +19,7 @@
 //! Reading order: `sources.rs`, `dialect.rs` (one file), `tree.rs` (with includes), `databases.rs` (what is in no file), `trunks.rs`,
 //! `wanted.rs` (modules), `own.rs`, `copies.rs` (calls), `ari.rs` and `phones.rs` (registrations of phones), `reader.rs` (Asterisk's user), `snapshot.rs` (disk), `change.rs` (reload or start),
 //! `dialogs.rs` (what a drain keeps), `transports.rs` (what has to answer), `passed_over.rs` and `refused.rs` (what Asterisk tells its log alone),
-//! `named.rs` (what a trial has to find), `parcel.rs` (from one node to another). Not here: when to build, when
+//! `named.rs` (what a trial has to find), `modules.rs` (what a reload has to load), `parcel.rs` (from one node to another). Not here: when to build, when
 //! to switch, and the reload itself (`ami`).
 
 mod ari;
@@ -29,6 +29,7 @@ mod databases;
 mod dialect;
 mod dialogs;
 mod error;
+mod modules;
 mod named;
 mod own;
 mod parcel;
@@ -56,6 +57,7 @@ pub use change::{Start, needs_start};
 pub use copies::{COPIES_PORT, capture_server};
 pub use dialogs::why_calls_leave;
 pub use error::ConfigError;
+pub use modules::ChangedFiles;
 pub use named::{Named, named};
 pub use own::{AMI_PORT, AMI_USER, HTTP_PORT, SELF_ENDPOINT, WEB_CLIENTS};
 pub use parcel::{MAX_PARCEL_BYTES, compress, expand, pack, unpack};
@@ -94,6 +96,7 @@ pub fn build(inputs: &Inputs) -> Result<Snapshot, ConfigError> {
     references::lead(&mut sources, &config_dir);
     samples::remove(&mut sources);
     wanted::turn_on(&mut sources);
+    modules::keep_func_odbc_loadable(&mut sources.files);
     let reader = reader(&sources.files)?;
     let own = own::Own {
         config_dir,

@@ -9,7 +9,7 @@ use super::sources::Sources;
 const MODULES: &str = "modules.conf";
 
 /// Each file and the modules that read it. A trailing `*` matches any suffix.
-const READERS: [(&str, &[&str]); 42] = [
+pub(super) const READERS: [(&str, &[&str]); 42] = [
     ("alarmreceiver.conf", &["app_alarmreceiver"]),
     ("amd.conf", &["app_amd"]),
     (
@@ -120,7 +120,7 @@ fn left_out(line: &Line) -> Option<&str> {
     }
 }
 
-fn is_meant(name: &str, module: &str) -> bool {
+pub(super) fn is_meant(name: &str, module: &str) -> bool {
     name.strip_suffix('*')
         .map_or(name == module, |start| module.starts_with(start))
 }

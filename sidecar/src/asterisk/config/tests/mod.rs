@@ -102,6 +102,15 @@ impl World {
 }
 
 #[test]
+fn a_func_odbc_conf_that_is_supplied_later_needs_no_start() {
+    let world = World::new();
+    let without = world.build();
+    set_trunks(&without, true).unwrap();
+    world.write("user/func_odbc.conf", "[ONE]\nreadsql=SELECT 1\n");
+    assert_eq!(needs_start(&without, &world.build()).unwrap(), None);
+}
+
+#[test]
 fn the_hash_is_of_the_inputs_and_not_of_the_secret() {
     let world = World::new();
     let first = world.build();
