@@ -22,7 +22,7 @@ pub const IMAGE: &str = "localhost/pbx-ha/asterisk:22";
 const SUITE: &str = "forky";
 const PREFIX: &str = "asterisk-forky-";
 /// Raised when [`TRIMMED`] or the image's settings change.
-const IMAGE_REVISION: u32 = 5;
+const IMAGE_REVISION: u32 = 6;
 /// The modules that a SIP telephone system needs; the same file as the Dockerfile puts there.
 const MODULES: &[u8] = include_bytes!("../../docker/asterisk-modules.conf");
 /// The XML documentation that Asterisk reads at every start, and the stylesheet that trims it for the image.

@@ -1,6 +1,6 @@
 //! Has Asterisk call a phone whose call is taken over, and connect it with its partner or its station.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use pbx_calls::recovery::{Goal, PATIENCE, Redial};
@@ -15,12 +15,18 @@ pub const CONTEXT: &str = "pbxha-calls";
 /// Asterisk forgets the extensions when it reloads the dialplan, so they are written anew after this time.
 const TRUSTED: Duration = Duration::from_millis(200);
 const SUFFIX: &str = "-pbxha";
+/// A frame hook that drops nothing, and so only keeps the call out of a local `native_rtp` bridge. That bridge forwards the partner's SSRC and
+/// sequence numbers, but a frame that was queued before it began leaves with the same SSRC and Asterisk's own random sequence number
+/// (`bridge_p2p_rtp_write`). baresip then drops all audio as late, for up to 11 minutes. A takeover has such frames: both phones are already sending.
+const NO_NATIVE_BRIDGE: &str = "FRAME_DROP(RX)=";
 
 #[derive(Default)]
 pub struct Dialler {
     written_at: BTreeMap<Box<str>, Instant>,
     /// By endpoint: whether it has an `outbound_proxy`, and when Asterisk said so.
     proxies: BTreeMap<Box<str>, (bool, Instant)>,
+    /// Endpoints with `direct_media`, read together with their proxies.
+    direct_media: BTreeSet<Box<str>>,
 }
 
 impl Dialler {
@@ -40,11 +46,13 @@ impl Dialler {
                 {
                     // The endpoint comes first. Its AORs and contacts have the same header, for OPTIONS alone.
                     Ok(answer) => {
-                        answer
-                            .entries
-                            .first()
-                            .and_then(|detail| detail.get("OutboundProxy"))
-                            != Some("")
+                        let setting = |name| answer.entries.first()?.get(name);
+                        if setting("DirectMedia") == Some("true") {
+                            self.direct_media.insert(endpoint.clone());
+                        } else {
+                            self.direct_media.remove(endpoint);
+                        }
+                        setting("OutboundProxy") != Some("")
                     }
                     // An unknown endpoint cannot be dialled.
                     Err(AmiError::Refused { .. }) => false,
@@ -73,6 +81,14 @@ impl Dialler {
         }
         let (application, data) = match &redial.goal {
             Goal::Partner(partner) => {
+                // Direct media needs the native bridge, and Asterisk forwards no packets there.
+                if !redial
+                    .endpoints
+                    .iter()
+                    .all(|one| self.direct_media.contains(one))
+                {
+                    variables.push(NO_NATIVE_BRIDGE.to_owned());
+                }
                 let options = dial_options(ami, redial).await?;
                 (
                     "Dial",

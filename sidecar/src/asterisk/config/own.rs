@@ -38,7 +38,7 @@ pub const SELF_ENDPOINT: &str = "pbx-ha-self";
 /// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload =
 /// no`, Asterisk 22 does not load what a module depends on (its symbols are then missing), so that
 /// stands here too. The last eight are ARI's, for the registrations of phones, and those that copy SIP messages (`copies.rs`).
-const NEEDED_MODULES: [&str; 18] = [
+const NEEDED_MODULES: [&str; 19] = [
     "res_pjproject.so",
     "res_sorcery_astdb.so",
     "res_sorcery_config.so",
@@ -47,6 +47,8 @@ const NEEDED_MODULES: [&str; 18] = [
     "res_pjsip_pubsub.so",
     "res_pjsip_session.so",
     "res_rtp_asterisk.so",
+    // For recovered calls (`calls/redial.rs`).
+    "func_frame_drop.so",
     "res_pjsip_outbound_registration.so",
     "chan_pjsip.so",
     "res_http_websocket.so",

@@ -238,7 +238,16 @@ fn keys_told_in_the_sound_of_a_call_that_was_taken_over_reach_the_other_phone() 
     let stage = Stage::start("keys", "dtmf_mode=rfc4733\n");
     let [alice, bob, _] = &stage.phones;
     talk(alice, bob, "101");
-    stage.fail_over(1);
+    let active = stage.fail_over(1);
+    // In a `native_rtp` bridge about one recovered call in twenty stays silent for baresip.
+    let bridges = || stage.hosts.console(active, "bridge show all");
+    wait_until("a bridge of two", DECIDED, || {
+        Ok(bridges()?.contains(" 2 basic "))
+    })
+    .unwrap();
+    wait_talk([alice, bob]);
+    let bridges = bridges().unwrap();
+    assert!(bridges.contains("simple_bridge"), "{bridges}");
     for (from, to) in [(alice, bob), (bob, alice)] {
         let mark = to.mark().unwrap();
         from.ask("sndcode 7").unwrap();
