@@ -28,7 +28,7 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 /// An image's content and settings.
 #[derive(Clone, Debug)]
 pub struct ImageSpec {
-    /// The image's full name, such as `localhost/pbx-ha/sidecar:0.1.0`.
+    /// The image's full name, such as `localhost/pbx-ha/sidecar:0.2.0`.
     pub reference: String,
     /// The default command, used unless the pod overrides it.
     pub entrypoint: Vec<String>,
