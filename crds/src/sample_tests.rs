@@ -1,6 +1,6 @@
 //! What sidecars and the operator of released versions exchange and store. The spec's names are held by the CRD in the chart.
 
-use pbx_service::samples::{assert_exact_round_trip, assert_has_lines, assert_round_trip};
+use pbx_testkit::samples::{assert_exact_round_trip, assert_has_lines, assert_round_trip};
 use serde_json::Value;
 
 use crate::ledger::Ledger;

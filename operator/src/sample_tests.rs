@@ -3,7 +3,7 @@
 use clap::CommandFactory as _;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::status::FailoverRecord;
-use pbx_service::samples::{assert_has_lines, metric_series};
+use pbx_testkit::samples::{assert_has_lines, metric_series};
 
 use crate::cluster_key::ClusterKey;
 use crate::metrics::Metrics;

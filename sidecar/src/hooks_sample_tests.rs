@@ -12,5 +12,5 @@ fn event() {
         from: Some("office-0".into()),
         health: "Good",
     };
-    pbx_service::samples::assert_serializes(include_str!("samples/0.1.0/hook.json"), &event);
+    pbx_testkit::samples::assert_serializes(include_str!("samples/0.1.0/hook.json"), &event);
 }

@@ -23,5 +23,5 @@ fn command_line() {
             lines.push(name);
         }
     }
-    pbx_service::samples::assert_has_lines(include_str!("samples/0.1.0/flags.txt"), &lines);
+    pbx_testkit::samples::assert_has_lines(include_str!("samples/0.1.0/flags.txt"), &lines);
 }

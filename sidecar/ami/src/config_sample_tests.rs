@@ -2,7 +2,7 @@
 
 #[test]
 fn settings() {
-    pbx_service::samples::assert_round_trip::<super::AmiConfig>(include_str!(
+    pbx_testkit::samples::assert_round_trip::<super::AmiConfig>(include_str!(
         "samples/0.1.0/hub.json"
     ));
 }

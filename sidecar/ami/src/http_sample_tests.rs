@@ -1,6 +1,6 @@
 //! The JSON that HTTP clients of released versions send and read.
 
-use pbx_service::samples::assert_serializes;
+use pbx_testkit::samples::assert_serializes;
 
 use super::{Accepted, Problem, RecordState, Request};
 

@@ -1,6 +1,6 @@
 //! Calls as released versions replicate them and write them to the journal.
 
-use pbx_service::samples::assert_round_trip;
+use pbx_testkit::samples::assert_round_trip;
 
 use crate::book::Part;
 

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use pbx_service::samples::assert_encodes;
+use pbx_testkit::samples::assert_encodes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -2,5 +2,5 @@
 
 #[test]
 fn jobs() {
-    pbx_service::samples::assert_round_trip::<super::Job>(include_str!("samples/0.1.0/jobs.jsonl"));
+    pbx_testkit::samples::assert_round_trip::<super::Job>(include_str!("samples/0.1.0/jobs.jsonl"));
 }

@@ -3,4 +3,3 @@
 pub mod certificate;
 pub mod folder_watch;
 pub mod log;
-pub mod samples;

@@ -1,6 +1,6 @@
 //! AstDB as released versions replicate it, and the keys that they leave in it.
 
-use pbx_service::samples::{assert_has_lines, assert_round_trip};
+use pbx_testkit::samples::{assert_has_lines, assert_round_trip};
 
 use super::{families, peers, queries};
 

@@ -7,5 +7,5 @@ fn revision() {
         since: "2026-01-02T03:04:05Z".parse().unwrap(),
         sources: [].into(),
     };
-    pbx_service::samples::assert_serializes(include_str!("samples/0.1.0/revision.json"), &revision);
+    pbx_testkit::samples::assert_serializes(include_str!("samples/0.1.0/revision.json"), &revision);
 }

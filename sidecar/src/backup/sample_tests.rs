@@ -1,6 +1,6 @@
 //! Backups of released versions, and the report of a restore.
 
-use pbx_service::samples::{assert_round_trip, assert_serializes};
+use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::entries;
 use super::format::{KeyLine, Manifest, Part, RegistrationLine, part_of};

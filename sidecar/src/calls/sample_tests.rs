@@ -1,7 +1,7 @@
 //! The journal of calls that a released version wrote.
 
 use pbx_core::BootTime;
-use pbx_service::samples::assert_round_trip;
+use pbx_testkit::samples::assert_round_trip;
 
 use super::journal::Journal;
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pbx_service::samples::assert_has_lines;
+use pbx_testkit::samples::assert_has_lines;
 
 use super::{KEPT, NEW, mark_of};
 

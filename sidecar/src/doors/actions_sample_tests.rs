@@ -1,6 +1,6 @@
 //! Actions as released versions forward them to a peer.
 
-use pbx_service::samples::assert_round_trip;
+use pbx_testkit::samples::assert_round_trip;
 
 use super::{Asked, Told};
 

@@ -1,7 +1,7 @@
 //! The stream on which released versions reach a peer's AMI: the secret of a fixed user, then AMI itself.
 
 use pbx_doors::channel::{Channel, ChannelKey, Listeners, Routes, Service};
-use pbx_service::samples::hex_lines;
+use pbx_testkit::samples::hex_lines;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -1,6 +1,6 @@
 //! Recordings and other files as released versions replicate them.
 
-use pbx_service::samples::{assert_encodes, assert_has_lines, assert_round_trip, hex_lines};
+use pbx_testkit::samples::{assert_encodes, assert_has_lines, assert_round_trip, hex_lines};
 
 use super::content::{decode, signature};
 use super::tell::{Hello, Lacking, Say};

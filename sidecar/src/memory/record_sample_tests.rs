@@ -2,7 +2,7 @@
 
 use pbx_core::Record;
 use pbx_crds::ledger::Ledger;
-use pbx_service::samples::{assert_round_trip, assert_serializes};
+use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::super::history::History;
 use super::{RecordStore, Stored};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pbx_core::Seat;
-use pbx_service::samples::{assert_has_lines, metric_series};
+use pbx_testkit::samples::{assert_has_lines, metric_series};
 
 use super::{Metrics, Reason};
 

@@ -4,7 +4,7 @@ use pbx_core::{
     Body, BootTime, Cause, Epoch, Incarnation, Message, Occupant, PeerCondition, Refusal, Seat,
 };
 use pbx_doors::channel::ChannelKey;
-use pbx_service::samples::{assert_encodes, hex_lines};
+use pbx_testkit::samples::{assert_encodes, hex_lines};
 
 use super::super::meter::Probe;
 use super::super::open::Moment;

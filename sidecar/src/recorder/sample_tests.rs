@@ -1,7 +1,7 @@
 //! Flight recordings of released versions. The core's own types have their samples in `pbx-core`.
 
 use pbx_core::{BootTime, CallId, Epoch, Input, Seat};
-use pbx_service::samples::assert_encodes;
+use pbx_testkit::samples::assert_encodes;
 
 use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
 use super::{file, layout, replay};

@@ -1,6 +1,6 @@
 //! Voicemail as released versions replicate it.
 
-use pbx_service::samples::{assert_round_trip, assert_serializes};
+use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 use sha2::{Digest as _, Sha256};
 
 use super::mailbox::Mailbox;

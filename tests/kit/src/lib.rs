@@ -12,6 +12,7 @@ pub mod netns;
 pub mod packages;
 pub mod process;
 pub mod progress;
+pub mod samples;
 pub mod tools;
 
 /// The repository's folder.

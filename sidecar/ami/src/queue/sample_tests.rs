@@ -3,7 +3,7 @@
 use std::fs::File;
 
 use flate2::read::GzDecoder;
-use pbx_service::samples::{assert_round_trip, assert_serializes};
+use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::list::{Entry, Wanted};
 use super::record::Record;

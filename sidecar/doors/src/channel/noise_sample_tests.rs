@@ -1,6 +1,6 @@
 //! The bytes of a stream between sidecars of released versions.
 
-use pbx_service::samples::{assert_encodes, hex_lines};
+use pbx_testkit::samples::{assert_encodes, hex_lines};
 
 use super::super::frame::{self, FrameBuffer};
 use super::super::message::write_message;

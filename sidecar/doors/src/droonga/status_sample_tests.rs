@@ -8,5 +8,5 @@ fn status() {
         nodes: [("office-0".into(), NodeStatus { status: "active" })].into(),
         reporter: "office-0".into(),
     };
-    pbx_service::samples::assert_serializes(include_str!("samples/0.1.0/status.json"), &status);
+    pbx_testkit::samples::assert_serializes(include_str!("samples/0.1.0/status.json"), &status);
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_service::samples::{assert_encodes, hex_lines};
+use pbx_testkit::samples::{assert_encodes, hex_lines};
 
 use super::hub::{ClientId, Hub, Input, Moment, Output};
 use super::message::Message;

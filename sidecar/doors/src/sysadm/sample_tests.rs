@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pbx_service::samples::assert_encodes;
+use pbx_testkit::samples::assert_encodes;
 use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, watch};
 

@@ -1,6 +1,6 @@
 //! The frames of released versions. A guard outlives the upgrade of its sidecar.
 
-use pbx_service::samples::{assert_encodes, hex_lines};
+use pbx_testkit::samples::{assert_encodes, hex_lines};
 
 use super::{Command, Event, ExitKind, RunId, StartRefusal};
 

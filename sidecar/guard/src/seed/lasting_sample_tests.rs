@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use pbx_service::samples::assert_encodes;
+use pbx_testkit::samples::assert_encodes;
 
 use super::{Ledger, Seed, run};
 

@@ -1,6 +1,6 @@
 //! A packed configuration as released versions send it to a peer and save it in the Secret.
 
-use pbx_service::samples::assert_encodes;
+use pbx_testkit::samples::assert_encodes;
 
 use super::{AriPlace, Parcel, TrunkPlan, VERSION, expand, unpack};
 

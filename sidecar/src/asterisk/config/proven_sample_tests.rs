@@ -6,7 +6,7 @@ use super::{Note, other_proven};
 
 #[test]
 fn fields() {
-    pbx_service::samples::assert_round_trip::<Note>(include_str!("samples/0.1.0/proven.jsonl"));
+    pbx_testkit::samples::assert_round_trip::<Note>(include_str!("samples/0.1.0/proven.jsonl"));
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The JSON of `/v1/actions` in released versions.
 
-use pbx_service::samples::assert_serializes;
+use pbx_testkit::samples::assert_serializes;
 
 use super::{Begun, Details, Problem};
 

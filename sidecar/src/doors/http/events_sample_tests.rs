@@ -18,7 +18,7 @@ fn cluster_event() {
         epoch: 5,
         nodes: vec![node],
     };
-    pbx_service::samples::assert_serializes(
+    pbx_testkit::samples::assert_serializes(
         include_str!("samples/0.1.0/cluster-event.json"),
         &cluster,
     );

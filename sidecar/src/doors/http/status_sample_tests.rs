@@ -14,5 +14,5 @@ fn status() {
         report: &serde_json::from_str(sample).unwrap(),
         link_times: vec![link("pbx-a", 0.789, 0.594), link("pbx-c", 0.874, 0.621)],
     };
-    pbx_service::samples::assert_serializes(sample, &status);
+    pbx_testkit::samples::assert_serializes(sample, &status);
 }

@@ -11,5 +11,5 @@ fn step() {
         is_usual: true,
         is_different: true,
     };
-    pbx_service::samples::assert_serializes(include_str!("samples/0.1.0/step.json"), &step);
+    pbx_testkit::samples::assert_serializes(include_str!("samples/0.1.0/step.json"), &step);
 }
