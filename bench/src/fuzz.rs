@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use pbx_doors::{channel, droonga, haast, heartbeat, sysadm};
+use pbx_compat::{droonga, haast, heartbeat, sysadm};
+use pbx_peer::stream;
 
 /// Maximum input size. The codecs' size limits have dedicated tests.
 const MAX_BYTES: usize = 4096;
@@ -43,8 +44,8 @@ struct Target {
 const TARGETS: [Target; 7] = [
     Target {
         name: "sip",
-        samples: &pbx_calls::fuzz::SAMPLES,
-        fuzz_one: pbx_calls::fuzz::fuzz_one,
+        samples: &pbx_call_state::fuzz::SAMPLES,
+        fuzz_one: pbx_call_state::fuzz::fuzz_one,
     },
     Target {
         name: "ami",
@@ -63,7 +64,7 @@ const TARGETS: [Target; 7] = [
     Target {
         name: "channel-frame",
         samples: &[b"\0\x100123456789abcdef", b"\0\x11\x00123456789abcdef\0\x12"],
-        fuzz_one: channel::frame::fuzz_one,
+        fuzz_one: stream::frame::fuzz_one,
     },
     Target {
         name: "sysadm",

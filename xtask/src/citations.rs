@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use crate::samples::Samples;
 
 /// The document that lists every rule, in protocol order.
-const RULES: &str = "sidecar/core/RULES.md";
+const RULES: &str = "sidecar/crates/core/RULES.md";
 /// The documents checked in addition to all of `docs/`.
 const DOCUMENTS: [&str; 7] = [
     "ARCHITECTURE.md",
@@ -19,7 +19,7 @@ const DOCUMENTS: [&str; 7] = [
     "README.md",
     "SECURITY.md",
     RULES,
-    "sidecar/model/README.md",
+    "sidecar/crates/model/README.md",
 ];
 
 /// One line per broken reference. `code` holds the name and text of every Rust file.

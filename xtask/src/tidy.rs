@@ -27,8 +27,8 @@ pub(crate) fn check() -> Result<()> {
         code.push((name.to_string(), text));
     }
     offences.extend(citations::offences(&root, &code)?);
-    let manifest = root.join("sidecar/core/Cargo.toml");
-    let manifest = fs::read_to_string(&manifest).context("read sidecar/core/Cargo.toml")?;
+    let manifest = root.join("sidecar/crates/core/Cargo.toml");
+    let manifest = fs::read_to_string(&manifest).context("read sidecar/crates/core/Cargo.toml")?;
     offences.extend(impurities_in(&manifest));
     if offences.is_empty() {
         return Ok(());
@@ -91,7 +91,7 @@ fn impurities_in(manifest: &str) -> Vec<String> {
     names
         .filter(|name| !PURE.contains(name))
         .map(|name| {
-            format!("sidecar/core/Cargo.toml: pbx-core depends on {name}: it must stay pure")
+            format!("sidecar/crates/core/Cargo.toml: pbx-core depends on {name}: it must stay pure")
         })
         .collect()
 }

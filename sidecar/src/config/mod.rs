@@ -3,6 +3,8 @@
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
 
 mod doors;
+mod links;
+mod network;
 
 use std::path::{Path, PathBuf};
 
@@ -10,16 +12,16 @@ use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Sett
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_crds::{copied_folders, names, timing};
+use pbx_peer::heartbeat::key_files::{KeyFileError, KeyFiles};
+use pbx_peer::heartbeat::{ClusterKey, LinkPlan, key_files};
+use pbx_support::clock::unix_time;
+use pbx_vip::plan::Plan;
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
-use crate::clock::unix_time;
-use crate::host::plan::{Plan, plan as plan_host};
 use crate::kubernetes::parse_uid;
 use crate::kubernetes::ports::{self, SlicePort};
 use crate::kubernetes::slice::OwnEndpoint;
-use crate::peer::key_files::{self, KeyFileError, KeyFiles};
-use crate::peer::{ClusterKey, LinkPlan, plan};
 
 /// Why a file cannot be used.
 #[derive(Debug, Error)]
@@ -105,6 +107,22 @@ impl Checked {
         is_in_pod.then_some(&kubernetes.namespace)
     }
 
+    /// The settings from which Asterisk's configuration is built.
+    pub fn asterisk_settings(&self) -> pbx_asterisk::Settings {
+        pbx_asterisk::Settings {
+            asterisk: self.file.asterisk.clone(),
+            has_webrtc: self.file.doors.webrtc.is_some(),
+        }
+    }
+
+    /// The seats of the other nodes in the file.
+    pub fn peer_seats(&self) -> Vec<usize> {
+        let own = usize::from(self.settings.seat.0);
+        (0..self.file.nodes.len())
+            .filter(|seat| *seat != own)
+            .collect()
+    }
+
     /// The ports of the EndpointSlice, as they were when this pod was made.
     pub fn slice_ports(&self) -> Vec<SlicePort> {
         let kubernetes = self.file.kubernetes.as_ref();
@@ -148,14 +166,14 @@ fn check(
     let preferred_seat = preferred_seat(&file, &mut problems);
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
-    let plan = plan_host(&file, &mut problems);
+    let plan = network::plan(&file, &mut problems);
     if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(
             "calls.recover: needs floating addresses: add network.vip, or leave it out".into(),
         );
     }
     check_strategies(&file, &mut problems);
-    let links = plan::plan(&file, usize::from(seat.0), &mut problems);
+    let links = links::plan(&file, usize::from(seat.0), &mut problems);
     doors::check(&file, &mut problems);
     for folder in &file.asterisk.copied_folders {
         if let Some(problem) = copied_folders::problem(folder) {

@@ -8,31 +8,33 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use pbx_asterisk::addresses::{Addresses, LOOK_AGAIN};
 use pbx_core::{
     ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
     Node, Notice, Seat, Start, View,
 };
-use pbx_doors::channel::ChannelKey;
+use pbx_driver::{Driver, GuardNote, Order, found};
 use pbx_guard::protocol::Event;
+use pbx_peer::heartbeat::network::Arrival;
+use pbx_peer::heartbeat::seal::MAX_DATAGRAM_BYTES;
+use pbx_peer::heartbeat::{ClusterKey, Network, Payload};
+use pbx_peer::stream::ChannelKey;
+use pbx_recorder::entry::Mark;
+use pbx_recorder::{Recorder, Shot};
+use pbx_support::clock::boot_timer::BootTimer;
+use pbx_support::clock::{alarm, now, unix_time};
+use pbx_support::role::Office;
+use pbx_vip::defence::Doubt;
+use pbx_vip::fence::FenceEvent;
+use pbx_vip::gate::FenceGate;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::asterisk::addresses::{Addresses, LOOK_AGAIN};
-use crate::clock::alarm;
-use crate::clock::boot_timer::BootTimer;
-use crate::clock::{now, unix_time};
 use crate::config::{self, Checked};
-use crate::guard::{Driver, GuardLink, GuardNote, LinkEvent, Order, first_state, found};
-use crate::host::defence::Doubt;
-use crate::host::fence::FenceEvent;
-use crate::host::gate::FenceGate;
-use crate::memory::record::RecordStore;
+use crate::daemon::guard_link::{GuardLink, LinkEvent, first_state};
 use crate::metrics::Metrics;
-use crate::peer::network::Arrival;
-use crate::peer::seal::MAX_DATAGRAM_BYTES;
-use crate::peer::{ClusterKey, Network, Payload};
-use crate::recorder::entry::Mark;
-use crate::recorder::{Recorder, Shot};
+use crate::state_store::record::RecordStore;
 
+mod guard_link;
 mod view;
 
 use self::view::core_view;
@@ -117,6 +119,8 @@ pub struct Channels {
     pub outbox: mpsc::Sender<FromCore>,
     /// The core's state, for the doors.
     pub view: watch::Sender<CoreView>,
+    /// The role alone, for replication and call tracking.
+    pub role: watch::Sender<Office>,
     /// Copies of the flight recorder, to be written.
     pub shots: mpsc::Sender<Shot>,
     /// The keys of the streams between the nodes, the newest first.
@@ -175,7 +179,8 @@ impl Daemon {
             &checked.links,
             &checked.keys,
             &settings,
-            metrics.clone(),
+            metrics.heartbeat.clone(),
+            metrics.ledger_digest.clone(),
             started_us,
             channels.keys.clone(),
         )?;
@@ -466,5 +471,8 @@ impl Daemon {
             *known = view;
             is_new
         });
+        let role = Office::from(&view);
+        let replace = |known: &mut Office| std::mem::replace(known, role) != role;
+        self.channels.role.send_if_modified(replace);
     }
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Role, Seat, Seats, View};
-
-use crate::peer::LinkViews;
-use crate::peer::network::{Addresses, KeyView};
+use pbx_peer::heartbeat::LinkViews;
+use pbx_peer::heartbeat::network::{Addresses, KeyView};
+use pbx_support::role::Office;
 
 /// The core's state: published when it changes, not with every beat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,17 @@ pub struct CoreView {
     pub addresses: Addresses,
     /// The heartbeat keys.
     pub keys: KeyView,
+}
+
+impl From<&CoreView> for Office {
+    fn from(view: &CoreView) -> Self {
+        let is_active = view.role == Role::Active;
+        Self {
+            is_active,
+            is_served: is_active || view.active.is_some(),
+            epoch: view.epoch,
+        }
+    }
 }
 
 /// The view of a core that has not started.

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use pbx_core::Seat;
+use pbx_support::metrics::Reason;
 use pbx_testkit::samples::{assert_has_lines, metric_series};
 
-use super::{Metrics, Reason};
+use super::Metrics;
 
 #[test]
 fn series() {
     let metrics = Metrics::new(&[None, Some("office-1")], &[None]);
     // A family without a series is not printed.
     let families = [
-        &metrics.dropped,
+        &metrics.heartbeat.dropped,
         &metrics.api_calls,
-        &metrics.fence,
+        &metrics.fence.events,
         &metrics.actions,
         &metrics.doors_dropped,
         &metrics.channel_refused,
@@ -28,8 +29,8 @@ fn series() {
         family.get_or_create(&reason).inc();
     }
     metrics.moves.get_or_create(&reason).inc();
-    metrics.note_sensor("Disk", false, false, Some(1.0));
-    metrics.link(Seat(1), 0).unwrap();
+    metrics.health.note_sensor("Disk", false, false, Some(1.0));
+    metrics.heartbeat.link(Seat(1), 0).unwrap();
     metrics.ami_hub.set(Arc::default());
     assert_has_lines(
         include_str!("samples/0.1.0/series.txt"),

@@ -13,13 +13,13 @@ pub(super) struct Topic {
 
 #[rustfmt::skip]
 static TOPICS: [Topic; 12] = [
-    topic("calls", &["pbx-calls", "pbx-sidecar"]),
-    topic("configuration", &["pbx-sidecar"]),
-    topic("data", &["pbx-sidecar"]),
-    topic("failover", &["pbx-core", "pbx-driver", "pbx-guard", "pbx-model", "pbx-sidecar"]),
-    topic("health", &["pbx-sidecar"]),
+    topic("calls", &["pbx-call-state", "pbx-calls"]),
+    topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
+    topic("data", &["pbx-replication"]),
+    topic("failover", &["pbx-core", "pbx-driver", "pbx-guard", "pbx-model", "pbx-peer", "pbx-recorder", "pbx-sidecar", "pbx-vip"]),
+    topic("health", &["pbx-health", "pbx-sidecar"]),
     topic("install", &["pbx-crds", "pbx-operator"]),
-    topic("interfaces", &["pbx-ami", "pbx-doors", "pbx-service", "pbx-sidecar"]),
+    topic("interfaces", &["pbx-ami", "pbx-api", "pbx-compat", "pbx-sidecar", "pbx-support"]),
     topic("manual", &[]),
     topic("status", &["pbx-crds", "pbx-operator"]),
     topic("switchover", &["pbx-sidecar"]),

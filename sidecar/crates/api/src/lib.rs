@@ -1,0 +1,16 @@
+//! What all interfaces for clients share: the cluster's state as one [`View`], one queue of [`Request`]s with their [`Job`]s, the [`token`] and
+//! [`tls`]. No interface can slow the core, the controller or another interface (I5). Not here: any protocol.
+
+mod context;
+mod dropped;
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
+pub mod job;
+pub mod tls;
+pub mod token;
+pub mod view;
+
+pub use context::{Doorway, JOBS_KEPT};
+pub use dropped::OnDropped;
+pub use job::{Action, Job, JobState, Refusal, Request, Step, Strategy};
+pub use view::{NodeView, View};

@@ -1,0 +1,186 @@
+//! A minimal client of ARI, Asterisk's REST interface, that gives a phone's registration to a running Asterisk. A contact written with `DBPut`
+//! instead can be called, but has no device state.
+
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes, to_bytes};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::{Method, Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::config::{AMI_USER, AriPlace};
+
+/// Ten times what the slowest answer took on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// An answer repeats what was sent.
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+
+/// Why an ARI request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AriError {
+    /// Nobody listens there.
+    #[error("failed to connect to Asterisk's HTTP server at {address}")]
+    Connect {
+        /// Asterisk's HTTP server.
+        address: SocketAddr,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// The connection broke.
+    #[error("failed to ask Asterisk's HTTP server")]
+    Ask(#[from] hyper::Error),
+    /// The response cannot be read.
+    #[error("failed to read the answer of Asterisk's HTTP server")]
+    Read(#[from] axum::Error),
+    /// No answer in time.
+    #[error("Asterisk's HTTP server did not answer within {PATIENCE:?}")]
+    TimedOut,
+    /// ARI is not loaded, or refuses our user.
+    #[error(
+        "Asterisk has no ARI here ({0}): load res_ari.so and res_ari_asterisk.so, and what they need"
+    )]
+    Missing(StatusCode),
+    /// It does not take this registration.
+    #[error("Asterisk refused the registration: {0}")]
+    Refused(String),
+}
+
+/// An ARI client with a single connection, opened on demand.
+pub struct Ari {
+    address: SocketAddr,
+    /// The URL path that all contacts share.
+    path: String,
+    key: String,
+    connection: Option<SendRequest<Body>>,
+}
+
+impl Ari {
+    /// `secret` is the password of the sidecar's ARI user.
+    pub fn new(place: &AriPlace, secret: &str) -> Self {
+        Self {
+            address: SocketAddr::from(([127, 0, 0, 1], place.port)),
+            path: format!(
+                "{}/ari/asterisk/config/dynamic/res_pjsip/contact/",
+                place.prefix
+            ),
+            key: format!("?api_key={AMI_USER}:{secret}"),
+            connection: None,
+        }
+    }
+
+    /// Creates or updates the contact.
+    pub async fn put_contact(
+        &mut self,
+        id: &str,
+        attributes: &[(String, String)],
+    ) -> Result<(), AriError> {
+        let fields: Vec<_> = attributes
+            .iter()
+            .map(|(name, value)| serde_json::json!({"attribute": name, "value": value}))
+            .collect();
+        let body = serde_json::json!({ "fields": fields }).to_string();
+        let (status, answer) = self.ask(Method::PUT, id, body).await?;
+        match status {
+            _ if status.is_success() => Ok(()),
+            StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
+            _ => Err(AriError::Refused(shown(&answer))),
+        }
+    }
+
+    /// Succeeds if the contact does not exist.
+    pub async fn remove_contact(&mut self, id: &str) -> Result<(), AriError> {
+        let (status, answer) = self.ask(Method::DELETE, id, String::new()).await?;
+        match status {
+            _ if status.is_success() || status == StatusCode::NOT_FOUND => Ok(()),
+            StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
+            _ => Err(AriError::Refused(shown(&answer))),
+        }
+    }
+
+    async fn ask(
+        &mut self,
+        method: Method,
+        id: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), AriError> {
+        let uri = format!("{}{}{}", self.path, encoded(id), self.key);
+        let request = Request::builder()
+            .method(method)
+            .uri(uri)
+            .header(HOST, self.address.to_string())
+            .header(CONTENT_TYPE, "application/json")
+            .body(Body::from(body))
+            .expect("the request is made of encoded text");
+        let connection = self.connection.take();
+        let asked = timeout(PATIENCE, exchange(self.address, connection, request)).await;
+        let (status, answer, connection) = asked.map_err(|_elapsed| AriError::TimedOut)??;
+        self.connection = Some(connection);
+        Ok((status, answer))
+    }
+}
+
+/// Reuses the connection if it is still open, and reconnects otherwise: Asterisk closes idle connections.
+async fn exchange(
+    address: SocketAddr,
+    connection: Option<SendRequest<Body>>,
+    request: Request<Body>,
+) -> Result<(StatusCode, Bytes, SendRequest<Body>), AriError> {
+    let mut ready = None;
+    if let Some(mut sender) = connection
+        && sender.ready().await.is_ok()
+    {
+        ready = Some(sender);
+    }
+    let mut sender = match ready {
+        Some(sender) => sender,
+        None => connect(address).await?,
+    };
+    let response = sender.send_request(request).await?;
+    let status = response.status();
+    let answer = to_bytes(Body::new(response.into_body()), MAX_ANSWER_BYTES).await?;
+    Ok((status, answer, sender))
+}
+
+async fn connect(address: SocketAddr) -> Result<SendRequest<Body>, AriError> {
+    let broken = |source| AriError::Connect { address, source };
+    let socket = TcpStream::connect(address).await.map_err(broken)?;
+    socket.set_nodelay(true).map_err(broken)?;
+    let (sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// Every byte but letters, digits and `-._~` as `%XX`.
+fn encoded(id: &str) -> String {
+    let mut text = String::with_capacity(id.len() + 8);
+    for byte in super::raw_text::encode(id).iter() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                text.push(char::from(*byte));
+            }
+            _ => {
+                let _ = write!(text, "%{byte:02X}");
+            }
+        }
+    }
+    text
+}
+
+fn shown(answer: &[u8]) -> String {
+    String::from_utf8_lossy(answer).chars().take(200).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_one_segment_of_the_path() {
+        assert_eq!(encoded("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
+    }
+}

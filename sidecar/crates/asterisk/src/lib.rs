@@ -1,0 +1,265 @@
+//! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
+//! its lists ([`answers`]) and text ([`raw_text`]), counting and draining calls ([`calls`]), trunk registrations around a planned move
+//! ([`registrations`]), applying changed files ([`files`], [`reload`], [`trial`]), whether it can serve phones ([`addresses`], [`proof`],
+//! [`attendance`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
+
+pub mod addresses;
+pub mod ami_client;
+pub mod answers;
+pub mod ari;
+pub mod attendance;
+pub mod calls;
+pub mod config;
+pub mod faults;
+pub mod files;
+pub mod proof;
+pub mod raw_text;
+mod registrations;
+pub mod reload;
+pub mod supervisor;
+pub mod trial;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ami_client::{Ami, AmiError, Message, Wanted};
+use ari::Ari;
+use config::{ChangedFiles, Inputs, Snapshot, Trunks};
+use pbx_crds::cluster::TrunkPolicy;
+use pbx_crds::error_chain::chain;
+use pbx_crds::sidecar_config::AsteriskConfig;
+use proof::Found;
+use reload::ReloadEnd;
+use tokio::sync::mpsc;
+
+/// AMI accepts connections a little after the process starts.
+const CONNECT_RETRY: Duration = Duration::from_millis(10);
+const AMI_DEADLINE: Duration = Duration::from_secs(2);
+/// A start that takes longer than this is reported; it is waited for all the same.
+pub const SLOW_BOOT: Duration = Duration::from_secs(30);
+/// Thousands of objects take seconds to read again.
+const RELOAD_DEADLINE: Duration = Duration::from_secs(30);
+/// Timeout of a reload, including the wait for another reload to end.
+pub const RELOAD_PATIENCE: Duration = Duration::from_mins(1);
+
+/// The settings from which Asterisk's configuration is built.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The section `asterisk` of the sidecar's file.
+    pub asterisk: AsteriskConfig,
+    /// The sidecar proxies WebRTC phones to Asterisk's HTTP server.
+    pub has_webrtc: bool,
+}
+
+/// A built configuration, with what is needed to talk to the Asterisk that reads it.
+#[derive(Clone, Debug)]
+pub struct Configured {
+    /// The files that Asterisk reads.
+    pub snapshot: Snapshot,
+    secret: String,
+}
+
+/// One run of the Asterisk process.
+#[derive(Clone, Debug)]
+pub struct Life {
+    /// Distinguishes this run from others.
+    pub number: u64,
+    /// How to connect to it.
+    pub configured: Arc<Configured>,
+}
+
+/// A fully booted Asterisk.
+#[derive(Clone)]
+pub struct Booted {
+    /// The shared connection, without events.
+    pub ami: Arc<Ami>,
+    /// Asterisk's version; `None` if the query failed.
+    pub version: Option<String>,
+    /// Its transports and running modules; `None` if the query failed.
+    pub found: Option<Found>,
+}
+
+/// Builds the configuration directory. Asterisk reads the standby's copy until it is promoted.
+pub fn configure(settings: &Settings) -> Result<Configured, config::ConfigError> {
+    let asterisk = &settings.asterisk;
+    let inputs = Inputs {
+        defaults_dir: asterisk.defaults_dir.clone(),
+        user_dirs: asterisk.user_dirs.clone(),
+        out_dir: asterisk.config_dir.clone(),
+        trunks: match asterisk.trunks {
+            TrunkPolicy::ActiveOnly => Trunks::ActiveOnly,
+            TrunkPolicy::Untouched => Trunks::Untouched,
+        },
+        quick_registration: true,
+        has_webrtc: settings.has_webrtc,
+    };
+    std::fs::create_dir_all(&inputs.out_dir).ok();
+    let snapshot = config::build_with_sources(&inputs)?;
+    Ok(Configured {
+        snapshot,
+        secret: config::ami_secret(&inputs.out_dir)?,
+    })
+}
+
+/// Writes a configuration received from a peer, on a blocking thread.
+pub async fn received(
+    asterisk: &AsteriskConfig,
+    parcel: Vec<u8>,
+) -> Result<Configured, config::ConfigError> {
+    let out_dir = asterisk.config_dir.clone();
+    let written = tokio::task::spawn_blocking(move || {
+        Ok(Configured {
+            snapshot: config::unpack(&parcel, &out_dir)?,
+            secret: config::ami_secret(&out_dir)?,
+        })
+    });
+    written.await.expect("writing a snapshot does not panic")
+}
+
+/// The configuration that Asterisk last ran well with, if that is not `built`.
+pub fn other_proven(asterisk: &AsteriskConfig, built: Option<&Configured>) -> Option<Configured> {
+    let built = built.map(|built| built.snapshot.hash.as_str());
+    Some(Configured {
+        snapshot: config::other_proven(&asterisk.config_dir, built)?,
+        secret: config::ami_secret(&asterisk.config_dir).ok()?,
+    })
+}
+
+impl Configured {
+    /// Whether the link that Asterisk reads through exists. A restarted sidecar leaves an existing link unchanged.
+    pub fn is_linked(&self) -> bool {
+        self.snapshot.config_dir.exists()
+    }
+
+    /// Lets the next start or reload read the active's copy, or the standby's.
+    pub fn link(&self, is_active: bool) {
+        if let Err(error) = config::set_trunks(&self.snapshot, is_active) {
+            tracing::error!(%error, is_active, "the configuration cannot be switched: trunks stay as they are");
+        }
+    }
+
+    /// Waits until the newly started Asterisk is fully booted. Never fails: drop the future when the process is gone.
+    pub async fn boot(self) -> Booted {
+        loop {
+            if let Ok(booted) = self.try_boot().await {
+                return booted;
+            }
+            tokio::time::sleep(CONNECT_RETRY).await;
+        }
+    }
+
+    /// Opens another connection to a fully booted Asterisk, with events turned off. `deadline` is the timeout of each action.
+    pub async fn connect_quietly(&self, deadline: Duration) -> Result<Ami, AmiError> {
+        let ami = self.connect(deadline, None).await?;
+        ami.fully_booted().await?;
+        ami.action("Events", &[("EventMask", "off")]).await?;
+        Ok(ami)
+    }
+
+    /// A connection of a sensor to an Asterisk that is fully booted. Deadlines are the caller's.
+    pub async fn connect_sensor(&self) -> Result<ami_client::QuietAmi, AmiError> {
+        let (address, login) = self.manager();
+        ami_client::QuietAmi::connect(address, login).await
+    }
+
+    fn manager(&self) -> (SocketAddr, (&str, &str)) {
+        let address = SocketAddr::from(([127, 0, 0, 1], config::AMI_PORT));
+        (address, (config::AMI_USER, self.secret.as_str()))
+    }
+
+    /// Opens another connection to a fully booted Asterisk, with a queue of these events. Do not read variables on it: a value with an
+    /// empty line could forge an event.
+    pub async fn subscribe(
+        &self,
+        deadline: Duration,
+        events: &'static [&'static str],
+        capacity: usize,
+    ) -> Result<(Ami, mpsc::Receiver<Message>), AmiError> {
+        let (to, mut queue) = mpsc::channel(capacity);
+        let ami = self.connect(deadline, Some(Wanted { events, to })).await?;
+        ami.fully_booted().await?;
+        ami.filter_events(events).await?;
+        // These have not passed the filter.
+        while queue.try_recv().is_ok() {}
+        Ok((ami, queue))
+    }
+
+    async fn connect(&self, deadline: Duration, wanted: Option<Wanted>) -> Result<Ami, AmiError> {
+        let (address, login) = self.manager();
+        Ami::connect(address, login, deadline, wanted).await
+    }
+
+    /// The ARI client for adding phone registrations, or the reason why they are not copied.
+    pub fn ari(&self) -> Result<Ari, String> {
+        let place = self.snapshot.phones.way.as_ref().map_err(Clone::clone)?;
+        Ok(Ari::new(place, &self.secret))
+    }
+
+    async fn try_boot(&self) -> Result<Booted, AmiError> {
+        let ami = self.connect_quietly(AMI_DEADLINE).await?;
+        let version = ami.version().await.ok();
+        let found = found_by(&ami).await;
+        Ok(Booted {
+            ami: Arc::new(ami),
+            version,
+            found,
+        })
+    }
+
+    /// The active's Asterisk, which is fully booted, registers its trunks.
+    pub async fn register_trunks(self) {
+        let modules = self.snapshot.trunks.modules_to_reload();
+        if modules.is_empty() {
+            return;
+        }
+        let mut given = self.reload(&modules).await;
+        while given.as_ref().is_err_and(AmiError::is_reload_under_way) {
+            tracing::warn!("trunks wait for the end of another reload of Asterisk");
+            given = self.reload(&modules).await;
+        }
+        match given {
+            Ok(()) => tracing::info!(
+                trunks = self.snapshot.trunks.registrations.len(),
+                "trunks given"
+            ),
+            Err(error) => {
+                tracing::error!(reason = error.reason(), %error, "trunks could not be given: reload Asterisk by hand");
+            }
+        }
+    }
+
+    /// Reloads `modules`. Uses its own connection: with thousands of objects a reload takes many seconds, which would
+    /// exceed the shared connection's timeout and block its other users.
+    pub async fn reload(&self, modules: &[&str]) -> Result<(), AmiError> {
+        let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
+        ami.reload_modules(modules).await
+    }
+
+    /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
+    pub async fn reload_all(&self, before: &Self) -> ReloadEnd {
+        let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
+        let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
+        let changed = match changed.await.expect("comparing snapshots does not panic") {
+            Ok(changed) => changed,
+            Err(error) => return ReloadEnd::Refused(chain(&error)),
+        };
+        let reload = async {
+            let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
+            ami.reload_all().await?;
+            ami.load_resting_modules(|module| changed.concern(module))
+                .await
+        };
+        ReloadEnd::of(reload.await)
+    }
+}
+
+/// Queries Asterisk's transports and running modules; `None` if that fails.
+pub async fn found_by(ami: &Ami) -> Option<Found> {
+    let found = Found::read(ami).await;
+    found
+        .inspect_err(|error| {
+            tracing::warn!(error = %chain(error), "Asterisk does not say what it has: it is taken for whole");
+        })
+        .ok()
+}

@@ -1,0 +1,114 @@
+//! Checks that an Asterisk started with changed files has their contexts and endpoints, and still runs the modules that it ran before.
+//!
+//! Asterisk starts with almost any files: it skips an endpoint with a misspelt option, a module that cannot read its file declines to load, and only
+//! the log says so.
+
+use std::collections::BTreeSet;
+
+use super::ami_client::{Ami, AmiError};
+use super::answers::{self, Unread};
+use super::config::Named;
+use super::proof::{Found, listed};
+
+/// A message saying what is wrong with the files, if anything.
+pub async fn fault(
+    ami: &Ami,
+    named: &Named,
+    before: Option<&Found>,
+    now: Option<&Found>,
+) -> Result<Option<String>, Unread> {
+    if let Some(now) = now {
+        let before = before.filter(|_| named.keeps_modules);
+        let lost = before
+            .map(|before| before.modules_missing_in(now))
+            .filter(|lost| !lost.is_empty());
+        let lost = lost.unwrap_or_else(|| now.declined_of(&named.modules));
+        if !lost.is_empty() {
+            return Ok(Some(format!(
+                "Asterisk does not run {} with it: its log names the file at fault; if that is meant, write noload = {} into modules.conf",
+                listed(&lost),
+                lost[0]
+            )));
+        }
+    }
+    for context in &named.contexts {
+        let query = format!("DIALPLAN_EXISTS({context})");
+        // Without func_dialplan the value is empty.
+        if ami
+            .action("Getvar", &[("Variable", &query)])
+            .await?
+            .message
+            .get("Value")
+            == Some("0")
+        {
+            return Ok(Some(format!(
+                "Asterisk lacks the context {context} of extensions.conf: see that modules.conf loads pbx_config.so"
+            )));
+        }
+    }
+    if named.endpoints.is_empty() {
+        return Ok(None);
+    }
+    let there = endpoints(ami).await?;
+    let missing: Vec<String> = named.endpoints.difference(&there).cloned().collect();
+    Ok((!missing.is_empty()).then(|| {
+        format!(
+            "Asterisk refuses the endpoints {} of pjsip.conf: its log names the option at fault",
+            listed(&missing)
+        )
+    }))
+}
+
+async fn endpoints(ami: &Ami) -> Result<BTreeSet<String>, Unread> {
+    match ami.action("PJSIPShowEndpoints", &[]).await {
+        // Asterisk refuses the action if the list is empty or SIP is not loaded. The transport check catches the latter.
+        Err(AmiError::Refused { .. }) => Ok(BTreeSet::new()),
+        answer => Ok(answers::endpoints(&answer?.entries)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::super::ami_client::FakeManager;
+    use super::*;
+
+    async fn fault_of(named: &Named, before: &[&str], now: &[&str]) -> Option<String> {
+        let manager = FakeManager::start(|_| {
+            "Response: Success\r\nEventList: start\r\n\r\nEvent: EndpointList\r\nObjectType: endpoint\r\nObjectName: 100\r\n\r\n\
+             Event: EndpointListComplete\r\nEventList: Complete\r\nListItems: 1\r\n\r\n"
+                .to_owned()
+        });
+        let ami = manager.connect(Duration::from_secs(2)).await;
+        let (before, now) = (Found::with_modules(before), Found::with_modules(now));
+        fault(&ami, named, Some(&before), Some(&now)).await.unwrap()
+    }
+
+    fn named(endpoints: &[&str]) -> Named {
+        Named {
+            endpoints: endpoints.iter().map(|name| (*name).to_owned()).collect(),
+            keeps_modules: true,
+            ..Named::default()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_endpoint_that_asterisk_left_out_is_named() {
+        let fault = fault_of(&named(&["100", "200"]), &[], &[]).await.unwrap();
+        assert!(fault.contains("endpoints 200 of"), "{fault}");
+        assert_eq!(fault_of(&named(&["100"]), &[], &[]).await, None);
+    }
+
+    #[tokio::test]
+    async fn a_module_that_does_not_run_any_more_is_named_unless_its_owner_wants_that() {
+        let (before, now) = (["a.so", "pbx_config.so"], ["a.so"]);
+        let fault = fault_of(&named(&[]), &before, &now).await.unwrap();
+        assert!(fault.contains("does not run pbx_config.so"), "{fault}");
+        let meant = Named {
+            keeps_modules: false,
+            ..named(&[])
+        };
+        assert_eq!(fault_of(&meant, &before, &now).await, None);
+    }
+}

@@ -1,0 +1,186 @@
+//! The active's answered calls in a file beside the record, so that a restarted sidecar knows them even if no peer is left to return them.
+//!
+//! The tracker treats the journal as one more peer. Each line is a part in JSON, as on the stream: first a full list, then the changes. When the
+//! changes outgrow the list, a new file replaces the old one.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use pbx_call_state::book::Part;
+use pbx_call_state::{Leg, Tracker};
+use pbx_core::BootTime;
+
+/// The number is that of the format.
+const NAME: &str = "calls-1.jsonl";
+/// About 3,000 legs.
+const MAX_LIST_BYTES: usize = 3 << 20;
+/// A file is replaced when it is this much longer than twice its list.
+const SLACK_BYTES: usize = 256 << 10;
+/// Room for the longest file, and for votes: a node that cannot write its record cannot serve.
+const WANTED_FREE_BYTES: u64 = 3 * MAX_LIST_BYTES as u64;
+
+/// The journal's need after a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// The next changes.
+    Changes,
+    /// A full list.
+    List,
+    /// Nothing: the file could not be written, and is gone.
+    Nothing,
+}
+
+pub struct Journal {
+    path: PathBuf,
+    /// Where a list is written until it is complete.
+    draft: PathBuf,
+    file: Option<File>,
+    written_bytes: usize,
+    /// `None` while the list is being written.
+    list_bytes: Option<usize>,
+    has_complained: bool,
+}
+
+impl Journal {
+    pub fn new(folder: &Path) -> Self {
+        let path = folder.join(NAME);
+        Self {
+            draft: path.with_extension("new"),
+            path,
+            file: None,
+            written_bytes: 0,
+            list_bytes: None,
+            has_complained: false,
+        }
+    }
+
+    /// The legs in the file, as a peer would return them. A line that a crash cut off is left out.
+    pub fn read(&self, now: BootTime) -> Vec<Part> {
+        let (bytes, mut peer) = (fs::read(&self.path).unwrap_or_default(), Tracker::default());
+        for line in bytes.split(|byte| *byte == b'\n') {
+            if let Ok(part) = serde_json::from_slice(line) {
+                peer.on_part(now, part);
+            }
+        }
+        peer.greeting()
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
+    pub fn write(&mut self, part: Part) -> Wanted {
+        if let Err(error) = self.append(part) {
+            self.remove();
+            if !std::mem::replace(&mut self.has_complained, true) {
+                tracing::warn!(path = %self.path.display(), %error, "calls are not kept on this node for now: after a restart the sidecar needs a peer to know them");
+            }
+            return Wanted::Nothing;
+        }
+        match self.list_bytes {
+            Some(list) if self.written_bytes > 2 * list + SLACK_BYTES => Wanted::List,
+            _ => Wanted::Changes,
+        }
+    }
+
+    /// Removes the files, which may not exist.
+    pub fn remove(&mut self) {
+        self.file = None;
+        for path in [&self.path, &self.draft] {
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    fn append(&mut self, mut part: Part) -> io::Result<()> {
+        if part.begins {
+            (self.file, self.written_bytes, self.list_bytes) = (Some(self.create()?), 0, None);
+        }
+        part.legs.retain(Leg::is_answered);
+        let mut line = serde_json::to_vec(&part).expect("a part is JSON");
+        line.push(b'\n');
+        self.written_bytes += line.len();
+        if self.list_bytes.is_none() && self.written_bytes > MAX_LIST_BYTES {
+            return Err(io::Error::other("there are too many calls"));
+        }
+        let file = self.file.as_mut().ok_or(io::ErrorKind::NotFound)?;
+        file.write_all(&line)?;
+        if self.list_bytes.is_none() && part.is_whole {
+            self.list_bytes = Some(self.written_bytes);
+            fs::rename(&self.draft, &self.path)?;
+        }
+        Ok(())
+    }
+
+    /// Only the owner may read the file: a dialog's tags are enough to end its call.
+    fn create(&self) -> io::Result<File> {
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let file = options.open(&self.draft)?;
+        let room = rustix::fs::fstatvfs(&file)?;
+        if room.f_bavail.saturating_mul(room.f_frsize) < WANTED_FREE_BYTES {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: BootTime = BootTime(1);
+    /// A list of two legs, the end of one, and half a line.
+    const FORMAT_1: &str = r#"{"epoch":7,"begins":true,"legs":[{"callId":"a","local":"<sip:5@h>","localTag":"p","remote":"<sip:a@h>","remoteTag":"q","number":0,"target":"sip:a@h","isUdp":true,"hop":"192.0.2.21:5060","own":"192.0.2.50:5060"},{"callId":"b","local":"<sip:5@h>","localTag":"r","remote":"<sip:b@h>","remoteTag":"s","number":3,"target":"sip:b@h","isUdp":true,"hop":"192.0.2.22:5060","own":"192.0.2.50:5060"}],"ended":[],"isWhole":true}
+{"epoch":9,"begins":false,"legs":[],"ended":["a p"],"isWhole":true}
+{"epoch":9,"begins":false,"legs":[],"ended":["b "#;
+
+    fn part(begins: bool, is_whole: bool, call_id: &str) -> Part {
+        let place = "192.0.2.1:5060".parse().unwrap();
+        Part {
+            begins,
+            is_whole,
+            legs: vec![Leg::new(call_id, place, place)],
+            ..Part::default()
+        }
+    }
+
+    fn call_ids(journal: &Journal) -> Vec<String> {
+        let legs = journal.read(NOW).into_iter().flat_map(|part| part.legs);
+        legs.map(|leg| leg.call_id.into()).collect()
+    }
+
+    #[test]
+    fn format_1_is_read_up_to_a_line_that_was_cut_off() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("calls-1.jsonl"), FORMAT_1).unwrap();
+        let journal = Journal::new(folder.path());
+        assert_eq!(call_ids(&journal), ["b"]);
+        assert_eq!(journal.read(NOW)[0].epoch, 9);
+    }
+
+    #[test]
+    fn a_grown_file_stays_until_its_successor_has_the_whole_list() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut journal = Journal::new(folder.path());
+        journal.write(part(true, true, "a"));
+        let mut wanted = (0..10_000).map(|_| journal.write(part(false, true, "a")));
+        assert!(wanted.any(|wanted| wanted == Wanted::List));
+        journal.write(part(true, false, "b"));
+        assert_eq!(call_ids(&journal), ["a"]);
+        assert_eq!(journal.write(part(false, true, "c")), Wanted::Changes);
+        assert_eq!(call_ids(&journal), ["b", "c"]);
+        assert!(fs::metadata(&journal.path).unwrap().len() < 1000);
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_leaves_no_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut journal = Journal::new(folder.path());
+        journal.write(part(true, true, "a"));
+        let long = part(true, true, &"x".repeat(MAX_LIST_BYTES));
+        assert_eq!(journal.write(long), Wanted::Nothing);
+        assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
+    }
+}

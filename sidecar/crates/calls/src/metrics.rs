@@ -1,0 +1,75 @@
+//! The metrics of calls and subscriptions.
+
+use pbx_support::metrics::{Reason, registered};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// Of calls, and of what phones have subscribed to.
+#[derive(Clone, Debug)]
+pub struct CallMetrics {
+    /// Legs of answered calls that this node knows.
+    pub legs: Gauge,
+    /// Legs over UDP that are not answered yet.
+    pub ringing: Gauge,
+    /// The phones' subscriptions that this node knows.
+    pub subscriptions: Gauge,
+    /// Answered calls that this node knows.
+    pub calls: Gauge,
+    /// Calls that ended with their Asterisk.
+    pub lost: Counter,
+    /// Calls whose Asterisk died, and that went on through this node's.
+    pub recovered: Counter,
+    /// Legs of such calls, by how they ended.
+    pub ended_legs: Family<Reason, Counter>,
+    /// Lost calls whose recovery would have done harm.
+    pub unrecoverable: Family<Reason, Counter>,
+    /// Messages at the relay, and legs from other nodes, that could not be used.
+    pub refused: Family<Reason, Counter>,
+}
+
+impl CallMetrics {
+    /// Registers the metrics.
+    pub fn new(all: &mut Registry) -> Self {
+        Self {
+            legs: registered(
+                all,
+                "call_legs",
+                "Legs of answered calls that this node knows",
+            ),
+            subscriptions: registered(
+                all,
+                "subscriptions",
+                "Subscriptions of phones to lamps, mailboxes and the like that this node knows",
+            ),
+            ringing: registered(
+                all,
+                "ringing_legs",
+                "Unanswered legs over UDP that this node knows",
+            ),
+            calls: registered(all, "calls", "Answered calls that this node knows"),
+            lost: registered(all, "calls_lost", "Calls that ended with their Asterisk"),
+            recovered: registered(
+                all,
+                "calls_recovered",
+                "Calls whose Asterisk died, and that went on through this node's",
+            ),
+            ended_legs: registered(
+                all,
+                "calls_ended_legs",
+                "Legs of such calls: whether the phone has answered that it knows",
+            ),
+            unrecoverable: registered(
+                all,
+                "calls_unrecoverable",
+                "Lost calls that were ended because they could not be recovered safely",
+            ),
+            refused: registered(
+                all,
+                "calls_refused",
+                "Messages at the relay, legs from other nodes, and events of Asterisk that could not be used",
+            ),
+        }
+    }
+}

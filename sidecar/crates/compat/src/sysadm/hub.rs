@@ -1,0 +1,287 @@
+//! The events of this node, made once for all clients: from the jobs, the view and the storage. Keeps the last of each topic.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use pbx_api::Doorway;
+use pbx_api::job::{Action, Job};
+use pbx_api::view::View;
+use pbx_crds::copies::{CopyLevel, CopyStatus};
+use tokio::sync::broadcast;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
+
+use super::codec::Topic;
+use super::events::{self, Class, Form, Preserved, Priority, Storage};
+use super::storage;
+
+/// Events that a client may lag behind before it is dropped.
+const EVENTS_KEPT: usize = 256;
+/// How often storage is looked at.
+const STORAGE_PERIOD: Duration = Duration::from_secs(30);
+/// A healthy file system answers at once.
+const STORAGE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// An event on its way to the clients.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// Of which topic.
+    pub topic: Topic,
+    /// Its text.
+    pub text: Arc<str>,
+}
+
+/// Where the clients' sessions get events. Cheap to clone.
+#[derive(Clone)]
+pub struct Hub {
+    events: broadcast::Sender<Event>,
+    /// Held for the time of a copy, by this one thread.
+    last: Arc<Mutex<[Option<Arc<str>>; Topic::ALL.len()]>>,
+}
+
+impl Hub {
+    /// Of the sidecar behind `doorway`, with `storage` by name and folder; and the task that makes the events.
+    pub fn follow(
+        doorway: Doorway,
+        storage: Vec<(String, PathBuf)>,
+    ) -> (Self, impl Future<Output = ()>) {
+        let hub = Self {
+            events: broadcast::channel(EVENTS_KEPT).0,
+            last: Arc::default(),
+        };
+        let task = hub.clone().run(doorway, storage);
+        (hub, task)
+    }
+
+    /// All events from now on.
+    pub fn subscribe(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    /// The last event of `topic`.
+    pub fn last(&self, topic: Topic) -> Option<Arc<str>> {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last[topic as usize].clone()
+    }
+
+    async fn run(self, doorway: Doorway, storage: Vec<(String, PathBuf)>) {
+        let mut jobs = doorway.jobs.subscribe();
+        let mut view = doorway.view.clone();
+        let mut snapshots = Snapshots::default();
+        let mut replication = Replication::default();
+        let mut system = System::default();
+        let mut look = tokio::time::interval(STORAGE_PERIOD);
+        view.mark_changed();
+        loop {
+            tokio::select! {
+                job = jobs.recv() => match job {
+                    Ok(job) => self.on_job(&job),
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => return,
+                },
+                changed = view.changed() => {
+                    if changed.is_err() { return }
+                    let view = view.borrow_and_update();
+                    let news = [snapshots.on_view(&view), replication.on_view(&view)].concat();
+                    for preserved in &news {
+                        self.tell(Topic::LifePreserver, events::life_preserver(preserved));
+                    }
+                }
+                _ = look.tick() => self.look(&mut system, storage.clone()).await,
+            }
+        }
+    }
+
+    /// A job that concerns the whole cluster is also sent as an event of a class.
+    fn on_job(&self, job: &Job) {
+        if concerns_cluster(&job.action) {
+            self.send(
+                Topic::Dispatcher,
+                events::dispatcher(job, Form::Class).into(),
+            );
+        }
+        self.tell(Topic::Dispatcher, events::dispatcher(job, Form::Plain));
+    }
+
+    /// A file system that does not answer holds up one thread of its own, and this loop no longer than the deadline.
+    async fn look(&self, system: &mut System, folders: Vec<(String, PathBuf)>) {
+        let look = move || (storage::hostname(), storage::look(&folders));
+        let looking = system.looking.get_or_insert_with(|| spawn_blocking(look));
+        let Ok(looked) = timeout(STORAGE_PATIENCE, looking).await else {
+            tracing::warn!("a file system of the node's data does not answer");
+            return;
+        };
+        system.looking = None;
+        let (hostname, storage) = looked.expect("a look at storage never panics");
+        let news = system.on_look(&hostname, &storage);
+        // Later subscribers get the state without the flag for a changed host name.
+        let lasting = events::system_state(&hostname, false, &storage);
+        self.keep(Topic::SystemState, lasting.into());
+        if let Some(news) = news {
+            self.send(Topic::SystemState, news.into());
+        }
+    }
+
+    fn tell(&self, topic: Topic, text: String) {
+        let text: Arc<str> = text.into();
+        self.keep(topic, text.clone());
+        self.send(topic, text);
+    }
+
+    fn keep(&self, topic: Topic, text: Arc<str>) {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last[topic as usize] = Some(text);
+    }
+
+    /// There may be no subscriber.
+    fn send(&self, topic: Topic, text: Arc<str>) {
+        let _ = self.events.send(Event { topic, text });
+    }
+}
+
+fn concerns_cluster(action: &Action) -> bool {
+    match action {
+        Action::Promote
+        | Action::Demote
+        | Action::Switchover { .. }
+        | Action::CancelSwitchover
+        | Action::Drill
+        | Action::Fence
+        | Action::Unfence
+        | Action::Pause
+        | Action::Resume => true,
+        Action::StartAsterisk
+        | Action::StopAsterisk
+        | Action::RestartAsterisk
+        | Action::ReloadAsterisk => false,
+    }
+}
+
+/// Which configuration each node runs with, as last told.
+#[derive(Default)]
+struct Snapshots {
+    known: Vec<(Option<String>, bool)>,
+}
+
+impl Snapshots {
+    fn on_view(&mut self, view: &View) -> Vec<Preserved> {
+        self.known.resize(view.nodes.len(), (None, false));
+        let mut news = Vec::new();
+        for (known, node) in self.known.iter_mut().zip(&view.nodes) {
+            let Some(report) = &node.report else { continue };
+            let problem = report.problem.as_ref();
+            let refused = problem.filter(|problem| problem.reason == "ConfigInvalid");
+            if let (Some(problem), false) = (refused, known.1) {
+                news.push(Preserved {
+                    message: format!("FAILED: {}: {}", node.name, problem.message),
+                    priority: Priority::Critical,
+                    class: Class::Snapshot,
+                });
+            }
+            if let Some(hash) = report.config_hash.as_ref()
+                && known.0.as_ref() != Some(hash)
+            {
+                news.push(Preserved {
+                    message: format!("{} runs with configuration snapshot {hash}", node.name),
+                    priority: Priority::Info,
+                    class: Class::Snapshot,
+                });
+            }
+            *known = (report.config_hash.clone(), refused.is_some());
+        }
+        news
+    }
+}
+
+/// The copies of each node, as last told.
+#[derive(Default)]
+struct Replication {
+    known: Vec<Vec<CopyStatus>>,
+}
+
+impl Replication {
+    fn on_view(&mut self, view: &View) -> Vec<Preserved> {
+        self.known.resize(view.nodes.len(), Vec::new());
+        let mut news = Vec::new();
+        for (known, node) in self.known.iter_mut().zip(&view.nodes) {
+            let Some(report) = &node.report else { continue };
+            let changed = report.copies.iter().filter(|copy| !known.contains(copy));
+            news.extend(changed.filter_map(|copy| replication_event(&node.name, copy)));
+            known.clone_from(&report.copies);
+        }
+        news
+    }
+}
+
+fn replication_event(node: &str, copy: &CopyStatus) -> Option<Preserved> {
+    let (name, why) = (&copy.name, copy.message.as_deref().unwrap_or_default());
+    let (message, priority) = match copy.level {
+        CopyLevel::CatchingUp => (
+            format!("Starting replication of {name} to {node}"),
+            Priority::Info,
+        ),
+        CopyLevel::Current => (
+            format!("Finished replication of {name} to {node}"),
+            Priority::Info,
+        ),
+        CopyLevel::Behind => (
+            format!("FAILED replication of {name} to {node}: {why}"),
+            Priority::Critical,
+        ),
+        CopyLevel::NotCopied => return None,
+    };
+    Some(Preserved {
+        message,
+        priority,
+        class: Class::Replication,
+    })
+}
+
+/// The host as last told.
+#[derive(Default)]
+struct System {
+    hostname: String,
+    /// The last event reported a changed host name.
+    was_renamed: bool,
+    alarms: Vec<(String, u64, bool)>,
+    /// A storage check that is still running.
+    looking: Option<JoinHandle<(String, Vec<Storage>)>>,
+}
+
+impl System {
+    /// Returns an event if the host name changed (one event sets the flag, the next clears it) or storage use crossed a threshold.
+    fn on_look(&mut self, hostname: &str, storage: &[Storage]) -> Option<String> {
+        let border = |storage: &Storage| match storage.capacity_percent() {
+            95.. => 2,
+            90..95 => 1,
+            _ => 0,
+        };
+        let alarms: Vec<_> = storage
+            .iter()
+            .map(|storage| (storage.name.clone(), border(storage), storage.is_read_only))
+            .collect();
+        let is_first = self.hostname.is_empty();
+        let is_renamed = !is_first && self.hostname != hostname;
+        let is_news = is_first || is_renamed || self.was_renamed || self.alarms != alarms;
+        hostname.clone_into(&mut self.hostname);
+        self.was_renamed = is_renamed;
+        self.alarms = alarms;
+        is_news.then(|| events::system_state(hostname, is_renamed, storage))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_name_is_told_once() {
+        let mut system = System::default();
+        let told = ["a", "a", "b", "b", "b"].map(|name| {
+            let event = system.on_look(name, &[])?;
+            Some(event.contains(r#""hostnamechanged":"true""#))
+        });
+        assert_eq!(told, [Some(false), None, Some(true), Some(false), None]);
+    }
+}

@@ -1,0 +1,16 @@
+//! This node's health: sensor readings add up to a score, the score gives a level, and at level Failure the active looks for a healthier node.
+//!
+//! Reading order: `plan.rs` (which sensors), `score.rs` (readings to a level; pure), `choice.rs` (the reaction; pure), `probe/` (the readings),
+//! `watch.rs` (the sensor tasks). Not here: choosing the successor (the core), and watching Asterisk's process (the guard reports its exit at
+//! once).
+
+mod choice;
+pub mod metrics;
+mod plan;
+mod probe;
+mod score;
+mod watch;
+
+pub use choice::{Chooser, Decision, Situation};
+pub use score::{Assessment, Reading, Scoreboard};
+pub use watch::{Ground, Watch};

@@ -1,0 +1,74 @@
+//! The metrics of the health score and of each sensor.
+
+use pbx_support::metrics::{Seconds, registered};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// The label of a sensor's metrics.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct SensorLabel {
+    /// Its name.
+    pub sensor: String,
+}
+
+/// Health, and what it comes from.
+#[derive(Clone)]
+pub struct HealthMetrics {
+    /// The sum of the sensors' points.
+    pub score: Gauge,
+    /// 0 Good, 1 Warning, 2 Critical, 3 Failure.
+    pub level: Gauge,
+    /// 1 while a sensor fails.
+    pub sensor_failing: Family<SensorLabel, Gauge>,
+    /// 1 while a sensor cannot parse the answer that it gets.
+    pub sensor_unreadable: Family<SensorLabel, Gauge>,
+    /// The sensors' numeric readings.
+    pub sensor_values: Family<SensorLabel, Seconds>,
+}
+
+impl HealthMetrics {
+    /// Registers the metrics.
+    pub fn new(all: &mut Registry) -> Self {
+        Self {
+            score: registered(
+                all,
+                "health_score",
+                "Sum of the sensors' points; higher is worse",
+            ),
+            level: registered(
+                all,
+                "health_level",
+                "Level of this node's health: 0 Good, 1 Warning, 2 Critical, 3 Failure",
+            ),
+            sensor_failing: registered(all, "sensor_failing", "1 of a sensor that is not well"),
+            sensor_unreadable: registered(
+                all,
+                "sensor_unreadable",
+                "1 of a sensor that sees nothing: Asterisk answers it in a form that is not known",
+            ),
+            sensor_values: registered(all, "sensor_value", "What a sensor read, in its own unit"),
+        }
+    }
+
+    /// Shows what a sensor read.
+    pub fn note_sensor(
+        &self,
+        name: &str,
+        is_failing: bool,
+        is_unreadable: bool,
+        value: Option<f64>,
+    ) {
+        let label = SensorLabel {
+            sensor: name.to_owned(),
+        };
+        let failing = self.sensor_failing.get_or_create(&label);
+        failing.set(i64::from(is_failing));
+        let unreadable = self.sensor_unreadable.get_or_create(&label);
+        unreadable.set(i64::from(is_unreadable));
+        if let Some(value) = value {
+            self.sensor_values.get_or_create(&label).set(value);
+        }
+    }
+}

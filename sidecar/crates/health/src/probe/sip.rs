@@ -1,0 +1,250 @@
+//! A SIP OPTIONS to this node's own Asterisk, over UDP: any final answer will do. It passes through the threads and task
+//! processors that phones' requests pass through, so it finds what a Ping does not.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use pbx_asterisk::answers;
+use pbx_asterisk::answers::{UnknownForm, Unread};
+use pbx_asterisk::config::SELF_ENDPOINT;
+use pbx_support::clock::{alarm, now};
+
+use super::super::score::{Reading, Verdict};
+use super::super::watch::Ground;
+use super::manager::Line;
+
+/// A socket to this machine's own SIP.
+pub(super) type SipSocket = tokio::net::UdpSocket;
+
+/// The retransmission interval: even loopback loses a datagram when a buffer is full.
+const REPEAT: Duration = Duration::from_millis(250);
+/// How long overload is tolerated. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
+/// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a move would end its calls. Beyond this time it counts as
+/// unresponsive, whatever the reason.
+const OVERLOAD: Duration = Duration::from_secs(5);
+/// Overload is also tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
+/// processors, and a further move would bring the same load to the next node.
+const TAKEOVER: Duration = Duration::from_secs(30);
+const ANSWER_BYTES: usize = 4096;
+
+/// Probes once; the caller applies the timeout.
+pub(super) async fn read(line: &mut Line, ground: &Ground, limit: Duration) -> Reading {
+    let run = ground
+        .asterisk
+        .as_ref()
+        .filter(|_| ground.is_active)
+        .map(|life| life.number);
+    if line.serving.map(|(number, _)| number) != run {
+        line.serving = run.map(|number| (number, now()));
+    }
+    let target = match line.sip_address(ground).await {
+        Ok(Some(target)) => target,
+        Ok(None) => return Reading::new(Verdict::Skipped, "there is no UDP transport"),
+        Err(unknown @ Unread::Form(_)) => {
+            return Reading::new(Verdict::Unreadable, unknown.to_string());
+        }
+        // AMI's own sensors judge AMI.
+        Err(error) => return Reading::new(Verdict::Skipped, error.to_string()),
+    };
+    if ground.floating.contains(&target.ip()) && !ground.is_active {
+        return Reading::new(Verdict::Skipped, "SIP is bound to an address of the active");
+    }
+    match ask_through(line, ground, target, limit).await {
+        Ok(Answer::Status(status)) => Reading {
+            verdict: Verdict::Good,
+            text: format!("answered with {status}"),
+            value: Some(f64::from(status)),
+        },
+        Ok(Answer::Overloaded(subsystems)) => {
+            let text = format!("Asterisk puts new requests off: {subsystems} has too much to do");
+            Reading::new(Verdict::Warning, text)
+        }
+        // Nothing listens on the port: Asterisk is running, but SIP is not.
+        Err(error) => Reading::new(Verdict::Critical, format!("{target}: {error}")),
+    }
+}
+
+enum Answer {
+    Status(u16),
+    /// The overloaded subsystems that keep Asterisk from answering.
+    Overloaded(String),
+}
+
+/// Probes through the socket of the last answer. The socket is taken out of `line` meanwhile, so after a timeout the next probe opens a new one.
+async fn ask_through(
+    line: &mut Line,
+    ground: &Ground,
+    target: SocketAddr,
+    limit: Duration,
+) -> std::io::Result<Answer> {
+    let kept = line.sip_socket.take().filter(|(of, _)| *of == target);
+    let socket = match kept {
+        Some((_, socket)) => socket,
+        None => connect(target)?,
+    };
+    let status = {
+        let asking = ask(target, &socket, limit);
+        tokio::pin!(asking);
+        if let Some(status) = alarm::timeout(limit / 2, &mut asking).await {
+            status?
+        } else {
+            tokio::select! {
+                status = &mut asking => status?,
+                subsystems = overload(line, ground) => return Ok(Answer::Overloaded(subsystems)),
+            }
+        }
+    };
+    line.sip_socket = Some((target, socket));
+    line.overloaded_since = None;
+    Ok(Answer::Status(status))
+}
+
+/// Returns the overloaded subsystems while the overload is tolerated; otherwise never returns.
+async fn overload(line: &mut Line, ground: &Ground) -> String {
+    let subsystems = line.overloaded(ground).await;
+    if !subsystems.is_empty() {
+        let since = *line.overloaded_since.get_or_insert_with(now);
+        let is_taking_over = line
+            .serving
+            .is_some_and(|(_, began)| now().since(began) < TAKEOVER);
+        if is_taking_over || now().since(since) < OVERLOAD {
+            return subsystems.join(", ");
+        }
+    }
+    std::future::pending().await
+}
+
+fn connect(target: SocketAddr) -> std::io::Result<SipSocket> {
+    let socket = UdpSocket::bind((target.ip(), 0))?;
+    socket.connect(target)?;
+    socket.set_nonblocking(true)?;
+    SipSocket::from_std(socket)
+}
+
+/// Where this machine reaches the first UDP transport of `pjsip show transports`.
+pub(super) fn udp_address<'a>(
+    lines: impl IntoIterator<Item = &'a str>,
+) -> Result<Option<SocketAddr>, UnknownForm> {
+    let all = answers::transports(lines)?;
+    let Some(first) = all.iter().find(|transport| transport.kind == "udp") else {
+        return Ok(None);
+    };
+    let unknown = |_| UnknownForm::new("pjsip show transports", first.bind);
+    let bind: SocketAddr = first.bind.parse().map_err(unknown)?;
+    let ip = match bind.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        other => other,
+    };
+    Ok(Some(SocketAddr::new(ip, bind.port())))
+}
+
+async fn ask(target: SocketAddr, socket: &SipSocket, limit: Duration) -> std::io::Result<u16> {
+    let own = socket.local_addr()?;
+    let id = format!("pbxha-{}-{}", own.port(), pbx_guard::boot_now_ns());
+    let request = options(target, own, &id);
+    let mut buffer = vec![0; ANSWER_BYTES];
+    let repeat = REPEAT.min(limit / 2);
+    let repeats = limit.as_millis() / repeat.as_millis() + 1;
+    for _ in 0..repeats {
+        socket.send(request.as_bytes()).await?;
+        let answered = alarm::timeout(repeat, answer(socket, &id, &mut buffer)).await;
+        if let Some(status) = answered {
+            return status;
+        }
+    }
+    // The caller's timeout is about to expire.
+    std::future::pending().await
+}
+
+async fn answer(socket: &SipSocket, id: &str, buffer: &mut [u8]) -> std::io::Result<u16> {
+    loop {
+        let length = socket.recv(buffer).await?;
+        if let Some(status) = final_status(&buffer[..length], id) {
+            return Ok(status);
+        }
+    }
+}
+
+/// The status of a final answer to the request with this Call-ID.
+fn final_status(datagram: &[u8], id: &str) -> Option<u16> {
+    let text = std::str::from_utf8(datagram).ok()?;
+    let status: u16 = text.strip_prefix("SIP/2.0 ")?.get(..3)?.parse().ok()?;
+    let is_ours = text
+        .lines()
+        .any(|line| line.strip_prefix("Call-ID: ") == Some(id));
+    (is_ours && status >= 200).then_some(status)
+}
+
+/// Builds an OPTIONS from the endpoint in our generated configuration: Asterisk would log every request from an unknown endpoint.
+fn options(target: SocketAddr, own: SocketAddr, id: &str) -> String {
+    format!(
+        "OPTIONS sip:{target} SIP/2.0\r\n\
+         Via: SIP/2.0/UDP {own};rport;branch=z9hG4bK{id}\r\n\
+         Max-Forwards: 1\r\n\
+         From: <sip:{SELF_ENDPOINT}@{own}>;tag={id}\r\n\
+         To: <sip:{target}>\r\n\
+         Call-ID: {id}\r\n\
+         CSeq: 1 OPTIONS\r\n\
+         Contact: <sip:{SELF_ENDPOINT}@{own}>\r\n\
+         Content-Length: 0\r\n\r\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TITLE: &str = "Transport:  <TransportId........>  <Type>  <cos>  <tos>  <BindAddress....................>";
+
+    #[test]
+    fn transports_are_read_as_asterisk_prints_them() {
+        let tcp = "Transport:  tcp                       tcp      0      0  0.0.0.0:5060";
+        let udp = "Transport:  office phones             udp      0      0  0.0.0.0:5061";
+        let six = "Transport:  udp6                      udp      3     96  [fd00::2]:5062";
+        let all = [TITLE, "=====", "", tcp, udp, six, "", "Objects found: 3"];
+        let loopback = SocketAddr::from(([127, 0, 0, 1], 5061));
+        assert_eq!(udp_address(all), Ok(Some(loopback)));
+        assert_eq!(udp_address([six]), Ok("[fd00::2]:5062".parse().ok()));
+        assert_eq!(udp_address([TITLE, tcp]), Ok(None));
+        assert_eq!(udp_address(["No objects found.", ""]), Ok(None));
+    }
+
+    #[test]
+    fn transports_in_another_form_are_not_none() {
+        let message = udp_address([TITLE, "udp at 0.0.0.0, port 5060"]).unwrap_err();
+        assert!(message.to_string().contains("port 5060"), "{message}");
+        assert!(udp_address([]).is_err());
+    }
+
+    #[test]
+    fn only_a_final_answer_to_the_same_request_counts() {
+        let answer = |status| format!("SIP/2.0 {status} X\r\nCall-ID: a\r\n\r\n");
+        assert_eq!(final_status(answer(404).as_bytes(), "a"), Some(404));
+        assert_eq!(final_status(answer(100).as_bytes(), "a"), None);
+        assert_eq!(final_status(answer(200).as_bytes(), "b"), None);
+        assert_eq!(final_status(b"\xff\xfe", "a"), None);
+    }
+
+    #[tokio::test]
+    async fn a_server_that_answers_is_heard() {
+        let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let target = server.local_addr().unwrap();
+        let serve = async {
+            let mut buffer = [0; 2000];
+            // The first datagram is lost.
+            server.recv_from(&mut buffer).await.unwrap();
+            let (length, from) = server.recv_from(&mut buffer).await.unwrap();
+            let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
+            let id = text
+                .lines()
+                .find(|line| line.starts_with("Call-ID"))
+                .unwrap();
+            let answer = format!("SIP/2.0 200 OK\r\n{id}\r\n\r\n");
+            server.send_to(answer.as_bytes(), from).await.unwrap();
+        };
+        let socket = connect(target).unwrap();
+        let (status, ()) = tokio::join!(ask(target, &socket, Duration::from_secs(1)), serve);
+        assert_eq!(status.unwrap(), 200);
+    }
+}

@@ -1,0 +1,160 @@
+//! The metrics of the heartbeats and of each link.
+
+use std::sync::{Arc, OnceLock};
+
+use pbx_core::Seat;
+use pbx_support::metrics::{Reason, Seconds, registered};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// The metrics of the heartbeats. Cheap to clone.
+#[derive(Clone)]
+pub struct HeartbeatMetrics {
+    /// Datagrams sent.
+    pub sent: Counter,
+    /// Authentic datagrams received.
+    pub received: Counter,
+    /// Authentic datagrams that had come over another link before.
+    pub copies: Counter,
+    /// Datagrams dropped, by reason.
+    pub dropped: Family<Reason, Counter>,
+    /// By seat and link; none of the own seat.
+    links: Arc<[Vec<Option<LinkCell>>]>,
+}
+
+impl HeartbeatMetrics {
+    /// Registers the metrics. `peers` are all nodes that may ever come, by seat (none for the own), `links` the names of the links.
+    pub fn new(all: &mut Registry, peers: &[Option<&str>], links: &[Option<&str>]) -> Self {
+        Self {
+            sent: registered(all, "heartbeat_sent", "Heartbeat datagrams sent"),
+            received: registered(all, "heartbeat_received", "Authentic datagrams received"),
+            copies: registered(all, "heartbeat_copies", "Those that came by another link"),
+            dropped: registered(all, "heartbeat_dropped", "Datagrams dropped, by reason"),
+            links: register_links(all, peers, links),
+        }
+    }
+
+    /// The gauges of a link to a peer that is there; made when they are first asked for.
+    pub fn link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
+        self.cell(seat, link).map(LinkCell::gauges)
+    }
+
+    /// The same of one that may never have been there.
+    pub fn known_link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
+        self.cell(seat, link)?.made.get()
+    }
+
+    /// The gauges of all links.
+    pub fn all_links(&self) -> impl Iterator<Item = &LinkGauges> {
+        let cells = self.links.iter().flatten().flatten();
+        cells.filter_map(|cell| cell.made.get())
+    }
+
+    fn cell(&self, seat: Seat, link: usize) -> Option<&LinkCell> {
+        self.links.get(usize::from(seat.0))?.get(link)?.as_ref()
+    }
+}
+
+/// The gauges of all links, by label.
+#[derive(Clone, Default)]
+struct LinkFamilies {
+    up: Family<LinkLabel, Gauge>,
+    round_trip: Family<LinkLabel, Seconds>,
+    jitter: Family<LinkLabel, Seconds>,
+}
+
+/// How a link to `peer` is called in status, metrics and messages.
+pub fn link_name(peer: &str, link: Option<&str>) -> String {
+    link.map_or_else(|| peer.to_owned(), |link| format!("{peer}/{link}"))
+}
+
+/// A link that may be used: the number of nodes can grow, and a node that does not exist has no gauges.
+struct LinkCell {
+    peer: String,
+    link: Option<String>,
+    families: LinkFamilies,
+    made: OnceLock<LinkGauges>,
+}
+
+impl LinkCell {
+    fn gauges(&self) -> &LinkGauges {
+        self.made.get_or_init(|| {
+            let label = LinkLabel {
+                peer: self.peer.clone(),
+                link: self.link.as_deref().unwrap_or("default").to_owned(),
+            };
+            let families = &self.families;
+            LinkGauges {
+                name: link_name(&self.peer, self.link.as_deref()),
+                up: families.up.get_or_create(&label).clone(),
+                round_trip: families.round_trip.get_or_create(&label).clone(),
+                jitter: families.jitter.get_or_create(&label).clone(),
+            }
+        })
+    }
+}
+
+/// How a link is.
+#[derive(Clone)]
+pub struct LinkGauges {
+    /// Its name in the status.
+    pub name: String,
+    /// 1 while it carries heartbeats.
+    pub up: Gauge,
+    /// Smoothed, in seconds.
+    pub round_trip: Seconds,
+    /// Mean distance from it, in seconds.
+    pub jitter: Seconds,
+}
+
+impl LinkGauges {
+    /// A round trip was measured.
+    pub fn is_measured(&self) -> bool {
+        self.round_trip.get() > 0.0
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LinkLabel {
+    peer: String,
+    /// The link's name; `default` of one without.
+    link: String,
+}
+
+fn register_links(
+    registry: &mut Registry,
+    peers: &[Option<&str>],
+    links: &[Option<&str>],
+) -> Arc<[Vec<Option<LinkCell>>]> {
+    let families = LinkFamilies::default();
+    let of_peer = |peer: Option<&str>| {
+        let of_link = |link: Option<&str>| {
+            peer.map(|peer| LinkCell {
+                peer: peer.to_owned(),
+                link: link.map(str::to_owned),
+                families: families.clone(),
+                made: OnceLock::new(),
+            })
+        };
+        links.iter().copied().map(of_link).collect()
+    };
+    registry.register(
+        "link_up",
+        "1 while a link carries heartbeats",
+        families.up.clone(),
+    );
+    registry.register(
+        "link_round_trip_seconds",
+        "Smoothed round-trip time of a link",
+        families.round_trip.clone(),
+    );
+    registry.register(
+        "link_jitter_seconds",
+        "Mean distance of the round-trip times of a link from their mean",
+        families.jitter.clone(),
+    );
+    peers.iter().copied().map(of_peer).collect()
+}

@@ -1,0 +1,5 @@
+//! The two transports between sidecars, both under the cluster's key (I6): [`heartbeat`] datagrams over UDP, and a [`stream`] over TCP for each
+//! service. Not here: what the messages mean.
+
+pub mod heartbeat;
+pub mod stream;

@@ -1,0 +1,381 @@
+//! Builds the SQL reads and writes for `database query`, which runs them on Asterisk's own connection. Pure.
+//!
+//! An idle poll costs a single number. SQLite counts the rows that were ever changed on a connection, and a key that is written
+//! gets a new row above all others (`INSERT OR REPLACE`). So when the count has grown by n, all that is new is among the n highest rows;
+//! and when the highest row has grown by n as well, nothing was deleted. Names and values go as hexadecimal digits: any byte comes
+//! through, and nothing in them can end a line or a command.
+
+use std::fmt::Write as _;
+
+use pbx_asterisk::raw_text;
+
+use super::families::{KEPT, NEVER_READ};
+
+/// Key that holds the epoch in which this database last matched the active's.
+pub const MARK: &str = "/pbx-ha/astdb";
+/// A long value is put together here, and moved to its key when it is whole.
+const PART: &str = "/pbx-ha/part";
+/// Counts the commands of a [`batch`] that were not rolled back.
+const TALLY: &str = "/pbx-ha/tally";
+/// Longer keys are not copied: Asterisk's own limit was the same.
+pub const MAX_KEY_BYTES: usize = 256;
+/// Longer values are not copied: a variable of the dialplan has 4,096 bytes.
+pub const MAX_VALUE_BYTES: usize = 8192;
+/// Rows of one answer.
+const PAGE: i64 = 500;
+/// Row IDs per output line.
+const ROWS_IN_LINE: i64 = 2048;
+/// Limit on the value of one AMI header.
+const MAX_COMMAND_BYTES: usize = 980;
+/// A statement of this length fits into a command beside the tally's.
+const MAX_STATEMENT_BYTES: usize = 800;
+
+/// How far the database has been read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Position {
+    /// A full read has reached this row. Holds the counts from its first page.
+    Page(i64, Option<Counts>),
+    /// An incremental read has reached this row. Holds the counts from its first page.
+    New(i64, Counts),
+    /// Fully read, as of these counts.
+    Whole(Counts),
+}
+
+/// Counters for detecting changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Number of rows changed since Asterisk started.
+    pub changes: i64,
+    /// The highest row.
+    pub top: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    pub number: i64,
+    /// `/family/key`.
+    pub key: String,
+    /// `None` if the value is too long.
+    pub value: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Answer {
+    /// The counters at the time of the query.
+    pub counts: Counts,
+    /// The epoch of the [`MARK`]; 0: there is none.
+    pub mark: u64,
+    /// Rows of a page, or those that are new.
+    pub rows: Vec<Row>,
+    /// The numbers of all rows, if [some were deleted](Position::lacks_rows).
+    pub numbers: Vec<i64>,
+}
+
+impl Position {
+    /// The start of a full read.
+    pub const START: Self = Self::Page(0, None);
+
+    /// The command that reads on from here.
+    pub fn question(self) -> String {
+        let counts = format!(
+            "SELECT total_changes()||' '||ifnull(max(rowid),0)||' '||ifnull((SELECT value FROM astdb WHERE key='{MARK}'),0) AS c FROM astdb"
+        );
+        let row = format!(
+            "SELECT n||' '||hex(key)||' '||CASE WHEN length(hex(value))>{} THEN '-' ELSE hex(value) END AS r FROM",
+            2 * MAX_VALUE_BYTES
+        );
+        match self {
+            Self::Page(after, _) | Self::New(after, _) => {
+                let left_out = NEVER_READ.map(|family| {
+                    // `0` follows `/` in ASCII.
+                    let end = family.trim_end_matches('/');
+                    format!(" AND NOT(key>'{family}' AND key<'{end}0')")
+                });
+                query(&format!(
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE});",
+                    left_out.concat()
+                ))
+            }
+            Self::Whole(Counts { changes, top }) => {
+                let new = format!("(total_changes()-({changes}))");
+                query(&format!(
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE},abs{new}));\
+                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({top}) GROUP BY rowid/{ROWS_IN_LINE};"
+                ))
+            }
+        }
+    }
+
+    /// Whether rows were deleted since: each new one would have raised both counts.
+    pub fn lacks_rows(self, answer: &Answer) -> bool {
+        match self {
+            Self::Page(..) | Self::New(..) => false,
+            Self::Whole(before) => {
+                let now = answer.counts;
+                now.changes - before.changes != now.top - before.top
+            }
+        }
+    }
+
+    /// The position after `answer`. If the changes exceed one answer, new rows are read in pages; if rows were also deleted, all rows are.
+    pub fn after(self, answer: &Answer) -> Self {
+        match self {
+            Self::Page(_, since) => {
+                let since = since.unwrap_or(answer.counts);
+                let last = answer.last_of_page();
+                last.map_or(Self::Whole(since), |last| Self::Page(last, Some(since)))
+            }
+            Self::New(_, since) => {
+                let last = answer.last_of_page();
+                last.map_or(Self::Whole(since), |last| Self::New(last, since))
+            }
+            Self::Whole(before) => {
+                if (0..=PAGE).contains(&(answer.counts.changes - before.changes)) {
+                    Self::Whole(answer.counts)
+                } else if !self.lacks_rows(answer) {
+                    Self::New(before.top, answer.counts)
+                } else {
+                    Self::START
+                }
+            }
+        }
+    }
+}
+
+impl Answer {
+    /// The page's last row ID; `None` on the final page.
+    fn last_of_page(&self) -> Option<i64> {
+        let is_full = i64::try_from(self.rows.len()).is_ok_and(|rows| rows >= PAGE);
+        let last = self.rows.last().filter(|_| is_full)?;
+        Some(last.number)
+    }
+}
+
+/// Parses Asterisk's output; `None` if the query failed.
+pub fn answer(lines: &[String]) -> Option<Answer> {
+    let mut answer = Answer::default();
+    let mut is_counted = false;
+    for line in lines {
+        let Some((column, text)) = line.split_once(':') else {
+            continue;
+        };
+        let mut words = text.split_ascii_whitespace();
+        match column.trim() {
+            "c" => {
+                answer.counts.changes = words.next()?.parse().ok()?;
+                answer.counts.top = words.next()?.parse().ok()?;
+                answer.mark = words.next().and_then(|mark| mark.parse().ok()).unwrap_or(0);
+                is_counted = true;
+            }
+            "r" => answer.rows.push(Row {
+                number: words.next()?.parse().ok()?,
+                key: text_of(words.next()?)?,
+                value: match words.next() {
+                    None => Some(String::new()),
+                    Some("-") => None,
+                    Some(digits) => Some(text_of(digits)?),
+                },
+            }),
+            "l" => {
+                answer
+                    .numbers
+                    .extend(words.filter_map(|number| number.parse::<i64>().ok()));
+            }
+            _ => {}
+        }
+    }
+    (is_counted && is_complete(lines)).then_some(answer)
+}
+
+/// A write to one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Write<'a> {
+    pub key: &'a str,
+    /// `None` deletes the key.
+    pub value: Option<&'a str>,
+    /// The existing value is set aside first.
+    pub keeps: bool,
+}
+
+/// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
+///
+/// Asterisk keeps a transaction open and commits it once a second. On a nearly full disk it rolls the writes back instead, without a word to their
+/// writer (`db_sync_thread` in main/db.c). So each command raises the [`TALLY`], which starts at `first`, and the last command checks the sum.
+/// `first` must exceed the sum of every earlier batch.
+pub fn batch(all: &[Write], first: u64) -> Vec<String> {
+    let mut statements = Vec::new();
+    for write in all {
+        push_statements(write, &mut statements);
+    }
+    let mut commands = Vec::new();
+    let mut command = format!("REPLACE INTO astdb VALUES('{TALLY}','{first}');");
+    let mut sum = first;
+    for statement in statements {
+        if command.len() + statement.len() > MAX_COMMAND_BYTES - QUERY.len() {
+            commands.push(query(&command));
+            command = format!("UPDATE astdb SET value=value+1 WHERE key='{TALLY}';");
+            sum += 1;
+        }
+        command.push_str(&statement);
+    }
+    commands.push(query(&command));
+    // The savepoint opens a transaction if a failure left none.
+    commands.push(format!(
+        "database query \"DELETE FROM astdb WHERE key='{TALLY}' AND value='{sum}';SAVEPOINT s;COMMIT;BEGIN;SELECT 1 AS k WHERE changes()=1\""
+    ));
+    commands
+}
+
+/// Whether a command ran to its end. After an error, such as a corrupt page, Asterisk prints the rows so far and reports success.
+pub fn is_complete(lines: &[String]) -> bool {
+    let is_end = |line: &String| {
+        line.split(':')
+            .next()
+            .is_some_and(|name| name.trim() == "k")
+    };
+    lines.iter().any(is_end)
+}
+
+const QUERY: &str = "database query \"SELECT 1 AS k\"";
+
+/// The last statement prints the line that [`is_complete`] looks for.
+fn query(statements: &str) -> String {
+    format!("database query \"{statements}SELECT 1 AS k\"")
+}
+
+fn push_statements(write: &Write, statements: &mut Vec<String>) {
+    let key = text(write.key);
+    let keep = format!("REPLACE INTO astdb SELECT '{KEPT}'||key,value FROM astdb WHERE key={key}");
+    let Some(value) = write.value else {
+        statements.extend(write.keeps.then(|| format!("{keep};")));
+        return statements.push(format!("DELETE FROM astdb WHERE key={key};"));
+    };
+    let whole = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
+    if !write.keeps && whole.len() <= MAX_STATEMENT_BYTES {
+        return statements.push(whole);
+    }
+    statements.push(format!("REPLACE INTO astdb VALUES('{PART}','');"));
+    for bytes in raw_text::encode(value).chunks(MAX_COMMAND_BYTES / 4) {
+        statements.push(format!(
+            "UPDATE astdb SET value=value||{} WHERE key='{PART}';",
+            digits(bytes)
+        ));
+    }
+    if write.keeps {
+        // A repeated batch may find the new value in place, which must not replace the value that was set aside.
+        statements.push(format!(
+            "{keep} AND value<>(SELECT value FROM astdb WHERE key='{PART}');"
+        ));
+    }
+    statements.push(format!(
+        "UPDATE OR REPLACE astdb SET key={key} WHERE key='{PART}';"
+    ));
+}
+
+fn text(text: &str) -> String {
+    digits(&raw_text::encode(text))
+}
+
+fn digits(bytes: &[u8]) -> String {
+    let mut literal = String::with_capacity(2 * bytes.len() + 18);
+    literal.push_str("CAST(x'");
+    for byte in bytes {
+        let _ = write!(literal, "{byte:02x}");
+    }
+    literal.push_str("' AS TEXT)");
+    literal
+}
+
+fn text_of(digits: &str) -> Option<String> {
+    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
+    Some(raw_text::decode(&bytes?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// As Asterisk prints the columns of a row.
+    fn lines(text: &str) -> Vec<String> {
+        text.lines().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn an_answer_is_read_with_any_bytes_in_it() {
+        let printed = "c    : 12 7 3                                   \n\n\
+                       r    : 6 2F43462F313030 42FC726F0A              \n\n\
+                       r    : 7 2F444E442F31                           \n\n\
+                       r    : 5 2F61 -                                 \n\n\
+                       l    : 5 6 7                                    \n\n";
+        assert_eq!(answer(&lines(printed)), None, "the end is missing");
+        let answer = answer(&lines(&format!("{printed}k    : 1\n"))).unwrap();
+        let counts = Counts {
+            changes: 12,
+            top: 7,
+        };
+        assert_eq!((answer.counts, answer.mark), (counts, 3));
+        assert_eq!(answer.numbers, [5, 6, 7]);
+        let [forward, disturb, long] = &answer.rows[..] else {
+            panic!("{answer:?}");
+        };
+        assert_eq!((forward.number, &*forward.key), (6, "/CF/100"));
+        let value = forward.value.as_deref().unwrap();
+        assert_eq!(*raw_text::encode(value), *b"B\xfcro\n");
+        assert_eq!(disturb.value.as_deref(), Some(""));
+        assert_eq!(long.value, None);
+    }
+
+    #[test]
+    fn an_error_is_no_answer() {
+        assert_eq!(answer(&lines("")), None);
+        assert_eq!(answer(&lines("c    : ?")), None);
+        assert!(!is_complete(&lines("")) && is_complete(&lines("k    : 1   ")));
+    }
+
+    #[test]
+    fn rows_are_gone_when_the_counts_grow_apart() {
+        let at = |changes, top| Counts { changes, top };
+        let answered = |changes, top| Answer {
+            counts: at(changes, top),
+            ..Answer::default()
+        };
+        let before = Position::Whole(at(10, 5));
+        assert!(!before.lacks_rows(&answered(12, 7)));
+        assert!(before.lacks_rows(&answered(12, 6)));
+        assert_eq!(before.after(&answered(12, 6)), Position::Whole(at(12, 6)));
+        let many = answered(2000, 1995);
+        assert_eq!(before.after(&many), Position::New(5, many.counts));
+        assert_eq!(before.after(&answered(2000, 1994)), Position::START);
+        // Another connection than before.
+        assert_eq!(before.after(&answered(1, 5)), Position::START);
+    }
+
+    #[test]
+    fn questions_fit_into_a_line() {
+        let most = Counts {
+            changes: i64::MIN,
+            top: i64::MIN,
+        };
+        for position in [Position::Page(i64::MAX, None), Position::Whole(most)] {
+            let question = position.question();
+            assert!(question.len() <= MAX_COMMAND_BYTES, "{}", question.len());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn writes_fit_into_lines_and_nothing_ends_one(
+            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), keeps: bool
+        ) {
+            let write = Write { key: &key, value: value.as_deref(), keeps };
+            for command in batch(&[write, write], u64::MAX / 2) {
+                prop_assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
+                prop_assert!(command.is_ascii() && !command.contains(['\n', '\r', '\\']));
+                prop_assert_eq!(command.matches('"').count(), 2);
+            }
+        }
+    }
+}

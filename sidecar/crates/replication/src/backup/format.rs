@@ -1,0 +1,224 @@
+//! The layout of an archive. Pure.
+//!
+//! ```text
+//!  manifest.json                             what it is; first
+//!  configuration/pjsip.conf                  the user's files
+//!  astdb/0000.jsonl                          a line for each key
+//!  registrations/0000.jsonl                  a line for each phone
+//!  voicemail/default/100/INBOX/msg0000.txt   as Asterisk keeps them
+//!  spool/monitor/a.wav                       further folders, if they were asked for
+//! ```
+//!
+//! Any order is read, with or without one folder around it all: people pack what they have unpacked.
+
+use std::path::{Component, Path, PathBuf};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+/// The archive format version. Adding a field keeps the version; changing a meaning raises it.
+pub const FORMAT: u32 = 1;
+/// The manifest's file name.
+pub const MANIFEST: &str = "manifest.json";
+/// Folders in an archive.
+pub const CONFIGURATION: &str = "configuration";
+pub const KEYS: &str = "astdb";
+pub const REGISTRATIONS: &str = "registrations";
+pub const VOICEMAIL: &str = "voicemail";
+pub const SPOOL: &str = "spool";
+
+/// An archive's metadata.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Manifest {
+    /// See [`FORMAT`].
+    pub format: u32,
+    /// The version of the sidecar that wrote the archive.
+    pub version: String,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that wrote the archive.
+    pub node: String,
+    /// That node's role: `active` or `standby`.
+    pub role: String,
+    /// When the backup started.
+    pub created_at: Timestamp,
+    /// Item counts at the start of the backup.
+    pub counts: Counts,
+    /// Omitted data, with reasons.
+    pub left_out: Vec<LeftOut>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Counts {
+    /// The user's files for Asterisk.
+    pub configuration_files: usize,
+    /// Keys of Asterisk's database.
+    pub keys: usize,
+    pub registrations: usize,
+    pub messages: usize,
+}
+
+/// Data omitted from an archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftOut {
+    /// The kind of data, in one word.
+    pub what: String,
+    /// Why the data is omitted, and where to get it.
+    pub why: String,
+}
+
+/// The part of a manifest that every format has.
+#[derive(Deserialize)]
+struct Any {
+    format: u32,
+    #[serde(default)]
+    version: String,
+}
+
+/// Why a manifest cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    /// The JSON is not a manifest.
+    #[error("{MANIFEST} is not what a backup of pbx-ha has there")]
+    Unread(#[from] serde_json::Error),
+    /// Another release wrote the archive, in another format.
+    #[error(
+        "the archive has format {0} and this sidecar reads format {FORMAT}: restore it with pbx-ha {1}, which made it, or a later one"
+    )]
+    Format(u32, String),
+}
+
+impl Manifest {
+    /// Parses a manifest and checks its format version.
+    pub fn read(json: &[u8]) -> Result<Self, ManifestError> {
+        let any: Any = serde_json::from_slice(json)?;
+        if any.format != FORMAT {
+            return Err(ManifestError::Format(any.format, any.version));
+        }
+        Ok(serde_json::from_slice(json)?)
+    }
+}
+
+/// A key of Asterisk's database, as a line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyLine {
+    /// `/family/key`.
+    pub key: Box<str>,
+    pub value: Box<str>,
+}
+
+/// A registration of a phone, as a line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RegistrationLine {
+    /// The contact's name in Asterisk.
+    pub contact: Box<str>,
+    pub expires_at: Timestamp,
+    /// The contact's other fields.
+    pub fields: Map<String, Value>,
+}
+
+/// The kind of a file in an archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Part {
+    Manifest,
+    /// One of the user's files.
+    Configuration,
+    /// Lines of keys.
+    Keys,
+    /// Lines of registrations.
+    Registrations,
+    /// A file at this path below the folder of voicemail.
+    Voicemail(PathBuf),
+    /// A file of an extra spool folder, which must be restored manually.
+    Spool,
+    /// A file that is not part of the format.
+    Foreign,
+}
+
+/// Classifies a path; `None` if it escapes the archive.
+pub fn part_of(path: &Path) -> Option<Part> {
+    let mut names = Vec::new();
+    for component in path.components() {
+        match component {
+            Component::Normal(name) => names.push(name),
+            Component::CurDir => {}
+            _ => return None,
+        }
+    }
+    // One enclosing folder is allowed.
+    let rest = |from: usize| names[from..].iter().collect::<PathBuf>();
+    for (at, name) in names.iter().enumerate().take(2) {
+        let is_last = at + 1 == names.len();
+        let part = match name.to_str().unwrap_or_default() {
+            MANIFEST if is_last => Part::Manifest,
+            CONFIGURATION if !is_last => Part::Configuration,
+            KEYS if !is_last => Part::Keys,
+            REGISTRATIONS if !is_last => Part::Registrations,
+            SPOOL if !is_last => Part::Spool,
+            VOICEMAIL if !is_last => Part::Voicemail(rest(at + 1)),
+            _ => continue,
+        };
+        return Some(part);
+    }
+    Some(Part::Foreign)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(path: &str) -> Option<Part> {
+        part_of(Path::new(path))
+    }
+
+    #[test]
+    fn a_path_says_what_a_file_is() {
+        let message = Part::Voicemail("default/100/INBOX/msg0000.txt".into());
+        for (path, expected) in [
+            ("manifest.json", Part::Manifest),
+            ("./manifest.json", Part::Manifest),
+            ("office/manifest.json", Part::Manifest),
+            ("configuration/pjsip.d/a.conf", Part::Configuration),
+            ("astdb/0000.jsonl", Part::Keys),
+            ("office/./registrations/0000.jsonl", Part::Registrations),
+            ("voicemail/default/100/INBOX/msg0000.txt", message.clone()),
+            ("./x/voicemail/default/100/INBOX/msg0000.txt", message),
+            ("spool/monitor/voicemail/a", Part::Spool),
+            ("x/y/manifest.json", Part::Foreign),
+            ("notes.txt", Part::Foreign),
+            ("voicemail", Part::Foreign),
+            ("", Part::Foreign),
+        ] {
+            assert_eq!(part(path), Some(expected), "{path}");
+        }
+    }
+
+    #[test]
+    fn no_path_leads_out() {
+        for path in ["/etc/passwd", "../manifest.json", "voicemail/../../a", ".."] {
+            assert_eq!(part(path), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_manifest_of_another_format_names_the_release_that_made_it() {
+        let error = Manifest::read(br#"{"format":2,"version":"3.1.0","new":[]}"#).unwrap_err();
+        assert!(error.to_string().contains("format 2"), "{error}");
+        assert!(error.to_string().contains("pbx-ha 3.1.0"), "{error}");
+        for text in ["", "[]", "{}", r#"{"format":1}"#] {
+            let error = Manifest::read(text.as_bytes()).unwrap_err();
+            assert!(matches!(error, ManifestError::Unread(_)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_later_release_may_add_fields() {
+        let text = r#"{"format":1,"version":"9.9.9","cluster":"office","node":"office-0","role":"active",
+            "createdAt":"2026-12-01T08:00:00Z","counts":{"keys":3,"faxes":7},"leftOut":[],"more":true}"#;
+        assert_eq!(Manifest::read(text.as_bytes()).unwrap().counts.keys, 3);
+    }
+}

@@ -1,0 +1,68 @@
+//! The last configurations with which this node's Asterisk ran well. They hold passwords, so they stay in memory.
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use pbx_asterisk::config::Snapshot;
+use serde::Serialize;
+use tokio::sync::watch;
+
+const KEPT: usize = 5;
+
+#[derive(Clone, Serialize)]
+pub struct Revision {
+    /// As `status.configHash` showed it.
+    pub hash: String,
+    /// When this node began to run with it.
+    since: Timestamp,
+    /// The user's files as a tar.gz.
+    #[serde(skip)]
+    pub sources: Arc<[u8]>,
+}
+
+/// The revisions, the newest first. Cheap to clone.
+#[derive(Clone)]
+pub struct Revisions(watch::Receiver<Vec<Revision>>);
+
+impl Revisions {
+    /// Starts the task that keeps each configuration that comes into use.
+    pub fn follow(mut in_use: watch::Receiver<Option<Arc<Snapshot>>>) -> Self {
+        let (list, revisions) = watch::channel(Vec::<Revision>::new());
+        in_use.mark_changed();
+        tokio::spawn(async move {
+            while in_use.changed().await.is_ok() {
+                let snapshot = in_use.borrow_and_update().clone();
+                let Some(Snapshot {
+                    hash,
+                    sources: Some(sources),
+                    ..
+                }) = snapshot.as_deref()
+                else {
+                    continue;
+                };
+                list.send_modify(|list| {
+                    list.retain(|revision| revision.hash != *hash);
+                    list.insert(
+                        0,
+                        Revision {
+                            hash: hash.clone(),
+                            since: Timestamp::now(),
+                            sources: Arc::clone(sources),
+                        },
+                    );
+                    list.truncate(KEPT);
+                });
+            }
+        });
+        Self(revisions)
+    }
+
+    /// Newest first.
+    pub fn list(&self) -> Vec<Revision> {
+        self.0.borrow().clone()
+    }
+}
+
+#[cfg(test)]
+#[path = "revisions_sample_tests.rs"]
+mod sample_tests;

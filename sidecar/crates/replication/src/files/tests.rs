@@ -1,0 +1,335 @@
+//! Two nodes' folders, and what is copied from one to the other.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pbx_crds::copies::CopyLevel;
+use pbx_peer::stream::{Channel, ChannelKey, Listeners, Routes, Service};
+use pbx_support::clock::now;
+use prometheus_client::registry::Registry;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::sync::watch as cell;
+
+use super::hear::Hearer;
+use super::listing::{File, Names, State};
+use super::store::{FilesError, Root, Store};
+use super::tell::Teller;
+use super::watch::Watch;
+use crate::disk::{Disk, KEPT, Place};
+use crate::link::Line;
+use crate::metrics::ReplicationMetrics;
+use crate::status::{Kind, Reporter};
+use crate::transfer::{Behind, talk_while_active};
+
+pub fn file(name: &str, bytes: u64) -> File {
+    let state = State {
+        bytes,
+        ..State::default()
+    };
+    let name = name.into();
+    File { name, state }
+}
+
+/// The files of a folder.
+pub fn names(files: &[(&str, u64)]) -> Names {
+    let files = files.iter().map(|(name, bytes)| file(name, *bytes));
+    files.map(|file| (file.name, file.state)).collect()
+}
+
+/// A node's spool, with one folder that is copied.
+struct Node {
+    spool: TempDir,
+    store: Store,
+}
+
+impl Node {
+    fn new(serves: bool) -> Self {
+        let spool = tempfile::tempdir().unwrap();
+        let root = Root {
+            name: "/spool/monitor".into(),
+            path: spool.path().join("monitor"),
+        };
+        let mut store = Store::new(vec![root], Watch::new().ok());
+        store.begin(serves);
+        Self { spool, store }
+    }
+
+    fn path(&self, below: impl AsRef<Path>) -> PathBuf {
+        self.spool.path().join("monitor").join(below)
+    }
+
+    fn write(&self, below: &str, text: &str) {
+        let path = self.path(below);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    /// All files and what is in them, without the sidecar's own.
+    fn files(&self) -> Vec<(String, String)> {
+        files_in(&self.path(""), &["pbx-ha-"])
+    }
+
+    /// The files that were set aside, without the times in their paths.
+    fn kept(&self) -> Vec<(String, String)> {
+        let times = fs::read_dir(self.path(KEPT)).into_iter().flatten();
+        times
+            .flat_map(|time| files_in(&time.unwrap().path(), &[]))
+            .collect()
+    }
+}
+
+fn files_in(root: &Path, without: &[&str]) -> Vec<(String, String)> {
+    let (mut files, mut folders) = (Vec::new(), vec![root.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten() {
+            let path = entry.unwrap().path();
+            let name = path.strip_prefix(root).unwrap().display().to_string();
+            if without.iter().any(|own| name.starts_with(own)) {
+                continue;
+            }
+            if path.is_dir() {
+                folders.push(path);
+            } else {
+                files.push((
+                    name,
+                    String::from_utf8_lossy(&fs::read(path).unwrap()).into(),
+                ));
+            }
+        }
+    }
+    files.sort();
+    files
+}
+
+fn pairs(files: &[(&str, &str)]) -> Vec<(String, String)> {
+    let pair = |(name, text): &(&str, &str)| ((*name).to_owned(), (*text).to_owned());
+    files.iter().map(pair).collect()
+}
+
+/// Simulates a stream to a new peer. Returns the number of files sent.
+fn copy(active: &mut Node, standby: &mut Node) -> Result<usize, FilesError> {
+    active.store.look();
+    let mut position = active
+        .store
+        .catalogue
+        .position(vec!["/spool/monitor".into()]);
+    standby.store.takes(&[], 0, "");
+    let mut sent = 0;
+    while let Some(part) = active.store.catalogue.next(&mut position) {
+        for (index, is_before) in standby.store.take(&part)?.files {
+            let file = &part.files[index];
+            let mut outgoing = active.store.outgoing(&part.folder, file).unwrap();
+            let mut incoming =
+                standby
+                    .store
+                    .incoming(part.folder.clone(), file.clone(), is_before)?;
+            while outgoing.is_more() {
+                let before = incoming.signature();
+                incoming.write(&outgoing.part(&before).unwrap())?;
+            }
+            standby.store.place(incoming, &outgoing.end().unwrap())?;
+            sent += 1;
+        }
+    }
+    Ok(sent)
+}
+
+#[test]
+fn a_standby_has_what_the_active_has_and_nothing_is_sent_twice() {
+    let (mut active, mut standby) = (Node::new(true), Node::new(false));
+    active.write("a.wav", "first");
+    active.write("2026/12/b.wav", "second");
+    active.write("empty", "");
+    let odd = Path::new(std::ffi::OsStr::from_bytes(b"B\xfcro.wav"));
+    fs::write(active.path(odd), "in Latin-1").unwrap();
+    assert_eq!(copy(&mut active, &mut standby).unwrap(), 4);
+    assert_eq!(standby.files(), active.files());
+    let modified = |node: &Node| fs::metadata(node.path(odd)).unwrap().modified().unwrap();
+    assert_eq!(modified(&active), modified(&standby));
+    assert_eq!(standby.store.catalogue.count(), 4);
+    assert_eq!(copy(&mut active, &mut standby).unwrap(), 0);
+    active.write("a.wav", "first, and more");
+    assert_eq!(copy(&mut active, &mut standby).unwrap(), 1);
+    assert_eq!(standby.files(), active.files());
+    assert_eq!(standby.kept(), []);
+}
+
+#[test]
+fn a_deleted_file_and_a_deleted_folder_are_gone() {
+    let (mut active, mut standby) = (Node::new(true), Node::new(false));
+    active.write("a.wav", "first");
+    active.write("2025/b.wav", "second");
+    active.write("c.wav", "third");
+    copy(&mut active, &mut standby).unwrap();
+    // At two looks: by what the kernel tells, and without it.
+    fs::remove_file(active.path("a.wav")).unwrap();
+    assert!(!active.store.look_at_news());
+    fs::remove_dir_all(active.path("2025")).unwrap();
+    assert_eq!(copy(&mut active, &mut standby).unwrap(), 0);
+    assert_eq!(standby.files(), pairs(&[("c.wav", "third")]));
+    assert_eq!(standby.kept(), []);
+    assert!(!standby.path("2025").exists());
+}
+
+#[test]
+fn an_heir_without_a_file_deletes_it_nowhere() {
+    let (mut heir, mut returning) = (Node::new(true), Node::new(true));
+    returning.write("a.wav", "recorded just before the crash");
+    returning.write("greeting.wav", "old");
+    returning.write("same.wav", "same");
+    let running = returning.path("cut.wav");
+    let mut recorder = fs::File::create(&running).unwrap();
+    std::io::Write::write_all(&mut recorder, b"half a").unwrap();
+    returning.store.look();
+    assert_eq!(returning.store.catalogue.count(), 3, "one is being written");
+    returning.store.asterisk_has_died();
+    drop(recorder);
+    returning.store.begin(false);
+    heir.write("greeting.wav", "new");
+    heir.write("same.wav", "same");
+    copy(&mut heir, &mut returning).unwrap();
+    let all = [
+        ("a.wav", "recorded just before the crash"),
+        ("greeting.wav", "new"),
+        ("same.wav", "same"),
+    ];
+    assert_eq!(returning.files(), pairs(&all));
+    let mut kept = returning.kept();
+    kept.sort();
+    let aside = [("cut.wav", "half a"), ("greeting.wav", "old")];
+    assert_eq!(kept, pairs(&aside));
+    let times = fs::read_dir(returning.path(KEPT)).unwrap();
+    let cut_off = times
+        .map(|time| time.unwrap().path())
+        .find(|path| path.to_string_lossy().ends_with("-cut-off"));
+    assert!(cut_off.unwrap().join("cut.wav").exists());
+    // A volume that is missing at the heir.
+    fs::remove_dir_all(heir.path("")).unwrap();
+    copy(&mut heir, &mut returning).unwrap();
+    assert_eq!(returning.files().len(), 3);
+}
+
+#[test]
+fn a_file_is_told_once_its_writer_has_closed_it() {
+    let mut active = Node::new(true);
+    active.store.look();
+    let recorder = fs::File::create(active.path("a.wav")).unwrap();
+    assert!(!active.store.look_at_news());
+    assert_eq!(active.store.catalogue.count(), 0);
+    drop(recorder);
+    assert!(!active.store.look_at_news());
+    assert_eq!(active.store.catalogue.count(), 1);
+}
+
+#[test]
+fn symbolic_links_are_not_followed() {
+    let (mut active, mut standby, elsewhere) =
+        (Node::new(true), Node::new(false), Node::new(false));
+    elsewhere.write("secret", "x");
+    active.write("2026/a.wav", "first");
+    symlink(elsewhere.path(""), active.path("folder")).unwrap();
+    symlink(elsewhere.path("secret"), active.path("file")).unwrap();
+    assert_eq!(copy(&mut active, &mut standby).unwrap(), 1);
+    fs::remove_dir_all(standby.path("2026")).unwrap();
+    symlink(elsewhere.path(""), standby.path("2026")).unwrap();
+    let copied = copy(&mut active, &mut standby);
+    assert!(matches!(copied, Err(FilesError::Disk(_))), "{copied:?}");
+    assert_eq!(elsewhere.files(), pairs(&[("secret", "x")]));
+}
+
+#[test]
+fn a_peer_reaches_no_other_folder() {
+    let mut standby = Node::new(false);
+    for folder in ["/etc", "/spool/monitor/../x", "/spool/monitorx"] {
+        let begun = standby.store.incoming(folder.into(), file("a", 1), false);
+        assert!(matches!(begun, Err(FilesError::Unknown(_))), "{folder}");
+    }
+    for name in ["../a", "/a", "a/b", ""] {
+        let folder = Place::from("/spool/monitor");
+        let begun = standby.store.incoming(folder, file(name, 1), false);
+        assert!(matches!(begun, Err(FilesError::Unsound)), "{name}");
+    }
+    assert_eq!(standby.store.takes(&["/etc".into()], 0, ""), []);
+}
+
+/// An active in seat 0, and the folder of its peer in seat 1, over a real stream.
+#[tokio::test]
+async fn files_changes_and_deletions_go_over_the_stream() {
+    let (active, standby) = (Node::new(true), Node::new(false));
+    let long = "0123456789".repeat(40_000);
+    active.write("a.wav", &long);
+    active.write("b.wav", "second");
+    let disk = |node: Node| (Disk::start("files", node.store).unwrap(), node.spool);
+    let ((to, to_spool), (from, from_spool)) = (disk(standby), disk(active));
+    let mut routes = Routes::default();
+    let metrics = ReplicationMetrics::new(&mut Registry::default()).files;
+    let copies = cell::Sender::default();
+    let hearer = Hearer {
+        progress: Reporter::new(&copies, Kind::Files),
+        disk: to,
+        metrics: metrics.clone(),
+    };
+    tokio::spawn(hearer.run(routes.take(Service::Files)));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (_keys, keys) = cell::channel(vec![ChannelKey::new([7; 32])]);
+    let listeners = Listeners::new(keys.clone(), 1, routes, |_| {});
+    tokio::spawn(async move { listeners.serve(listener).await });
+    let (_addresses, addresses) = cell::channel(vec![vec![], vec![address]]);
+    let (looks, looked) = cell::channel(0);
+    let (_serves, serves) = cell::channel(true);
+    let behind = Behind::default();
+    let teller = Teller {
+        line: Line {
+            channel: Channel::new(keys, 0, addresses),
+            service: Service::Files,
+            seat: 1,
+        },
+        own: 0,
+        looks: looked,
+        disk: from.clone(),
+        behind: behind.clone(),
+        metrics: metrics.clone(),
+        is_old: false,
+    };
+    let to = (1, Service::Files);
+    tokio::spawn(talk_while_active(teller, serves, behind, to));
+    // The epoch is raised while the stream opens, so the catalogue is empty until the next scan.
+    looks.send_replace(1);
+    tokio::task::yield_now().await;
+    looks.send_replace(0);
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let level = copies.borrow().status(now())[Kind::Files as usize].level;
+    assert_eq!(level, CopyLevel::CatchingUp);
+    let files = |spool: &TempDir| files_in(&spool.path().join("monitor"), &["pbx-ha-"]);
+    let alike = async || {
+        from.ask(Store::look).await;
+        looks.send_modify(|looks| *looks += 1);
+        for _ in 0..400 {
+            if files(&to_spool) == files(&from_spool) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+        panic!("{:?}", files(&to_spool).iter().map(|(name, _)| name));
+    };
+    alike().await;
+    assert!(metrics.sent.get() < 100_000, "it is compressed");
+    let path = |name: &str| from_spool.path().join("monitor").join(name);
+    let sent = metrics.sent.get();
+    fs::write(path("a.wav"), format!("{long}and more")).unwrap();
+    fs::remove_file(path("b.wav")).unwrap();
+    alike().await;
+    assert!(
+        metrics.sent.get() - sent < 1000,
+        "only what changed is sent"
+    );
+    assert_eq!(
+        files_in(&to_spool.path().join("monitor").join(KEPT), &[]),
+        []
+    );
+}

@@ -1,0 +1,131 @@
+//! Replicates Asterisk's data from the active to every other node, and backs it up.
+//!
+//! Keyed data (`registrations`, `astdb`) travels over a `link`, files (`voicemail`, `files`) by `transfer`, with their IO in `disk`. [`status`] says
+//! how current a standby is, and [`backup`] writes and restores archives of all four. Not here: calls (`pbx-calls`), Asterisk's configuration.
+
+mod astdb;
+pub mod backup;
+mod disk;
+mod files;
+mod link;
+pub mod metrics;
+mod registrations;
+pub mod status;
+mod task_queue;
+mod transfer;
+mod voicemail;
+
+use std::sync::Arc;
+
+use pbx_asterisk::Life;
+use pbx_asterisk::config::Snapshot;
+use pbx_crds::cluster::StandbyMode;
+use pbx_crds::sidecar_config::AsteriskConfig;
+use pbx_peer::stream::{Channel, Routes, Service};
+use pbx_support::role::Office;
+use tokio::sync::watch;
+
+use crate::backup::{Backups, Revisions};
+use crate::link::Ways;
+use crate::metrics::ReplicationMetrics;
+use crate::status::{Copies, Kind, Reporter};
+use crate::task_queue::JobLine;
+
+/// This node, its peers, and where Asterisk keeps its data.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The cluster's name, for backups.
+    pub cluster: String,
+    /// This node's name, for backups.
+    pub node: String,
+    /// This node's seat.
+    pub seat: usize,
+    /// The seats of the other nodes.
+    pub peer_seats: Vec<usize>,
+    /// This node runs no Asterisk.
+    pub is_vote_only: bool,
+    /// The section `asterisk` of the sidecar's file.
+    pub asterisk: AsteriskConfig,
+}
+
+/// What replication follows, and where it reports.
+pub struct Inputs {
+    /// Fixed while the sidecar runs.
+    pub settings: Settings,
+    /// This node's role.
+    pub role: watch::Receiver<Office>,
+    /// The running Asterisk, once it is fully booted.
+    pub asterisk: watch::Receiver<Option<Life>>,
+    /// The configuration that Asterisk runs with, for backups.
+    pub configuration: watch::Receiver<Option<Arc<Snapshot>>>,
+    /// How current this node's data is.
+    pub status: watch::Sender<Copies>,
+    /// Sizes and lags.
+    pub metrics: ReplicationMetrics,
+}
+
+/// Starts one task for each kind of data, on the current runtime. They run as long as the sidecar.
+pub fn start(inputs: Inputs, channel: &Channel, routes: &mut Routes) -> Backups {
+    let Inputs {
+        settings,
+        role,
+        asterisk,
+        configuration,
+        status,
+        metrics,
+    } = inputs;
+    let mut links = |service| Ways {
+        service,
+        channel: channel.clone(),
+        incoming: routes.take(service),
+        seats: settings.peer_seats.clone(),
+    };
+    let (registrations, registration_jobs) = JobLine::new();
+    let (astdb, astdb_jobs) = JobLine::new();
+    let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
+    tokio::spawn(registrations::run(registrations::Inputs {
+        progress: Reporter::new(&status, Kind::Registrations),
+        role: role.clone(),
+        asterisk: asterisk.clone(),
+        is_hot,
+        ways: links(Service::Phones),
+        jobs: registration_jobs,
+        metrics: metrics.registrations,
+    }));
+    tokio::spawn(astdb::run(astdb::Inputs {
+        progress: Reporter::new(&status, Kind::AstDb),
+        role: role.clone(),
+        asterisk: asterisk.clone(),
+        is_hot,
+        ways: links(Service::AstDb),
+        jobs: astdb_jobs,
+        metrics: metrics.astdb,
+    }));
+    tokio::spawn(voicemail::run(voicemail::Inputs {
+        progress: Reporter::new(&status, Kind::Voicemail),
+        folder: settings.asterisk.voicemail_folder(),
+        seat: settings.seat,
+        role: role.clone(),
+        asterisk: asterisk.clone(),
+        ways: links(Service::Voicemail),
+        metrics: metrics.voicemail,
+    }));
+    tokio::spawn(files::run(files::Inputs {
+        progress: Reporter::new(&status, Kind::Files),
+        roots: files::roots(&settings.asterisk),
+        seat: settings.seat,
+        role: role.clone(),
+        asterisk: asterisk.clone(),
+        ways: links(Service::Files),
+        metrics: metrics.files,
+    }));
+    let revisions = Revisions::follow(configuration);
+    Backups::new(
+        Arc::new(settings),
+        role,
+        asterisk,
+        astdb,
+        registrations,
+        revisions,
+    )
+}

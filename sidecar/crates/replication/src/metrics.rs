@@ -1,0 +1,124 @@
+//! The size and the lag of each kind of replicated data.
+
+use pbx_support::metrics::{Seconds, registered};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+/// The metrics of all replication. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ReplicationMetrics {
+    pub(crate) registrations: KeyValueMetrics,
+    pub(crate) astdb: KeyValueMetrics,
+    pub(crate) voicemail: VoicemailMetrics,
+    pub(crate) files: FilesMetrics,
+}
+
+impl ReplicationMetrics {
+    /// Registers the metrics.
+    pub fn new(all: &mut Registry) -> Self {
+        Self {
+            registrations: KeyValueMetrics {
+                count: registered(
+                    all,
+                    "phones",
+                    "Registrations of phones that this node knows",
+                ),
+                lag: registered(
+                    all,
+                    "phones_lag_seconds",
+                    "For how long a registration has waited for a peer, or for this node's Asterisk",
+                ),
+            },
+            astdb: KeyValueMetrics {
+                count: registered(
+                    all,
+                    "astdb_keys",
+                    "Keys of Asterisk's database that this node knows",
+                ),
+                lag: registered(
+                    all,
+                    "astdb_lag_seconds",
+                    "For how long a key has waited for a peer, or for this node's Asterisk",
+                ),
+            },
+            voicemail: VoicemailMetrics::new(all),
+            files: FilesMetrics::new(all),
+        }
+    }
+}
+
+/// Of registrations, or of AstDB's keys.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyValueMetrics {
+    /// Entries that this node knows.
+    pub count: Gauge,
+    /// How long a change has waited for a peer or for this node's Asterisk.
+    pub lag: Seconds,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct VoicemailMetrics {
+    /// Messages on this node's disk.
+    pub messages: Gauge,
+    /// For how long a listening peer has lacked something.
+    pub lag: Seconds,
+}
+
+impl VoicemailMetrics {
+    fn new(all: &mut Registry) -> Self {
+        Self {
+            messages: registered(
+                all,
+                "voicemail_messages",
+                "Messages of voicemail on this node's disk",
+            ),
+            lag: registered(
+                all,
+                "voicemail_lag_seconds",
+                "For how long a peer has lacked a change of a mailbox",
+            ),
+        }
+    }
+
+    pub fn set_messages(&self, count: usize) {
+        self.messages.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+}
+
+/// Of recordings and other files.
+#[derive(Clone, Debug)]
+pub(crate) struct FilesMetrics {
+    /// Files on this node's disk.
+    pub count: Gauge,
+    /// For how long a peer has lacked something.
+    pub lag: Seconds,
+    /// Bytes of contents that were sent to peers.
+    pub sent: Counter,
+}
+
+impl FilesMetrics {
+    fn new(all: &mut Registry) -> Self {
+        Self {
+            count: registered(
+                all,
+                "files",
+                "Recordings and other copied files on this node's disk",
+            ),
+            lag: registered(
+                all,
+                "files_lag_seconds",
+                "For how long a peer has lacked a change of a copied file",
+            ),
+            sent: registered(
+                all,
+                "files_sent_bytes",
+                "Bytes of copied files that were sent to peers, as they were sent",
+            ),
+        }
+    }
+
+    pub fn set_count(&self, count: usize) {
+        self.count.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+}

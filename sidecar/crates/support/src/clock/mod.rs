@@ -1,0 +1,21 @@
+//! The boot-time clock, the wall clock, and ways to wait: for tasks ([`alarm`], [`sliced_timeout`]), for the core ([`boot_timer`]), and for readable descriptors
+//! ([`input_watch`]).
+
+pub mod alarm;
+pub mod boot_timer;
+pub mod input_watch;
+pub mod sliced_timeout;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use pbx_core::BootTime;
+
+/// Since the machine's boot, sleep included; no one can set it.
+pub fn now() -> BootTime {
+    BootTime(pbx_guard::boot_now_ns())
+}
+
+/// The wall clock, which may have been set back.
+pub fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}

@@ -1,0 +1,358 @@
+//! The rules of the fence, as text for `nft`. Pure.
+//!
+//! Everything to and from a floating address goes through `gate`, in both directions: what a frozen server had queued is
+//! answered after the thaw, so the way out is fenced as well. `gate` lets pass only while the kernel has not timed out the one
+//! element of `lease`. ARP, and the neighbour messages of IPv6, are fenced on the link itself, so that the address can stay
+//! configured on every node: that is another table, with a `lease` of its own. Linux answers ARP for an address on every link that it has,
+//! so a third table keeps all other links silent, also those that come later, whoever is active: the address belongs to its link.
+//!
+//! One kind of packet leaves a shut gate: a TCP reset. It serves no request, and without it a phone would not notice that its connection
+//! ended with the role.
+//!
+//! ```text
+//!   in, out ──► gate: in set lease? pass : drop
+//!
+//!   a datagram of the sidecar to itself ──► inet: renew ──► netdev: renew ──► dropped: both did it
+//! ```
+//!
+//! `lease` is renewed by datagrams that these rules recognise by a secret, as they pass the loopback device, not by changing the rules:
+//! nftables has one lock for the whole network namespace, and a tool that loads a large rule set holds it for seconds. The first table
+//! writes a second secret into each request that it applies; the second table applies only such requests and drops them, which the sender
+//! sees as an error.
+//!
+//! Loading it again replaces the rules and keeps the elements: a sidecar that was restarted does not interrupt its service.
+
+use std::fmt::Write;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use pbx_call_state::relay::RELAY_PORT;
+
+use super::ladder::{FRESH, Ladder};
+use super::renewal::{Request, Secrets};
+use crate::plan::{FloatingAddress, Plan, PortRange};
+
+/// Before connection tracking and everybody else's rules, which are at -300 and later.
+const PRIORITY: i32 = -310;
+/// The link's hooks have no other users that matter; the earliest usual place.
+const LINK_PRIORITY: i32 = -500;
+
+/// Longer than the takeover of a thousand calls. Shorter than the 32 s for which a phone retransmits, so a request that deserves a 481 still gets one.
+const GAP_SECONDS: u32 = 20;
+
+/// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
+const KEY: &str = "meta mark & 0x0";
+
+/// The whole rule set, as a transaction that replaces existing rules and keeps set elements. A sender that knows `secrets` can open the
+/// fence for the ladder's timeouts.
+pub fn rules(plan: &Plan, ladder: Ladder, secrets: Secrets) -> String {
+    let mut text = String::new();
+    write_address_table(&mut text, plan, ladder, secrets);
+    write_link_table(&mut text, plan, ladder, secrets);
+    text
+}
+
+/// Rules that block ARP for each address on all links but its own. A separate transaction, since not every kernel supports ARP tables.
+pub fn other_links(plan: &Plan) -> String {
+    let table = format!("arp {}", plan.table);
+    let mut text = format!("add table {table}\n");
+    let hook = " { type filter hook input priority 0; policy accept; }";
+    add_chain(&mut text, &format!("{table} in"), hook);
+    for address in &plan.addresses {
+        let (ip, interface) = (address.ip, &address.interface);
+        if ip.is_ipv4() {
+            // Only requests: the answers to what the active itself asks with this address may come by any link.
+            let asked = format!("arp operation request arp daddr ip {ip}");
+            let rule = format!("add rule {table} in iifname != \"{interface}\" {asked} drop");
+            line(&mut text, &rule);
+        }
+    }
+    text
+}
+
+/// Takes the tables of a family away, if they exist.
+pub fn removal(plan: &Plan, family: &str) -> String {
+    let table = &plan.table;
+    format!("add table {family} {table}\ndelete table {family} {table}\n")
+}
+
+fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Secrets) {
+    let table = format!("inet {}", plan.table);
+    write_gate(text, &table);
+    // Untracked, so that a full conntrack table cannot drop the request.
+    let done = format!("@th,64,64 set {:#x} notrack accept", secrets.obeyed);
+    add_chain(text, &format!("{table} renew"), "");
+    write_renewals(text, &table, ladder, &done);
+    for (chain, hook) in [("in", "prerouting"), ("out", "output")] {
+        add_chain(
+            text,
+            &format!("{table} {chain}"),
+            &format!(" {{ type filter hook {hook} priority {PRIORITY}; policy accept; }}"),
+        );
+    }
+    if plan.recovers_calls {
+        write_gap(text, &table, plan, secrets);
+    }
+    line(
+        text,
+        &format!(
+            "add rule {table} out oifname \"lo\" @th,64,64 {:#x} jump renew",
+            secrets.asked
+        ),
+    );
+    line(text, &format!("add rule {table} out tcp flags rst accept"));
+    for address in &plan.addresses {
+        let (family, ip) = (family_of(address.ip), address.ip);
+        line(
+            text,
+            &format!("add rule {table} in {family} daddr {ip} jump gate"),
+        );
+        line(
+            text,
+            &format!("add rule {table} out {family} saddr {ip} jump gate"),
+        );
+    }
+    for ports in &plan.ports {
+        let (protocol, range) = port_words(*ports);
+        line(
+            text,
+            &format!("add rule {table} in iifname != \"lo\" {protocol} dport {range} jump gate"),
+        );
+        line(
+            text,
+            &format!("add rule {table} out oifname != \"lo\" {protocol} sport {range} jump gate"),
+        );
+    }
+}
+
+/// Drops Asterisk's 481 responses after a promotion: Asterisk does not know the dialogs that are being taken over, and their phones would hang up.
+/// Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. These rules let nothing pass.
+fn write_gap(text: &mut String, table: &str, plan: &Plan, secrets: Secrets) {
+    line(
+        text,
+        &format!("add set {table} gap {{ type mark; flags dynamic, timeout; }}"),
+    );
+    let is_shut = format!(
+        "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
+        secrets.asked
+    );
+    line(
+        text,
+        &format!("add rule {table} out {is_shut} update @gap {{ {KEY} timeout {GAP_SECONDS}s }}"),
+    );
+    let start = u128::from_be_bytes(*b"\0\0\0\0SIP/2.0 481 ");
+    for FloatingAddress { ip, .. } in &plan.addresses {
+        let of_asterisk = format!(
+            "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
+            family_of(*ip)
+        );
+        line(
+            text,
+            &format!("add rule {table} out {of_asterisk} @th,64,96 {start:#x} {KEY} @gap drop"),
+        );
+    }
+}
+
+fn family_of(ip: IpAddr) -> &'static str {
+    if ip.is_ipv4() { "ip" } else { "ip6" }
+}
+
+fn write_link_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Secrets) {
+    let table = format!("netdev {}", plan.table);
+    write_gate(text, &table);
+    add_chain(
+        text,
+        &format!("{table} renew"),
+        &format!(
+            " {{ type filter hook egress device \"lo\" priority {LINK_PRIORITY}; policy accept; }}"
+        ),
+    );
+    line(
+        text,
+        &format!(
+            "add rule {table} renew @th,64,64 != {:#x} accept",
+            secrets.obeyed
+        ),
+    );
+    write_renewals(text, &table, ladder, "drop");
+    for (at, interface) in plan.interfaces().into_iter().enumerate() {
+        for (chain, hook) in [("in", "ingress"), ("out", "egress")] {
+            add_chain(
+                text,
+                &format!("{table} {chain}{at}"),
+                &format!(
+                    " {{ type filter hook {hook} device \"{interface}\" priority {LINK_PRIORITY}; policy accept; }}"
+                ),
+            );
+        }
+        let is_here = |address: &&FloatingAddress| address.interface == interface;
+        for address in plan.addresses.iter().filter(is_here) {
+            write_neighbour_rules(text, &table, at, address.ip);
+        }
+    }
+}
+
+/// Gates incoming ARP and neighbour requests for the address, and outgoing replies and announcements.
+fn write_neighbour_rules(text: &mut String, table: &str, at: usize, ip: IpAddr) {
+    match ip {
+        IpAddr::V4(ip) => {
+            line(
+                text,
+                &format!("add rule {table} in{at} arp daddr ip {ip} jump gate"),
+            );
+            line(
+                text,
+                &format!("add rule {table} out{at} arp saddr ip {ip} jump gate"),
+            );
+        }
+        IpAddr::V6(ip) => {
+            // The target stands eight bytes into the message; nft of Debian 12 has no name for it.
+            let target = format!("@th,64,128 {:#034x}", u128::from(ip));
+            line(
+                text,
+                &format!(
+                    "add rule {table} in{at} icmpv6 type nd-neighbor-solicit {target} jump gate"
+                ),
+            );
+            line(
+                text,
+                &format!(
+                    "add rule {table} out{at} icmpv6 type nd-neighbor-advert {target} jump gate"
+                ),
+            );
+        }
+    }
+}
+
+fn write_gate(text: &mut String, table: &str) {
+    line(text, &format!("add table {table}"));
+    line(text, &format!("add counter {table} dropped"));
+    line(
+        text,
+        &format!("add set {table} lease {{ type mark; flags dynamic, timeout; }}"),
+    );
+    add_chain(text, &format!("{table} fresh"), "");
+    add_chain(text, &format!("{table} gate"), "");
+    line(text, &format!("add rule {table} gate {KEY} @lease accept"));
+    line(
+        text,
+        &format!("add rule {table} gate counter name dropped drop"),
+    );
+}
+
+/// Writes this table's rule for each request; `done` is the datagram's verdict. An open request outside the fresh window passes through unchanged.
+///
+/// A request is fresh if it closely follows another, which nftables expresses as an exceeded rate limit. (Sets with a timeout could do this
+/// too, but an expired element stays until garbage collection, and at most 16 of one key can be in a set.)
+fn write_renewals(text: &mut String, table: &str, ladder: Ladder, done: &str) {
+    let rate = Duration::from_secs(1).as_millis() / FRESH.as_millis();
+    let mut on = |chain: &str, request: Request, what: &str| {
+        let number = request.number();
+        let rule = format!("add rule {table} {chain} @th,128,16 {number} {what}{done}");
+        line(text, &rule);
+    };
+    let shut = format!("delete @lease {{ {KEY} }} ");
+    on("renew", Request::Shut, &shut);
+    on("fresh", Request::Freshen, "");
+    for (rung, time) in ladder.rungs() {
+        let milliseconds = time.as_millis();
+        let open = format!("update @lease {{ {KEY} timeout {milliseconds}ms }} ");
+        on("fresh", Request::Open(rung), &open);
+    }
+    let fresh = format!("limit rate over {rate}/second burst 1 packets goto fresh");
+    line(text, &format!("add rule {table} renew {fresh}"));
+    let number = Request::Freshen.number();
+    line(
+        text,
+        &format!("add rule {table} renew @th,128,16 {number} {done}"),
+    );
+}
+
+fn add_chain(text: &mut String, chain: &str, kind: &str) {
+    line(text, &format!("add chain {chain}{kind}"));
+    line(text, &format!("flush chain {chain}"));
+}
+
+fn port_words(ports: PortRange) -> (String, String) {
+    let range = if ports.first == ports.last {
+        ports.first.to_string()
+    } else {
+        format!("{}-{}", ports.first, ports.last)
+    };
+    (ports.protocol.as_str().to_lowercase(), range)
+}
+
+fn line(text: &mut String, line: &str) {
+    writeln!(text, "{line}").expect("a text can grow");
+}
+
+#[cfg(test)]
+mod tests {
+    use pbx_crds::cluster::Protocol;
+
+    use super::*;
+
+    fn text() -> String {
+        let ladder = Ladder::new(Duration::from_millis(800), Duration::from_millis(4));
+        let secrets = Secrets {
+            asked: 0xa,
+            obeyed: 0xb,
+        };
+        rules(&plan(), ladder, secrets)
+    }
+
+    fn plan() -> Plan {
+        let address = |ip: &str, interface: &str| FloatingAddress {
+            ip: ip.parse().unwrap(),
+            prefix: 24,
+            interface: interface.into(),
+        };
+        Plan {
+            table: "pbxha_office".into(),
+            addresses: vec![address("192.0.2.50", "eth0"), address("fd00::50", "eth1")],
+            ports: vec![PortRange {
+                protocol: Protocol::Udp,
+                first: 10_000,
+                last: 20_000,
+            }],
+            recovers_calls: false,
+        }
+    }
+
+    #[test]
+    fn each_address_is_fenced_in_both_directions_and_on_its_own_link() {
+        let text = text();
+        for rule in [
+            "add rule inet pbxha_office in ip daddr 192.0.2.50 jump gate",
+            "add rule inet pbxha_office out tcp flags rst accept\nadd rule inet pbxha_office in ip daddr",
+            "add rule inet pbxha_office out ip6 saddr fd00::50 jump gate",
+            "add rule inet pbxha_office in iifname != \"lo\" udp dport 10000-20000 jump gate",
+            "add rule netdev pbxha_office out0 arp saddr ip 192.0.2.50 jump gate",
+            "add rule netdev pbxha_office in1 icmpv6 type nd-neighbor-solicit @th,64,128 0xfd000000000000000000000000000050 jump gate",
+            "add rule inet pbxha_office renew limit rate over 500/second burst 1 packets goto fresh",
+            "add rule inet pbxha_office fresh @th,128,16 66 update @lease { meta mark & 0x0 timeout 800ms } @th,64,64 set 0xb notrack accept",
+            "add rule netdev pbxha_office renew @th,128,16 2 delete @lease { meta mark & 0x0 } drop",
+        ] {
+            assert!(text.contains(rule), "{rule} is missing in\n{text}");
+        }
+        assert!(!text.contains("in0 icmpv6"), "{text}");
+    }
+
+    #[test]
+    fn all_other_links_are_silent_about_an_address() {
+        let text = other_links(&plan());
+        let rule = "add rule arp pbxha_office in iifname != \"eth0\" arp operation request arp daddr ip 192.0.2.50 drop\n";
+        assert!(text.contains(rule), "{text}");
+        assert!(!text.contains("fd00::50"), "{text}");
+    }
+
+    #[test]
+    fn loading_never_deletes_a_set_or_a_table() {
+        let text = text() + &other_links(&plan());
+        let takes_away = |line: &str| {
+            let first = ["delete", "flush set", "flush table", "flush ruleset"];
+            first.iter().any(|command| line.starts_with(command))
+        };
+        assert_eq!(text.lines().find(|line| takes_away(line)), None);
+    }
+}

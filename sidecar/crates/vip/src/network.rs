@@ -1,0 +1,375 @@
+//! The floating addresses of this node: kept on their links behind the fence, announced at a promotion, watched for another holder.
+//!
+//! One task maintains the addresses and sends events to the services, which own all state. It acts only once the fence is loaded, so it
+//! never exposes an address: neither at the first start nor when it finds a stale one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use futures::channel::mpsc::UnboundedReceiver;
+use futures::{FutureExt, StreamExt};
+use pbx_crds::report::Problem;
+use pbx_support::clock::alarm::{rest, sleep};
+use rtnetlink::packet_core::NetlinkMessage;
+use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::sys::SocketAddr;
+use rtnetlink::{Handle, MulticastGroup};
+use rustix::thread::{CapabilitySet, capabilities};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, spawn_local};
+
+use super::address::{self, AddressError, Link};
+use super::announce::{Announcer, Announcers, REPEATS};
+use super::conflict::{Claim, ConflictWatch};
+use super::fence::FenceEvent;
+use super::plan::{FloatingAddress, Plan};
+use super::sysctl;
+
+/// Fallback poll interval, in case a kernel notification of a removed link or address is missed.
+const LOOK_EVERY: Duration = Duration::from_secs(10);
+/// The poll interval when kernel notifications are unavailable.
+const LOOK_ALONE: Duration = Duration::from_secs(2);
+/// Debounce time: changes usually come in bursts.
+const SETTLED: Duration = Duration::from_millis(50);
+/// How many claims may wait; a storm of them says no more than the first.
+const CLAIMS: usize = 16;
+
+/// The network's events, for the services.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HostEvent {
+    /// Fence and addresses are in place: this node could serve.
+    Ready,
+    /// Fence or addresses are not in place: this node must not serve.
+    NotReady(Problem),
+    /// Another machine says that a floating address is its own.
+    Claimed(Claim),
+    /// An address was put on its link.
+    AddressBack,
+    /// The rules of the fence were loaded.
+    FenceBack,
+}
+
+/// The services' side.
+pub struct HostNetwork {
+    plan: Plan,
+    handle: Handle,
+    announcers: Announcers,
+    repeats: Option<AbortHandle>,
+}
+
+impl HostNetwork {
+    /// Starts the task. `fence` tells how the fence is; `announcers` are opened as the links come.
+    pub fn start(
+        plan: Plan,
+        fence: watch::Receiver<Option<FenceEvent>>,
+        announcers: Announcers,
+    ) -> std::io::Result<(Self, mpsc::Receiver<HostEvent>)> {
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        spawn_local(connection);
+        let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
+        let (events, inbox) = mpsc::channel(CLAIMS);
+        let keeper = Keeper {
+            plan: plan.clone(),
+            handle: handle.clone(),
+            announcers: announcers.clone(),
+            links: BTreeMap::new(),
+            watches: Vec::new(),
+            events,
+            setting: settings.into_iter().next(),
+            changes: Some(listen_to_changes()?),
+        };
+        spawn_local(keeper.run(fence));
+        let network = Self {
+            plan,
+            handle,
+            announcers,
+            repeats: None,
+        };
+        Ok((network, inbox))
+    }
+
+    /// Tells the neighbours that the addresses are here: at once, and a few times more with growing gaps.
+    pub fn announce(&mut self) {
+        self.announcers.announce();
+        let announcers = self.announcers.clone();
+        let repeats = spawn_local(async move {
+            for gap in REPEATS {
+                tokio::time::sleep(gap).await;
+                announcers.announce();
+            }
+        });
+        self.stop_announcing();
+        self.repeats = Some(repeats.abort_handle());
+    }
+
+    /// The node serves no longer.
+    pub fn stop_announcing(&mut self) {
+        if let Some(repeats) = self.repeats.take() {
+            repeats.abort();
+        }
+    }
+
+    /// Takes the addresses off their links: for a node that has left.
+    pub async fn remove(&self) -> Result<(), AddressError> {
+        for address in &self.plan.addresses {
+            let link = address::read_link(&self.handle, &address.interface).await?;
+            address::remove(&self.handle, link.index, address.ip).await?;
+        }
+        Ok(())
+    }
+}
+
+/// The task that maintains the addresses.
+struct Keeper {
+    plan: Plan,
+    handle: Handle,
+    announcers: Announcers,
+    /// As they were when announcers and watches were opened.
+    links: BTreeMap<String, Link>,
+    watches: Vec<AbortHandle>,
+    events: mpsc::Sender<HostEvent>,
+    /// A setting of the kernel that makes service impossible.
+    setting: Option<String>,
+    /// The kernel's link and address notifications; none after the subscription has ended.
+    changes: Option<Changes>,
+}
+
+type Changes = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>;
+
+impl Keeper {
+    async fn run(mut self, mut fence: watch::Receiver<Option<FenceEvent>>) {
+        let mut said = None;
+        loop {
+            let standing = fence.borrow_and_update().clone();
+            if let Some(standing) = standing {
+                let event = match self.look(&standing).await {
+                    Ok(()) => HostEvent::Ready,
+                    Err(problem) => HostEvent::NotReady(problem),
+                };
+                if said.as_ref() != Some(&event) {
+                    log(&event);
+                    said = Some(event.clone());
+                    if self.events.send(event).await.is_err() {
+                        return;
+                    }
+                }
+            }
+            tokio::select! {
+                () = rest(if self.changes.is_some() { LOOK_EVERY } else { LOOK_ALONE }) => {}
+                () = next_change(&mut self.changes) => {}
+                changed = fence.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Ensures that the addresses are configured and can be announced.
+    async fn look(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
+        if let Some(lacking) = lacking_capability() {
+            return Err(problem("NotAllowed", lacking.into()));
+        }
+        if let Some(setting) = &self.setting {
+            return Err(problem("KernelSetting", setting.clone()));
+        }
+        let mut links = BTreeMap::new();
+        for address in &self.plan.addresses {
+            let link = self.stand(address, fence).await?;
+            links.insert(address.interface.clone(), link);
+        }
+        if links != self.links {
+            self.reopen(&links)?;
+            self.links = links;
+        }
+        Ok(())
+    }
+
+    /// Ensures that the address is on its link, provided that the fence is sound. Returns the link.
+    async fn stand(&self, address: &FloatingAddress, fence: &FenceEvent) -> Result<Link, Problem> {
+        let interface = &address.interface;
+        let read = || address::read_link(&self.handle, interface);
+        let link = read().await.map_err(|error| of_address(&error))?;
+        if let FenceEvent::Broken { reason, message } = fence {
+            return Err(problem(reason, message.clone()));
+        }
+        if !link.is_up {
+            return Err(problem(
+                "LinkDown",
+                format!(
+                    "{interface} is down or has no carrier: {} cannot be served",
+                    address.ip
+                ),
+            ));
+        }
+        if !link.is_on_link(address.ip, &self.plan.addresses) {
+            return Err(problem(
+                "AddressNotOnLink",
+                format!(
+                    "{}/{} is in no network that this host has an own address of on {interface}: correct network.vip, or give {interface} its address",
+                    address.ip, address.prefix
+                ),
+            ));
+        }
+        if link.has(address) {
+            return Ok(link);
+        }
+        if let Some(why) = link.unused(address.ip) {
+            tracing::warn!(ip = %address.ip, interface, %why, "a floating address was there and not used: it is put there anew");
+            // Only removing the address clears its duplicate detection state.
+            address::remove(&self.handle, link.index, address.ip)
+                .await
+                .map_err(|error| of_address(&error))?;
+        }
+        address::add(&self.handle, link.index, address)
+            .await
+            .map_err(|error| of_address(&error))?;
+        let link = read().await.map_err(|error| of_address(&error))?;
+        if let Some(why) = link.unused(address.ip) {
+            let message = format!("{} on {interface} is {why}", address.ip);
+            return Err(problem("AddressNotAdded", message));
+        }
+        tracing::info!(ip = %address.ip, interface, "a floating address stands, behind the fence");
+        // If the queue is full, the events already in it suffice.
+        let _ = self.events.try_send(HostEvent::AddressBack);
+        Ok(link)
+    }
+
+    fn reopen(&mut self, links: &BTreeMap<String, Link>) -> Result<(), Problem> {
+        let open = |address: &FloatingAddress| Announcer::open(address, &links[&address.interface]);
+        let announcers: Result<Vec<_>, _> = self.plan.addresses.iter().map(open).collect();
+        let announcers =
+            announcers.map_err(|error| problem("CannotAnnounce", error.to_string()))?;
+        self.announcers.replace(announcers);
+        for watch in self.watches.drain(..) {
+            watch.abort();
+        }
+        for (interface, link) in links {
+            match ConflictWatch::open(link) {
+                Ok(watch) => {
+                    let floating = self
+                        .plan
+                        .addresses
+                        .iter()
+                        .map(|address| address.ip)
+                        .collect();
+                    let task =
+                        spawn_local(listen(watch, floating, link.hardware, self.events.clone()));
+                    self.watches.push(task.abort_handle());
+                }
+                Err(error) => {
+                    tracing::warn!(%error, interface, "another holder of a floating address would not be heard");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Forwards other machines' claims to the floating addresses.
+async fn listen(
+    watch: ConflictWatch,
+    floating: BTreeSet<IpAddr>,
+    own: Option<[u8; 6]>,
+    events: mpsc::Sender<HostEvent>,
+) {
+    while let Ok(claim) = watch.next().await {
+        let is_foreign = Some(claim.hardware) != own && !is_own_link(claim.hardware);
+        if floating.contains(&claim.ip) && is_foreign {
+            // If the queue is full, the claims already in it suffice.
+            let _ = events.try_send(HostEvent::Claimed(claim));
+        }
+    }
+}
+
+/// Two links of a host may be in one network, and hear each other.
+fn is_own_link(hardware: [u8; 6]) -> bool {
+    let Ok(mut links) = nix::ifaddrs::getifaddrs() else {
+        return false;
+    };
+    links.any(|link| {
+        let address = link.address.as_ref();
+        address.and_then(|address| address.as_link_addr()?.addr()) == Some(hardware)
+    })
+}
+
+fn log(event: &HostEvent) {
+    match event {
+        HostEvent::Ready => tracing::info!("fence and floating addresses stand"),
+        HostEvent::NotReady(problem) => {
+            tracing::error!(
+                reason = problem.reason,
+                message = problem.message,
+                "this host cannot serve"
+            );
+        }
+        HostEvent::Claimed(_) | HostEvent::AddressBack | HostEvent::FenceBack => {}
+    }
+}
+
+fn of_address(error: &AddressError) -> Problem {
+    let reason = match error {
+        AddressError::NoLink { .. } => "LinkMissing",
+        AddressError::Read { .. } | AddressError::Add { .. } | AddressError::Remove { .. } => {
+            "AddressNotAdded"
+        }
+    };
+    problem(reason, error.to_string())
+}
+
+fn problem(reason: &str, message: String) -> Problem {
+    Problem {
+        reason: reason.into(),
+        message,
+    }
+}
+
+/// Uses a separate socket, so that an overflow of notifications loses no answer to a request.
+fn listen_to_changes() -> std::io::Result<Changes> {
+    let groups = [
+        MulticastGroup::Link,
+        MulticastGroup::Ipv4Ifaddr,
+        MulticastGroup::Ipv6Ifaddr,
+    ];
+    let (connection, _, changes) = rtnetlink::new_multicast_connection(&groups)?;
+    spawn_local(connection);
+    Ok(changes)
+}
+
+/// Resolves when links or addresses have changed, after draining the burst of notifications.
+async fn next_change(changes: &mut Option<Changes>) {
+    let Some(heard) = changes else {
+        return std::future::pending().await;
+    };
+    if heard.next().await.is_none() {
+        tracing::warn!("the kernel tells of its links no more: they are looked at instead");
+        *changes = None;
+        return;
+    }
+    sleep(SETTLED).await;
+    while let Some(Some(_)) = heard.next().now_or_never() {}
+}
+
+/// The capability that this process needs and does not have.
+fn lacking_capability() -> Option<&'static str> {
+    lacking_of(capabilities(None).ok()?.effective)
+}
+
+fn lacking_of(effective: CapabilitySet) -> Option<&'static str> {
+    let lacks = |one| !effective.contains(one);
+    match (
+        lacks(CapabilitySet::NET_ADMIN),
+        lacks(CapabilitySet::NET_RAW),
+    ) {
+        (true, _) => Some(
+            "the sidecar has no CAP_NET_ADMIN, which fence and addresses need: give it AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW",
+        ),
+        (false, true) => Some(
+            "the sidecar has no CAP_NET_RAW, which announcing needs: give it AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW",
+        ),
+        (false, false) => None,
+    }
+}
+
+#[cfg(test)]
+#[path = "network_tests.rs"]
+mod tests;

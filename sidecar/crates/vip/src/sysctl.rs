@@ -1,0 +1,58 @@
+//! Checks at startup the sysctls that floating addresses need; returns one message per wrong setting.
+
+use std::fs;
+use std::path::Path;
+
+use super::plan::Plan;
+
+/// The settings below `root` (`/proc/sys/net`) with which the service cannot work.
+pub fn check(plan: &Plan, root: &Path) -> Vec<String> {
+    let has_six = |interface: &&str| {
+        let mut addresses = plan.addresses.iter();
+        addresses.any(|address| address.interface == *interface && address.ip.is_ipv6())
+    };
+    let interfaces = plan.interfaces().into_iter().filter(has_six);
+    let off = interfaces.filter(|interface| {
+        let path = root.join("ipv6/conf").join(interface).join("disable_ipv6");
+        fs::read_to_string(path).is_ok_and(|text| text.trim() == "1")
+    });
+    off.map(|interface| {
+        format!(
+            "IPv6 is off on {interface}, which has a floating IPv6 address: sysctl -w net.ipv6.conf.{interface}.disable_ipv6=0"
+        )
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::FloatingAddress;
+
+    #[test]
+    fn ipv6_that_is_off_is_an_error_where_an_ipv6_address_floats() {
+        let root = tempfile::tempdir().unwrap();
+        for interface in ["eth0", "eth1"] {
+            let folder = root.path().join("ipv6/conf").join(interface);
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("disable_ipv6"), "1\n").unwrap();
+        }
+        let address = |ip: &str, interface: &str| FloatingAddress {
+            ip: ip.parse().unwrap(),
+            prefix: 24,
+            interface: interface.into(),
+        };
+        let plan = Plan {
+            table: "pbxha_office".into(),
+            addresses: vec![
+                address("192.0.2.50", "eth1"),
+                address("2001:db8::50", "eth0"),
+            ],
+            ports: Vec::new(),
+            recovers_calls: false,
+        };
+        let found = check(&plan, root.path());
+        assert_eq!(found.len(), 1);
+        assert!(found[0].ends_with("net.ipv6.conf.eth0.disable_ipv6=0"));
+    }
+}

@@ -1,0 +1,95 @@
+//! HTTP connections, with limits on their number and on the time and size of a request's head.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::ConnectInfo;
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use pbx_api::OnDropped;
+use pbx_api::tls::Tls;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use crate::listeners::descriptors;
+
+/// Further connections are closed at once. Also capped at a quarter of the descriptor limit.
+const MAX_CONNECTIONS: usize = 4096;
+/// The timeout for reading a request's head.
+const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+/// hyper's buffer size, which limits a request's head.
+const MAX_HEAD_BYTES: usize = 16 << 10;
+/// The idle time before a TCP keepalive probe, and between probes.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+/// Data unacknowledged for this long ends the connection.
+const USER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause after a failed `accept`, such as when descriptors run out.
+const CALM: Duration = Duration::from_millis(50);
+
+/// Whether a request came over TLS.
+#[derive(Clone, Copy, Debug)]
+pub struct OverTls(pub bool);
+
+/// Serves `router` on `listener` until the process ends; `on_dropped` gets the reason for each refused client.
+pub async fn serve(listener: TcpListener, tls: Option<Tls>, router: Router, on_dropped: OnDropped) {
+    let places = MAX_CONNECTIONS.min(descriptors::allowed() / 4);
+    let places = Arc::new(Semaphore::new(places));
+    loop {
+        let Ok((socket, from)) = listener.accept().await else {
+            tokio::time::sleep(CALM).await;
+            continue;
+        };
+        let Ok(place) = places.clone().try_acquire_owned() else {
+            on_dropped.tell("HttpCrowd");
+            continue;
+        };
+        let (tls, router, on_dropped) = (tls.clone(), router.clone(), on_dropped.clone());
+        tokio::spawn(async move {
+            let _place = place;
+            // A client that has already gone is not worth a log line.
+            let _ = prepare(&socket);
+            match tls {
+                None => serve_one(socket, from, router, OverTls(false)).await,
+                Some(tls) => match tls.accept(socket).await {
+                    Ok(socket) => serve_one(socket, from, router, OverTls(true)).await,
+                    Err(error) => on_dropped.tell(error.reason()),
+                },
+            }
+        });
+    }
+}
+
+fn prepare(socket: &TcpStream) -> std::io::Result<()> {
+    let options = SockRef::from(socket);
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE);
+    options.set_tcp_keepalive(&keepalive)?;
+    options.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
+    socket.set_nodelay(true)
+}
+
+async fn serve_one(
+    socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    from: SocketAddr,
+    router: Router,
+    over_tls: OverTls,
+) {
+    let router = router.layer(axum::Extension(ConnectInfo(from)));
+    let router = router.layer(axum::Extension(over_tls));
+    let served = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_PATIENCE)
+        .max_buf_size(MAX_HEAD_BYTES)
+        .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router))
+        .with_upgrades()
+        .await;
+    if let Err(error) = served {
+        tracing::debug!(%error, "a connection of HTTP ended");
+    }
+}

@@ -1,0 +1,207 @@
+//! SysAdm's events over websockets: `/sysadm`, and `/sysadm/bridge` for clients that reach the other nodes through this one. SysAdm's own client
+//! knows only `/`, and distinguishes server from bridge by port.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::extract::ws::rejection::WebSocketUpgradeRejection;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use pbx_compat::sysadm::Sysadm;
+use pbx_compat::sysadm::codec::MAX_TEXT_BYTES;
+use pbx_compat::sysadm::server::{End, Original, Texts};
+use pbx_support::metrics::count_reason;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tungstenite::error::ProtocolError;
+
+use crate::metrics::Metrics;
+
+/// The write buffer limit for a client that does not read; a message is written whole or not at all.
+const MAX_WAITING_BYTES: usize = 64 << 10;
+/// An idle client is pinged this often.
+const PING: Duration = Duration::from_secs(30);
+/// Where SysAdm's own client expects a bridge; its servers are at 12150.
+const BRIDGE_PORT: &str = "12149";
+
+#[derive(Clone)]
+struct Shared {
+    sysadm: Sysadm,
+    places: Arc<Semaphore>,
+    metrics: Metrics,
+}
+
+/// The paths; `places` bounds the clients, and those that were dropped are counted in `metrics`.
+pub fn router(sysadm: Sysadm, places: Arc<Semaphore>, metrics: Metrics) -> Router {
+    Router::new()
+        .route("/", get(original))
+        .route("/sysadm", get(direct))
+        .route("/sysadm/bridge", get(bridge))
+        .with_state(Shared {
+            sysadm,
+            places,
+            metrics,
+        })
+}
+
+async fn direct(
+    State(shared): State<Shared>,
+    headers: HeaderMap,
+    up: WebSocketUpgrade,
+) -> Response {
+    let is_guest = shared.is_guest(&headers);
+    upgrade(shared, up, move |sysadm, mut texts| async move {
+        sysadm.serve(&mut texts, is_guest).await
+    })
+}
+
+async fn bridge(
+    State(shared): State<Shared>,
+    headers: HeaderMap,
+    up: WebSocketUpgrade,
+) -> Response {
+    let is_guest = shared.is_guest(&headers);
+    upgrade(shared, up, move |sysadm, mut texts| async move {
+        sysadm.serve_bridge(&mut texts, is_guest).await
+    })
+}
+
+/// Serves SysAdm's own client. It must identify a bridge before it receives any event, so at a bridge it is admitted only by its own auth request.
+async fn original(
+    State(shared): State<Shared>,
+    headers: HeaderMap,
+    up: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
+) -> Response {
+    let Ok(up) = up else {
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let is_guest = shared.is_guest(&headers);
+    if is_for_bridge(&headers) {
+        return upgrade(shared, up, |sysadm, texts| async move {
+            sysadm.serve_bridge(&mut Original(texts), false).await
+        });
+    }
+    upgrade(shared, up, move |sysadm, texts| async move {
+        sysadm.serve(&mut Original(texts), is_guest).await
+    })
+}
+
+/// Whether the `Host` header has the bridge port, whichever local port that was forwarded to.
+fn is_for_bridge(headers: &HeaderMap) -> bool {
+    let host = headers
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok());
+    let port = host
+        .and_then(|host| host.rsplit_once(':'))
+        .map(|(_, port)| port);
+    port == Some(BRIDGE_PORT)
+}
+
+impl Shared {
+    fn is_guest(&self, headers: &HeaderMap) -> bool {
+        let header = headers.get(header::AUTHORIZATION);
+        self.sysadm.is_guest(header.map(HeaderValue::as_bytes))
+    }
+}
+
+/// Upgrades to a websocket and runs `serve` on it.
+fn upgrade<S, F>(shared: Shared, up: WebSocketUpgrade, serve: S) -> Response
+where
+    S: FnOnce(Sysadm, SocketTexts) -> F + Send + 'static,
+    F: Future<Output = End> + Send,
+{
+    let Ok(place) = shared.places.clone().try_acquire_owned() else {
+        let message = "too many clients: close some\n";
+        return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+    };
+    up.max_message_size(MAX_TEXT_BYTES)
+        .max_frame_size(MAX_TEXT_BYTES)
+        .read_buffer_size(4096)
+        .write_buffer_size(0)
+        .max_write_buffer_size(MAX_WAITING_BYTES)
+        .on_upgrade(move |socket| async move {
+            let texts = SocketTexts {
+                socket,
+                metrics: shared.metrics.clone(),
+                _place: place,
+            };
+            if serve(shared.sysadm, texts).await == End::Slow {
+                count_reason(&shared.metrics.doors_dropped, "Slow");
+            }
+        })
+}
+
+struct SocketTexts {
+    socket: WebSocket,
+    metrics: Metrics,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Texts for SocketTexts {
+    /// A binary message is taken for a text, as SysAdm's server does. Pings are answered by the websocket itself.
+    async fn next(&mut self) -> Option<String> {
+        loop {
+            let Ok(received) = tokio::time::timeout(PING, self.socket.recv()).await else {
+                self.socket
+                    .send(Message::Ping(Vec::new().into()))
+                    .await
+                    .ok()?;
+                continue;
+            };
+            let message = received?.map_err(|error| self.note_end(error)).ok()?;
+            match message {
+                Message::Text(text) => return Some(text.to_string()),
+                Message::Binary(bytes) => {
+                    return Some(String::from_utf8_lossy(&bytes).into_owned());
+                }
+                Message::Ping(_) | Message::Pong(_) => {}
+                Message::Close(_) => return None,
+            }
+        }
+    }
+
+    async fn send(&mut self, text: &str) -> bool {
+        self.socket.send(Message::Text(text.into())).await.is_ok()
+    }
+}
+
+impl SocketTexts {
+    /// Counts websocket protocol errors, but not plain disconnects.
+    fn note_end(&self, error: axum::Error) {
+        let inner = error.into_inner();
+        let is_bad = match inner.downcast_ref() {
+            Some(tungstenite::Error::Protocol(error)) => {
+                *error != ProtocolError::ResetWithoutClosingHandshake
+            }
+            Some(tungstenite::Error::Capacity(_) | tungstenite::Error::Utf8(_)) => true,
+            _ => false,
+        };
+        if is_bad {
+            count_reason(&self.metrics.doors_dropped, "BadWebsocket");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bridge_is_known_by_the_port_that_was_dialled() {
+        for (host, expected) in [
+            ("pbx.example:12149", true),
+            ("[fd00::1]:12149", true),
+            ("pbx.example:12150", false),
+            ("pbx.example", false),
+            ("12149", false),
+        ] {
+            let host = HeaderValue::from_static(host);
+            let headers = HeaderMap::from_iter([(header::HOST, host)]);
+            assert_eq!(is_for_bridge(&headers), expected, "{headers:?}");
+        }
+        assert!(!is_for_bridge(&HeaderMap::new()));
+    }
+}

@@ -1,0 +1,264 @@
+//! The reverse proxy for WebRTC phones. Asterisk serves the same paths, including ARI, on all its HTTP listeners, so it stays on loopback. This
+//! door forwards only `/ws` and the paths that the user lists.
+//!
+//! A phone stays connected only while this node is active. After a move this Asterisk answers no phones, and the phone's next connection reaches
+//! the new active.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::uri::PathAndQuery;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use hyper::client::conn::http1;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use pbx_api::OnDropped;
+use pbx_api::tls::TlsStream;
+use pbx_asterisk::config::{HTTP_PORT, WEB_CLIENTS};
+use pbx_core::Role;
+use socket2::SockRef;
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use super::descriptors;
+use crate::daemon::CoreView;
+
+/// Where phones connect.
+const PHONES_PATH: &str = "/ws";
+/// Asterisk accepts at once, and answers within this.
+const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+/// The maximum size of a response's head.
+const MAX_HEAD_BYTES: usize = 16 << 10;
+/// How long a client has to read the remaining data and close its side.
+const END_PATIENCE: Duration = Duration::from_secs(1);
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// Why a request is not forwarded; the text is sent to the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+enum Refusal {
+    /// The path is not exposed.
+    #[error(
+        "nothing is served at this path: phones connect to /ws, and doors.webrtc.paths lists what else of Asterisk is served here"
+    )]
+    Path,
+    /// Another node serves.
+    #[error(
+        "this node is not active, and its Asterisk answers no phones: connect to the cluster's Service or floating address"
+    )]
+    NotActive,
+    /// The client limit is reached.
+    #[error("too many clients are connected to this node: close some")]
+    Crowd,
+    /// Asterisk is starting, or hung.
+    #[error("Asterisk does not answer: connect again in a second")]
+    NoAnswer,
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let status = match self {
+            Self::Path => StatusCode::NOT_FOUND,
+            Self::NotActive | Self::Crowd | Self::NoAnswer => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        (status, format!("{self}\n")).into_response()
+    }
+}
+
+#[derive(Clone)]
+struct Shared {
+    asterisk: SocketAddr,
+    paths: Arc<[String]>,
+    is_active: watch::Receiver<bool>,
+    places: Arc<Semaphore>,
+    on_dropped: OnDropped,
+}
+
+/// Serves [`PHONES_PATH`] and `paths` while `core` says that this node is active.
+pub fn router(paths: &[String], core: watch::Receiver<CoreView>, on_dropped: OnDropped) -> Router {
+    let (active, is_active) = watch::channel(false);
+    tokio::spawn(follow(core, active));
+    // Each client needs two descriptors: its own connection and one to Asterisk.
+    let places = WEB_CLIENTS.min(descriptors::allowed() / 8);
+    serve(Shared {
+        asterisk: SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP_PORT)),
+        paths: paths.into(),
+        is_active,
+        places: Arc::new(Semaphore::new(places)),
+        on_dropped,
+    })
+}
+
+/// Publishes only whether this node is active, so that phones' connections are not woken by every change of a peer.
+async fn follow(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>) {
+    loop {
+        let now = core.borrow_and_update().role == Role::Active;
+        active.send_if_modified(|known| std::mem::replace(known, now) != now);
+        if core.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+fn serve(shared: Shared) -> Router {
+    Router::new().fallback(answer).with_state(shared)
+}
+
+async fn answer(
+    State(shared): State<Shared>,
+    axum::Extension(ConnectInfo(from)): axum::Extension<ConnectInfo<SocketAddr>>,
+    request: Request,
+) -> Response {
+    match pass_on(shared, from.ip(), request).await {
+        Ok(response) => response,
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+async fn pass_on(shared: Shared, from: IpAddr, mut request: Request) -> Result<Response, Refusal> {
+    if !is_served(request.uri().path(), &shared.paths) {
+        return Err(Refusal::Path);
+    }
+    if !*shared.is_active.borrow() {
+        return Err(Refusal::NotActive);
+    }
+    let Ok(place) = shared.places.clone().try_acquire_owned() else {
+        shared.on_dropped.tell("WebrtcCrowd");
+        return Err(Refusal::Crowd);
+    };
+    let stay = Stay {
+        is_active: shared.is_active,
+        _place: Arc::new(place),
+    };
+    note_address(request.headers_mut(), from);
+    // A client may send an absolute URI, as to a proxy.
+    let target = request.uri().path_and_query().cloned();
+    *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
+    let client = request.extensions_mut().remove::<OnUpgrade>();
+    let asked = ask(shared.asterisk, request, stay.clone());
+    let answered = tokio::time::timeout(ANSWER_PATIENCE, asked).await;
+    let mut response = answered
+        .map_err(|_| Refusal::NoAnswer)?
+        .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
+        .map_err(|_| Refusal::NoAnswer)?;
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS
+        && let Some(client) = client
+    {
+        let asterisk = hyper::upgrade::on(&mut response);
+        tokio::spawn(join(client, asterisk, stay));
+    }
+    Ok(response)
+}
+
+/// Matches whole path segments: `/ari` allows `/ari/channels` but not `/arid`.
+fn is_served(path: &str, paths: &[String]) -> bool {
+    let is_below = |listed: &String| {
+        let rest = path.strip_prefix(&**listed);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    path == PHONES_PATH || paths.iter().any(is_below)
+}
+
+/// Appends the client's address to `X-Forwarded-For`, after any that a proxy in front has added.
+fn note_address(headers: &mut HeaderMap, from: IpAddr) {
+    let before = headers.get(&FORWARDED_FOR).map(HeaderValue::as_bytes);
+    let mut told = before.map_or_else(Vec::new, |before| [before, b", "].concat());
+    told.extend(from.to_canonical().to_string().bytes());
+    let told = HeaderValue::from_bytes(&told).expect("a header's value and an address are one");
+    headers.insert(FORWARDED_FOR, told);
+}
+
+/// A client's permit, valid for as long as this node is active.
+#[derive(Clone)]
+struct Stay {
+    is_active: watch::Receiver<bool>,
+    _place: Arc<OwnedSemaphorePermit>,
+}
+
+impl Stay {
+    /// Runs `exchange` until it ends or this node is no longer active.
+    async fn during(&mut self, exchange: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            _ = self.is_active.wait_for(|is_active| !is_active) => {}
+            () = exchange => {}
+        }
+    }
+}
+
+/// Sends `request` over a connection of its own, which ends with the answer's body or with the `stay`.
+async fn ask(asterisk: SocketAddr, request: Request, mut stay: Stay) -> anyhow::Result<Response> {
+    let socket = TcpStream::connect(asterisk).await?;
+    socket.set_nodelay(true)?;
+    let (mut sender, connection) = http1::Builder::new()
+        .max_buf_size(MAX_HEAD_BYTES)
+        .handshake(TokioIo::new(socket))
+        .await?;
+    tokio::spawn(async move {
+        let exchange = async {
+            if let Err(error) = connection.with_upgrades().await {
+                tracing::debug!(%error, "a connection to Asterisk's HTTP server ended");
+            }
+        };
+        stay.during(exchange).await;
+    });
+    Ok(sender.send_request(request).await?.map(Body::new))
+}
+
+/// Copies bytes between a client and Asterisk until either closes or this node is no longer active.
+async fn join(client: OnUpgrade, asterisk: OnUpgrade, mut stay: Stay) {
+    let (Ok(client), Ok(asterisk)) = tokio::join!(client, asterisk) else {
+        return;
+    };
+    let (mut client, mut asterisk) = (TokioIo::new(client), TokioIo::new(asterisk));
+    stay.during(exchange(&mut client, &mut asterisk)).await;
+    let farewell = tokio::time::timeout(END_PATIENCE, say_goodbye(&mut client));
+    stay.during(async { drop(farewell.await) }).await;
+    reset(client.into_inner());
+}
+
+/// Closes gracefully: once the client closes its side too, it has read everything.
+async fn say_goodbye(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    if client.shutdown().await.is_ok() {
+        let _ = tokio::io::copy(client, &mut tokio::io::sink()).await;
+    }
+}
+
+/// Resets the connection, dropping undelivered data. A RST is the only packet that the fence of a floating address lets out once the role has
+/// moved (`host/fence/ruleset.rs`); without it the client would keep waiting for an unreachable host.
+fn reset(client: Upgraded) {
+    let socket = match client.downcast::<TokioIo<TcpStream>>() {
+        Ok(plain) => Some(plain.io.into_inner()),
+        Err(client) => {
+            let tls = client.downcast::<TokioIo<TlsStream<TcpStream>>>().ok();
+            tls.map(|tls| tls.io.into_inner().into_inner().0)
+        }
+    };
+    if let Some(socket) = socket {
+        // A connection that has already closed needs no reset.
+        let _ = SockRef::from(&socket).set_linger(Some(Duration::ZERO));
+    }
+}
+
+/// Copies in both directions until either reaches EOF: a half-closed websocket is useless.
+async fn exchange(
+    client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    asterisk: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) {
+    let (mut from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_asterisk, mut to_asterisk) = tokio::io::split(asterisk);
+    tokio::select! {
+        _ = tokio::io::copy(&mut from_client, &mut to_asterisk) => {}
+        _ = tokio::io::copy(&mut from_asterisk, &mut to_client) => {}
+    }
+}
+
+#[cfg(test)]
+#[path = "webrtc_tests.rs"]
+mod tests;

@@ -1,0 +1,115 @@
+//! This node's end of the streams between sidecars: where the peers are, the listening sockets, and the two streams that belong to no library
+//! ([`reports`], [`configuration`]).
+
+pub mod configuration;
+pub mod reports;
+
+use std::sync::Arc;
+
+use pbx_crds::error_chain::chain;
+use pbx_crds::report::Report;
+use pbx_peer::stream::{Channel, ChannelKey, Listeners, PeerAddresses, Routes, Service};
+use pbx_support::metrics::count_reason;
+use tokio::sync::{mpsc, watch};
+
+use crate::config::Checked;
+use crate::daemon::CoreView;
+use crate::metrics::Metrics;
+use crate::tcp_listener;
+
+/// Capacity of the queue of the peers' reports.
+const REPORT_QUEUE: usize = 16;
+
+/// Both directions of the streams, until [`PeerStreams::listen`] begins to accept them.
+pub struct PeerStreams {
+    /// Opens streams to peers.
+    pub channel: Channel,
+    /// Each service takes its incoming streams from here.
+    pub routes: Routes,
+    checked: Arc<Checked>,
+    keys: watch::Receiver<Vec<ChannelKey>>,
+}
+
+impl PeerStreams {
+    /// Dials each peer at the addresses that its heartbeats come from.
+    pub fn new(
+        checked: Arc<Checked>,
+        keys: watch::Receiver<Vec<ChannelKey>>,
+        mut core: watch::Receiver<CoreView>,
+    ) -> Self {
+        let (addresses, addresses_rx) = watch::channel(peer_addresses(&core.borrow_and_update()));
+        tokio::spawn(async move {
+            while core.changed().await.is_ok() {
+                addresses.send_replace(peer_addresses(&core.borrow_and_update()));
+            }
+        });
+        Self {
+            channel: Channel::new(keys.clone(), checked.settings.seat.0, addresses_rx),
+            routes: Routes::default(),
+            checked,
+            keys,
+        }
+    }
+
+    /// Sends this node's report to every peer, and returns the queue of theirs.
+    pub fn exchange_reports(
+        &mut self,
+        own: &watch::Receiver<Arc<Report>>,
+    ) -> mpsc::Receiver<reports::Told> {
+        for seat in self.checked.peer_seats() {
+            tokio::spawn(reports::tell(self.channel.clone(), seat, own.clone()));
+        }
+        let (sender, received) = mpsc::channel(REPORT_QUEUE);
+        tokio::spawn(reports::hear(self.routes.take(Service::Report), sender));
+        received
+    }
+
+    /// Serves this node's configuration to peers, and fetches theirs on request.
+    pub fn exchange_configurations(&mut self, exchange: configuration::Exchange) {
+        let incoming = self.routes.take(Service::Configuration);
+        tokio::spawn(configuration::give(incoming, exchange.in_use));
+        let own = self.checked.settings.seat.0.into();
+        tokio::spawn(configuration::ask(
+            self.channel.clone(),
+            own,
+            exchange.wanted,
+        ));
+    }
+
+    /// Accepts streams on every link, for the services that have taken their route.
+    pub fn listen(self, metrics: &Metrics) {
+        let refused = metrics.channel_refused.clone();
+        let own = self.checked.settings.seat.0;
+        let listeners = Listeners::new(self.keys, own, self.routes, move |reason| {
+            count_reason(&refused, reason);
+        });
+        for link in &self.checked.links {
+            match tcp_listener::bind(link.listen, link.name.is_some()) {
+                Ok(listener) => {
+                    let listeners = listeners.clone();
+                    tokio::spawn(async move { listeners.serve(listener).await });
+                }
+                Err(error) => tracing::error!(
+                    address = %link.listen,
+                    error = %chain(&error),
+                    "cannot accept streams from peers: free this TCP port; until then nothing is replicated to this node"
+                ),
+            }
+        }
+    }
+}
+
+/// Addresses of each seat: those on links that carry heartbeats first.
+fn peer_addresses(core: &CoreView) -> PeerAddresses {
+    let seats = core.addresses.iter().zip(&core.links);
+    seats
+        .map(|(addresses, links)| {
+            let known = addresses.iter().zip(links);
+            let mut known: Vec<_> = known
+                .filter_map(|(address, link)| Some((!link.is_up, (*address)?)))
+                .collect();
+            known.sort_by_key(|(is_down, _)| *is_down);
+            known.into_iter().map(|(_, address)| address).collect()
+        })
+        .collect()
+}

@@ -1,0 +1,358 @@
+//! This node's ledger of moves: recording its own, merging those of peers and the status, and sending it to peers.
+//!
+//! A ledger is larger than a datagram, so it travels in parts, each a small ledger of its own; merging is idempotent, so that
+//! parts may be lost, doubled and reordered. Peers notice a difference by the digest in every beat.
+
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use pbx_core::{BootTime, Cause, MAX_NODES, Seat};
+use pbx_crds::error_chain::chain;
+use pbx_crds::ledger::Ledger;
+use pbx_crds::status::FailoverRecord;
+use sha2::{Digest, Sha256};
+
+use crate::state_store::record::RecordStore;
+
+/// Entries in one part: 200 bytes each, in a datagram of 1300.
+const ENTRIES_PER_PART: usize = 4;
+/// A peer with a different ledger is sent this one at most this often.
+const TELL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Answered calls that were up when the active's Asterisk died.
+#[derive(Clone, Copy, Debug)]
+pub struct Calls {
+    /// The total.
+    pub before: u32,
+    /// The calls that were recovered.
+    pub recovered: u32,
+}
+
+/// This node's ledger.
+pub struct History {
+    ledger: Ledger,
+    store: RecordStore,
+    node: String,
+    told_at: [Option<BootTime>; MAX_NODES],
+    /// Call counts that wait for their promotion to be recorded, with its epoch.
+    calls: Option<(i64, Calls)>,
+    /// The epoch of this node's last promotion, and its current, possibly raised, epoch.
+    own_epochs: Option<(i64, i64)>,
+}
+
+/// A promotion as the core tells it.
+#[derive(Clone, Copy, Debug)]
+pub struct Promotion {
+    /// The epoch that began.
+    pub epoch: i64,
+    /// The cause of the promotion.
+    pub cause: Cause,
+    /// From the cause to the decision.
+    pub detection: Duration,
+    /// From the decision to the authority.
+    pub took: Duration,
+}
+
+impl History {
+    /// Loads the ledger stored during this boot.
+    pub fn open(store: RecordStore, node: String) -> Self {
+        Self {
+            ledger: store.read_ledger(),
+            store,
+            node,
+            told_at: [None; MAX_NODES],
+            calls: None,
+            own_epochs: None,
+        }
+    }
+
+    /// The ledger.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// First eight bytes of its SHA-256: equal ledgers have equal digests.
+    pub fn digest(&self) -> u64 {
+        let text = serde_json::to_vec(&self.ledger).expect("a ledger of numbers and texts is JSON");
+        Sha256::digest(text)
+            .first_chunk()
+            .map(|bytes| u64::from_le_bytes(*bytes))
+            .expect("SHA-256 has 32 bytes")
+    }
+
+    /// This node became active, in place of `from`.
+    pub fn on_promoted(&mut self, time: Time, from: Option<String>, promotion: Promotion) {
+        let (cause, planned) = (crd_cause(promotion.cause), promotion.cause.is_planned());
+        self.ledger.record(FailoverRecord {
+            epoch: promotion.epoch,
+            time,
+            from,
+            to: self.node.clone(),
+            cause,
+            planned,
+            detection_ms: whole_ms(promotion.detection),
+            promotion_ms: whole_ms(promotion.took),
+            traffic_ms: None,
+            calls_before: None,
+            calls_recovered: None,
+            calls_lost: None,
+        });
+        self.save();
+        self.own_epochs = Some((promotion.epoch, promotion.epoch));
+        self.place_calls();
+    }
+
+    /// This node goes on under a higher epoch, which is no promotion.
+    pub fn on_epoch_raised(&mut self, epoch: i64) {
+        if let Some((_, present)) = &mut self.own_epochs {
+            *present = epoch;
+        }
+        self.place_calls();
+    }
+
+    fn place_calls(&mut self) {
+        if let Some((epoch, calls)) = self.calls.take() {
+            self.on_calls(epoch, calls);
+        }
+    }
+
+    /// The record of the promotion to which an epoch belongs, also if the epoch was raised since.
+    fn promotion_of(&self, epoch: i64) -> Option<FailoverRecord> {
+        let own = self.own_epochs;
+        let own = own.filter(|(promoted, present)| (promoted..=present).contains(&&epoch));
+        let promoted = own.map_or(epoch, |(promoted, _)| promoted);
+        self.ledger.entries.get(&promoted).cloned()
+    }
+
+    /// Records the outcome of the previous active's calls, which may arrive before the promotion does.
+    pub fn on_calls(&mut self, epoch: i64, calls: Calls) {
+        let Some(known) = self.promotion_of(epoch) else {
+            self.calls = Some((epoch, calls));
+            return;
+        };
+        self.ledger.record(FailoverRecord {
+            calls_before: Some(calls.before),
+            calls_recovered: Some(calls.recovered),
+            calls_lost: Some(calls.before.saturating_sub(calls.recovered)),
+            ..known
+        });
+        self.save();
+    }
+
+    /// The traffic points here, `took` after the promotion; later times of the same epoch are repairs, and not counted.
+    pub fn on_traffic_moved(&mut self, epoch: i64, took: Duration) {
+        let known = self.promotion_of(epoch);
+        if let Some(known) = known.filter(|known| known.traffic_ms.is_none()) {
+            self.ledger.record(FailoverRecord {
+                traffic_ms: Some(whole_ms(took)),
+                ..known
+            });
+            self.save();
+        }
+    }
+
+    /// This node's Asterisk was started again in place, rather than another promoted.
+    pub fn on_restarted_in_place(&mut self) {
+        let own = self.ledger.own.entry(self.node.clone()).or_default();
+        own.asterisk_restarts += 1;
+        own.suppressed += 1;
+        self.save();
+    }
+
+    /// A move that was asked for does not happen.
+    pub fn on_suppressed(&mut self) {
+        self.ledger
+            .own
+            .entry(self.node.clone())
+            .or_default()
+            .suppressed += 1;
+        self.save();
+    }
+
+    /// Merges another ledger; returns whether anything was new.
+    pub fn merge(&mut self, other: &Ledger) -> bool {
+        let is_new = self.ledger.merge(other);
+        if is_new {
+            self.save();
+        }
+        is_new
+    }
+
+    /// Merges a ledger part from a peer.
+    pub fn on_part(&mut self, json: &[u8]) -> bool {
+        serde_json::from_slice(json).is_ok_and(|part: Ledger| self.merge(&part))
+    }
+
+    /// The ledger parts to send to `seat`, unless they were sent recently.
+    pub fn parts_for(&mut self, seat: Seat, now: BootTime) -> Option<Vec<Vec<u8>>> {
+        let told_at = &mut self.told_at[usize::from(seat.0)];
+        if told_at.is_some_and(|told_at| now.since(told_at) < TELL_INTERVAL) {
+            return None;
+        }
+        *told_at = Some(now);
+        Some(parts(&self.ledger))
+    }
+
+    fn save(&self) {
+        if let Err(error) = self.store.write_ledger(&self.ledger) {
+            tracing::warn!(
+                error = %chain(&error),
+                "the ledger cannot be written; peers and status still know it"
+            );
+        }
+    }
+}
+
+/// The counts first, then the entries a few at a time.
+fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
+    let head = Ledger {
+        entries: std::collections::BTreeMap::new(),
+        ..ledger.clone()
+    };
+    let entries: Vec<_> = ledger.entries.iter().collect();
+    let tails = entries.chunks(ENTRIES_PER_PART).map(|chunk| Ledger {
+        entries: chunk
+            .iter()
+            .map(|(epoch, record)| (**epoch, (*record).clone()))
+            .collect(),
+        ..Ledger::default()
+    });
+    std::iter::once(head)
+        .chain(tails)
+        .map(|part| serde_json::to_vec(&part).expect("a ledger of numbers and texts is JSON"))
+        .collect()
+}
+
+/// Rounded up, so that a non-zero duration never shows as zero.
+fn whole_ms(duration: Duration) -> i64 {
+    duration.as_micros().div_ceil(1000) as i64
+}
+
+/// The cause as the resource has it.
+pub fn crd_cause(cause: Cause) -> pbx_crds::Cause {
+    match cause {
+        Cause::Startup => pbx_crds::Cause::Startup,
+        Cause::AsteriskExited => pbx_crds::Cause::AsteriskExited,
+        Cause::AsteriskHung => pbx_crds::Cause::AsteriskHung,
+        Cause::HealthFailed => pbx_crds::Cause::HealthFailed,
+        Cause::NodeSilent => pbx_crds::Cause::NodeSilent,
+        Cause::PodDeleted => pbx_crds::Cause::PodDeleted,
+        Cause::Switchover => pbx_crds::Cause::Switchover,
+        Cause::Drill => pbx_crds::Cause::Drill,
+        Cause::Preferred => pbx_crds::Cause::Preferred,
+        Cause::QuorumLost => pbx_crds::Cause::QuorumLost,
+        Cause::GuardExpired => pbx_crds::Cause::GuardExpired,
+        Cause::SidecarRestarted => pbx_crds::Cause::SidecarRestarted,
+        Cause::Contention => pbx_crds::Cause::Contention,
+        Cause::TrafficFailed => pbx_crds::Cause::TrafficFailed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pbx_peer::heartbeat::codec::MAX_PAYLOAD_BYTES;
+
+    use super::*;
+
+    fn history(folder: &tempfile::TempDir, node: &str) -> History {
+        History::open(
+            RecordStore::open(&folder.path().join(node)).unwrap(),
+            node.into(),
+        )
+    }
+
+    fn promote(history: &mut History, epoch: i64, from: &str) {
+        let promotion = Promotion {
+            epoch,
+            cause: Cause::AsteriskExited,
+            detection: Duration::from_micros(300),
+            took: Duration::from_millis(2),
+        };
+        let time = Time(k8s_openapi::jiff::Timestamp::from_second(1_700_000_000).unwrap());
+        history.on_promoted(time, Some(from.into()), promotion);
+    }
+
+    #[test]
+    fn the_twins_of_a_cause_have_one_name() {
+        for cause in pbx_peer::heartbeat::codec::CAUSES {
+            assert_eq!(crd_cause(cause).as_str(), format!("{cause:?}"));
+        }
+    }
+
+    #[test]
+    fn parts_fit_a_datagram_and_make_the_ledger_whole_in_any_order() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut ours = history(&folder, "a-node-with-a-name-as-long-as-the-rules-allow-0");
+        for epoch in 1..=100 {
+            promote(
+                &mut ours,
+                epoch,
+                "a-node-with-a-name-as-long-as-the-rules-allow-1",
+            );
+            ours.on_traffic_moved(epoch, Duration::from_millis(9));
+        }
+        ours.on_restarted_in_place();
+        let mut theirs = history(&folder, "b");
+        let mut parts = ours
+            .parts_for(Seat(1), BootTime(1_000_000_000_000))
+            .unwrap();
+        parts.reverse();
+        for part in &parts {
+            assert!(part.len() < MAX_PAYLOAD_BYTES, "{} bytes", part.len());
+            theirs.on_part(part);
+        }
+        assert_eq!(ours.digest(), theirs.digest());
+        assert_eq!(theirs.ledger().cluster_counts().failovers, 100);
+    }
+
+    #[test]
+    fn lost_calls_belong_to_their_change_whichever_is_known_first() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut history = history(&folder, "a");
+        let of = |before| Calls {
+            before,
+            recovered: 0,
+        };
+        history.on_calls(3, of(7));
+        promote(&mut history, 3, "b");
+        promote(&mut history, 4, "b");
+        history.on_calls(4, of(1));
+        let lost = |epoch| history.ledger().entries[&epoch].calls_lost;
+        assert_eq!((lost(3), lost(4)), (Some(7), Some(1)));
+    }
+
+    #[test]
+    fn figures_under_a_raised_epoch_belong_to_the_promotion() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut history = history(&folder, "a");
+        promote(&mut history, 6, "b");
+        let calls = Calls {
+            before: 2,
+            recovered: 2,
+        };
+        history.on_calls(11, calls);
+        history.on_epoch_raised(11);
+        history.on_traffic_moved(11, Duration::from_millis(9));
+        let record = &history.ledger().entries[&6];
+        assert_eq!(
+            (record.calls_recovered, record.traffic_ms),
+            (Some(2), Some(9))
+        );
+        assert_eq!(history.ledger().entries.len(), 1);
+    }
+
+    #[test]
+    fn a_restarted_sidecar_remembers() {
+        let folder = tempfile::tempdir().unwrap();
+        promote(&mut history(&folder, "a"), 3, "b");
+        assert_eq!(history(&folder, "a").ledger().cluster_counts().failovers, 1);
+    }
+
+    #[test]
+    fn nonsense_changes_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut ours = history(&folder, "a");
+        assert!(!ours.on_part(b"\xff\xfe"));
+        assert!(!ours.on_part(b"[]"));
+    }
+}
