@@ -13,7 +13,7 @@ use crate::health::HealthSpec;
 use crate::network::{FenceSpec, NetworkMode, VipSpec};
 pub use crate::service::{PortSpec, Protocol, ServiceSpec, ServiceType, TrafficPolicy};
 use crate::status::PbxClusterStatus;
-use crate::switchover::{DrillSpec, FailoverMode, HookSpec, SwitchoverSpec};
+use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, SwitchoverSpec};
 
 /// A highly available Asterisk: one active node, the others standing by.
 ///
@@ -87,6 +87,20 @@ pub struct PbxClusterSpec {
     /// Interfaces for other programs: status, events and actions, AMI, WebRTC phones.
     #[serde(default)]
     pub doors: DoorsSpec,
+}
+
+impl LiveSettings {
+    /// The settings in the resource's spec.
+    pub fn of(spec: &PbxClusterSpec) -> Self {
+        Self {
+            paused: spec.paused,
+            mode: spec.failover.mode,
+            switchover: spec.failover.switchover.clone(),
+            drills: spec.drills.clone(),
+            health: spec.health.clone(),
+            hooks: spec.hooks.clone(),
+        }
+    }
 }
 
 fn default_nodes() -> u8 {

@@ -47,6 +47,7 @@ mod sample_tests;
 pub mod service;
 pub mod sidecar_config;
 pub mod sidecar_doors;
+mod sidecar_network;
 pub mod status;
 pub mod storage;
 pub mod switchover;

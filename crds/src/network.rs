@@ -4,8 +4,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Protocol;
-use crate::sidecar_config::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
+use crate::service::Protocol;
+use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 
 /// How the traffic reaches the active node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

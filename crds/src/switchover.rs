@@ -7,7 +7,6 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::PbxClusterSpec;
 use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 
@@ -223,20 +222,6 @@ pub struct LiveSettings {
     pub health: HealthSpec,
     /// Webhooks and programs that are notified of events.
     pub hooks: Vec<HookSpec>,
-}
-
-impl LiveSettings {
-    /// The settings in the resource's spec.
-    pub fn of(spec: &PbxClusterSpec) -> Self {
-        Self {
-            paused: spec.paused,
-            mode: spec.failover.mode,
-            switchover: spec.failover.switchover.clone(),
-            drills: spec.drills.clone(),
-            health: spec.health.clone(),
-            hooks: spec.hooks.clone(),
-        }
-    }
 }
 
 fn default_timeout() -> ShortDuration {

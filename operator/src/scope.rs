@@ -24,11 +24,10 @@ use pbx_crds::{PbxCluster, names};
 use serde::de::DeserializeOwned;
 
 use crate::api::WatchRetry;
+use crate::cluster;
 use crate::cluster::context::Context;
-use crate::cluster::{
-    self,
-    apply::{KeyMemory, LastSeats},
-};
+use crate::cluster::key_attempts::KeyMemory;
+use crate::cluster::last_seats::LastSeats;
 use crate::cluster_key::ClusterKey;
 use crate::events::Announcer;
 use crate::metrics::Metrics;

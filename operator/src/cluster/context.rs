@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use kube::Client;
 
-use super::apply::{KeyMemory, LastSeats};
+use super::key_attempts::KeyMemory;
+use super::last_seats::LastSeats;
 use crate::metrics::Metrics;
 use crate::observe::Observers;
 use crate::settings::Settings;

@@ -7,6 +7,8 @@ pub mod apply;
 pub mod build;
 pub mod context;
 pub mod dereference;
+pub mod key_attempts;
+pub mod last_seats;
 pub mod lead;
 pub mod quantity;
 pub mod update_status;

@@ -10,8 +10,8 @@ use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::REDUNDANCY_PATIENCE;
 
-use super::conditions::node_problem;
 use super::facts::Observed;
+use super::readiness::node_problem;
 use crate::events::Announcement;
 
 /// Changes of the active that are in `new` but not in `old`, oldest first.

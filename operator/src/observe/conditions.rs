@@ -15,9 +15,9 @@ use super::facts::Observed;
 use super::key_rotation::{self, Rotation};
 use super::paths;
 use super::placement;
+use super::readiness::{node_problem, ready_standbys};
 use super::rollout::Rollout;
 use super::seats;
-use super::status::ready_standbys;
 
 /// The conditions at `now`. A transition's time moves only with the status of its condition.
 pub fn conditions_of(
@@ -292,15 +292,6 @@ fn slow_link(observed: &Observed) -> Option<Problem> {
         .node_names()
         .filter_map(|name| node_problem(observed, &name))
         .find(|problem| problem.reason == LINK_TOO_SLOW)
-}
-
-/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path.
-pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
-    let (pod, _) = observed.node(name);
-    let of_pod = pod.and_then(|pod| pod.problem.clone());
-    of_pod
-        .or_else(|| observed.connected(name)?.problem.clone())
-        .or_else(|| paths::problem_of(observed, name))
 }
 
 fn in_words(node: &NodeStatus) -> String {

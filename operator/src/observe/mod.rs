@@ -1,7 +1,7 @@
 //! The live side: one observer per cluster follows its sidecars and writes its status, labels its pods, rolls them, and
 //! keeps the seat map in the status. It waits for no reconcile.
 //!
-//! - [`facts`]: what is observed; [`paths`]: which ways are blocked; [`status`], [`conditions`], [`placement`], [`rollout`], [`announce`], [`seats`]: what follows
+//! - [`facts`]: what is observed; [`paths`]: which ways are blocked; [`status`], [`conditions`], [`placement`], [`readiness`], [`rollout`], [`announce`], [`seats`]: what follows
 //!   from it (all pure).
 //! - [`refusal`]: why Kubernetes makes no pod; [`making`]: which one the operator makes in its stead.
 //! - [`stream`]: the report stream of one sidecar.
@@ -18,6 +18,7 @@ pub mod observer;
 pub mod own_status;
 pub mod paths;
 pub mod placement;
+mod readiness;
 pub mod refusal;
 pub mod rollout;
 pub mod seats;

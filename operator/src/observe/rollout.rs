@@ -6,8 +6,8 @@
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::copies::{CopyLevel, names_at};
 
-use super::conditions::node_problem;
 use super::facts::{Observed, PodFacts};
+use super::readiness::node_problem;
 
 /// A pod that is not ready after this long stops the roll.
 pub const STUCK_AFTER: SignedDuration = SignedDuration::from_mins(2);

@@ -12,6 +12,7 @@ use pbx_crds::switchover::SwitchoverStatus;
 use super::announce;
 use super::conditions;
 use super::facts::{Observed, PodFacts};
+use super::readiness::{is_heir, ready_standbys};
 use super::rollout::{self, Rollout};
 
 /// The status at `now`, and how far a new template has come.
@@ -171,37 +172,6 @@ fn active_since(
         return old.active_since.clone();
     }
     active.map(|_| serving.map_or(Time(now), |report| report.since.clone()))
-}
-
-/// How many standbys could take over now. The last words of a node that has just been replaced, of the epoch before, do not count: it
-/// called itself ready when it served.
-pub(super) fn ready_standbys(
-    observed: &Observed,
-    active: Option<&str>,
-    epoch: Option<i64>,
-) -> usize {
-    let is_outdated = |report: &Report| active.is_some() && Some(report.epoch) < epoch;
-    let others = observed
-        .node_names()
-        .filter(|name| Some(name.as_str()) != active && !observed.is_cut_off(name));
-    others
-        .filter(|name| match observed.connected(name) {
-            Some(report) => is_heir(report) && !is_outdated(report),
-            None => is_ready_to_peers(observed, name),
-        })
-        .count()
-}
-
-/// Whether the peers report a sidecar as ready that the operator cannot reach.
-fn is_ready_to_peers(observed: &Observed, name: &str) -> bool {
-    let mut told = observed
-        .all_connected()
-        .flat_map(|(_, report)| report.peers.iter().flatten());
-    told.any(|peer| peer.name == name && peer.ready)
-}
-
-fn is_heir(report: &Report) -> bool {
-    report.role == ReportedRole::Standby && report.ready
 }
 
 fn ready(observed: &Observed, active: Option<&str>, epoch: Option<i64>) -> String {

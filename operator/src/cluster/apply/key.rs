@@ -4,8 +4,6 @@
 //! namespace, but cannot see whether the Secret exists. So it remembers its attempt, and tries again while a pod is pending, since a deleted key may
 //! be the cause. The Secret for the last good configuration is created at the same time.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::ByteString;
@@ -15,7 +13,7 @@ use kube::ResourceExt as _;
 use pbx_crds::names;
 use ring::rand::{SecureRandom as _, SystemRandom};
 
-use super::{ApplyError, KEY_RETRY, Objects, to_json};
+use super::{ApplyError, Objects, to_json};
 use crate::cluster::build;
 use crate::cluster::lead::Operator;
 
@@ -23,27 +21,6 @@ const KEY_BYTES: usize = 32;
 /// How long a 403 is retried: a new binding takes a moment to reach the API server's authorizer.
 const BINDING_DELAY: Duration = Duration::from_secs(3);
 const BINDING_PAUSE: Duration = Duration::from_millis(50);
-
-/// The time of the last attempt to create each cluster's key, by cluster UID.
-#[derive(Debug, Default)]
-pub struct KeyMemory(Mutex<HashMap<String, Instant>>);
-
-impl KeyMemory {
-    fn is_due(&self, uid: &str, is_waiting: bool, now: Instant) -> bool {
-        let tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match tried.get(uid) {
-            None => true,
-            Some(at) => is_waiting && now.duration_since(*at) >= KEY_RETRY,
-        }
-    }
-
-    /// Notes a try, and forgets the clusters that are gone.
-    fn note(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
-        let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        tried.retain(|known, _| is_present(known));
-        tried.insert(uid.to_owned(), now);
-    }
-}
 
 impl Objects<'_> {
     /// Makes sure that the Secret was created.
@@ -122,23 +99,5 @@ impl Objects<'_> {
             data: Some([("key".to_owned(), ByteString(key.to_vec()))].into()),
             ..Secret::default()
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_key_is_created_once_and_again_only_while_a_pod_waits() {
-        let memory = KeyMemory::default();
-        let start = Instant::now();
-        assert!(memory.is_due("u", false, start));
-        memory.note("u", start, |_| true);
-        assert!(!memory.is_due("u", false, start + KEY_RETRY * 100));
-        assert!(!memory.is_due("u", true, start + KEY_RETRY / 2));
-        assert!(memory.is_due("u", true, start + KEY_RETRY));
-        memory.note("v", start, |_| false);
-        assert!(memory.is_due("u", false, start));
     }
 }

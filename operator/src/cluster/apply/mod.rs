@@ -27,12 +27,10 @@ use serde_json::Value;
 
 use super::build::{Resources, ports_over};
 use super::context::Context;
+use super::key_attempts::KEY_RETRY;
 use super::validate::{Config, ValidatedCluster};
 use crate::cluster_key::ClusterKey;
 use crate::observe::own_status::StatusError;
-
-pub use key::KeyMemory;
-pub use witness::LastSeats;
 
 /// A sidecar writes the slice once at a failover.
 const SLICE_TRIES: u32 = 3;
@@ -168,9 +166,6 @@ fn user_hash(cluster: &ValidatedCluster) -> Option<String> {
         Config::Present { .. } | Config::Missing(_) => None,
     }
 }
-
-/// Retry interval while a pod is pending: its heartbeat key may have been deleted.
-const KEY_RETRY: Duration = Duration::from_secs(10);
 
 /// Retry interval after a refusal that may be temporary: a Service whose port or address is taken, or a claim over quota.
 const REFUSED_RETRY: Duration = Duration::from_mins(1);

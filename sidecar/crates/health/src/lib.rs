@@ -6,11 +6,13 @@
 
 mod choice;
 pub mod metrics;
+mod node_state;
 mod plan;
 mod probe;
 mod score;
 mod watch;
 
 pub use choice::{Chooser, Decision, Situation};
+pub use node_state::Ground;
 pub use score::{Assessment, Reading, Scoreboard};
-pub use watch::{Ground, Watch};
+pub use watch::Watch;

@@ -2,17 +2,15 @@
 //!
 //! An unchanged good reading is not reported, so a healthy node pays only for the readings themselves.
 
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::Life;
 use pbx_crds::health::{HealthSpec, SensorKind};
 use pbx_support::clock::alarm;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::metrics::HealthMetrics;
+use super::node_state::Ground;
 use super::plan::{self, Sensor};
 use super::probe::Probe;
 use super::score::{Reading, Scoreboard, Verdict};
@@ -26,19 +24,6 @@ const LONGEST_REST: u32 = 10;
 const SETTLE_DIVISOR: u32 = 10;
 /// Divides the timeout of the retry after silence: Asterisk has already had the full timeout once.
 const SECOND_PART: u32 = 4;
-
-/// The node state that the sensors depend on.
-#[derive(Clone, Debug, Default)]
-pub struct Ground {
-    /// This node serves.
-    pub is_active: bool,
-    /// The current run of Asterisk, once it is fully booted.
-    pub asterisk: Option<Life>,
-    /// Asterisk has been told to read its files again: it may be slow to answer.
-    pub is_reloading: bool,
-    /// Addresses that only the active can be reached at.
-    pub floating: Arc<[IpAddr]>,
-}
 
 /// The running sensors. They end when it is dropped.
 pub struct Watch {

@@ -8,8 +8,8 @@ use pbx_asterisk::answers;
 use pbx_asterisk::answers::{Processor, RegistrationState, UnknownForm, Unread};
 use pbx_core::BootTime;
 
+use super::super::node_state::Ground;
 use super::super::score::{Reading, Verdict};
-use super::super::watch::Ground;
 
 /// A sensor's connection, and the state that it keeps between readings.
 #[derive(Default)]

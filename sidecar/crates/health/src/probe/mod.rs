@@ -10,9 +10,9 @@ use pbx_crds::health::SensorKind;
 use pbx_support::clock::sliced_timeout::Patient;
 
 use self::manager::Line;
+use super::node_state::Ground;
 use super::plan::Sensor;
 use super::score::{Reading, Verdict};
-use super::watch::Ground;
 
 /// A sensor and its state between readings.
 pub struct Probe {

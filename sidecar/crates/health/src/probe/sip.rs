@@ -9,8 +9,8 @@ use pbx_asterisk::answers::{UnknownForm, Unread};
 use pbx_asterisk::config::SELF_ENDPOINT;
 use pbx_support::clock::{alarm, now};
 
+use super::super::node_state::Ground;
 use super::super::score::{Reading, Verdict};
-use super::super::watch::Ground;
 use super::manager::Line;
 
 /// A socket to this machine's own SIP.

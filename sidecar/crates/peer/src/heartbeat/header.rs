@@ -3,7 +3,6 @@
 use pbx_core::{Occupant, Seat};
 use ring::aead::{LessSafeKey, Nonce};
 
-use super::open::OpenError;
 use super::{ClusterKey, MAX_LINKS, codec};
 
 pub(super) const VERSION: u8 = 3;
@@ -52,27 +51,26 @@ impl Header {
         out.extend(self.link_and_counter().to_le_bytes());
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Self, OpenError> {
+    /// `None` of a malformed header.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let u64_at = |at: usize| {
             bytes[at..]
                 .first_chunk()
                 .map(|chunk| u64::from_le_bytes(*chunk))
-                .ok_or(OpenError::Malformed)
         };
         let occupant = bytes[2..]
             .first_chunk()
-            .map(|chunk| u128::from_le_bytes(*chunk))
-            .ok_or(OpenError::Malformed)?;
+            .map(|chunk| u128::from_le_bytes(*chunk))?;
         if bytes[0] != VERSION {
-            return Err(OpenError::Malformed);
+            return None;
         }
-        let seat = codec::seat(bytes[1]).map_err(|_| OpenError::Malformed)?;
+        let seat = codec::seat(bytes[1]).ok()?;
         let link_and_counter = u64_at(34)?;
         let link = (link_and_counter >> LINK_SHIFT) as u8;
         if usize::from(link) >= MAX_LINKS {
-            return Err(OpenError::Malformed);
+            return None;
         }
-        Ok(Self {
+        Some(Self {
             seat,
             occupant: Occupant(occupant),
             started_us: u64_at(18)?,

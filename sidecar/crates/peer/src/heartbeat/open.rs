@@ -130,7 +130,7 @@ impl Opener {
         if datagram.len() > MAX_DATAGRAM_BYTES || datagram.len() < HEADER_BYTES + TAG_BYTES {
             return Err(OpenError::Malformed);
         }
-        let header = Header::decode(datagram)?;
+        let header = Header::decode(datagram).ok_or(OpenError::Malformed)?;
         let known = self
             .known
             .iter()

@@ -1,0 +1,47 @@
+//! When the operator tries again to create a cluster's heartbeat key. It may not read Secrets, so it remembers its attempts.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Retry interval while a pod is pending: its heartbeat key may have been deleted.
+pub const KEY_RETRY: Duration = Duration::from_secs(10);
+
+/// The time of the last attempt to create each cluster's key, by cluster UID.
+#[derive(Debug, Default)]
+pub struct KeyMemory(Mutex<HashMap<String, Instant>>);
+
+impl KeyMemory {
+    pub fn is_due(&self, uid: &str, is_waiting: bool, now: Instant) -> bool {
+        let tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match tried.get(uid) {
+            None => true,
+            Some(at) => is_waiting && now.duration_since(*at) >= KEY_RETRY,
+        }
+    }
+
+    /// Notes a try, and forgets the clusters that are gone.
+    pub fn note(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
+        let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        tried.retain(|known, _| is_present(known));
+        tried.insert(uid.to_owned(), now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_created_once_and_again_only_while_a_pod_waits() {
+        let memory = KeyMemory::default();
+        let start = Instant::now();
+        assert!(memory.is_due("u", false, start));
+        memory.note("u", start, |_| true);
+        assert!(!memory.is_due("u", false, start + KEY_RETRY * 100));
+        assert!(!memory.is_due("u", true, start + KEY_RETRY / 2));
+        assert!(memory.is_due("u", true, start + KEY_RETRY));
+        memory.note("v", start, |_| false);
+        assert!(memory.is_due("u", false, start));
+    }
+}

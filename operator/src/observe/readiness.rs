@@ -1,0 +1,46 @@
+//! Which nodes could take over, and what is wrong with one that could not. Pure.
+
+use pbx_crds::report::{Problem, Report, ReportedRole};
+
+use super::facts::Observed;
+use super::paths;
+
+/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path.
+pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
+    let (pod, _) = observed.node(name);
+    let of_pod = pod.and_then(|pod| pod.problem.clone());
+    of_pod
+        .or_else(|| observed.connected(name)?.problem.clone())
+        .or_else(|| paths::problem_of(observed, name))
+}
+
+/// How many standbys could take over now. The last words of a node that has just been replaced, of the epoch before, do not count: it
+/// called itself ready when it served.
+pub(super) fn ready_standbys(
+    observed: &Observed,
+    active: Option<&str>,
+    epoch: Option<i64>,
+) -> usize {
+    let is_outdated = |report: &Report| active.is_some() && Some(report.epoch) < epoch;
+    let others = observed
+        .node_names()
+        .filter(|name| Some(name.as_str()) != active && !observed.is_cut_off(name));
+    others
+        .filter(|name| match observed.connected(name) {
+            Some(report) => is_heir(report) && !is_outdated(report),
+            None => is_ready_to_peers(observed, name),
+        })
+        .count()
+}
+
+/// Whether the peers report a sidecar as ready that the operator cannot reach.
+fn is_ready_to_peers(observed: &Observed, name: &str) -> bool {
+    let mut told = observed
+        .all_connected()
+        .flat_map(|(_, report)| report.peers.iter().flatten());
+    told.any(|peer| peer.name == name && peer.ready)
+}
+
+pub(super) fn is_heir(report: &Report) -> bool {
+    report.role == ReportedRole::Standby && report.ready
+}

@@ -1,0 +1,19 @@
+//! The sensors' view of this node.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use pbx_asterisk::Life;
+
+/// The node state that the sensors depend on.
+#[derive(Clone, Debug, Default)]
+pub struct Ground {
+    /// This node serves.
+    pub is_active: bool,
+    /// The current run of Asterisk, once it is fully booted.
+    pub asterisk: Option<Life>,
+    /// Asterisk has been told to read its files again: it may be slow to answer.
+    pub is_reloading: bool,
+    /// Addresses that only the active can be reached at.
+    pub floating: Arc<[IpAddr]>,
+}
