@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: mutation fuzzing of the doors' codecs. Each input is a valid sample with bytes changed, truncated,
+//! `cargo xtask fuzz`: mutation fuzzing of the client protocols' codecs. Each input is a valid sample with bytes changed, truncated,
 //! duplicated or joined to another sample. A panicking input's seed is printed so that it can be reproduced. A codec fails if it
 //! panics or memory grows.
 
@@ -201,7 +201,7 @@ fn make(target: &Target, seed: u64, input: &mut Vec<u8>) {
 }
 
 fn change(target: &Target, random: &mut Random, input: &mut Vec<u8>) {
-    const TELLING: [u8; 12] = [
+    const INTERESTING_BYTES: [u8; 12] = [
         0, 1, b'"', b'{', b'[', 0x7f, 0x80, 0x90, 0xc0, 0xdd, 0xdf, 0xff,
     ];
     let at = random.below(input.len() + 1);
@@ -209,7 +209,7 @@ fn change(target: &Target, random: &mut Random, input: &mut Vec<u8>) {
         0 => input.insert(at, random.next() as u8),
         1 if at < input.len() => input[at] = random.next() as u8,
         2 if at < input.len() => input[at] ^= 1 << random.below(8),
-        3 => input.insert(at, *random.one_of(&TELLING)),
+        3 => input.insert(at, *random.one_of(&INTERESTING_BYTES)),
         4 => input.truncate(at),
         5 => {
             let end = at + random.below(input.len() - at + 1);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
-use pbx_model::checker::{Explored, SCENARIOS, Scenario, explore};
+use pbx_model::checker::{Exploration, SCENARIOS, Scenario, explore};
 
 /// Every interleaving of a few faults, explored with stateright on clones of the real nodes.
 #[derive(Args, Debug)]
@@ -53,8 +53,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     }
 }
 
-fn print(scenario: &Scenario, explored: &Explored, took: Duration) {
-    let bound = match (&explored.violation, explored.is_closed) {
+fn print(scenario: &Scenario, explored: &Exploration, took: Duration) {
+    let bound = match (&explored.violation, explored.is_exhaustive) {
         (Some(_), _) => "VIOLATED",
         (None, true) => "closed: all states within the limits",
         (None, false) => "bound reached, no violation",
@@ -66,7 +66,7 @@ fn print(scenario: &Scenario, explored: &Explored, took: Duration) {
         explored.unique,
         explored.depth,
         took.as_secs_f64(),
-        if explored.moves {
+        if explored.fails_over {
             ""
         } else {
             "  (the role never moved)"

@@ -7,10 +7,10 @@ use std::time::Instant;
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use pbx_model::simulation::{MakeWorld, Summary, run_many, run_world};
-use pbx_model::world::faults::{hasty_world, random_world};
+use pbx_model::world::faults::{fast_timing_world, random_world};
 
 /// The maximum number of failed seeds to print.
-const MOST_NAMED: usize = 20;
+const MAX_FAILURES_LISTED: usize = 20;
 
 /// Random worlds: loss, duplicates, reordering, partitions, crashes, pauses, API failures, drifting clocks, replaced pods.
 #[derive(Args, Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let (make, usual): (MakeWorld, _) = if arguments.shortest {
-        (hasty_world, vec![3])
+        (fast_timing_world, vec![3])
     } else {
         (random_world, vec![2, 3, 4])
     };
@@ -79,7 +79,7 @@ fn fresh_seed() -> u64 {
 
 fn print(summary: &Summary, start: Instant, is_shortest: bool) {
     let which = if is_shortest { " --shortest" } else { "" };
-    for failed in summary.failed.iter().take(MOST_NAMED) {
+    for failed in summary.failed.iter().take(MAX_FAILURES_LISTED) {
         println!(
             "{failed}\n    again: cargo xtask simulate --seeds 1 --from {} --nodes {}{which} --trace",
             failed.seed, failed.nodes

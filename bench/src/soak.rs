@@ -13,15 +13,15 @@ use pbx_crds::cluster::FailoverSpec;
 use pbx_crds::report::Report;
 use pbx_crds::status::ClusterCounts;
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::failover::Contender;
-use pbx_tests::failover::ours::Ours;
+use pbx_tests::failover::HaSystem;
+use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::images::Profile;
 use pbx_tests::measure::{Figure, Goal, markdown_table};
 
 use pbx_tests::results::write_json;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const TELL_EVERY: Duration = Duration::from_mins(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Command-line options of the soak test.
 #[derive(Args)]
@@ -36,11 +36,11 @@ pub(crate) struct Arguments {
 
 /// Monitors the hosts, prints the figures, and fails if the role moved.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let mut ours = Ours::start("soak", FailoverSpec::default(), Profile::Local)?;
-    ours.wait_whole()?;
+    let mut ours = PbxHa::start("soak", FailoverSpec::default(), Profile::Local)?;
+    ours.wait_healthy()?;
     let before = seen(ours.hosts())?;
     let load = Load::begin();
-    let after = look_on(ours.hosts(), Duration::from_secs(arguments.minutes * 60));
+    let after = monitor(ours.hosts(), Duration::from_secs(arguments.minutes * 60));
     load.end();
     let (after, looks) = after?;
     let moves = after.counts.failovers + after.counts.switchovers
@@ -86,14 +86,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 /// The epoch and counters that the hosts report.
-struct Seen {
+struct Counters {
     epoch: i64,
     counts: ClusterCounts,
     restarts: u64,
 }
 
 /// Reads the report with the highest epoch, which is the newest. In steady state all hosts agree.
-fn seen(hosts: &BareHosts) -> Result<Seen> {
+fn seen(hosts: &BareHosts) -> Result<Counters> {
     let reports = (0..hosts.count()).map(|index| hosts.report(index));
     let reports: Vec<Report> = reports.collect::<Result<_>>()?;
     let newest = reports.iter().max_by_key(|report| report.epoch);
@@ -102,7 +102,7 @@ fn seen(hosts: &BareHosts) -> Result<Seen> {
         let own = newest.ledger.node_counts(&report.node);
         own.asterisk_restarts
     });
-    Ok(Seen {
+    Ok(Counters {
         epoch: newest.epoch,
         counts: newest.ledger.cluster_counts(),
         restarts: restarts.sum(),
@@ -110,14 +110,14 @@ fn seen(hosts: &BareHosts) -> Result<Seen> {
 }
 
 /// Polls the hosts for `length`. A failed poll is skipped: HTTP latency is not under test here.
-fn look_on(hosts: &BareHosts, length: Duration) -> Result<(Seen, u64)> {
+fn monitor(hosts: &BareHosts, length: Duration) -> Result<(Counters, u64)> {
     let begun_at = Instant::now();
     let (mut looks, mut told_at) = (0, begun_at);
     while begun_at.elapsed() < length {
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
         let Ok(now) = seen(hosts) else { continue };
         looks += 1;
-        if told_at.elapsed() > TELL_EVERY {
+        if told_at.elapsed() > PROGRESS_INTERVAL {
             told_at = Instant::now();
             let minutes = begun_at.elapsed().as_secs() / 60;
             eprintln!("{minutes} minutes: epoch {}, {:?}", now.epoch, now.counts);

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_that_another_node_must_not_have_are_refused() {
+    fn node_local_folders_are_rejected() {
         for folder in ALWAYS
             .iter()
             .chain(&["/srv/tftp", "/var/lib/asterisk/keys"])

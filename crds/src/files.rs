@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_configuration_of_before_sources_reads_and_writes_as_it_did() {
+    fn config_without_sources_round_trips_unchanged() {
         let yaml = "configMap: a\nsecrets:\n- s\n- t\n";
         let config: ConfigSource = serde_yaml::from_str(yaml).unwrap();
         assert_eq!(serde_yaml::to_string(&config).unwrap(), yaml);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn an_included_folder_is_answered_with_what_to_write() {
+    fn included_folder_is_rejected_with_a_remedy() {
         for included in [
             "pjsip.d/*.conf",
             "/etc/asterisk/pjsip.d/trunk.conf",

@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_carries_the_whole_ledger() {
+    fn ledger_round_trips_through_status() {
         let mut ledger = ping_pong(1..=50);
         ledger.own.insert(
             "a".into(),

@@ -154,11 +154,11 @@ pub fn short_paths(schema: &mut Schema) {
     bound(schema, "mountPath", 1000);
 }
 
-fn bound(schema: &mut Schema, property: &str, most: u32) {
+fn bound(schema: &mut Schema, property: &str, max: u32) {
     let place = format!("/items/properties/{property}");
     let place = schema.pointer_mut(&place).and_then(Value::as_object_mut);
     let place = place.expect("Kubernetes' type has this property");
-    place.insert("maxLength".into(), most.into());
+    place.insert("maxLength".into(), max.into());
 }
 
 #[cfg(test)]
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sentence_ends_before_a_capital() {
+    fn first_sentence_ends_before_a_capital() {
         assert_eq!(
             first_sentence("Sizes, e.g. 1Gi, of it. More info: there."),
             "Sizes, e.g. 1Gi, of it."

@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn the_first_lease_is_free_and_one_made_again_is_not() {
+    fn first_lease_is_free_and_recreated_lease_is_not() {
         assert_eq!(QuorumRecord::first(2).holder, HolderRecord::Nobody);
         let again = QuorumRecord::created(7, SeatsRecord::empty(2));
         assert_eq!(again.holder, HolderRecord::Created);
     }
 
     #[test]
-    fn a_lease_made_again_is_free_only_where_nobody_can_have_held_the_lost_one() {
+    fn recreated_lease_is_free_only_if_the_lost_one_had_no_holder() {
         let made = |count: usize, resizing: bool| {
             let status = WitnessStatus {
                 seats: vec![String::new(); count],

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_version_tells_whom_it_hears_by_its_links() {
+    fn older_report_derives_reachable_peers_from_links() {
         let links =
             "links: [{name: a/one, state: Down}, {name: a/two, state: Up}, {name: c, state: Down}]";
         let old = report(links);

@@ -71,7 +71,7 @@ fn every_rule_says_what_to_change() {
 }
 
 #[test]
-fn lists_of_named_things_are_maps() {
+fn lists_of_named_items_have_list_type_map() {
     let schema = schema();
     let key = |pointer: &str| {
         let list = schema.pointer(pointer).unwrap();
@@ -92,7 +92,7 @@ fn lists_of_named_things_are_maps() {
 }
 
 #[test]
-fn nothing_unknown_is_kept() {
+fn schema_preserves_no_unknown_fields() {
     let loose = offenders(|schema| schema["x-kubernetes-preserve-unknown-fields"] == true);
     assert_eq!(loose, Vec::<String>::new());
 }

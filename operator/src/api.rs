@@ -8,13 +8,13 @@ use kube::{Client, Config};
 use tower::timeout::TimeoutLayer;
 
 /// Timeout for the headers of every response. A watch sends its headers at once, too.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a minute, within which a watch always sends something. With the default of five minutes, a half-open connection to a killed API server
 /// was seen to stall a reconcile for three minutes.
 const READ_TIMEOUT: Duration = Duration::from_secs(75);
-const FIRST_RETRY: Duration = Duration::from_millis(400);
-const LONGEST_RETRY: Duration = Duration::from_secs(3);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(400);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// Why there is no client.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,9 @@ pub async fn client() -> Result<Client, ApiError> {
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(READ_TIMEOUT);
     let builder = ClientBuilder::try_from(config).map_err(ApiError::Client)?;
-    Ok(builder.with_layer(&TimeoutLayer::new(HEAD_TIMEOUT)).build())
+    Ok(builder
+        .with_layer(&TimeoutLayer::new(RESPONSE_HEADER_TIMEOUT))
+        .build())
 }
 
 /// Backoff of a failed watch: doubles up to three seconds. kube's default goes up to thirty, during which the status would miss a failover although
@@ -45,7 +47,9 @@ pub struct WatchRetry {
 
 impl Default for WatchRetry {
     fn default() -> Self {
-        Self { next: FIRST_RETRY }
+        Self {
+            next: MIN_RETRY_DELAY,
+        }
     }
 }
 
@@ -54,7 +58,7 @@ impl Iterator for WatchRetry {
 
     fn next(&mut self) -> Option<Duration> {
         let delay = self.next;
-        self.next = (delay * 2).min(LONGEST_RETRY);
+        self.next = (delay * 2).min(MAX_RETRY_DELAY);
         Some(delay)
     }
 }
@@ -75,6 +79,6 @@ mod tests {
         let delays: Vec<u128> = retry.by_ref().take(5).map(|one| one.as_millis()).collect();
         assert_eq!(delays, [400, 800, 1600, 3000, 3000]);
         retry.reset();
-        assert_eq!(retry.next(), Some(FIRST_RETRY));
+        assert_eq!(retry.next(), Some(MIN_RETRY_DELAY));
     }
 }

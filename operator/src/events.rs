@@ -20,17 +20,17 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 const COMPONENT: &str = "pbxha.dev/operator";
-const QUEUE: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 const TRIES: u32 = 6;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The API server keeps an Event for an hour.
-const JOINED_WITHIN: SignedDuration = SignedDuration::from_mins(10);
-const REMEMBERED: usize = 64;
+const AGGREGATION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
+const MAX_RECENT_EVENTS: usize = 64;
 
 /// An Event to publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Announcement {
+pub struct ClusterEvent {
     /// Normal or Warning.
     pub type_: EventType,
     /// Stable, `CamelCase`.
@@ -43,12 +43,12 @@ pub struct Announcement {
 
 /// Takes Events to be published.
 #[derive(Clone)]
-pub struct Announcer(mpsc::Sender<(ObjectReference, Announcement)>);
+pub struct EventRecorder(mpsc::Sender<(ObjectReference, ClusterEvent)>);
 
-impl Announcer {
+impl EventRecorder {
     /// Starts the publishing task; `instance` is this operator's pod.
     pub fn start(client: Client, instance: String) -> Self {
-        let (sender, queue) = mpsc::channel(QUEUE);
+        let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let publisher = Publisher {
             client,
             instance,
@@ -59,9 +59,9 @@ impl Announcer {
     }
 
     /// Queues the Event. If the queue is full, drops it with a warning.
-    pub fn announce(&self, cluster: &PbxCluster, announcement: Announcement) {
-        let about = cluster.object_ref(&());
-        if let Err(error) = self.0.try_send((about, announcement)) {
+    pub fn record(&self, cluster: &PbxCluster, cluster_event: ClusterEvent) {
+        let involved_object = cluster.object_ref(&());
+        if let Err(error) = self.0.try_send((involved_object, cluster_event)) {
             tracing::warn!(error = %error, "event dropped");
         }
     }
@@ -75,13 +75,13 @@ struct Publisher {
 }
 
 impl Publisher {
-    async fn run(mut self, mut queue: mpsc::Receiver<(ObjectReference, Announcement)>) {
-        while let Some((about, announcement)) = queue.recv().await {
+    async fn run(mut self, mut queue: mpsc::Receiver<(ObjectReference, ClusterEvent)>) {
+        while let Some((involved_object, cluster_event)) = queue.recv().await {
             let now = Timestamp::now();
-            let event = event(&about, &announcement, &self.instance, now);
-            let event = join(&mut self.published, event, now);
+            let event = event(&involved_object, &cluster_event, &self.instance, now);
+            let event = aggregate(&mut self.published, event, now);
             self.publish(&event).await;
-            if self.published.len() == REMEMBERED {
+            if self.published.len() == MAX_RECENT_EVENTS {
                 self.published.pop_front();
             }
             self.published.push_back(event);
@@ -89,7 +89,7 @@ impl Publisher {
     }
 
     async fn publish(&self, event: &Event) {
-        let mut pause = FIRST_PAUSE;
+        let mut pause = FIRST_RETRY_DELAY;
         for _ in 0..TRIES {
             match timeout(CALL_TIMEOUT, self.write(event)).await {
                 Ok(Ok(())) => return,
@@ -124,25 +124,30 @@ impl Publisher {
     }
 }
 
-fn event(about: &ObjectReference, said: &Announcement, instance: &str, now: Timestamp) -> Event {
-    let name = about.name.clone().unwrap_or_default();
+fn event(
+    involved_object: &ObjectReference,
+    cluster_event: &ClusterEvent,
+    instance: &str,
+    now: Timestamp,
+) -> Event {
+    let name = involved_object.name.clone().unwrap_or_default();
     Event {
         metadata: ObjectMeta {
             name: Some(format!("{name}.{:x}", now.as_nanosecond())),
-            namespace: about.namespace.clone(),
+            namespace: involved_object.namespace.clone(),
             ..ObjectMeta::default()
         },
-        involved_object: about.clone(),
+        involved_object: involved_object.clone(),
         type_: Some(
-            match said.type_ {
+            match cluster_event.type_ {
                 EventType::Normal => "Normal",
                 EventType::Warning => "Warning",
             }
             .into(),
         ),
-        reason: Some(said.reason.clone()),
-        message: Some(said.message.clone()),
-        action: Some(said.action.clone()),
+        reason: Some(cluster_event.reason.clone()),
+        message: Some(cluster_event.message.clone()),
+        action: Some(cluster_event.action.clone()),
         count: Some(1),
         first_timestamp: Some(Time(now)),
         last_timestamp: Some(Time(now)),
@@ -157,12 +162,12 @@ fn event(about: &ObjectReference, said: &Announcement, instance: &str, now: Time
 }
 
 /// A recent identical Event with its count incremented, or else `event` itself.
-fn join(published: &mut VecDeque<Event>, event: Event, now: Timestamp) -> Event {
+fn aggregate(published: &mut VecDeque<Event>, event: Event, now: Timestamp) -> Event {
     let is_same = |old: &Event| {
         let is_recent = old
             .last_timestamp
             .as_ref()
-            .is_some_and(|at| at.0 + JOINED_WITHIN > now);
+            .is_some_and(|at| at.0 + AGGREGATION_WINDOW > now);
         is_recent
             && old.involved_object == event.involved_object
             && old.reason == event.reason
@@ -171,10 +176,10 @@ fn join(published: &mut VecDeque<Event>, event: Event, now: Timestamp) -> Event 
     let Some(at) = published.iter().position(is_same) else {
         return event;
     };
-    let mut joined = published.remove(at).unwrap_or_default();
-    joined.count = joined.count.map(|count| count + 1);
-    joined.last_timestamp = event.last_timestamp;
-    joined
+    let mut aggregated = published.remove(at).unwrap_or_default();
+    aggregated.count = aggregated.count.map(|count| count + 1);
+    aggregated.last_timestamp = event.last_timestamp;
+    aggregated
 }
 
 #[cfg(test)]
@@ -183,17 +188,25 @@ mod tests {
 
     #[test]
     fn a_repeated_event_is_counted_and_moves_the_last_time() {
-        let about = crate::testing::cluster("{asterisk: {config: {configMap: a}}}").object_ref(&());
-        let said = |message: &str| Announcement {
+        let involved_object =
+            crate::testing::cluster("{asterisk: {config: {configMap: a}}}").object_ref(&());
+        let cluster_event = |message: &str| ClusterEvent {
             type_: EventType::Warning,
             reason: "HeartbeatsBlocked".into(),
             message: message.into(),
             action: "Observe".into(),
         };
         let at = |minute: i64| crate::testing::now() + SignedDuration::from_mins(minute);
-        let make = |message: &str, minute| event(&about, &said(message), "operator-1", at(minute));
+        let make = |message: &str, minute| {
+            event(
+                &involved_object,
+                &cluster_event(message),
+                "operator-1",
+                at(minute),
+            )
+        };
         let mut published = VecDeque::from([make("a", 0), make("b", 1)]);
-        let again = join(&mut published, make("a", 2), at(2));
+        let again = aggregate(&mut published, make("a", 2), at(2));
         assert_eq!(
             (again.count, again.name_any()),
             (Some(2), make("a", 0).name_any())
@@ -201,7 +214,7 @@ mod tests {
         assert_eq!(again.first_timestamp, Some(Time(at(0))));
         assert_eq!(again.last_timestamp, Some(Time(at(2))));
         assert_eq!(published.len(), 1);
-        let late = join(&mut published, make("b", 12), at(12));
+        let late = aggregate(&mut published, make("b", 12), at(12));
         assert_eq!(late.count, Some(1), "an hour later it would be gone");
     }
 }

@@ -1,10 +1,10 @@
-//! The operator of pbx-ha: reconciles `PbxCluster` and tells its state.
+//! The operator of pbx-ha: reconciles `PbxCluster` and reports its status.
 //!
 //! - [`cluster`]: the objects of a cluster, step by step.
 //! - [`observe`]: the live side: report streams, status, labels, rolling.
 //! - [`scope`]: which namespaces, and the watches in them.
 //! - [`api`]: the client, and how soon a watch comes back.
-//! - [`leader`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
+//! - [`leader_election`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
 //!
 //! It takes no part in a failover: without it, only the status is stale.
 
@@ -13,7 +13,7 @@ mod cluster;
 mod cluster_key;
 mod events;
 mod http;
-mod leader;
+mod leader_election;
 mod metrics;
 mod observe;
 #[cfg(test)]
@@ -33,18 +33,18 @@ use pbx_crds::error_chain::chain;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-use crate::events::Announcer;
-use crate::leader::{Leader, LeaderError};
+use crate::events::EventRecorder;
+use crate::leader_election::{LeaderElector, LeaderError};
 use crate::metrics::Metrics;
 use crate::scope::Shared;
 use crate::settings::Settings;
 
 /// Why the work ends without an error.
-enum End {
+enum ExitReason {
     /// By a signal.
-    Told,
+    Terminated,
     /// Another operator has the lead, or the API server could not be asked for too long.
-    LeadLost(LeaderError),
+    LeadershipLost(LeaderError),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -59,31 +59,31 @@ fn main() -> anyhow::Result<()> {
         .build()
         .context("cannot make a runtime")?;
     match runtime.block_on(run(settings))? {
-        End::Told => Ok(()),
-        End::LeadLost(why) => {
+        ExitReason::Terminated => Ok(()),
+        ExitReason::LeadershipLost(why) => {
             tracing::warn!(
                 error = %chain(&why),
-                "the lead is lost: beginning anew"
+                "leadership lost: restarting"
             );
-            Err(begin_anew())
+            Err(re_exec())
         }
     }
 }
 
 /// Re-executes this process, so that no task of the lost leadership survives. Exiting would trigger kubelet's restart backoff, which was seen to
 /// reach minutes after a few API server outages; the status would be stale for that long.
-fn begin_anew() -> anyhow::Error {
+fn re_exec() -> anyhow::Error {
     let own = match std::env::current_exe() {
         Ok(path) => path,
         Err(error) => return anyhow::Error::new(error).context("cannot find the own program"),
     };
     let failed = Command::new(own).args(std::env::args_os().skip(1)).exec();
-    anyhow::Error::new(failed).context("cannot begin anew")
+    anyhow::Error::new(failed).context("cannot re-execute the operator")
 }
 
-async fn run(settings: Arc<Settings>) -> anyhow::Result<End> {
+async fn run(settings: Arc<Settings>) -> anyhow::Result<ExitReason> {
     let metrics = Metrics::new();
-    let leader = Leader::new(
+    let leader = LeaderElector::new(
         api::client().await?,
         &settings.lease_namespace,
         &settings.lease_name,
@@ -92,23 +92,23 @@ async fn run(settings: Arc<Settings>) -> anyhow::Result<End> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot catch SIGTERM")?;
     let served = http::serve(settings.listen, metrics.clone());
     tokio::select! {
-        result = served => result.map(|()| End::Told).context("the operator's HTTP failed"),
-        result = work(&leader, settings.clone(), metrics) => result.map(End::LeadLost),
-        _ = terminate.recv() => release(&leader).await.map(|()| End::Told),
+        result = served => result.map(|()| ExitReason::Terminated).context("the operator's HTTP failed"),
+        result = run_as_leader(&leader, settings.clone(), metrics) => result.map(ExitReason::LeadershipLost),
+        _ = terminate.recv() => release(&leader).await.map(|()| ExitReason::Terminated),
     }
 }
 
 /// Waits for the lead, works as long as it lasts, and says why it was lost.
-async fn work(
-    leader: &Leader,
+async fn run_as_leader(
+    leader: &LeaderElector,
     settings: Arc<Settings>,
     metrics: Metrics,
 ) -> anyhow::Result<LeaderError> {
-    leader.win().await;
+    leader.acquire().await;
     tracing::info!(identity = %settings.identity, "leading");
     let client = api::client().await?;
     let shared = Shared {
-        announcer: Announcer::start(client.clone(), settings.identity.clone()),
+        announcer: EventRecorder::start(client.clone(), settings.identity.clone()),
         client,
         metrics,
         settings: Arc::clone(&settings),
@@ -117,13 +117,13 @@ async fn work(
     let running = scopes.map(|namespace| scope::run(shared.clone(), namespace));
     tokio::select! {
         _ = futures::future::join_all(running) => anyhow::bail!("all watches ended"),
-        lost = leader.keep() => Ok(lost),
+        lost = leader.renew_until_lost() => Ok(lost),
     }
 }
 
-async fn release(leader: &Leader) -> anyhow::Result<()> {
-    tracing::info!("told to end");
-    leader.release().await.context("cannot release the lead")
+async fn release(leader: &LeaderElector) -> anyhow::Result<()> {
+    tracing::info!("received SIGTERM");
+    leader.release().await.context("cannot release leadership")
 }
 
 fn log_as_json() {

@@ -117,7 +117,7 @@ impl Metrics {
     }
 
     /// Counts a change of the active; a first start is neither failover nor switchover.
-    pub fn changed(&self, key: &ClusterKey, record: &FailoverRecord) {
+    pub fn count_role_change(&self, key: &ClusterKey, record: &FailoverRecord) {
         if record.from.is_none() {
             return;
         }
@@ -135,13 +135,13 @@ impl Metrics {
     }
 
     /// Counts restarts of Asterisk in place.
-    pub fn restarted(&self, key: &ClusterKey, node: &str, restarts: u64) {
+    pub fn count_restarts(&self, key: &ClusterKey, node: &str, restarts: u64) {
         let labels = node_labels(key, node.to_owned());
         self.restarts.get_or_create(&labels).inc_by(restarts);
     }
 
     /// Shows which node of a cluster serves, and whether another could.
-    pub fn show_cluster(
+    pub fn set_cluster_gauges(
         &self,
         key: &ClusterKey,
         nodes: impl Iterator<Item = String>,
@@ -205,11 +205,11 @@ mod tests {
             namespace: "default".into(),
             name: "office".into(),
         };
-        metrics.changed(
+        metrics.count_role_change(
             &key,
             &crate::testing::change(2, Some("office-0"), "office-1"),
         );
-        metrics.changed(&key, &crate::testing::change(1, None, "office-0"));
+        metrics.count_role_change(&key, &crate::testing::change(1, None, "office-0"));
         let text = metrics.text().unwrap();
         for line in [
             "pbxha_operator_reconciles_total 1",

@@ -36,11 +36,11 @@ fn metrics_and_their_labels() {
         serde_json::from_str(include_str!("samples/0.1.0/failover.json")).unwrap();
     for planned in [false, true] {
         record.planned = planned;
-        metrics.changed(&key, &record);
+        metrics.count_role_change(&key, &record);
     }
     metrics.reconcile_failed("Reason");
-    metrics.restarted(&key, "office-0", 1);
-    metrics.show_cluster(
+    metrics.count_restarts(&key, "office-0", 1);
+    metrics.set_cluster_gauges(
         &key,
         ["office-0".into()].into_iter(),
         &PbxClusterStatus::default(),

@@ -26,12 +26,12 @@ use serde::de::DeserializeOwned;
 use crate::api::WatchRetry;
 use crate::cluster;
 use crate::cluster::context::Context;
-use crate::cluster::key_attempts::KeyMemory;
+use crate::cluster::key_attempts::KeyCreationAttempts;
 use crate::cluster::last_seats::LastSeats;
 use crate::cluster_key::ClusterKey;
-use crate::events::Announcer;
+use crate::events::EventRecorder;
 use crate::metrics::Metrics;
-use crate::observe::{Observers, Stores, Tools};
+use crate::observe::{ObserverContext, Observers, Stores};
 use crate::settings::Settings;
 
 /// The state that all scopes share.
@@ -40,7 +40,7 @@ pub struct Shared {
     pub client: Client,
     pub settings: Arc<Settings>,
     pub metrics: Metrics,
-    pub announcer: Announcer,
+    pub announcer: EventRecorder,
 }
 
 /// Works on the clusters in `namespace` (`None`: all), for ever.
@@ -57,7 +57,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         leases: leases.clone(),
         slices,
     };
-    let observers = Arc::new(Observers::new(Tools {
+    let observers = Arc::new(Observers::new(ObserverContext {
         client: shared.client.clone(),
         stores,
         metrics: shared.metrics.clone(),
@@ -69,18 +69,19 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         observers: Arc::clone(&observers),
     };
     let clusters_changed = scope
-        .kept::<PbxCluster>(watcher::Config::default(), cluster_writer, cluster_key)
-        .predicate_filter(spec_or_life, PredicateConfig::default());
-    let sets_changed = scope.kept::<StatefulSet>(labelled(), set_writer, ClusterKey::of_labelled);
-    let pods_changed = scope.kept::<Pod>(labelled(), pod_writer, ClusterKey::of_labelled);
+        .cached_watch::<PbxCluster>(watcher::Config::default(), cluster_writer, cluster_key)
+        .predicate_filter(generation_and_uid, PredicateConfig::default());
+    let sets_changed =
+        scope.cached_watch::<StatefulSet>(labelled(), set_writer, ClusterKey::of_labelled);
+    let pods_changed = scope.cached_watch::<Pod>(labelled(), pod_writer, ClusterKey::of_labelled);
     let slices_changed =
-        scope.kept::<EndpointSlice>(labelled(), slice_writer, ClusterKey::of_labelled);
+        scope.cached_watch::<EndpointSlice>(labelled(), slice_writer, ClusterKey::of_labelled);
     let last_seats = Arc::new(LastSeats::default());
     let seen = Arc::clone(&last_seats);
     let known = Arc::clone(&observers);
     let leases_lost = scope
-        .kept::<Lease>(labelled(), lease_writer, ClusterKey::of_labelled)
-        .inspect_ok(move |lease| seen.note(lease, |uid| known.has(uid)))
+        .cached_watch::<Lease>(labelled(), lease_writer, ClusterKey::of_labelled)
+        .inspect_ok(move |lease| seen.record(lease, |uid| known.has(uid)))
         .try_filter(move |lease| {
             let is_lost = leases.get(&ObjectRef::from_obj(lease)).is_none();
             std::future::ready(is_lost)
@@ -92,7 +93,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         settings: shared.settings,
         metrics: shared.metrics,
         observers,
-        keys: KeyMemory::default(),
+        key_attempts: KeyCreationAttempts::default(),
         last_seats,
     });
     let controller = Controller::for_stream(clusters_changed, clusters)
@@ -131,7 +132,7 @@ impl Scope {
     }
 
     /// A watch whose objects are kept, and whose changes wake the observer of their cluster.
-    fn kept<K>(
+    fn cached_watch<K>(
         &self,
         config: watcher::Config,
         writer: reflector::store::Writer<K>,
@@ -161,7 +162,7 @@ impl Scope {
                 Event::InitDone => observers.wake_all(),
             })
             .touched_objects()
-            .filter(is_heard)
+            .filter(is_watch_ok)
     }
 
     /// A watch of metadata alone.
@@ -180,13 +181,13 @@ impl Scope {
         watcher(self.api::<PartialObjectMeta<K>>(), config)
             .backoff(WatchRetry::default())
             .touched_objects()
-            .filter(is_heard)
+            .filter(is_watch_ok)
     }
 }
 
 /// Hides watch errors from the controller, which would pause all its watches for up to 30 s per error: an outage that failed a dozen watches was seen
 /// to stop it for minutes. Each watch has its own backoff instead.
-fn is_heard<K>(touched: &Result<K, watcher::Error>) -> std::future::Ready<bool> {
+fn is_watch_ok<K>(touched: &Result<K, watcher::Error>) -> std::future::Ready<bool> {
     std::future::ready(touched.is_ok())
 }
 
@@ -204,7 +205,7 @@ fn cluster_key(cluster: &PbxCluster) -> Option<ClusterKey> {
     clippy::unnecessary_wraps,
     reason = "a predicate of kube may have none"
 )]
-fn spec_or_life(cluster: &PbxCluster) -> Option<u64> {
+fn generation_and_uid(cluster: &PbxCluster) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
     cluster.uid().hash(&mut hasher);
     cluster.metadata.generation.hash(&mut hasher);

@@ -23,7 +23,7 @@ use crate::settings::Settings;
 
 /// The cluster `default/office` with this spec.
 pub fn cluster(spec: &str) -> PbxCluster {
-    let spec = serde_yaml::from_str(spec).expect("the test's spec is sound YAML");
+    let spec = serde_yaml::from_str(spec).expect("the test's spec is valid YAML");
     let mut cluster = PbxCluster::new("office", spec);
     let metadata = cluster.meta_mut();
     metadata.namespace = Some("default".into());
@@ -40,7 +40,7 @@ pub fn validated(spec: &str) -> ValidatedCluster {
         cluster: &cluster,
         config: ConfigFound::Hash("c0ffee".into()),
     };
-    validate(&dereferenced, &settings()).expect("the test's spec is sound")
+    validate(&dereferenced, &settings()).expect("the test's spec is valid")
 }
 
 /// All defaults.
@@ -82,7 +82,7 @@ pub fn ago(seconds: i64) -> Timestamp {
     now() - SignedDuration::from_secs(seconds)
 }
 
-/// A whole cluster: office-0 active under epoch 4, office-1 standby, both pods old and of the present revision.
+/// A healthy cluster: office-0 active under epoch 4, office-1 standby, both pods old and of the present revision.
 pub fn observed() -> Observed {
     let mut observed = Observed {
         name: "office".into(),
@@ -188,36 +188,38 @@ pub fn report(name: &str) -> NodeReport {
 }
 
 /// The report of `name`, to be changed.
-pub fn said<'a>(observed: &'a mut Observed, name: &str) -> &'a mut NodeReport {
+pub fn report_mut<'a>(observed: &'a mut Observed, name: &str) -> &'a mut NodeReport {
     observed
         .reports
         .get_mut(&uid(name))
-        .expect("the whole cluster has this node")
+        .expect("the healthy cluster has this node")
 }
 
 /// The pod `name`, to be changed.
-pub fn pod_of<'a>(observed: &'a mut Observed, name: &str) -> &'a mut PodFacts {
+pub fn pod_mut<'a>(observed: &'a mut Observed, name: &str) -> &'a mut PodFacts {
     observed
         .pods
         .get_mut(name)
-        .expect("the whole cluster has this pod")
+        .expect("the healthy cluster has this pod")
 }
 
 /// office-0 is cut off or dead, and office-1 sees it silent.
 pub fn silence_active(observed: &mut Observed) {
-    said(observed, "office-0").is_connected = false;
-    unhear(observed, "office-1");
+    report_mut(observed, "office-0").is_connected = false;
+    drop_peer_link(observed, "office-1");
 }
 
 /// office-1 has taken over under epoch 5.
 pub fn take_over(observed: &mut Observed) {
-    let taker = &mut said(observed, "office-1").report;
-    taker.role = ReportedRole::Active;
-    taker.detail = "Serving".into();
-    taker.epoch = 5;
-    taker.active = Some("office-1".into());
-    taker.since = Time(now());
-    taker.ledger.record(change(5, Some("office-0"), "office-1"));
+    let new_active = &mut report_mut(observed, "office-1").report;
+    new_active.role = ReportedRole::Active;
+    new_active.detail = "Serving".into();
+    new_active.epoch = 5;
+    new_active.active = Some("office-1".into());
+    new_active.since = Time(now());
+    new_active
+        .ledger
+        .record(change(5, Some("office-0"), "office-1"));
     observed.traffic = Some(TrafficFacts {
         uid: Some(uid("office-1")),
         epoch: 5,
@@ -225,8 +227,8 @@ pub fn take_over(observed: &mut Observed) {
 }
 
 /// `by` hears its peer no more.
-pub fn unhear(observed: &mut Observed, by: &str) {
-    let report = &mut said(observed, by).report;
+pub fn drop_peer_link(observed: &mut Observed, by: &str) {
+    let report = &mut report_mut(observed, by).report;
     report.links[0].state = LinkState::Down;
     for peer in report.peers.iter_mut().flatten() {
         (peer.heard, peer.ready) = (false, false);
@@ -234,8 +236,8 @@ pub fn unhear(observed: &mut Observed, by: &str) {
 }
 
 /// Sets the level of a node's copy of voicemail.
-pub fn copy_voicemail(observed: &mut Observed, name: &str, level: CopyLevel) {
-    said(observed, name).report.copies = vec![CopyStatus {
+pub fn set_voicemail_replica_level(observed: &mut Observed, name: &str, level: CopyLevel) {
+    report_mut(observed, name).report.copies = vec![CopyStatus {
         name: "voicemail".into(),
         level,
         message: Some("the disk is full".into()),

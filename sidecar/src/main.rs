@@ -24,17 +24,17 @@ use std::sync::Arc;
 use clap::{Parser, Subcommand};
 use pbx_recorder::replay;
 
-use crate::config::{Checked, Environment};
+use crate::config::{Environment, ValidatedConfig};
 
 #[derive(Parser)]
 #[command(version, about = "One node of a highly available Asterisk")]
 struct Arguments {
     #[command(subcommand)]
-    command: Verb,
+    command: CliCommand,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum CliCommand {
     /// Run the node.
     Run {
         /// The sidecar's YAML file.
@@ -48,28 +48,28 @@ enum Verb {
         config: PathBuf,
     },
     /// Run the core again on what a flight recorder kept, and tell step by step why.
-    Replay(replay::Request),
+    Replay(replay::ReplayArgs),
 }
 
 fn main() -> ExitCode {
-    pbx_support::log::as_json();
+    pbx_support::log::init_json();
     let (path, is_check) = match Arguments::parse().command {
-        Verb::Run { config } => (config, false),
-        Verb::Check { config } => (config, true),
-        Verb::Replay(request) => return replay::run(&request),
+        CliCommand::Run { config } => (config, false),
+        CliCommand::Check { config } => (config, true),
+        CliCommand::Replay(request) => return replay::run(&request),
     };
     match config::load(&path, &Environment::read()) {
         Err(error) => {
             eprintln!("{error}");
             ExitCode::from(2)
         }
-        Ok(checked) if is_check => tell_check(&path, &checked),
-        Ok(checked) => end(startup::run(Arc::new(checked))),
+        Ok(validated) if is_check => print_check_result(&path, &validated),
+        Ok(checked) => exit_code(startup::run(Arc::new(checked))),
     }
 }
 
-fn tell_check(path: &Path, checked: &Checked) -> ExitCode {
-    if let Some(problem) = &checked.next_key_problem {
+fn print_check_result(path: &Path, config: &ValidatedConfig) -> ExitCode {
+    if let Some(problem) = &config.next_key_problem {
         eprintln!("heartbeat.keyFile: the key beside it: {problem}");
         return ExitCode::from(2);
     }
@@ -77,11 +77,11 @@ fn tell_check(path: &Path, checked: &Checked) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn end(result: anyhow::Result<()>) -> ExitCode {
+fn exit_code(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(error = format!("{error:#}"), "the sidecar cannot go on");
+            tracing::error!(error = format!("{error:#}"), "fatal error in the sidecar");
             ExitCode::FAILURE
         }
     }

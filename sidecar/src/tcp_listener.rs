@@ -8,16 +8,16 @@ use tokio::net::TcpListener;
 
 const BACKLOG: i32 = 256;
 
-/// Listens on `address`. With `may_be_absent`, the address need not be assigned to this host yet.
-pub fn bind(address: SocketAddr, may_be_absent: bool) -> io::Result<TcpListener> {
+/// Listens on `address`. With `freebind`, the address need not be assigned to this host yet.
+pub fn bind(address: SocketAddr, freebind: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
     match address {
-        SocketAddr::V4(_) => socket.set_freebind_v4(may_be_absent)?,
-        SocketAddr::V6(_) => socket.set_freebind_v6(may_be_absent)?,
+        SocketAddr::V4(_) => socket.set_freebind_v4(freebind)?,
+        SocketAddr::V6(_) => socket.set_freebind_v6(freebind)?,
     }
     // Lets a restarted sidecar bind while its predecessor's connections linger.
     socket.set_reuse_address(true)?;

@@ -1,5 +1,5 @@
 //! One answered call, held without a word: begun by INVITE, ended by BYE. Whether the BYE is answered with 200 tells whether the call
-//! was still there (an Asterisk that lost it answers 481). Without [`Sound`] nothing but the dialogue is tested.
+//! was still there (an Asterisk that lost it answers 481). Without [`RtpEndpoint`] nothing but the dialogue is tested.
 
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
@@ -11,14 +11,14 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::clock::Moment;
 use crate::netns::run_in;
-use crate::sound::Sound;
+use crate::rtp::RtpEndpoint;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest session that RFC 4028 allows. This phone refreshes it, or the other side ends the call.
 const SESSION: &str = "Supported: timer\r\nSession-Expires: 90";
 /// Nothing listens at this port.
-const NO_SOUND: u16 = 40000;
+const NO_AUDIO: u16 = 40000;
 
 /// A call that was answered.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub struct Call {
     id: String,
     /// The To header of the answer, with the callee's tag.
     to: String,
-    sound: Option<Sound>,
+    sound: Option<RtpEndpoint>,
     /// Requests so far.
     requests: AtomicU32,
     /// The session ends unless it is refreshed.
@@ -82,13 +82,13 @@ impl Call {
     }
 
     /// Like [`begin`](Self::begin), with audio.
-    pub fn begin_talk(
+    pub fn begin_with_audio(
         namespace: &Path,
         client: Ipv4Addr,
         target: SocketAddrV4,
         extension: &str,
     ) -> Result<Self> {
-        let sound = Sound::start(namespace, client)?;
+        let sound = RtpEndpoint::start(namespace, client)?;
         Self::begin_with(
             Some(sound),
             false,
@@ -101,13 +101,13 @@ impl Call {
     }
 
     /// Like [`begin`](Self::begin), with a session that ends after 60 seconds without a [`refresh`](Self::refresh).
-    pub fn begin_timed(
+    pub fn begin_with_session_timer(
         namespace: &Path,
         client: Ipv4Addr,
         target: SocketAddrV4,
         extension: &str,
     ) -> Result<Self> {
-        let sound = Sound::start(namespace, client)?;
+        let sound = RtpEndpoint::start(namespace, client)?;
         Self::begin_with(
             Some(sound),
             true,
@@ -120,7 +120,7 @@ impl Call {
     }
 
     fn begin_with(
-        sound: Option<Sound>,
+        sound: Option<RtpEndpoint>,
         is_timed: bool,
         caller: Caller,
         namespace: &Path,
@@ -134,15 +134,15 @@ impl Call {
             .set_read_timeout(Some(RETRY_INTERVAL))
             .context("set up the caller's socket")?;
         let client = socket.local_addr().context("read the caller's address")?;
-        let callee = format!("sip:{extension}@{target}");
+        let uri = format!("sip:{extension}@{target}");
         let mut call = Self {
             socket,
             target,
             client,
             // The names that pbx-ha gives its own OPTIONS begin with `pbxha`: their copies are passed over.
             id: format!("call-{}", Moment::now().0),
-            to: format!("<{callee}>"),
-            callee,
+            to: format!("<{uri}>"),
+            callee: uri,
             sound,
             requests: AtomicU32::new(0),
             is_timed,
@@ -158,8 +158,8 @@ impl Call {
     }
 
     /// Returns and resets the caller's longest audio gap; `None` if no audio ever arrived.
-    pub fn take_pause(&self) -> Option<Duration> {
-        self.sound.as_ref()?.take_pause()
+    pub fn take_audio_gap(&self) -> Option<Duration> {
+        self.sound.as_ref()?.take_audio_gap()
     }
 
     fn follow(&self, message: &str) {
@@ -169,7 +169,7 @@ impl Call {
     }
 
     fn session(&self) -> String {
-        let port = self.sound.as_ref().map_or(NO_SOUND, Sound::port);
+        let port = self.sound.as_ref().map_or(NO_AUDIO, RtpEndpoint::port);
         session(self.client, port)
     }
 
@@ -197,7 +197,7 @@ impl Call {
     }
 
     /// Sends a DTMF digit by SIP INFO.
-    pub fn press(&self, key: char) -> Result<()> {
+    pub fn send_dtmf(&self, key: char) -> Result<()> {
         let body = format!("Signal={key}\r\nDuration=160\r\n");
         let (status, _) = self.ask("INFO", &body)?;
         ensure!(status == 200, "the key got {status}");
@@ -205,24 +205,24 @@ impl Call {
     }
 
     /// Waits for a BYE, accepts it and returns it.
-    pub fn wait_ended(self, limit: Duration) -> Result<String> {
+    pub fn wait_bye(self, limit: Duration) -> Result<String> {
         let (message, from) = self.wait_for("BYE", limit)?;
         self.agree(&message, from, "")?;
         Ok(message)
     }
 
     /// Waits for a re-INVITE that changes the media address and Contact, and accepts it.
-    pub fn wait_moved(&mut self, limit: Duration) -> Result<()> {
-        self.accept_move(limit)?;
+    pub fn wait_reinvite(&mut self, limit: Duration) -> Result<()> {
+        self.accept_reinvite(limit)?;
         self.wait_for("ACK", limit).map(drop)
     }
 
     /// Accepts re-INVITEs, acknowledged or not, until none has come for `quiet`.
-    pub fn follow_moves(&mut self, quiet: Duration) {
-        while self.accept_move(quiet).is_ok() {}
+    pub fn accept_reinvites(&mut self, quiet: Duration) {
+        while self.accept_reinvite(quiet).is_ok() {}
     }
 
-    fn accept_move(&mut self, limit: Duration) -> Result<()> {
+    fn accept_reinvite(&mut self, limit: Duration) -> Result<()> {
         let (message, from) = self.wait_for("INVITE", limit)?;
         self.agree(&message, from, &self.session())?;
         self.follow(&message);

@@ -12,11 +12,11 @@ use crate::cluster::wait_until;
 use crate::netns::Host;
 use crate::phone::Phone;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// After this a call that has not come back never will.
 const LOST_AFTER: Duration = Duration::from_secs(8);
 /// Long enough to hear whether the sound is back.
-const HEARD: Duration = Duration::from_millis(500);
+const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
 /// The first phone's number, and its port.
 const FIRST: u16 = 6000;
 /// A dialplan with one extension per phone.
@@ -31,7 +31,7 @@ pub struct Conversations {
 
 /// A two-party call.
 #[derive(Debug)]
-pub struct Talk<'a> {
+pub struct Conversation<'a> {
     /// The calling side.
     pub caller: Call,
     /// The called phone.
@@ -40,11 +40,11 @@ pub struct Talk<'a> {
 
 /// The state of the calls after the role moved.
 #[derive(Debug)]
-pub struct Moved<'a> {
+pub struct AfterFailover<'a> {
     /// The calls that still have two-way audio.
-    pub talks: Vec<Talk<'a>>,
+    pub conversations: Vec<Conversation<'a>>,
     /// The longest audio gap of each surviving call.
-    pub pauses: Vec<Duration>,
+    pub audio_gaps: Vec<Duration>,
 }
 
 /// The pjsip.conf sections for `count` phones.
@@ -70,33 +70,37 @@ impl Conversations {
     }
 
     /// Calls each phone, and checks for two-way audio.
-    pub fn begin(&self) -> Result<Vec<Talk<'_>>> {
+    pub fn begin(&self) -> Result<Vec<Conversation<'_>>> {
         let (path, address) = (self.callers.path(), self.callers.address);
         let talk = |(phone, number): (_, u16)| {
             let extension = number.to_string();
-            let caller = Call::begin_talk(&path, address, PBX, &extension)?;
-            Ok(Talk { caller, phone })
+            let caller = Call::begin_with_audio(&path, address, PBX, &extension)?;
+            Ok(Conversation { caller, phone })
         };
         let talks = self.phones.iter().zip(FIRST..).map(talk);
         let talks = talks.collect::<Result<Vec<_>>>()?;
-        wait_until("all to hear each other", PATIENCE, || {
-            Ok(talks.iter().all(|talk| talk.take_pause().is_some()))
+        wait_until("all to hear each other", WAIT_TIMEOUT, || {
+            Ok(talks.iter().all(|talk| talk.take_audio_gap().is_some()))
         })?;
         Ok(talks)
     }
 }
 
-impl Talk<'_> {
+impl Conversation<'_> {
     /// Returns and resets the longest audio gap of either side; `None` if one side never received audio.
-    fn take_pause(&self) -> Option<Duration> {
-        let pauses = (self.caller.take_pause(), self.phone.take_pause());
+    fn take_audio_gap(&self) -> Option<Duration> {
+        let pauses = (self.caller.take_audio_gap(), self.phone.take_audio_gap());
         Some(pauses.0?.max(pauses.1?))
     }
 
     /// Whether both hear each other, now or a moment later.
-    pub fn is_heard(&self) -> bool {
-        let is_heard = || Ok(self.take_pause().is_some_and(|pause| pause < HEARD));
-        wait_until("both to hear each other", LOST_AFTER, is_heard).is_ok()
+    pub fn has_two_way_audio(&self) -> bool {
+        let has_two_way_audio = || {
+            Ok(self
+                .take_audio_gap()
+                .is_some_and(|pause| pause < AUDIO_CHECK_TIME))
+        };
+        wait_until("both to hear each other", LOST_AFTER, has_two_way_audio).is_ok()
     }
 
     /// Hangs up one side, and waits for the other's BYE; fails if the call was already gone.
@@ -104,24 +108,27 @@ impl Talk<'_> {
         let Self { caller, phone } = self;
         if !is_by_caller {
             phone.hang_up()?;
-            return caller.wait_ended(PATIENCE).map(drop);
+            return caller.wait_bye(WAIT_TIMEOUT).map(drop);
         }
         let ended = phone.ended();
         caller.hang_up()?;
-        wait_until("the phone to be told", PATIENCE, || {
+        wait_until("the phone to be told", WAIT_TIMEOUT, || {
             Ok(phone.ended() > ended)
         })
     }
 }
 
 /// Moves the role with `end`, and waits for each call to recover.
-pub fn move_on(talks: Vec<Talk<'_>>, end: impl FnOnce() -> Result<()>) -> Result<Moved<'_>> {
+pub fn fail_over(
+    talks: Vec<Conversation<'_>>,
+    end: impl FnOnce() -> Result<()>,
+) -> Result<AfterFailover<'_>> {
     for talk in &talks {
-        talk.take_pause();
+        talk.take_audio_gap();
     }
     let (ended, back) = thread::scope(|scope| {
         let waiting = talks.into_iter().map(|mut talk| {
-            scope.spawn(move || talk.caller.wait_moved(LOST_AFTER).ok().map(|()| talk))
+            scope.spawn(move || talk.caller.wait_reinvite(LOST_AFTER).ok().map(|()| talk))
         });
         let waiting: Vec<_> = waiting.collect();
         let ended = end();
@@ -129,10 +136,13 @@ pub fn move_on(talks: Vec<Talk<'_>>, end: impl FnOnce() -> Result<()>) -> Result
         (ended, back.flatten().flatten().collect::<Vec<_>>())
     });
     ended?;
-    thread::sleep(HEARD);
-    let pauses: Vec<_> = back.iter().map(Talk::take_pause).collect();
+    thread::sleep(AUDIO_CHECK_TIME);
+    let pauses: Vec<_> = back.iter().map(Conversation::take_audio_gap).collect();
     let heard = back.into_iter().zip(pauses);
     let heard = heard.filter_map(|(talk, pause)| Some((talk, pause?)));
-    let (talks, pauses) = heard.filter(|(talk, _)| talk.is_heard()).unzip();
-    Ok(Moved { talks, pauses })
+    let (talks, pauses) = heard.filter(|(talk, _)| talk.has_two_way_audio()).unzip();
+    Ok(AfterFailover {
+        conversations: talks,
+        audio_gaps: pauses,
+    })
 }

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use crate::netns::run_in;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-const MOST_BYTES: u64 = 4 << 20;
+const MAX_BYTES: u64 = 4 << 20;
 
 /// The body of a 200, as text; any other answer is an error.
 pub fn get(namespace: &Path, address: SocketAddrV4, path: &str) -> Result<String> {
@@ -73,7 +73,7 @@ fn ask(address: SocketAddrV4, request: &str) -> Result<Vec<u8>> {
         .with_context(|| format!("ask {address}"))?;
     let mut answer = Vec::new();
     stream
-        .take(MOST_BYTES)
+        .take(MAX_BYTES)
         .read_to_end(&mut answer)
         .with_context(|| format!("read the answer of {address}"))?;
     Ok(answer)

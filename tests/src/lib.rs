@@ -1,5 +1,5 @@
 //! Fixtures built from real components: a multi-node local Kubernetes without Docker, Debian's Asterisk, images built without a
-//! registry, and network namespaces. On top of them are a normal pbx-ha installation ([`office`]), fault scenarios ([`scenario`]),
+//! registry, and network namespaces. On top of them are a normal pbx-ha installation ([`test_cluster`]), fault scenarios ([`scenario`]),
 //! and clients and observers ([`call`], [`probe`], [`watcher`], [`sidecar_log`]). Used by the tests and by `cargo xtask`.
 //! Everything here blocks; an async test calls it through `spawn_blocking`.
 
@@ -8,24 +8,22 @@ pub mod asterisk_chroot;
 pub mod bare_hosts;
 pub mod browser_phone;
 pub mod call;
-pub mod care;
+pub mod call_capture;
 pub mod clock;
 pub mod cluster;
 pub mod conversations;
-pub mod doors;
-pub mod dual;
 pub mod failover;
 pub mod faults;
 pub mod http;
 pub mod images;
+pub mod interfaces;
 pub mod kube_build;
-pub mod ledger;
 pub mod linphone;
 pub mod logs;
+pub mod maintenance;
 pub mod manual;
 pub mod measure;
 pub mod neighbours;
-pub mod office;
 pub mod phone;
 pub mod plain_asterisk;
 pub mod prerequisites;
@@ -34,13 +32,15 @@ pub mod programs;
 pub mod provider;
 pub mod recovery;
 pub mod results;
+pub mod rtp;
 pub mod scenario;
 pub mod sidecar_log;
 pub mod sipp;
 pub mod slow_path;
 pub mod softphone;
-pub mod sound;
+pub mod split_brain;
 pub mod spool;
+pub mod test_cluster;
 pub mod watcher;
 
 pub use pbx_testkit::{

@@ -14,7 +14,7 @@ use crate::netns::Host;
 use crate::packages::{self, LINPHONE};
 use crate::progress::{output_of, tail};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A running linphonec, killed on drop.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Linphone {
         let log = self.folder.join("log");
         let said = || fs::read_to_string(&log).context("read the phone's log");
         let mark = said()?.len();
-        wait_until(words, PATIENCE, || {
+        wait_until(words, WAIT_TIMEOUT, || {
             self.ask(command)?;
             std::thread::sleep(Duration::from_millis(200));
             Ok(said()?[mark..].contains(words))

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::office::repository;
+use crate::test_cluster::repository;
 
 /// The manual's commands of one program, in the order of their pages.
 pub fn commands_of(program: &str) -> Result<Vec<String>> {

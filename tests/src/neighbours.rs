@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes `host` falsely claim `ip` once, by gratuitous ARP or an unsolicited neighbour advertisement.
 pub fn claim(host: &Host, ip: IpAddr) -> Result<()> {
-    let hardware = host.hardware();
+    let hardware = host.mac();
     run_in(&host.path(), || match ip {
         IpAddr::V4(ip) => broadcast(&arp_request(hardware, ip, ip)),
         IpAddr::V6(ip) => advertise(hardware, ip),
@@ -33,7 +33,7 @@ pub fn claim(host: &Host, ip: IpAddr) -> Result<()> {
 
 /// The MAC addresses that answer repeated ARP requests for `ip` during `time`.
 pub fn who_has(host: &Host, ip: Ipv4Addr, time: Duration) -> Result<BTreeSet<[u8; 6]>> {
-    let request = arp_request(host.hardware(), host.address, ip);
+    let request = arp_request(host.mac(), host.address, ip);
     run_in(&host.path(), || {
         let protocol = Protocol::from(i32::from(ARP.to_be()));
         let answers = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;

@@ -15,14 +15,14 @@ use anyhow::{Context, Result, ensure};
 use crate::call::{header, session};
 use crate::cluster::wait_until;
 use crate::netns::run_in;
-use crate::sound::Sound;
+use crate::rtp::RtpEndpoint;
 
 /// The phone's default SIP port.
 const PORT: u16 = 5060;
 /// The phone's local tag in every dialog.
 const TAG: &str = ";tag=phone";
-const LOOK: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The phone. It falls silent when it is dropped.
 #[derive(Debug)]
@@ -30,14 +30,14 @@ pub struct Phone {
     name: String,
     socket: UdpSocket,
     own: SocketAddr,
-    sound: Arc<Sound>,
+    sound: Arc<RtpEndpoint>,
     requests: AtomicU32,
-    noted: Arc<Noted>,
+    noted: Arc<Recorded>,
     worker: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Noted {
+struct Recorded {
     is_over: AtomicBool,
     calls: AtomicU32,
     /// Calls that the other side has ended.
@@ -62,10 +62,10 @@ impl Phone {
     pub fn start_at(namespace: &Path, own: SocketAddrV4, name: &str) -> Result<Self> {
         let socket = run_in(namespace, || UdpSocket::bind(own))?;
         let socket = socket.context("open the phone's socket")?;
-        let limited = socket.set_read_timeout(Some(LOOK));
+        let limited = socket.set_read_timeout(Some(POLL_INTERVAL));
         limited.context("set up the phone's socket")?;
-        let sound = Arc::new(Sound::start(namespace, *own.ip())?);
-        let noted = Arc::new(Noted::default());
+        let sound = Arc::new(RtpEndpoint::start(namespace, *own.ip())?);
+        let noted = Arc::new(Recorded::default());
         let heard = socket.try_clone().context("share the phone's socket")?;
         let (shared, speaking) = (Arc::clone(&noted), Arc::clone(&sound));
         let worker = thread::Builder::new().name("phone".into());
@@ -106,7 +106,7 @@ impl Phone {
         let sent = self.socket.send_to(text.as_bytes(), target);
         sent.context("send the registration")?;
         let answer = || *lock(&self.noted.registered);
-        wait_until("an answer to the registration", PATIENCE, || {
+        wait_until("an answer to the registration", RESPONSE_TIMEOUT, || {
             Ok(answer().0 == number)
         })?;
         let status = answer().1;
@@ -140,13 +140,13 @@ impl Phone {
     }
 
     /// Whether the latest NOTIFY contains `text`.
-    pub fn was_told(&self, text: &str) -> bool {
+    pub fn last_notify_contains(&self, text: &str) -> bool {
         let told = lock(&self.noted.lamp);
         told.last().is_some_and(|(_, told)| told.contains(text))
     }
 
     /// How many NOTIFY requests contained `text`, excluding retransmissions.
-    pub fn times_told(&self, text: &str) -> usize {
+    pub fn notify_count(&self, text: &str) -> usize {
         let told = lock(&self.noted.lamp);
         let meant = told
             .iter()
@@ -155,17 +155,17 @@ impl Phone {
         meant.collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether the latest NOTIFY from `teller` contains `text`.
-    pub fn was_told_by(&self, teller: IpAddr, text: &str) -> bool {
+    /// Whether the latest NOTIFY from `sender` contains `text`.
+    pub fn last_notify_from_contains(&self, sender: IpAddr, text: &str) -> bool {
         let told = lock(&self.noted.lamp);
         let mut latest = told.iter().rev();
-        let by_it = latest.find(|(by, _)| *by == teller);
+        let by_it = latest.find(|(by, _)| *by == sender);
         by_it.is_some_and(|(_, told)| told.contains(text))
     }
 
     /// The longest gap in received audio since this method was last called; `None` if no audio ever arrived.
-    pub fn take_pause(&self) -> Option<Duration> {
-        self.sound.take_pause()
+    pub fn take_audio_gap(&self) -> Option<Duration> {
+        self.sound.take_audio_gap()
     }
 
     /// The number of INVITE requests received.
@@ -209,7 +209,7 @@ impl Phone {
     }
 
     /// Returns and clears the set of addresses that sent OPTIONS.
-    pub fn take_askers(&self) -> BTreeSet<IpAddr> {
+    pub fn take_options_senders(&self) -> BTreeSet<IpAddr> {
         std::mem::take(&mut lock(&self.noted.askers))
     }
 }
@@ -229,7 +229,7 @@ fn lock<T>(notes: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     notes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Noted, sound: &Sound) {
+fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Recorded, sound: &RtpEndpoint) {
     let mut buffer = [0; 8192];
     while !noted.is_over.load(Ordering::Relaxed) {
         let Ok((length, from)) = socket.recv_from(&mut buffer) else {
@@ -237,7 +237,7 @@ fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Noted, sound: &Sound)
         };
         let message = String::from_utf8_lossy(&buffer[..length]).into_owned();
         if let Some(status) = message.strip_prefix("SIP/2.0 ") {
-            note_answer(&message, status, noted);
+            record_response(&message, status, noted);
             continue;
         }
         let body = match message.split(' ').next() {
@@ -269,7 +269,7 @@ fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Noted, sound: &Sound)
     }
 }
 
-fn note_answer(message: &str, status: &str, noted: &Noted) {
+fn record_response(message: &str, status: &str, noted: &Recorded) {
     let number = header(message, "CSeq").and_then(|value| value.strip_suffix(" REGISTER"));
     let number = number.and_then(|number| number.parse().ok());
     let status = status.get(..3).and_then(|status| status.parse().ok());

@@ -13,7 +13,7 @@ pub fn install() -> Result<()> {
         packages::BROWSER,
         packages::CLUSTER,
         packages::COMPILER,
-        packages::FALSE_CLOCKS,
+        packages::FAKETIME,
         packages::FENCE,
         packages::LINPHONE,
         packages::MANUAL,
@@ -23,10 +23,10 @@ pub fn install() -> Result<()> {
         linux_ha::CLIENTS,
     ])?;
     asterisk_chroot::rootfs()?;
-    linux_ha::compiled()?;
+    linux_ha::compile_c_client()?;
     clients::python("")?;
     clients::node("")?;
     clients::jssip()?;
     clients::debian("fail2ban")?;
-    ami::others::install()
+    ami::third_party_clients::install()
 }

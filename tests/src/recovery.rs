@@ -12,29 +12,29 @@ use rustix::process::Signal;
 
 use crate::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
 use crate::call::Call;
-use crate::care::wait_for_other;
+use crate::call_capture::CallCapture;
 use crate::clock::Moment;
 use crate::cluster::wait_until;
-use crate::conversations::{self, Conversations, Talk, endpoints, move_on};
+use crate::conversations::{self, Conversation, Conversations, endpoints, fail_over};
 use crate::failover::cost::processor_time;
 use crate::images::Profile;
-use crate::ledger::Ledger;
 use crate::linphone::Linphone;
+use crate::maintenance::wait_for_other;
 use crate::netns::udp_counter;
 use crate::phone::Phone;
 use crate::sipp::Callee;
 use crate::softphone::Softphone;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// After this a call that has not come back never will.
 const LOST_AFTER: Duration = Duration::from_secs(8);
 /// An Asterisk that is taken for hung loses the role by then.
 const SETTLED: Duration = Duration::from_secs(3);
 /// A call must be on every peer this long after its answer.
 const REPLICATED: Duration = Duration::from_millis(50);
-const LOOK: Duration = Duration::from_micros(200);
+const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// How long to wait for audio to resume.
-const HEARD: Duration = Duration::from_millis(500);
+const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
 /// Number of concurrent two-party calls.
 pub const PAIRS: u16 = 50;
 /// `dial7` has Asterisk place seven calls between two legs of the phone.
@@ -51,7 +51,7 @@ pub struct Recovery {
 
 /// The recovery times of one call.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct One {
+pub struct SingleCallOutcome {
     /// Time from the kill until both phones accepted the re-INVITE.
     pub back: Duration,
     /// The longest audio gap of either phone.
@@ -60,7 +60,7 @@ pub struct One {
 
 /// A softphone of other makers.
 #[derive(Clone, Copy, Debug)]
-pub enum Make {
+pub enum SoftphoneKind {
     /// baresip.
     Baresip,
     /// Linphone.
@@ -69,7 +69,7 @@ pub enum Make {
 
 /// How the role leaves the active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum FailoverTrigger {
     /// Its Asterisk is killed.
     Kill,
     /// A manual switchover with the strategy `Move`.
@@ -78,7 +78,7 @@ pub enum End {
 
 /// The result for [`PAIRS`] conversations.
 #[derive(Clone, Copy, Debug)]
-pub struct Crowd {
+pub struct ConversationsOutcome {
     /// Number of calls cut.
     pub cut: usize,
     /// The longest audio gap in the surviving calls.
@@ -87,7 +87,7 @@ pub struct Crowd {
 
 /// The result of recovering many calls.
 #[derive(Clone, Debug)]
-pub struct Many {
+pub struct ManyCallsOutcome {
     /// Time from the kill to the recovery of each surviving call.
     pub back: Vec<Duration>,
     /// Time from the kill until the last callee was back too.
@@ -142,7 +142,7 @@ impl Recovery {
             ],
             ..BareSettings::plain(name, 3)
         })?;
-        hosts.wait_whole(PATIENCE)?;
+        hosts.wait_healthy(WAIT_TIMEOUT)?;
         let place = hosts.host(hosts.count());
         let phone = Phone::start(&place.path(), place.address, "100")?;
         phone.register(PBX, 3600)?;
@@ -150,50 +150,50 @@ impl Recovery {
     }
 
     /// One call with sound; the active's Asterisk is killed.
-    pub fn one(&self) -> Result<One> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+    pub fn one(&self) -> Result<SingleCallOutcome> {
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (path, address) = self.caller();
-        let mut call = Call::begin_talk(&path, address, PBX, "500")?;
+        let mut call = Call::begin_with_audio(&path, address, PBX, "500")?;
         self.wait_calls(1)?;
-        wait_until("both to hear each other", PATIENCE, || {
-            Ok(call.take_pause().is_some() && self.phone.take_pause().is_some())
+        wait_until("both to hear each other", WAIT_TIMEOUT, || {
+            Ok(call.take_audio_gap().is_some() && self.phone.take_audio_gap().is_some())
         })?;
-        thread::sleep(HEARD);
-        let _ = (call.take_pause(), self.phone.take_pause());
+        thread::sleep(AUDIO_CHECK_TIME);
+        let _ = (call.take_audio_gap(), self.phone.take_audio_gap());
         let asked = self.phone.calls();
         let killed_at = Instant::now();
         self.hosts.kill_asterisk(active)?;
-        call.wait_moved(LOST_AFTER)?;
+        call.wait_reinvite(LOST_AFTER)?;
         while self.phone.calls() == asked && killed_at.elapsed() < LOST_AFTER {
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
         let back = killed_at.elapsed();
-        thread::sleep(HEARD);
-        let pauses = [call.take_pause(), self.phone.take_pause()];
+        thread::sleep(AUDIO_CHECK_TIME);
+        let pauses = [call.take_audio_gap(), self.phone.take_audio_gap()];
         let pause = pauses.into_iter().flatten().max();
         let pause = pause.context("nothing was heard")?;
-        ensure!(pause < HEARD, "the call is silent");
+        ensure!(pause < AUDIO_CHECK_TIME, "the call is silent");
         call.hang_up()?;
         self.wait_calls(0)?;
-        Ok(One { back, pause })
+        Ok(SingleCallOutcome { back, pause })
     }
 
     /// Like `one`, from a softphone to `SIPp`, which sends the sound back.
-    pub fn one_from(&self, make: Make) -> Result<One> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+    pub fn one_from(&self, make: SoftphoneKind) -> Result<SingleCallOutcome> {
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let [echo, caller] = [0, 1].map(|client| self.hosts.host(self.hosts.count() + client));
         let _sipp = Callee::start_echoing(&echo.path(), echo.address, PBX, 102)?;
-        let ledgers = [Ledger::open(echo)?, Ledger::open(caller)?];
+        let ledgers = [CallCapture::open(echo)?, CallCapture::open(caller)?];
         let measure = || self.kill_under_call(active, &ledgers);
         match make {
-            Make::Baresip => {
+            SoftphoneKind::Baresip => {
                 let phone = Softphone::start(&caller.path(), caller.address, "101", PBX)?;
                 phone.ask("dial 102")?;
                 let one = measure();
                 phone.ask("hangup")?;
                 self.wait_calls(0).and(one)
             }
-            Make::Linphone => {
+            SoftphoneKind::Linphone => {
                 let phone = Linphone::start(caller, "101", &PBX.to_string(), "")?;
                 phone.ask("call 102")?;
                 let one = measure();
@@ -204,31 +204,35 @@ impl Recovery {
     }
 
     /// Kills the active's Asterisk once the call is up. Each phone has to accept another INVITE under its old Call-ID.
-    fn kill_under_call(&self, active: usize, ledgers: &[Ledger; 2]) -> Result<One> {
+    fn kill_under_call(
+        &self,
+        active: usize,
+        ledgers: &[CallCapture; 2],
+    ) -> Result<SingleCallOutcome> {
         self.wait_calls(1)?;
         let asterisk = self.hosts.asterisk(active)?;
-        thread::sleep(2 * HEARD);
-        let before = ledgers.each_ref().map(Ledger::take);
-        thread::sleep(HEARD / 5);
+        thread::sleep(2 * AUDIO_CHECK_TIME);
+        let before = ledgers.each_ref().map(CallCapture::take);
+        thread::sleep(AUDIO_CHECK_TIME / 5);
         let killed_at = SystemTime::now();
         asterisk.signal(Signal::KILL)?;
-        thread::sleep(HEARD);
-        let (end, mut one) = (SystemTime::now(), One::default());
-        for (before, after) in before.iter().zip(ledgers.each_ref().map(Ledger::take)) {
+        thread::sleep(AUDIO_CHECK_TIME);
+        let (end, mut one) = (SystemTime::now(), SingleCallOutcome::default());
+        for (before, after) in before.iter().zip(ledgers.each_ref().map(CallCapture::take)) {
             let (_, call_id) = before.accepted.first().context("no call was answered")?;
             let again = after.accepted.iter().find(|(_, other)| other == call_id);
             let (at, _) = again.context("a phone has accepted no re-INVITE")?;
-            let pause = after.longest_pause(end).context("nothing was heard")?;
+            let pause = after.longest_audio_gap(end).context("nothing was heard")?;
             one.back = one.back.max(at.duration_since(killed_at)?);
             one.pause = one.pause.max(pause);
         }
-        ensure!(one.pause < HEARD, "the call is silent");
+        ensure!(one.pause < AUDIO_CHECK_TIME, "the call is silent");
         Ok(one)
     }
 
     /// Places `count` calls without audio, and kills the active's Asterisk.
-    pub fn many(&self, count: usize) -> Result<Many> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+    pub fn many(&self, count: usize) -> Result<ManyCallsOutcome> {
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (path, address) = self.caller();
         let calls = (0..count).map(|_| Call::begin(&path, address, PBX, "500"));
         let calls = calls.collect::<Result<Vec<Call>>>()?;
@@ -240,21 +244,21 @@ impl Recovery {
         let all = killed_at.elapsed();
         let mut counted = None;
         let waited = wait_until("the calls to be counted", LOST_AFTER, || {
-            let heir = self.hosts.actives().into_iter().next();
+            let successor = self.hosts.actives().into_iter().next();
             let history = self
                 .hosts
-                .report(heir.context("nobody serves")?)?
+                .report(successor.context("nobody serves")?)?
                 .ledger
                 .history();
             counted = history.first().and_then(|record| record.calls_recovered);
             Ok(counted.is_some())
         });
         waited.with_context(|| {
-            let logs = (0..self.hosts.count()).map(|index| self.hosts.latest(index));
+            let logs = (0..self.hosts.count()).map(|index| self.hosts.log_tail(index));
             let logs = logs.collect::<Vec<_>>().join("\n");
             format!("{} calls of {count} went on\n{logs}", back.len())
         })?;
-        let heir = self.hosts.actives();
+        let successor = self.hosts.actives();
         for call in calls {
             call.hang_up()?;
         }
@@ -262,10 +266,10 @@ impl Recovery {
         thread::sleep(SETTLED);
         let active = self.hosts.actives();
         ensure!(
-            active == heir,
-            "so many calls cost {heir:?} the role, which {active:?} has"
+            active == successor,
+            "so many calls cost {successor:?} the role, which {active:?} has"
         );
-        Ok(Many {
+        Ok(ManyCallsOutcome {
             back,
             all,
             counted: counted.unwrap_or_default(),
@@ -274,10 +278,10 @@ impl Recovery {
 
     /// The time that an Asterisk needs to dial both legs of `count` calls without the relay. Like an heir, it has had no call before.
     pub fn dial_directly(&self, count: u32) -> Result<Duration> {
-        let used = self.hosts.wait_whole(PATIENCE)?;
+        let used = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         self.hosts.kill_asterisk(used)?;
-        wait_for_other(&self.hosts, used, PATIENCE)?;
-        let active = self.hosts.wait_whole(PATIENCE)?;
+        wait_for_other(&self.hosts, used, WAIT_TIMEOUT)?;
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let ((path, address), asked, began) = (self.caller(), self.phone.calls(), Instant::now());
         let order = Call::begin(&path, address, PBX, &format!("dial{count}"))?;
         self.wait_asked(asked + 2 * count)?;
@@ -292,7 +296,7 @@ impl Recovery {
     /// Milliseconds from a kill to the promotion, right after ten new calls at 50 a second.
     pub fn promotion(&self, has_mirror: bool) -> Result<f64> {
         let (hosts, (path, address)) = (&self.hosts, self.caller());
-        let active = hosts.wait_whole(PATIENCE)?;
+        let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
         if !has_mirror {
             hosts.console(active, "module unload res_hep_pjsip.so")?;
         }
@@ -305,9 +309,9 @@ impl Recovery {
         self.wait_calls(if has_mirror { calls.len() } else { 0 })?;
         let killed_at = Moment::now();
         asterisk.signal(Signal::KILL)?;
-        let promoted_at = hosts.wait_promotion(&[0, 1, 2], epoch, PATIENCE)?;
+        let promoted_at = hosts.wait_promotion(&[0, 1, 2], epoch, WAIT_TIMEOUT)?;
         for mut call in calls.into_iter().filter(|_| has_mirror) {
-            call.wait_moved(LOST_AFTER)?;
+            call.wait_reinvite(LOST_AFTER)?;
             call.hang_up()?;
         }
         self.wait_calls(0)?;
@@ -315,23 +319,23 @@ impl Recovery {
     }
 
     /// [`PAIRS`] calls with sound; the role leaves the active.
-    pub fn crowd(&self, end: End) -> Result<Crowd> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+    pub fn crowd(&self, end: FailoverTrigger) -> Result<ConversationsOutcome> {
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let people = self.people(PAIRS)?;
         let talks = people.begin()?;
         let count = talks.len();
         self.wait_calls(count)?;
-        let moved = move_on(talks, || match end {
-            End::Kill => self.hosts.kill_asterisk(active),
-            End::Move => self.hosts.ask_for(active, "any Move"),
+        let moved = fail_over(talks, || match end {
+            FailoverTrigger::Kill => self.hosts.kill_asterisk(active),
+            FailoverTrigger::Move => self.hosts.request_switchover(active, "any Move"),
         })?;
-        let pause = moved.pauses.iter().max().copied();
-        let cut = count - moved.talks.len();
-        for (index, talk) in moved.talks.into_iter().enumerate() {
+        let pause = moved.audio_gaps.iter().max().copied();
+        let cut = count - moved.conversations.len();
+        for (index, talk) in moved.conversations.into_iter().enumerate() {
             talk.end(index % 2 == 0)?;
         }
         self.wait_calls(0)?;
-        Ok(Crowd {
+        Ok(ConversationsOutcome {
             cut,
             pause: pause.context("no call went on")?,
         })
@@ -340,22 +344,22 @@ impl Recovery {
     /// Twenty calls with sound; the active's Asterisk is killed, and its heir's 250 ms later. Returns the number of calls cut.
     pub fn twice(&self) -> Result<usize> {
         let hosts = &self.hosts;
-        let active = hosts.wait_whole(PATIENCE)?;
+        let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
         let people = self.people(20)?;
         let mut talks = people.begin()?;
         let begun = talks.len();
         self.wait_calls(begun)?;
         thread::scope(|scope| {
             for talk in &mut talks {
-                scope.spawn(|| talk.caller.follow_moves(SETTLED));
+                scope.spawn(|| talk.caller.accept_reinvites(SETTLED));
             }
             let killed_at = Instant::now();
             hosts.kill_asterisk(active)?;
-            let heir = wait_for_other(hosts, active, PATIENCE)?;
+            let successor = wait_for_other(hosts, active, WAIT_TIMEOUT)?;
             thread::sleep(Duration::from_millis(250).saturating_sub(killed_at.elapsed()));
-            hosts.kill_asterisk(heir)
+            hosts.kill_asterisk(successor)
         })?;
-        talks.retain(Talk::is_heard);
+        talks.retain(Conversation::has_two_way_audio);
         let cut = begun - talks.len();
         talks.into_iter().try_for_each(|talk| talk.end(true))?;
         self.wait_calls(0)?;
@@ -364,7 +368,7 @@ impl Recovery {
 
     /// 500 calls of a second each, 50 new ones a second. Then the active's Asterisk is killed.
     pub fn cost(&self) -> Result<Cost> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (sidecar, (path, address)) = (self.hosts.sidecar(active)?, self.caller());
         let asterisk = self.hosts.asterisk(active)?;
         let dropped = || udp_counter(&self.hosts.host(active).path(), "RcvbufErrors");
@@ -387,7 +391,7 @@ impl Recovery {
         let up = calls.len();
         let (_, calls) = follow(calls.into(), Instant::now());
         let lost = up - calls.len();
-        self.hosts.wait_whole(PATIENCE)?;
+        self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         calls.into_iter().try_for_each(Call::hang_up)?;
         self.wait_calls(0)?;
         Ok(Cost {
@@ -399,15 +403,15 @@ impl Recovery {
 
     /// One call; the active's machine loses its power. Returns the time until both phones have agreed to go on.
     pub fn power_off(&mut self) -> Result<Duration> {
-        let active = self.hosts.wait_whole(PATIENCE)?;
+        let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (path, address) = self.caller();
-        let mut call = Call::begin_talk(&path, address, PBX, "500")?;
+        let mut call = Call::begin_with_audio(&path, address, PBX, "500")?;
         self.wait_calls(1)?;
-        thread::sleep(HEARD);
+        thread::sleep(AUDIO_CHECK_TIME);
         let (asked, off_at) = (self.phone.calls(), Instant::now());
         self.hosts.crash(active)?;
         let moved = call
-            .wait_moved(LOST_AFTER)
+            .wait_reinvite(LOST_AFTER)
             .and_then(|()| self.wait_asked(asked + 1));
         let back = off_at.elapsed();
         self.hosts.boot(active)?;
@@ -418,7 +422,7 @@ impl Recovery {
     }
 
     /// Twenty calls with sound; the active's Asterisk is killed 24 times.
-    pub fn again_and_again(&self) -> Result<Leftovers> {
+    pub fn repeated_failovers(&self) -> Result<Leftovers> {
         let hosts = &self.hosts;
         let memory = || {
             (0..hosts.count())
@@ -429,13 +433,13 @@ impl Recovery {
         let (mut talks, mut warm) = (people.begin()?, 0.0);
         let begun = talks.len();
         for kill in 1..=24 {
-            let active = hosts.wait_whole(PATIENCE)?;
-            talks = move_on(talks, || hosts.kill_asterisk(active))?.talks;
+            let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
+            talks = fail_over(talks, || hosts.kill_asterisk(active))?.conversations;
             if kill == 6 {
                 warm = memory()?;
             }
         }
-        let active = hosts.wait_whole(PATIENCE)?;
+        let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
         let channels = hosts
             .console(active, "core show channels concise")?
             .lines()
@@ -470,7 +474,7 @@ impl Recovery {
     fn wait_calls(&self, count: usize) -> Result<()> {
         let calls = format!("pbxha_calls {count}");
         let legs = format!("pbxha_call_legs {}", 2 * count);
-        self.hosts.wait_metrics(&[&calls, &legs], PATIENCE)
+        self.hosts.wait_metrics(&[&calls, &legs], WAIT_TIMEOUT)
     }
 }
 
@@ -479,7 +483,10 @@ fn follow(calls: Vec<Call>, killed_at: Instant) -> (Vec<Duration>, Vec<Call>) {
     let limit = LOST_AFTER * calls.len().div_ceil(200) as u32;
     thread::scope(|scope| {
         let waiting = calls.into_iter().map(|mut call| {
-            scope.spawn(move || call.wait_moved(limit).map(|()| (killed_at.elapsed(), call)))
+            scope.spawn(move || {
+                call.wait_reinvite(limit)
+                    .map(|()| (killed_at.elapsed(), call))
+            })
         });
         let waiting: Vec<_> = waiting.collect();
         let moved = waiting.into_iter().map(thread::ScopedJoinHandle::join);

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 use crate::measure::Figure;
-use crate::office::repository;
+use crate::test_cluster::repository;
 
 /// Writes `figures` to the file, if one is asked for.
 pub fn write_json<T: Serialize + ?Sized>(path: Option<&Path>, figures: &T) -> Result<()> {

@@ -17,7 +17,7 @@ use crate::progress::output_of;
 
 const TABLE: &str = "slow";
 /// How often a relay checks whether it should stop.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An active delay, removed on drop.
 #[derive(Debug)]
@@ -51,8 +51,8 @@ impl SlowPath {
                 SocketAddr::from((own, port)),
                 SocketAddr::from((*peer, port)),
             );
-            carry(&near, &far, peer, delay, &path.is_over)?;
-            carry(&far, &near, sidecar, delay, &path.is_over)?;
+            relay_packets(&near, &far, peer, delay, &path.is_over)?;
+            relay_packets(&far, &near, sidecar, delay, &path.is_over)?;
             rules.push(format!(
                 "ip daddr {} udp sport {port} udp dport {port} ip daddr set {} udp dport set {}\n",
                 peer.ip(),
@@ -79,7 +79,7 @@ impl Drop for SlowPath {
 }
 
 /// Relays datagrams received on `from` through `by` to `to`, after `delay`.
-fn carry(
+fn relay_packets(
     from: &UdpSocket,
     by: &UdpSocket,
     to: SocketAddr,
@@ -90,7 +90,7 @@ fn carry(
         from.try_clone().context("share a socket")?,
         by.try_clone().context("share a socket")?,
     );
-    from.set_read_timeout(Some(LOOK))
+    from.set_read_timeout(Some(POLL_INTERVAL))
         .context("set up a relay")?;
     let (waiting, due) = channel();
     let is_over = is_over.clone();

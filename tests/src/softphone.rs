@@ -17,7 +17,7 @@ use crate::packages::{self, SOFTPHONE};
 use crate::progress::tail;
 
 const CONTROL_PORT: u16 = 4444;
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long packets are counted to distinguish audio from silence.
 const LISTENING: Duration = Duration::from_millis(500);
 /// The packet threshold for audio: a quarter of the RTP packets in `LISTENING`. RTCP and SIP stay below it.
@@ -34,7 +34,7 @@ pub struct Softphone {
 
 /// The dialog ID by which a transfer refers to a call.
 #[derive(Clone, Debug)]
-pub struct Named {
+pub struct DialogId {
     /// Its Call-ID.
     pub call_id: String,
     /// This phone's tag.
@@ -107,8 +107,8 @@ impl Softphone {
             namespace: namespace.to_owned(),
             address,
         };
-        phone.wait_said("baresip is ready.", 0)?;
-        phone.wait_said(" 200 OK", 0)?;
+        phone.wait_logged("baresip is ready.", 0)?;
+        phone.wait_logged(" 200 OK", 0)?;
         Ok(phone)
     }
 
@@ -118,7 +118,7 @@ impl Softphone {
         let place = (self.address, CONTROL_PORT);
         let stream = run_in(&self.namespace, || TcpStream::connect(place))?;
         let mut stream = stream.context("reach the phone's control interface")?;
-        let bounded = stream.set_read_timeout(Some(PATIENCE));
+        let bounded = stream.set_read_timeout(Some(WAIT_TIMEOUT));
         bounded.context("set up the phone's control interface")?;
         let mut asked = json!({"command": name, "token": "ours"});
         if !parameters.is_empty() {
@@ -147,19 +147,21 @@ impl Softphone {
     /// Waits until the phone has exactly `count` calls.
     pub fn wait_calls(&self, count: usize) -> Result<()> {
         let what = format!("a phone to have {count} calls");
-        let waited = wait_until(&what, PATIENCE, || self.has_calls(count));
+        let waited = wait_until(&what, WAIT_TIMEOUT, || self.has_calls(count));
         waited.with_context(|| self.latest())
     }
 
     /// Whether the phone is receiving audio.
-    pub fn hears(&self) -> Result<bool> {
-        has_sound(&self.namespace)
+    pub fn receives_audio(&self) -> Result<bool> {
+        has_audio(&self.namespace)
     }
 
     /// Waits for audio if `something` is true, otherwise for silence.
-    pub fn wait_hears(&self, something: bool) -> Result<()> {
+    pub fn wait_audio(&self, something: bool) -> Result<()> {
         let what = if something { "sound" } else { "silence" };
-        let waited = wait_until(what, PATIENCE, || Ok(self.hears()? == something));
+        let waited = wait_until(what, WAIT_TIMEOUT, || {
+            Ok(self.receives_audio()? == something)
+        });
         waited.with_context(|| format!("at {}: {}", self.address, self.latest()))
     }
 
@@ -169,19 +171,23 @@ impl Softphone {
     }
 
     /// Waits until `text` appears in the log after `mark`.
-    pub fn wait_said(&self, text: &str, mark: usize) -> Result<()> {
-        let waited = wait_until(text, PATIENCE, || Ok(self.times_said(text, mark)? > 0));
+    pub fn wait_logged(&self, text: &str, mark: usize) -> Result<()> {
+        let waited = wait_until(
+            text,
+            WAIT_TIMEOUT,
+            || Ok(self.times_logged(text, mark)? > 0),
+        );
         waited.with_context(|| self.latest())
     }
 
     /// How often `text` appears in the log after `mark`.
-    pub fn times_said(&self, text: &str, mark: usize) -> Result<usize> {
+    pub fn times_logged(&self, text: &str, mark: usize) -> Result<usize> {
         let said = self.said()?;
         Ok(said.get(mark..).unwrap_or_default().matches(text).count())
     }
 
     /// The dialog of the phone's latest answered outgoing call.
-    pub fn last_placed(&self) -> Result<Named> {
+    pub fn last_placed(&self) -> Result<DialogId> {
         let said = self.said()?;
         let mut answers = said.rsplit("SIP/2.0 200 ");
         let is_its_own = |text: &&str| {
@@ -201,7 +207,7 @@ impl Softphone {
             let tag = of(name)?.split(";tag=").nth(1);
             Ok(tag.context("no tag")?.to_owned())
         };
-        Ok(Named {
+        Ok(DialogId {
             call_id: of("Call-ID")?.to_owned(),
             own_tag: tag("From")?,
             other_tag: tag("To")?,
@@ -231,7 +237,7 @@ impl Drop for Softphone {
 }
 
 /// Whether a network namespace is receiving audio.
-pub fn has_sound(namespace: &Path) -> Result<bool> {
+pub fn has_audio(namespace: &Path) -> Result<bool> {
     let received = || -> Result<u64> {
         let six = run_in(namespace, || {
             fs::read_to_string("/proc/thread-self/net/snmp6")

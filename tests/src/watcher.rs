@@ -22,11 +22,11 @@ use crate::cluster::Cluster;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// More changes than any scenario makes; older ones are forgotten.
-const MOST_CHANGES: usize = 100_000;
+const MAX_CHANGES: usize = 100_000;
 
 /// A change and when it arrived.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ObservedChange {
     /// The arrival time.
     pub at: Moment,
     /// The change.
@@ -83,7 +83,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Record {
     view: View,
-    seen: Vec<Seen>,
+    seen: Vec<ObservedChange>,
 }
 
 impl Watcher {
@@ -127,7 +127,7 @@ impl Watcher {
     }
 
     /// Everything that arrived at or after `since`.
-    pub fn seen_since(&self, since: Moment) -> Vec<Seen> {
+    pub fn seen_since(&self, since: Moment) -> Vec<ObservedChange> {
         let record = self.record();
         let first = record.seen.partition_point(|seen| seen.at < since);
         record.seen[first..].to_vec()
@@ -218,15 +218,15 @@ async fn watch_all(client: &Client, namespace: &str, name: &str, shared: &Shared
     let slice_name = names::endpoint_slice(name);
     let lease_name = names::lease(name);
     let clusters = objects(clusters, name).for_each(|found| {
-        shared.note(|view| note_cluster(view, found));
+        shared.note(|view| record_cluster(view, found));
         std::future::ready(())
     });
     let slices = objects(slices, &slice_name).for_each(|found| {
-        shared.note(|view| note_slice(view, found.as_ref()));
+        shared.note(|view| record_slice(view, found.as_ref()));
         std::future::ready(())
     });
     let leases = objects(leases, &lease_name).for_each(|found| {
-        shared.note(|view| note_lease(view, found.as_ref()));
+        shared.note(|view| record_lease(view, found.as_ref()));
         std::future::ready(())
     });
     futures::join!(clusters, slices, leases);
@@ -260,16 +260,16 @@ impl Shared {
         let at = Moment::now();
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(change) = change(&mut record.view) {
-            if record.seen.len() >= MOST_CHANGES {
-                record.seen.drain(..MOST_CHANGES / 2);
+            if record.seen.len() >= MAX_CHANGES {
+                record.seen.drain(..MAX_CHANGES / 2);
             }
-            record.seen.push(Seen { at, change });
+            record.seen.push(ObservedChange { at, change });
         }
         self.has_changed.notify_all();
     }
 }
 
-fn note_cluster(view: &mut View, found: Option<PbxCluster>) -> Option<Change> {
+fn record_cluster(view: &mut View, found: Option<PbxCluster>) -> Option<Change> {
     let Some(found) = found else {
         view.generation = None;
         view.status = PbxClusterStatus::default();
@@ -282,14 +282,14 @@ fn note_cluster(view: &mut View, found: Option<PbxCluster>) -> Option<Change> {
     is_new.then(|| Change::Status(Box::new(status)))
 }
 
-fn note_slice(view: &mut View, found: Option<&EndpointSlice>) -> Option<Change> {
+fn record_slice(view: &mut View, found: Option<&EndpointSlice>) -> Option<Change> {
     let traffic = found.map(traffic_of).unwrap_or_default();
     let is_new = view.traffic != traffic;
     view.traffic = traffic.clone();
     is_new.then_some(Change::Traffic(traffic))
 }
 
-fn note_lease(view: &mut View, found: Option<&Lease>) -> Option<Change> {
+fn record_lease(view: &mut View, found: Option<&Lease>) -> Option<Change> {
     let witness = found.and_then(|lease| quorum_of(lease).ok());
     view.witness.clone_from(&witness);
     witness.map(Change::Witness)
@@ -336,13 +336,13 @@ mod tests {
     }
 
     #[test]
-    fn traffic_is_told_once_for_each_change() {
+    fn traffic_is_recorded_once_for_each_change() {
         let mut view = View::default();
         let first = slice("198.18.128.5", "3");
-        assert!(note_slice(&mut view, Some(&first)).is_some());
-        assert!(note_slice(&mut view, Some(&first)).is_none());
+        assert!(record_slice(&mut view, Some(&first)).is_some());
+        assert!(record_slice(&mut view, Some(&first)).is_none());
         assert_eq!(view.traffic.address.as_deref(), Some("198.18.128.5"));
-        assert!(note_slice(&mut view, Some(&slice("198.18.129.5", "4"))).is_some());
+        assert!(record_slice(&mut view, Some(&slice("198.18.129.5", "4"))).is_some());
         assert_eq!(view.traffic.epoch, 4);
     }
 

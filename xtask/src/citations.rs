@@ -23,29 +23,29 @@ const DOCUMENTS: [&str; 7] = [
 ];
 
 /// One line per broken reference. `code` holds the name and text of every Rust file.
-pub(crate) fn offences(root: &Path, code: &[(String, String)]) -> Result<Vec<String>> {
+pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<String>> {
     let samples = Samples::new()?;
-    let mut offences = samples.offences_of_examples(root)?;
+    let mut violations = samples.violations_of_examples(root)?;
     for name in documents(root)? {
         let text = read(root, &name)?;
         let dead = dead_links(root, &name, &text)?;
-        offences.extend(dead.map(|link| format!("{name}: nothing is at {link}")));
-        let wrong = samples.offences_in(&text).into_iter();
-        offences.extend(wrong.map(|offence| format!("{name}: {offence}")));
+        violations.extend(dead.map(|link| format!("{name}: nothing is at {link}")));
+        let wrong = samples.violations_in(&text).into_iter();
+        violations.extend(wrong.map(|offence| format!("{name}: {offence}")));
     }
     let rules = read(root, RULES)?;
-    offences.extend(unknown_tests(&rules, code).map(|test| format!("{RULES}: no test {test}")));
+    violations.extend(unknown_tests(&rules, code).map(|test| format!("{RULES}: no test {test}")));
     for (name, text) in code {
         let unknown: BTreeSet<&str> = rules_cited(text)
-            .filter(|rule| !is_written(&rules, rule))
+            .filter(|rule| !is_defined(&rules, rule))
             .collect();
-        offences.extend(
+        violations.extend(
             unknown
                 .iter()
                 .map(|rule| format!("{name}: {rule} is not in {RULES}")),
         );
     }
-    Ok(offences)
+    Ok(violations)
 }
 
 fn documents(root: &Path) -> Result<Vec<String>> {
@@ -135,7 +135,7 @@ fn rules_cited(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether `rules` defines `rule`, in bold or as a heading.
-fn is_written(rules: &str, rule: &str) -> bool {
+fn is_defined(rules: &str, rule: &str) -> bool {
     let forms = [
         format!("**{rule} "),
         format!("**{rule}**"),
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_that_was_renamed_is_missed() {
+    fn cited_test_that_does_not_exist_is_reported() {
         let code = [("a.rs".to_owned(), "fn r1_here() {}".to_owned())];
         let rules = "| `r1_here` | `r2_gone` | `rivals.rs` |";
         assert_eq!(unknown_tests(rules, &code).collect::<Vec<_>>(), ["r2_gone"]);

@@ -9,16 +9,16 @@ use clap::Args;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::own_start;
 use pbx_tests::measure::{Figure, Goal};
-use pbx_tests::office::{NAME, NAMESPACE, Office, ready};
 use pbx_tests::scenario::kills::signal_asterisk;
-use pbx_tests::scenario::moves::{Move, Steps, observe};
 use pbx_tests::scenario::nodes::{keep_operator_off, power_off_of_active, power_on};
+use pbx_tests::scenario::role_change::{RoleChange, Steps, observe};
+use pbx_tests::test_cluster::{NAME, NAMESPACE, TestCluster, ready};
 use pbx_tests::tools::{cache_dir, kubectl};
 
 use pbx_tests::results::write_json;
 
 /// Troubleshooting hints printed when the demo fails.
-const WHERE_TO_LOOK: &str = "\
+const TROUBLESHOOTING_HINTS: &str = "\
 what to look at:
   cargo xtask cluster status                      what runs
   the logs named there                            of every part of Kubernetes
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 
 /// Runs the demo.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    show(arguments).context(WHERE_TO_LOOK)
+    show(arguments).context(TROUBLESHOOTING_HINTS)
 }
 
 fn show(arguments: &Arguments) -> Result<()> {
@@ -56,7 +56,7 @@ fn show(arguments: &Arguments) -> Result<()> {
         );
     }
     let office = ready()?;
-    explain(&office)?;
+    print_setup(&office)?;
 
     println!("\n## kill -9 of the active Asterisk\n");
     print_state(&office)?;
@@ -75,15 +75,15 @@ fn show(arguments: &Arguments) -> Result<()> {
     print_state(&office)?;
     let seconds = Moment::now().ms_since(begun_at) / 1000.0;
     println!("\nAll of it took {seconds:.0} s.");
-    farewell(&office)?;
+    print_next_steps(&office)?;
     let figures = figures(is_fresh, seconds, &killed, &off);
     write_json(arguments.json.as_deref(), &figures)
 }
 
-fn show_node_off(office: &Office) -> Result<Move> {
+fn show_node_off(office: &TestCluster) -> Result<RoleChange> {
     let node = office.active_pod()?.node;
     keep_operator_off(office, node)?;
-    let repair = |office: &Office| {
+    let repair = |office: &TestCluster| {
         println!("{node} is off, and the standby serves:\n");
         print_state(office)?;
         println!("\n{node} is powered on again:\n");
@@ -100,7 +100,7 @@ fn show_node_off(office: &Office) -> Result<Move> {
     Ok(found)
 }
 
-fn explain(office: &Office) -> Result<()> {
+fn print_setup(office: &TestCluster) -> Result<()> {
     println!(
         "\nInstalled: the chart charts/pbx-ha, and examples/{NAME}.yaml in the namespace {NAMESPACE}."
     );
@@ -111,7 +111,7 @@ fn explain(office: &Office) -> Result<()> {
     Ok(())
 }
 
-fn print_state(office: &Office) -> Result<()> {
+fn print_state(office: &TestCluster) -> Result<()> {
     let state = office
         .cluster
         .kubectl(&["get", "pbx", "--namespace", NAMESPACE])?;
@@ -119,7 +119,7 @@ fn print_state(office: &Office) -> Result<()> {
     Ok(())
 }
 
-fn print_move(cause: &str, found: &Move) {
+fn print_move(cause: &str, found: &RoleChange) {
     println!(
         "{} took over from {}, milliseconds from {cause}:",
         found.to, found.from
@@ -145,7 +145,7 @@ fn print_move(cause: &str, found: &Move) {
     );
 }
 
-fn farewell(office: &Office) -> Result<()> {
+fn print_next_steps(office: &TestCluster) -> Result<()> {
     let kubectl = kubectl()?;
     let folder = kubectl.parent().context("kubectl stands in no folder")?;
     println!("\nIt goes on running. To play with it:");
@@ -173,7 +173,7 @@ fn has_caches() -> Result<bool> {
     Ok(has("kube-") && has("asterisk-"))
 }
 
-fn figures(is_fresh: bool, seconds: f64, killed: &Move, off: &Move) -> Vec<Figure> {
+fn figures(is_fresh: bool, seconds: f64, killed: &RoleChange, off: &RoleChange) -> Vec<Figure> {
     let (name, what, goal) = if is_fresh {
         (
             "demo.fresh_s",
@@ -187,8 +187,8 @@ fn figures(is_fresh: bool, seconds: f64, killed: &Move, off: &Move) -> Vec<Figur
             CACHED_GOAL_S,
         )
     };
-    let one = |name: &str, what: &str, unit: &str, most: f64, value: f64| {
-        Figure::new(name, what, unit, Goal::Max(most), &[value], &[])
+    let one = |name: &str, what: &str, unit: &str, max: f64, value: f64| {
+        Figure::new(name, what, unit, Goal::Max(max), &[value], &[])
     };
     let of_kill = "from `kill -9` of the active Asterisk, once";
     vec![

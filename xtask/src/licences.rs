@@ -6,8 +6,8 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use pbx_tests::office::repository;
 use pbx_tests::progress::output_of;
+use pbx_tests::test_cluster::repository;
 use pbx_tests::tools::cargo;
 use serde_json::Value;
 use toml_edit::{Document, Item};
@@ -36,14 +36,14 @@ pub(crate) fn check() -> Result<()> {
         serde_json::from_str(&output_of(&mut metadata)?).context("read cargo metadata")?;
     let packages = metadata["packages"].as_array();
     let packages = packages.context("cargo metadata names no packages")?;
-    let offences: Vec<String> = packages
+    let violations: Vec<String> = packages
         .iter()
-        .flat_map(|package| offences_of(package, &rules))
+        .flat_map(|package| violations_of(package, &rules))
         .collect();
-    if offences.is_empty() {
+    if violations.is_empty() {
         return Ok(());
     }
-    bail!("against deny.toml:\n{}", offences.join("\n"))
+    bail!("against deny.toml:\n{}", violations.join("\n"))
 }
 
 fn is_cargo_deny_installed() -> bool {
@@ -70,23 +70,23 @@ fn rules_in(text: &str) -> Result<Rules> {
     })
 }
 
-fn offences_of(package: &Value, rules: &Rules) -> Vec<String> {
+fn violations_of(package: &Value, rules: &Rules) -> Vec<String> {
     let name = package["name"].as_str().unwrap_or_default();
     let version = package["version"].as_str().unwrap_or_default();
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     if rules.banned.contains(name) {
-        offences.push(format!("{name} {version} is banned"));
+        violations.push(format!("{name} {version} is banned"));
     }
     if let Some(source) = package["source"].as_str()
         && source != CRATES_IO
     {
-        offences.push(format!("{name} {version} comes from {source}"));
+        violations.push(format!("{name} {version} comes from {source}"));
     }
     let licence = package["license"].as_str().unwrap_or_default();
     if !is_allowed(licence, &rules.allowed) {
-        offences.push(format!("{name} {version} has the licence {licence:?}"));
+        violations.push(format!("{name} {version} has the licence {licence:?}"));
     }
-    offences
+    violations
 }
 
 /// Whether an SPDX expression can be met by allowed licences alone. `/` is an old way to write OR.
@@ -160,15 +160,15 @@ mod tests {
     }
 
     #[test]
-    fn ban_source_and_licence_are_offences() {
+    fn banned_crate_foreign_source_and_licence_are_violations() {
         let rules = Rules {
             allowed: allowed(),
             banned: ["openssl".to_owned()].into(),
         };
         let package = json!({ "name": "openssl", "version": "1", "license": "GPL-3.0", "source": "git+https://x" });
-        assert_eq!(offences_of(&package, &rules).len(), 3);
+        assert_eq!(violations_of(&package, &rules).len(), 3);
         let own =
             json!({ "name": "pbx-core", "version": "1", "license": "Apache-2.0", "source": null });
-        assert!(offences_of(&own, &rules).is_empty());
+        assert!(violations_of(&own, &rules).is_empty());
     }
 }

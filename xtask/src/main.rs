@@ -39,15 +39,15 @@ enum Command {
     /// Check the rules that neither rustfmt nor clippy knows, and the licences
     Tidy,
     /// Model-check the real core: at most one node serves, in every interleaving of a few faults
-    Model(PassedOn),
+    Model(ForwardedArgs),
     /// Run the real core in random simulations: at most one node serves, and one does after the last fault
-    Simulate(PassedOn),
+    Simulate(ForwardedArgs),
     /// Soak three real hosts under CPU load: no fault is injected, so no failover may occur (needs root)
-    Soak(PassedOn),
-    /// Give the codecs of the doors random and mutated bytes
-    Fuzz(PassedOn),
+    Soak(ForwardedArgs),
+    /// Fuzz the codecs of the client protocols with random and mutated bytes
+    Fuzz(ForwardedArgs),
     /// Run a benchmark
-    Bench(PassedOn),
+    Bench(ForwardedArgs),
     /// Write the generated files: the chart's CRD
     Generate {
         /// Only check that the files are up to date
@@ -58,7 +58,7 @@ enum Command {
 
 #[derive(Args)]
 #[command(disable_help_flag = true)]
-struct PassedOn {
+struct ForwardedArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<std::ffi::OsString>,
 }

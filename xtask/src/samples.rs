@@ -34,7 +34,7 @@ impl Samples {
     }
 
     /// The errors in a document's samples, one per line.
-    pub(crate) fn offences_in(&self, document: &str) -> Vec<String> {
+    pub(crate) fn violations_in(&self, document: &str) -> Vec<String> {
         let mut blocks = document.split(FENCE).skip(1).step_by(2);
         let samples = blocks
             .by_ref()
@@ -44,53 +44,53 @@ impl Samples {
         let patches = patches.filter(|patch| patch.starts_with("{\"spec\""));
         samples
             .chain(patches)
-            .flat_map(|text| self.offences_of(text))
+            .flat_map(|text| self.violations_of(text))
             .collect()
     }
 
     /// The errors in the YAML files of `examples/`, prefixed with the file name.
-    pub(crate) fn offences_of_examples(&self, root: &Path) -> Result<Vec<String>> {
-        let mut offences = Vec::new();
+    pub(crate) fn violations_of_examples(&self, root: &Path) -> Result<Vec<String>> {
+        let mut violations = Vec::new();
         for entry in fs::read_dir(root.join("examples")).context("list examples")? {
             let path = entry.context("list examples")?.path();
             if path.extension().is_some_and(|kind| kind == "yaml") {
                 let text = fs::read_to_string(&path)
                     .with_context(|| format!("read {}", path.display()))?;
                 let name = path.strip_prefix(root).unwrap_or(&path).display();
-                let found = self.offences_of(&text);
-                offences.extend(
+                let found = self.violations_of(&text);
+                violations.extend(
                     found
                         .into_iter()
-                        .map(|offence| format!("{name}: {offence}")),
+                        .map(|violation| format!("{name}: {violation}")),
                 );
             }
         }
-        Ok(offences)
+        Ok(violations)
     }
 
-    fn offences_of(&self, text: &str) -> Vec<String> {
-        let mut offences = Vec::new();
+    fn violations_of(&self, text: &str) -> Vec<String> {
+        let mut violations = Vec::new();
         for part in serde_yaml::Deserializer::from_str(text) {
             match Value::deserialize(part) {
-                Ok(Value::Object(sample)) => self.check(&sample, &mut offences),
+                Ok(Value::Object(sample)) => self.check(&sample, &mut violations),
                 Ok(_) => {}
-                Err(error) => offences.push(format!("a sample is no YAML: {error}")),
+                Err(error) => violations.push(format!("a sample is no YAML: {error}")),
             }
         }
-        offences
+        violations
     }
 
-    fn check(&self, sample: &Map<String, Value>, offences: &mut Vec<String>) {
+    fn check(&self, sample: &Map<String, Value>, violations: &mut Vec<String>) {
         let is_other = sample.get("kind").is_some_and(|kind| kind != "PbxCluster");
         match sample.get("spec") {
-            Some(spec) if !is_other => check_fields("spec", spec, &self.schema, offences),
-            _ => offences.extend(unreadable(sample)),
+            Some(spec) if !is_other => check_fields("spec", spec, &self.schema, violations),
+            _ => violations.extend(sidecar_config_error(sample)),
         }
     }
 }
 
 /// Reports fields and enum values that the schema does not have.
-fn check_fields(path: &str, value: &Value, schema: &Value, offences: &mut Vec<String>) {
+fn check_fields(path: &str, value: &Value, schema: &Value, violations: &mut Vec<String>) {
     match value {
         Value::Object(fields) => {
             let Some(known) = schema["properties"].as_object() else {
@@ -99,20 +99,20 @@ fn check_fields(path: &str, value: &Value, schema: &Value, offences: &mut Vec<St
             for (name, value) in fields {
                 let path = format!("{path}.{name}");
                 match known.get(name) {
-                    Some(schema) => check_fields(&path, value, schema, offences),
-                    None => offences.push(format!("a sample has {path}, which does not exist")),
+                    Some(schema) => check_fields(&path, value, schema, violations),
+                    None => violations.push(format!("a sample has {path}, which does not exist")),
                 }
             }
         }
         Value::Array(values) => {
             for value in values {
-                check_fields(path, value, &schema["items"], offences);
+                check_fields(path, value, &schema["items"], violations);
             }
         }
         Value::String(_) => {
             let words = schema["enum"].as_array();
             if words.is_some_and(|words| !words.contains(value)) {
-                offences.push(format!("a sample has {path}: {value}, which is no choice"));
+                violations.push(format!("a sample has {path}: {value}, which is no choice"));
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
@@ -120,7 +120,7 @@ fn check_fields(path: &str, value: &Value, schema: &Value, offences: &mut Vec<St
 }
 
 /// The parse error, if any, of a possibly partial sidecar configuration.
-fn unreadable(sample: &Map<String, Value>) -> Option<String> {
+fn sidecar_config_error(sample: &Map<String, Value>) -> Option<String> {
     let mut file = json!({
         "cluster": "office", "nodes": [], "heartbeat": {"keyFile": "key"}, "asterisk": {"userDirs": []}
     });
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     fn found(document: &str) -> Vec<String> {
-        Samples::new().unwrap().offences_in(document)
+        Samples::new().unwrap().violations_in(document)
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_a_sidecars_file_is_read_as_a_sidecar_would() {
+    fn partial_sidecar_config_is_parsed_like_a_complete_one() {
         let good = "```yaml\ndoors:\n  haast: {socket: /haast}\n```\n```yaml\naffinity: {}\n```\n";
         assert_eq!(found(good), Vec::<String>::new());
         let bad = "```yaml\ndoors:\n  haast: {sockets: /haast}\n```\n";

@@ -5,35 +5,39 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use pbx_tests::office::repository;
+use pbx_tests::test_cluster::repository;
 
 use crate::citations;
 
 const FOLDERS: [&str; 6] = ["bench", "crds", "operator", "sidecar", "tests", "xtask"];
 /// The core's allowed dependencies: none uses threads, files, sockets or a clock.
-const PURE: [&str; 2] = ["serde", "thiserror"];
-const LEFT_OVERS: [&str; 5] = ["todo!(", "unimplemented!(", "TODO", "FIXME", "XXX"];
+const CORE_DEPENDENCIES: [&str; 2] = ["serde", "thiserror"];
+const UNFINISHED_MARKERS: [&str; 5] = ["todo!(", "unimplemented!(", "TODO", "FIXME", "XXX"];
 
 /// Runs the checks; the error lists every violation.
 pub(crate) fn check() -> Result<()> {
     let root = repository();
-    let mut offences = Vec::new();
+    let mut violations = Vec::new();
     let mut code = Vec::new();
     for file in rust_files(&root)? {
         let text = fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
         let name = file.strip_prefix(&root).unwrap_or(&file).display();
-        let found = offences_in(&text, is_this_file(&file));
-        offences.extend(found.into_iter().map(|offence| format!("{name}{offence}")));
+        let found = violations_in(&text, is_this_file(&file));
+        violations.extend(
+            found
+                .into_iter()
+                .map(|violation| format!("{name}{violation}")),
+        );
         code.push((name.to_string(), text));
     }
-    offences.extend(citations::offences(&root, &code)?);
+    violations.extend(citations::violations(&root, &code)?);
     let manifest = root.join("sidecar/crates/core/Cargo.toml");
     let manifest = fs::read_to_string(&manifest).context("read sidecar/crates/core/Cargo.toml")?;
-    offences.extend(impurities_in(&manifest));
-    if offences.is_empty() {
+    violations.extend(forbidden_core_dependencies(&manifest));
+    if violations.is_empty() {
         return Ok(());
     }
-    bail!("untidy:\n{}", offences.join("\n"))
+    bail!("untidy:\n{}", violations.join("\n"))
 }
 
 fn rust_files(root: &Path) -> Result<Vec<PathBuf>> {
@@ -64,21 +68,21 @@ fn is_this_file(file: &Path) -> bool {
 }
 
 /// The violations in one file, each beginning with `:line: ` or `: `.
-fn offences_in(text: &str, may_name_left_overs: bool) -> Vec<String> {
-    let mut offences = Vec::new();
+fn violations_in(text: &str, may_name_left_overs: bool) -> Vec<String> {
+    let mut violations = Vec::new();
     if !text.starts_with("//!") {
-        offences.push(": does not open with //! that says what the file is".to_owned());
+        violations.push(": does not open with //! that says what the file is".to_owned());
     }
     for (index, line) in text.lines().enumerate() {
-        let left_over = LEFT_OVERS.iter().find(|word| line.contains(**word));
+        let left_over = UNFINISHED_MARKERS.iter().find(|word| line.contains(**word));
         if let Some(word) = left_over.filter(|_| !may_name_left_overs) {
-            offences.push(format!(":{}: {word}", index + 1));
+            violations.push(format!(":{}: {word}", index + 1));
         }
     }
-    offences
+    violations
 }
 
-fn impurities_in(manifest: &str) -> Vec<String> {
+fn forbidden_core_dependencies(manifest: &str) -> Vec<String> {
     let dependencies = manifest
         .lines()
         .skip_while(|line| *line != "[dependencies]")
@@ -89,7 +93,7 @@ fn impurities_in(manifest: &str) -> Vec<String> {
         (!name.is_empty() && !name.starts_with('#')).then_some(name)
     });
     names
-        .filter(|name| !PURE.contains(name))
+        .filter(|name| !CORE_DEPENDENCIES.contains(name))
         .map(|name| {
             format!("sidecar/crates/core/Cargo.toml: pbx-core depends on {name}: it must stay pure")
         })
@@ -101,16 +105,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_is_broken_by_one_line() {
-        assert!(offences_in("//! What it is.\nuse x;\n", false).is_empty());
-        assert_eq!(offences_in("use x;\n", false).len(), 1);
-        assert_eq!(offences_in("//! It.\n// TODO\n", false).len(), 1);
-        assert!(offences_in("//! It.\n// TODO\n", true).is_empty());
+    fn missing_module_comment_and_leftover_marker_are_reported() {
+        assert!(violations_in("//! What it is.\nuse x;\n", false).is_empty());
+        assert_eq!(violations_in("use x;\n", false).len(), 1);
+        assert_eq!(violations_in("//! It.\n// TODO\n", false).len(), 1);
+        assert!(violations_in("//! It.\n// TODO\n", true).is_empty());
     }
 
     #[test]
-    fn core_may_not_act() {
+    fn impure_core_dependency_is_reported() {
         let manifest = "[dependencies]\nserde.workspace = true\ntokio = \"1\"\n\n[dev-dependencies]\nproptest = \"1\"\n";
-        assert_eq!(impurities_in(manifest).len(), 1);
+        assert_eq!(forbidden_core_dependencies(manifest).len(), 1);
     }
 }

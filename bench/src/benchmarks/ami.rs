@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use clap::Args;
 use pbx_tests::ami::fanout::{self, Load};
-use pbx_tests::ami::{DIRECT, Door, HUB, Stand, abuse, crash, ping};
+use pbx_tests::ami::{AmiEndpoint, AmiHubFixture, DIRECT, HUB, abuse, crash, ping};
 use pbx_tests::measure::{Figure, Goal, median};
 
 use super::Subject;
@@ -15,7 +15,7 @@ use super::output::Output;
 const CLIENTS: usize = 30;
 const PINGS: usize = 5_000;
 /// Pings per client in `ami.oneByOne`.
-const PINGS_OF_EACH: usize = 2_000;
+const PINGS_PER_CLIENT: usize = 2_000;
 const NAMES: [&str; 7] = [
     "ami.ping",
     "ami.latency_us",
@@ -51,14 +51,14 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     arguments.subject.select();
     let names = chosen(&NAMES, &arguments.only, |name| name)?;
-    let mut stand = Stand::start("amibench")?;
+    let mut stand = AmiHubFixture::start("amibench")?;
     let mut figures = Vec::new();
     for name in names {
         eprintln!("==> {name}");
         let measured = match *name {
             "ami.ping" => pings(&stand, arguments),
             "ami.latency_us" => latency(&stand, arguments),
-            "ami.oneByOne" => one_by_one(&stand, arguments),
+            "ami.oneByOne" => sequential_pings(&stand, arguments),
             "ami.fanout" => fan_out(&stand, arguments),
             "ami.stalled" => stalled(&stand, arguments),
             "ami.abuse" => abused(&stand, arguments),
@@ -93,11 +93,14 @@ fn figures_of<const ROWS: usize>(
 
 /// Throughput of plain pings, which the hub coalesces when they queue back to back, and of pings with an extra header, which it
 /// forwards like any other action. Runs alternate between the hub and Asterisk's own manager.
-fn pings(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
+fn pings(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
     let time = Duration::from_secs(arguments.seconds);
     let mut values = [const { Vec::new() }; 6];
     for _ in 0..arguments.runs {
-        for (headers, values) in [&[], ping::ALONE].into_iter().zip(values.chunks_mut(3)) {
+        for (headers, values) in [&[], ping::FORCE_FORWARD]
+            .into_iter()
+            .zip(values.chunks_mut(3))
+        {
             let own = ping::rate(stand, DIRECT, headers, CLIENTS, time).context("directly")?;
             let through =
                 ping::rate(stand, HUB, headers, CLIENTS, time).context("through the hub")?;
@@ -130,8 +133,8 @@ fn pings(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
     Ok(figures_of(rows, &values))
 }
 
-fn latency(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
-    let median = |door: Door| median(&ping::times_us(stand, door, PINGS)?);
+fn latency(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
+    let median = |door: AmiEndpoint| median(&ping::times_us(stand, door, PINGS)?);
     let (mut added, mut direct) = (Vec::new(), Vec::new());
     for _ in 0..arguments.runs {
         let own = median(DIRECT)?;
@@ -158,12 +161,16 @@ fn latency(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
 
 /// Latency with many clients that each wait for a response before the next request, as most programs do. Covers both plain pings
 /// and pings that cannot be coalesced.
-fn one_by_one(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
+fn sequential_pings(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
     let mut values = [const { Vec::new() }; 6];
     for _ in 0..arguments.runs {
-        for (headers, values) in [&[], ping::ALONE].into_iter().zip(values.chunks_mut(3)) {
-            let time_ms = |door: Door| -> Result<f64> {
-                let times = ping::times_of_many_us(stand, door, headers, CLIENTS, PINGS_OF_EACH)?;
+        for (headers, values) in [&[], ping::FORCE_FORWARD]
+            .into_iter()
+            .zip(values.chunks_mut(3))
+        {
+            let time_ms = |door: AmiEndpoint| -> Result<f64> {
+                let times =
+                    ping::times_of_many_us(stand, door, headers, CLIENTS, PINGS_PER_CLIENT)?;
                 Ok(median(&times)? / 1e3)
             };
             let (own, through) = (time_ms(DIRECT)?, time_ms(HUB)?);
@@ -196,9 +203,9 @@ fn one_by_one(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
     Ok(figures_of(rows, &values))
 }
 
-fn fan_out(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
+fn fan_out(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
     let load = Load {
-        door: HUB,
+        endpoint: HUB,
         readers: CLIENTS,
         stalled: 0,
         trickling: 0,
@@ -211,7 +218,7 @@ fn fan_out(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
         let own = fanout::measure(
             stand,
             Load {
-                door: DIRECT,
+                endpoint: DIRECT,
                 ..load
             },
         )?;
@@ -251,9 +258,9 @@ fn fan_out(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
     Ok(figures_of(rows, &values))
 }
 
-fn stalled(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
+fn stalled(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
     let calm = Load {
-        door: HUB,
+        endpoint: HUB,
         readers: CLIENTS - 2,
         stalled: 0,
         trickling: 0,
@@ -321,7 +328,7 @@ fn stalled(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
     ])
 }
 
-fn abused(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
+fn abused(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
     let seen = abuse::measure(stand, CLIENTS, Duration::from_secs(arguments.abuse_seconds))?;
     eprintln!("    {seen:?}");
     Ok(vec![
@@ -363,7 +370,7 @@ fn abused(stand: &Stand, arguments: &Arguments) -> Result<Vec<Figure>> {
     ])
 }
 
-fn crashed(stand: &mut Stand) -> Result<Vec<Figure>> {
+fn crashed(stand: &mut AmiHubFixture) -> Result<Vec<Figure>> {
     let seen = crash::measure(stand, 1_000, 5)?;
     eprintln!("    {seen:?}");
     Ok(vec![

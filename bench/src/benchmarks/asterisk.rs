@@ -7,20 +7,20 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use pbx_crds::Cause;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::care::kubernetes::Exchange;
-use pbx_tests::care::load::Carried;
-use pbx_tests::care::{Hang, drain_floating, floating_settings, hang, reload, settings};
-use pbx_tests::office;
+use pbx_tests::maintenance::call_load::CallLoadOutcome;
+use pbx_tests::maintenance::kubernetes::ForwardingPbx;
+use pbx_tests::maintenance::{Hang, drain_with_vip, hang, reload, settings, vip_settings};
+use pbx_tests::test_cluster;
 
 use super::Subject;
 use super::asterisk_rows::ROWS;
-use super::measured::{Measured, Values, chosen, earlier, together};
+use super::measured::{Measured, Values, chosen, earlier, merge_with_earlier};
 use super::output::Output;
 
 /// The number of concurrent calls that the goals specify.
 const CALLS: u32 = 50;
 /// A group is abandoned after this many failed runs.
-const MOST_FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 
 /// Command-line options of the benchmark.
 #[derive(Args)]
@@ -59,7 +59,7 @@ enum Work {
         fn(&BareHosts, usize) -> Result<Values>,
     ),
     /// The flag makes switchovers drain calls, including those during a rollout.
-    Cluster(bool, fn(&Exchange) -> Result<Values>),
+    Cluster(bool, fn(&ForwardingPbx) -> Result<Values>),
 }
 
 const GROUPS: [Group; 6] = [
@@ -73,7 +73,7 @@ const GROUPS: [Group; 6] = [
         name: "drain",
         runs: 5,
         row: "asterisk.drain",
-        work: Work::Hosts(|| floating_settings("caremark"), drained),
+        work: Work::Hosts(|| vip_settings("caremark"), drained),
     },
     Group {
         name: "reload",
@@ -111,10 +111,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for group in groups {
         let runs = arguments.runs.unwrap_or(group.runs);
         if let Err(error) = run_group(&mut measured, group, runs, end) {
-            note_failure(&mut measured, group, &error);
+            record_failure(&mut measured, group, &error);
         }
     }
-    let figures = together(&ROWS, &measured.figures(&ROWS), &earlier, |_| false);
+    let figures = merge_with_earlier(&ROWS, &measured.figures(&ROWS), &earlier, |_| false);
     arguments.output.publish("asterisk", &figures)
 }
 
@@ -127,8 +127,8 @@ fn run_group(measured: &mut Measured, group: &Group, runs: usize, end: Instant) 
             });
         }
         Work::Cluster(drains, run) => {
-            let office = office::ready()?;
-            let exchange = Exchange::open(&office, drains)?;
+            let office = test_cluster::ready()?;
+            let exchange = ForwardingPbx::open(&office, drains)?;
             repeat(measured, group, (runs, end), |_| run(&exchange));
         }
     }
@@ -146,28 +146,28 @@ fn repeat(
         let result = if Instant::now() < end {
             run(number)
         } else {
-            failures = MOST_FAILURES;
+            failures = MAX_FAILURES;
             Err(anyhow::anyhow!("no time was left"))
         };
         match result {
             Ok(values) => {
                 eprintln!("{} {}/{runs}: {values:.3?}", group.name, number + 1);
-                measured.note(values);
+                measured.record(values);
             }
             Err(error) => {
                 failures += 1;
-                note_failure(measured, group, &error);
+                record_failure(measured, group, &error);
             }
         }
-        if failures >= MOST_FAILURES {
+        if failures >= MAX_FAILURES {
             return;
         }
     }
 }
 
-fn note_failure(measured: &mut Measured, group: &Group, error: &anyhow::Error) {
+fn record_failure(measured: &mut Measured, group: &Group, error: &anyhow::Error) {
     eprintln!("{}: FAILED: {error:#}", group.name);
-    measured.note_failure(&[group.row], &format!("{error:#}"));
+    measured.record_failure(&[group.row], &format!("{error:#}"));
 }
 
 fn hung(hosts: &BareHosts, run: usize) -> Result<Values> {
@@ -181,7 +181,7 @@ fn hung(hosts: &BareHosts, run: usize) -> Result<Values> {
 }
 
 fn drained(hosts: &BareHosts, _: usize) -> Result<Values> {
-    let (carried, took) = drain_floating(hosts, CALLS)?;
+    let (carried, took) = drain_with_vip(hosts, CALLS)?;
     eprintln!("    {carried:?}");
     Ok(vec![
         ("asterisk.drain", cut(&carried)),
@@ -199,7 +199,7 @@ fn reloaded(hosts: &BareHosts, run: usize) -> Result<Values> {
     ])
 }
 
-fn pod_drained(exchange: &Exchange) -> Result<Values> {
+fn pod_drained(exchange: &ForwardingPbx) -> Result<Values> {
     let (carried, took) = exchange.drain(CALLS)?;
     eprintln!("    {carried:?}");
     Ok(vec![
@@ -209,7 +209,7 @@ fn pod_drained(exchange: &Exchange) -> Result<Values> {
     ])
 }
 
-fn pod_reloaded(exchange: &Exchange) -> Result<Values> {
+fn pod_reloaded(exchange: &ForwardingPbx) -> Result<Values> {
     let (carried, took) = exchange.reload(CALLS)?;
     eprintln!("    {carried:?}");
     Ok(vec![
@@ -218,7 +218,7 @@ fn pod_reloaded(exchange: &Exchange) -> Result<Values> {
     ])
 }
 
-fn upgraded(exchange: &Exchange) -> Result<Values> {
+fn upgraded(exchange: &ForwardingPbx) -> Result<Values> {
     let (carried, found) = exchange.upgrade(CALLS)?;
     eprintln!("    {carried:?} {found:?}");
     Ok(vec![
@@ -229,12 +229,12 @@ fn upgraded(exchange: &Exchange) -> Result<Values> {
 }
 
 /// Answered calls, held or new, that did not end normally.
-fn cut(carried: &Carried) -> f64 {
+fn cut(carried: &CallLoadOutcome) -> f64 {
     f64::from(carried.held.failed + carried.fresh.failed)
 }
 
 /// New calls that were not answered.
-fn refused(carried: &Carried) -> f64 {
+fn refused(carried: &CallLoadOutcome) -> f64 {
     f64::from(carried.fresh.refused + carried.fresh.unanswered)
 }
 
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn a_failed_group_is_a_missed_goal() {
         let mut measured = Measured::default();
-        note_failure(&mut measured, &GROUPS[0], &anyhow::anyhow!("why"));
+        record_failure(&mut measured, &GROUPS[0], &anyhow::anyhow!("why"));
         let figures = measured.figures(&ROWS);
         assert_eq!((figures.len(), figures[0].met), (1, false));
     }

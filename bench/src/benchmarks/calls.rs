@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use pbx_tests::images::Profile;
 use pbx_tests::measure::Goal;
-use pbx_tests::recovery::{End, Make, One, Recovery};
+use pbx_tests::recovery::{FailoverTrigger, Recovery, SingleCallOutcome, SoftphoneKind};
 
 use super::measured::{Definition, Measured, Values, chosen, count, figure};
 use super::output::Output;
@@ -223,13 +223,13 @@ type Group = (
 );
 
 const GROUPS: [Group; 11] = [
-    ("one", |asked| asked.runs, one),
+    ("one", |asked| asked.runs, single_call),
     ("baresip", |asked| asked.runs / 2, baresip),
     ("linphone", |asked| asked.runs / 2, linphone),
     ("hundred", |asked| asked.hundreds, hundred),
     ("planned", |asked| asked.planned, planned),
     ("node_off", |asked| 3 * asked.long, node_off),
-    ("twice", |asked| 3 * asked.long, twice),
+    ("twice", |asked| 3 * asked.long, two_failovers),
     ("cost", |asked| asked.long, cost),
     ("failover", |asked| asked.runs, failover),
     ("leak", |asked| asked.long, leak),
@@ -251,29 +251,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let [with, without] =
         ["calls.failover.with_ms", "calls.failover.without_ms"].map(|row| measured.median(row));
     if let Some((with, without)) = with.zip(without) {
-        measured.note(vec![("calls.failover.ratio", with / without)]);
+        measured.record(vec![("calls.failover.ratio", with / without)]);
     }
     arguments
         .output
         .publish("calls", &measured.figures(&FIGURES))
 }
 
-fn one(recovery: &mut Recovery) -> Result<Values> {
+fn single_call(recovery: &mut Recovery) -> Result<Values> {
     let rows = ["calls.one.back_ms", "calls.one.pause_ms"];
     Ok(single(rows, &recovery.one()?))
 }
 
 fn baresip(recovery: &mut Recovery) -> Result<Values> {
     let rows = ["calls.baresip.back_ms", "calls.baresip.pause_ms"];
-    Ok(single(rows, &recovery.one_from(Make::Baresip)?))
+    Ok(single(rows, &recovery.one_from(SoftphoneKind::Baresip)?))
 }
 
 fn linphone(recovery: &mut Recovery) -> Result<Values> {
     let rows = ["calls.linphone.back_ms", "calls.linphone.pause_ms"];
-    Ok(single(rows, &recovery.one_from(Make::Linphone)?))
+    Ok(single(rows, &recovery.one_from(SoftphoneKind::Linphone)?))
 }
 
-fn single([back, pause]: [&'static str; 2], call: &One) -> Values {
+fn single([back, pause]: [&'static str; 2], call: &SingleCallOutcome) -> Values {
     vec![(back, ms(call.back)), (pause, ms(call.pause))]
 }
 
@@ -290,7 +290,10 @@ fn hundred(recovery: &mut Recovery) -> Result<Values> {
 }
 
 fn planned(recovery: &mut Recovery) -> Result<Values> {
-    let (killed, moved) = (recovery.crowd(End::Kill)?, recovery.crowd(End::Move)?);
+    let (killed, moved) = (
+        recovery.crowd(FailoverTrigger::Kill)?,
+        recovery.crowd(FailoverTrigger::Move)?,
+    );
     let (pause, beside) = (ms(moved.pause), ms(killed.pause));
     Ok(vec![
         ("calls.planned.cut", count(moved.cut)),
@@ -304,7 +307,7 @@ fn node_off(recovery: &mut Recovery) -> Result<Values> {
     Ok(vec![("calls.node_off.back_ms", ms(recovery.power_off()?))])
 }
 
-fn twice(recovery: &mut Recovery) -> Result<Values> {
+fn two_failovers(recovery: &mut Recovery) -> Result<Values> {
     Ok(vec![("calls.twice.cut", count(recovery.twice()?))])
 }
 
@@ -326,7 +329,7 @@ fn failover(recovery: &mut Recovery) -> Result<Values> {
 }
 
 fn leak(recovery: &mut Recovery) -> Result<Values> {
-    let left = recovery.again_and_again()?;
+    let left = recovery.repeated_failovers()?;
     Ok(vec![
         ("calls.leak.cut", count(left.cut)),
         ("calls.leak.channels", left.strays),

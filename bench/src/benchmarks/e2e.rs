@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use clap::Args;
 use pbx_tests::images::Profile;
-use pbx_tests::office::{Office, ready_from};
+use pbx_tests::test_cluster::{TestCluster, ready_from};
 
 use super::Subject;
 use super::figures::FIGURES;
 use super::groups::{GROUPS, Group};
-use super::measured::{Measured, chosen, earlier, together};
+use super::measured::{Measured, chosen, earlier, merge_with_earlier};
 use super::output::Output;
 
 /// A group is abandoned after this many failed runs.
-const MOST_FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 
 /// Command-line options of the benchmark.
 #[derive(Args)]
@@ -55,7 +55,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         run_group(&mut measured, &office, group, (runs, end));
     }
     let now = measured.figures(&FIGURES);
-    let figures = together(&FIGURES, &now, &earlier, is_of_several_groups);
+    let figures = merge_with_earlier(&FIGURES, &now, &earlier, is_of_several_groups);
     arguments.output.publish("e2e", &figures)
 }
 
@@ -73,7 +73,7 @@ fn groups(only: &[String]) -> Result<Vec<&'static Group>> {
 
 fn run_group(
     measured: &mut Measured,
-    office: &Office,
+    office: &TestCluster,
     group: &Group,
     (runs, end): (usize, Instant),
 ) {
@@ -82,11 +82,11 @@ fn run_group(
         if Instant::now() > end {
             // Running out of time is a failure only within the group's default number of runs.
             if run < group.runs {
-                measured.note_failure(group.figures, "no time was left");
+                measured.record_failure(group.figures, "no time was left");
             }
             return;
         }
-        if failures >= MOST_FAILURES {
+        if failures >= MAX_FAILURES {
             eprintln!("{}: given up after {failures} failed runs", group.name);
             return;
         }
@@ -96,19 +96,19 @@ fn run_group(
         let title = format!("{} {}/{runs} ({seconds:.1} s)", group.name, run + 1);
         match result {
             Ok(values) => {
-                eprintln!("{title}: {}", in_words(&values));
-                measured.note(values);
+                eprintln!("{title}: {}", describe(&values));
+                measured.record(values);
             }
             Err(error) => {
                 failures += 1;
                 eprintln!("{title}: FAILED: {error:#}");
-                measured.note_failure(group.figures, &format!("{error:#}"));
+                measured.record_failure(group.figures, &format!("{error:#}"));
             }
         }
     }
 }
 
-fn in_words(values: &[(&str, f64)]) -> String {
+fn describe(values: &[(&str, f64)]) -> String {
     let words: Vec<String> = values
         .iter()
         .map(|(name, value)| format!("{} {value:.1}", name.trim_start_matches("e2e.")))
@@ -145,7 +145,7 @@ mod tests {
             of("e2e.dual", 0.0),
         ];
         let now = [of("e2e.api_down", 6.0), of("e2e.dual", 2.0)];
-        let found: Vec<_> = together(&FIGURES, &now, &earlier, is_of_several_groups)
+        let found: Vec<_> = merge_with_earlier(&FIGURES, &now, &earlier, is_of_several_groups)
             .into_iter()
             .map(|figure| (figure.name, figure.values))
             .collect();

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use pbx_tests::office::{self, Office};
-use pbx_tests::scenario::blocked::{self, Lost};
+use pbx_tests::scenario::firewall::{self, Lost};
 use pbx_tests::scenario::freezes::{Hold, freeze_active};
-use pbx_tests::scenario::moves::Move;
 use pbx_tests::scenario::resize::resize;
+use pbx_tests::scenario::role_change::RoleChange;
 use pbx_tests::scenario::{kills, nodes, outages, pods, steady};
+use pbx_tests::test_cluster::{self, TestCluster};
 
 use super::measured::{Values, count};
 
@@ -26,7 +26,7 @@ pub(super) struct Group {
     /// The figures that the group contributes to.
     pub(super) figures: &'static [&'static str],
     /// Performs the run with the given number.
-    pub(super) run: fn(&Office, usize) -> Result<Values>,
+    pub(super) run: fn(&TestCluster, usize) -> Result<Values>,
 }
 
 /// All groups, in the order in which they run: the quick ones first.
@@ -96,7 +96,7 @@ const fn group(
     name: &'static str,
     runs: usize,
     figures: &'static [&'static str],
-    run: fn(&Office, usize) -> Result<Values>,
+    run: fn(&TestCluster, usize) -> Result<Values>,
 ) -> Group {
     Group {
         name,
@@ -107,10 +107,10 @@ const fn group(
     }
 }
 
-fn apply(office: &Office, _: usize) -> Result<Values> {
-    office::remove(&office.cluster)?;
+fn apply(office: &TestCluster, _: usize) -> Result<Values> {
+    test_cluster::remove(&office.cluster)?;
     let applied_at = Instant::now();
-    office::apply(&office.cluster)?;
+    test_cluster::apply(&office.cluster)?;
     let available = |view: &pbx_tests::watcher::View| {
         let mut conditions = view.status.conditions.iter();
         conditions.any(|one| one.type_ == "Available" && one.status == "True")
@@ -119,11 +119,11 @@ fn apply(office: &Office, _: usize) -> Result<Values> {
         .watcher
         .wait_until("Available", Duration::from_mins(1), available)?;
     let seconds = applied_at.elapsed().as_secs_f64();
-    office.wait_whole()?;
+    office.wait_healthy()?;
     Ok(vec![("e2e.apply_available_s", seconds)])
 }
 
-fn kill(office: &Office, _: usize) -> Result<Values> {
+fn kill(office: &TestCluster, _: usize) -> Result<Values> {
     let found = kills::kill_asterisk(office)?;
     Ok(vec![
         ("e2e.kill_promoted_ms", found.promoted_ms),
@@ -135,12 +135,12 @@ fn kill(office: &Office, _: usize) -> Result<Values> {
     ])
 }
 
-fn sidecar_kill(office: &Office, _: usize) -> Result<Values> {
+fn sidecar_kill(office: &TestCluster, _: usize) -> Result<Values> {
     std::thread::sleep(BETWEEN_SIDECAR_KILLS);
     Ok(vec![("e2e.sidecar_kill", kills::kill_sidecar(office)?)])
 }
 
-fn freeze(office: &Office, run: usize) -> Result<Values> {
+fn freeze(office: &TestCluster, run: usize) -> Result<Values> {
     let hold = [Hold::Freezer, Hold::Signal][run % 2];
     let length = [200, 3000].map(Duration::from_millis)[run / 2 % 2];
     let found = freeze_active(office, hold, length)?;
@@ -148,13 +148,13 @@ fn freeze(office: &Office, run: usize) -> Result<Values> {
 }
 
 /// The first half of the runs with two nodes, the other with three.
-fn beats_cut(office: &Office, run: usize) -> Result<Values> {
+fn beats_cut(office: &TestCluster, run: usize) -> Result<Values> {
     let lost = [Lost::BothWays, Lost::OneWay][run % 2];
     let nodes = if (run / 2).is_multiple_of(2) { 2 } else { 3 };
     if office.watcher.view().status.nodes.len() != nodes {
         resize(office, nodes)?;
     }
-    let harm = blocked::heartbeats_alone(office, lost, Duration::from_mins(1));
+    let harm = firewall::heartbeats_alone(office, lost, Duration::from_mins(1));
     if nodes == 3 && lost == Lost::OneWay {
         resize(office, 2)?;
     }
@@ -163,52 +163,52 @@ fn beats_cut(office: &Office, run: usize) -> Result<Values> {
     Ok(vec![("e2e.beats_cut", sum)])
 }
 
-fn operator_down(office: &Office, _: usize) -> Result<Values> {
+fn operator_down(office: &TestCluster, _: usize) -> Result<Values> {
     let found = outages::operator_down(office)?;
     Ok(vec![("e2e.operator_down", found.promoted_ms), dual(&found)])
 }
 
-fn pod_ended(office: &Office, run: usize) -> Result<Values> {
+fn pod_ended(office: &TestCluster, run: usize) -> Result<Values> {
     let found = match run % 3 {
         0 => pods::delete_active(office),
         1 => pods::roll(office, &format!("run {run}")),
         _ => pods::drain(office),
     }?;
-    tell_course(&found)?;
+    print_timeline(&found)?;
     Ok(vec![("e2e.pod_deleted_gap_ms", found.gap_ms), dual(&found)])
 }
 
-fn api_cut_active(office: &Office, _: usize) -> Result<Values> {
+fn api_cut_active(office: &TestCluster, _: usize) -> Result<Values> {
     let found = outages::api_cut_from_active(office)?;
-    tell_course(&found)?;
+    print_timeline(&found)?;
     Ok(vec![("e2e.api_cut_active", found.answer_ms), dual(&found)])
 }
 
-fn api_cut_standby(office: &Office, _: usize) -> Result<Values> {
+fn api_cut_standby(office: &TestCluster, _: usize) -> Result<Values> {
     let gap_ms = outages::api_cut_from_standby(office)?;
     Ok(vec![("e2e.api_cut_standby", gap_ms)])
 }
 
-fn api_blip(office: &Office, _: usize) -> Result<Values> {
+fn api_blip(office: &TestCluster, _: usize) -> Result<Values> {
     outages::api_blip_alone(office, Duration::from_secs(5))?;
     Ok(vec![("e2e.api_blip_alone", 0.0)])
 }
 
-fn api_down(office: &Office, _: usize) -> Result<Values> {
+fn api_down(office: &TestCluster, _: usize) -> Result<Values> {
     let gap_ms = outages::api_down(office, Duration::from_mins(1))?;
     Ok(vec![("e2e.api_down", gap_ms)])
 }
 
-fn node_off(office: &Office, _: usize) -> Result<Values> {
+fn node_off(office: &TestCluster, _: usize) -> Result<Values> {
     let found = nodes::power_off(office)?;
-    tell_course(&found)?;
+    print_timeline(&found)?;
     Ok(vec![
         ("e2e.node_off_promoted_ms", found.promoted_ms),
         dual(&found),
     ])
 }
 
-fn nothing_happens(office: &Office, _: usize) -> Result<Values> {
+fn nothing_happens(office: &TestCluster, _: usize) -> Result<Values> {
     let found = steady::observe(office, Duration::from_mins(10))?;
     for write in &found.writes {
         eprintln!("    written in the steady state: {write}");
@@ -226,11 +226,11 @@ fn nothing_happens(office: &Office, _: usize) -> Result<Values> {
 }
 
 /// Prints the timing breakdown, to help diagnose a slow move.
-fn tell_course(found: &Move) -> Result<()> {
+fn print_timeline(found: &RoleChange) -> Result<()> {
     eprintln!("    {}", serde_json::to_string(found)?);
     Ok(())
 }
 
-fn dual(found: &Move) -> (&'static str, f64) {
+fn dual(found: &RoleChange) -> (&'static str, f64) {
     ("e2e.dual", count(found.dual))
 }

@@ -5,8 +5,8 @@ use std::fmt::Write;
 use anyhow::{Result, ensure};
 use clap::Args;
 use pbx_tests::measure::{Figure, Goal, markdown_table};
-use pbx_tests::office::{self, Office};
-use pbx_tests::scenario::latency::{Budget, of_kill, of_node_off};
+use pbx_tests::scenario::latency::{LatencyBreakdown, of_kill, of_node_off};
+use pbx_tests::test_cluster::{self, TestCluster};
 
 use super::output::Output;
 use pbx_tests::results::ensure_met;
@@ -14,7 +14,7 @@ use pbx_tests::results::ensure_met;
 /// How far the sum of the phases may differ from the total.
 const TOLERANCE_PERCENT: f64 = 10.0;
 /// The benchmark aborts after this many failed runs of one cause.
-const MOST_FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 
 /// Command-line options of the benchmark.
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
 struct Cause {
     name: &'static str,
     title: &'static str,
-    run: fn(&Office) -> Result<Budget>,
+    run: fn(&TestCluster) -> Result<LatencyBreakdown>,
 }
 
 const CAUSES: [Cause; 2] = [
@@ -48,7 +48,7 @@ const CAUSES: [Cause; 2] = [
 
 /// Measures, prints the tables, and fails when the terms do not add up.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let office = office::ready()?;
+    let office = test_cluster::ready()?;
     let mut figures = Vec::new();
     let mut text = String::new();
     for cause in &CAUSES {
@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     ensure_met(&figures)
 }
 
-fn measure(office: &Office, cause: &Cause, runs: usize) -> Result<Vec<Budget>> {
+fn measure(office: &TestCluster, cause: &Cause, runs: usize) -> Result<Vec<LatencyBreakdown>> {
     let mut budgets = Vec::new();
     let mut failures = 0;
     for run in 0..runs {
@@ -80,7 +80,7 @@ fn measure(office: &Office, cause: &Cause, runs: usize) -> Result<Vec<Budget>> {
                 failures += 1;
                 eprintln!("{} {}/{runs}: FAILED: {error:#}", cause.name, run + 1);
                 ensure!(
-                    failures < MOST_FAILURES,
+                    failures < MAX_FAILURES,
                     "given up after {failures} failed runs"
                 );
             }
@@ -90,7 +90,7 @@ fn measure(office: &Office, cause: &Cause, runs: usize) -> Result<Vec<Budget>> {
 }
 
 /// One figure per phase, then the total and its deviation from the sum of the phase medians. Single phases have no goal.
-fn figures_of(cause: &str, budgets: &[Budget]) -> Vec<Figure> {
+fn figures_of(cause: &str, budgets: &[LatencyBreakdown]) -> Vec<Figure> {
     let Some(first) = budgets.first() else {
         return Vec::new();
     };
@@ -110,7 +110,7 @@ fn figures_of(cause: &str, budgets: &[Budget]) -> Vec<Figure> {
         })
         .collect();
     let sum: f64 = figures.iter().map(|figure| figure.median).sum();
-    let whole: Vec<f64> = budgets.iter().map(|budget| budget.whole_ms).collect();
+    let whole: Vec<f64> = budgets.iter().map(|budget| budget.total_ms).collect();
     let whole = figure(
         &format!("latency.{cause}.whole"),
         "cause → first answer of the new node, new source port",
@@ -139,10 +139,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_that_do_not_add_up_are_told() {
-        let budget = |last: f64, whole_ms: f64| Budget {
+    fn terms_that_do_not_add_up_are_reported() {
+        let budget = |last: f64, whole_ms: f64| LatencyBreakdown {
             terms: vec![("a", 1.0), ("b", last)],
-            whole_ms,
+            total_ms: whole_ms,
         };
         let sound = figures_of("kill", &[budget(9.0, 10.0), budget(9.2, 10.2)]);
         assert!(sound.iter().all(|figure| figure.met), "{sound:?}");

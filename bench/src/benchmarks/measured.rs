@@ -70,7 +70,7 @@ pub(super) fn earlier(files: &[PathBuf]) -> Result<Vec<Figure>> {
 }
 
 /// Merges new and earlier figures in definition order. New values replace earlier ones, unless `adds_up` says to keep both.
-pub(super) fn together(
+pub(super) fn merge_with_earlier(
     definitions: &[Definition],
     measured: &[Figure],
     earlier: &[Figure],
@@ -93,7 +93,7 @@ pub(super) fn together(
 
 impl Measured {
     /// Records the values of one run.
-    pub(super) fn note(&mut self, values: Values) {
+    pub(super) fn record(&mut self, values: Values) {
         for (name, value) in values {
             self.values.entry(name).or_default().push(value);
         }
@@ -105,7 +105,7 @@ impl Measured {
     }
 
     /// Records a failed run against `rows`.
-    pub(super) fn note_failure(&mut self, rows: &[&'static str], why: &str) {
+    pub(super) fn record_failure(&mut self, rows: &[&'static str], why: &str) {
         for row in rows {
             self.failed.entry(row).or_default().push(why.to_owned());
         }
@@ -125,11 +125,11 @@ impl Measured {
             match measure() {
                 Ok(values) => {
                     eprintln!("    {run}/{runs}: {values:.2?}");
-                    self.note(values);
+                    self.record(values);
                 }
                 Err(error) => {
                     eprintln!("    {run}/{runs}: {prefix} {error:#}");
-                    self.note_failure(&rows, &format!("{error:#}"));
+                    self.record_failure(&rows, &format!("{error:#}"));
                 }
             }
         }

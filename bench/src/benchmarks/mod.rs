@@ -8,12 +8,12 @@ mod ami;
 mod asterisk;
 mod asterisk_rows;
 mod calls;
-mod doors;
 mod e2e;
 mod failover;
 mod faults;
 mod figures;
 mod groups;
+mod interfaces;
 mod latency;
 mod measured;
 mod output;
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     State(state::Arguments),
     /// The doors on bare hosts: event delay, crash detection, client load and round trips, compared with heartbeat (needs root and
     /// heartbeat; 20 minutes)
-    Doors(doors::Arguments),
+    Doors(interfaces::Arguments),
     /// Failovers of the whole system on the local cluster, from the cause to the first answer (needs root; up to 30 minutes)
     E2e(e2e::Arguments),
     /// An Asterisk that hangs, drains, reloads and is upgraded, on bare hosts and on the local cluster (needs root; ends within 30 minutes)
@@ -66,7 +66,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
         Command::Asterisk(arguments) => on_cluster(|| asterisk::run(&arguments)),
         Command::Calls(arguments) => calls::run(&arguments),
         Command::State(arguments) => state::run(&arguments),
-        Command::Doors(arguments) => doors::run(&arguments),
+        Command::Doors(arguments) => interfaces::run(&arguments),
         Command::E2e(arguments) => on_cluster(|| e2e::run(&arguments)),
         Command::Faults(arguments) => faults::run(&arguments),
         Command::Latency(arguments) => on_cluster(|| latency::run(&arguments)),

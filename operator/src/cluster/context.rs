@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kube::Client;
 
-use super::key_attempts::KeyMemory;
+use super::key_attempts::KeyCreationAttempts;
 use super::last_seats::LastSeats;
 use crate::metrics::Metrics;
 use crate::observe::Observers;
@@ -16,7 +16,7 @@ pub struct Context {
     pub metrics: Metrics,
     pub observers: Arc<Observers>,
     /// Which heartbeat keys were created.
-    pub keys: KeyMemory,
+    pub key_attempts: KeyCreationAttempts,
     /// The last seen seats of each witness Lease, used to recreate a lost Lease.
     pub last_seats: Arc<LastSeats>,
 }

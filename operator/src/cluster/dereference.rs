@@ -21,7 +21,7 @@ pub struct Dereferenced<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigFound {
     /// The spec names none.
-    NotAsked,
+    NotSpecified,
     /// A ConfigMap or one of its entries is missing.
     Missing(Missing),
     /// Hash of their entries.
@@ -88,8 +88,8 @@ pub async fn dereference<'a>(
 ) -> Result<Dereferenced<'a>, DereferenceError> {
     let namespace = cluster.namespace().unwrap_or_default();
     let mut hashes = Vec::new();
-    let asked: Vec<_> = cluster.spec.asterisk.config.config_maps().collect();
-    for (name, items) in asked {
+    let referenced: Vec<_> = cluster.spec.asterisk.config.config_maps().collect();
+    for (name, items) in referenced {
         let found = read_config_map(client, &namespace, name).await?;
         match check(&format!("{namespace}/{name}"), found.as_ref(), items) {
             Ok(hash) => hashes.push(hash),
@@ -99,7 +99,7 @@ pub async fn dereference<'a>(
             }
         }
     }
-    let config = joined(hashes).map_or(ConfigFound::NotAsked, ConfigFound::Hash);
+    let config = combine_hashes(hashes).map_or(ConfigFound::NotSpecified, ConfigFound::Hash);
     Ok(Dereferenced { cluster, config })
 }
 
@@ -116,16 +116,20 @@ fn check(name: &str, found: Option<&ConfigMap>, items: &[FileItem]) -> Result<St
             map: name.into(),
             key: item.key.clone(),
             path: item.path.clone(),
-            known: listed(&entries),
+            known: summarize_keys(&entries),
         }),
     }
 }
 
 /// The first names, since there may be hundreds.
-fn listed(entries: &BTreeMap<&str, &[u8]>) -> String {
-    const SHOWN: usize = 10;
-    let names: Vec<&str> = entries.keys().copied().take(SHOWN).collect();
-    let rest = if entries.len() > SHOWN { ", …" } else { "" };
+fn summarize_keys(entries: &BTreeMap<&str, &[u8]>) -> String {
+    const MAX_KEYS_LISTED: usize = 10;
+    let names: Vec<&str> = entries.keys().copied().take(MAX_KEYS_LISTED).collect();
+    let rest = if entries.len() > MAX_KEYS_LISTED {
+        ", …"
+    } else {
+        ""
+    };
     if names.is_empty() {
         return "none".into();
     }
@@ -133,7 +137,7 @@ fn listed(entries: &BTreeMap<&str, &[u8]>) -> String {
 }
 
 /// Combines the hashes. A single ConfigMap keeps its own hash, as in releases that allowed only one.
-fn joined(hashes: Vec<String>) -> Option<String> {
+fn combine_hashes(hashes: Vec<String>) -> Option<String> {
     match hashes.len() {
         0 | 1 => hashes.into_iter().next(),
         _ => Some(short_hex(&Sha256::digest(hashes.join(" ")))),
@@ -216,7 +220,8 @@ mod tests {
 
     #[test]
     fn one_config_map_has_its_own_hash_and_several_have_one_of_all() {
-        let hashes = |list: &[&str]| joined(list.iter().map(|&hash| hash.to_owned()).collect());
+        let hashes =
+            |list: &[&str]| combine_hashes(list.iter().map(|&hash| hash.to_owned()).collect());
         assert_eq!(hashes(&[]), None);
         assert_eq!(hashes(&["a"]).as_deref(), Some("a"));
         assert_ne!(hashes(&["a", "b"]), hashes(&["b", "a"]));
@@ -234,9 +239,9 @@ mod tests {
         let other = map(&[("trunks.conf", "1")]);
         let missing = check("default/a", Some(&other), items).unwrap_err();
         assert_eq!(missing.reason(), "ConfigMapEntryMissing");
-        let said = missing.to_string();
-        assert!(said.contains("has no entry trunk.conf"), "{said}");
-        assert!(said.contains("(there are: trunks.conf)"), "{said}");
+        let message = missing.to_string();
+        assert!(message.contains("has no entry trunk.conf"), "{message}");
+        assert!(message.contains("(there are: trunks.conf)"), "{message}");
         let missing = check("default/a", None, items).unwrap_err();
         assert!(missing.to_string().contains("default/a does not exist"));
     }

@@ -9,9 +9,9 @@ pub const KEY_RETRY: Duration = Duration::from_secs(10);
 
 /// The time of the last attempt to create each cluster's key, by cluster UID.
 #[derive(Debug, Default)]
-pub struct KeyMemory(Mutex<HashMap<String, Instant>>);
+pub struct KeyCreationAttempts(Mutex<HashMap<String, Instant>>);
 
-impl KeyMemory {
+impl KeyCreationAttempts {
     pub fn is_due(&self, uid: &str, is_waiting: bool, now: Instant) -> bool {
         let tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match tried.get(uid) {
@@ -21,7 +21,7 @@ impl KeyMemory {
     }
 
     /// Notes a try, and forgets the clusters that are gone.
-    pub fn note(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
+    pub fn record(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
         let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tried.retain(|known, _| is_present(known));
         tried.insert(uid.to_owned(), now);
@@ -34,14 +34,14 @@ mod tests {
 
     #[test]
     fn a_key_is_created_once_and_again_only_while_a_pod_waits() {
-        let memory = KeyMemory::default();
+        let attempts = KeyCreationAttempts::default();
         let start = Instant::now();
-        assert!(memory.is_due("u", false, start));
-        memory.note("u", start, |_| true);
-        assert!(!memory.is_due("u", false, start + KEY_RETRY * 100));
-        assert!(!memory.is_due("u", true, start + KEY_RETRY / 2));
-        assert!(memory.is_due("u", true, start + KEY_RETRY));
-        memory.note("v", start, |_| false);
-        assert!(memory.is_due("u", false, start));
+        assert!(attempts.is_due("u", false, start));
+        attempts.record("u", start, |_| true);
+        assert!(!attempts.is_due("u", false, start + KEY_RETRY * 100));
+        assert!(!attempts.is_due("u", true, start + KEY_RETRY / 2));
+        assert!(attempts.is_due("u", true, start + KEY_RETRY));
+        attempts.record("v", start, |_| false);
+        assert!(attempts.is_due("u", false, start));
     }
 }

@@ -16,7 +16,7 @@ pub struct LastSeats(Mutex<HashMap<String, SeatsRecord>>);
 
 impl LastSeats {
     /// Notes what `lease` says, and forgets the clusters that are gone.
-    pub fn note(&self, lease: &Lease, is_present: impl Fn(&str) -> bool) {
+    pub fn record(&self, lease: &Lease, is_present: impl Fn(&str) -> bool) {
         let Some(record) = seats::record_of(lease) else {
             return;
         };
@@ -28,7 +28,7 @@ impl LastSeats {
     }
 
     /// Updates `seats`, taken from the status, with the last seen occupants. The seat count is kept, because the status gets a new count first.
-    pub fn correct(&self, uid: &str, seats: &mut SeatsRecord) {
+    pub fn update_occupants(&self, uid: &str, seats: &mut SeatsRecord) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(last) = known.get(uid) else { return };
         for (seat, occupant) in seats.occupants.iter_mut().enumerate() {
@@ -71,37 +71,37 @@ mod tests {
     }
 
     #[test]
-    fn r13_who_sat_down_after_the_last_copy_keeps_its_seat_in_a_lease_made_again() {
+    fn r13_pod_seated_after_the_last_status_write_keeps_its_seat_in_a_recreated_lease() {
         let last = LastSeats::default();
-        last.note(&lease_of("c", seats(["a", "b"], [false, true])), |_| true);
+        last.record(&lease_of("c", seats(["a", "b"], [false, true])), |_| true);
         let mut copy = seats(["a", ""], [true, false]);
-        last.correct("c", &mut copy);
+        last.update_occupants("c", &mut copy);
         assert_eq!(copy, seats(["a", "b"], [true, true]));
         let mut other = seats(["x", ""], [true, false]);
-        last.correct("d", &mut other);
+        last.update_occupants("d", &mut other);
         assert_eq!(other, seats(["x", ""], [true, false]), "another cluster");
     }
 
     #[test]
     fn a_request_is_for_the_occupant_that_it_named() {
         let last = LastSeats::default();
-        last.note(&lease_of("c", seats(["new", "b"], [false, false])), |_| {
+        last.record(&lease_of("c", seats(["new", "b"], [false, false])), |_| {
             true
         });
         let mut copy = seats(["old", "b"], [true, false]);
-        last.correct("c", &mut copy);
+        last.update_occupants("c", &mut copy);
         assert_eq!(copy, seats(["new", "b"], [false, false]));
     }
 
     #[test]
     fn seats_of_clusters_that_are_gone_are_forgotten() {
         let last = LastSeats::default();
-        last.note(&lease_of("gone", seats(["a", ""], [false; 2])), |_| true);
-        last.note(&lease_of("c", seats(["b", ""], [false; 2])), |uid| {
+        last.record(&lease_of("gone", seats(["a", ""], [false; 2])), |_| true);
+        last.record(&lease_of("c", seats(["b", ""], [false; 2])), |uid| {
             uid == "c"
         });
         let mut copy = seats(["", ""], [false; 2]);
-        last.correct("gone", &mut copy);
+        last.update_occupants("gone", &mut copy);
         assert_eq!(copy, seats(["", ""], [false; 2]));
     }
 }

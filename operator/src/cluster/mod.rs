@@ -1,6 +1,6 @@
-//! Reconciling one `PbxCluster`: lead → dereference → validate → build → apply → update status.
+//! Reconciling one `PbxCluster`: ownership → dereference → validate → build → apply → update status.
 //!
-//! Client needed: lead, dereference, apply. Pure: validate, build. The status itself is written by [`crate::observe`], which
+//! Client needed: ownership, dereference, apply. Pure: validate, build. The status itself is written by [`crate::observe`], which
 //! must not wait for any of this: the last step only hands over what this run found out.
 
 pub mod apply;
@@ -9,7 +9,7 @@ pub mod context;
 pub mod dereference;
 pub mod key_attempts;
 pub mod last_seats;
-pub mod lead;
+pub mod ownership;
 pub mod quantity;
 pub mod update_status;
 pub mod validate;
@@ -30,7 +30,7 @@ use crate::cluster_key::ClusterKey;
 pub enum ReconcileError {
     /// Another operator leads the cluster, or the leader could not be determined.
     #[error("nothing is changed")]
-    Lead(#[source] lead::LeadError),
+    Ownership(#[source] ownership::OwnershipError),
     #[error("cannot read what the cluster refers to")]
     Dereference(#[source] dereference::DereferenceError),
     #[error("the spec is unsound")]
@@ -43,7 +43,7 @@ impl ReconcileError {
     /// A stable reason for conditions and metrics.
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::Lead(error) => error.reason(),
+            Self::Ownership(error) => error.reason(),
             Self::Dereference(error) => error.reason(),
             Self::Validate(error) => error.reason(),
             Self::Apply(error) => error.reason(),
@@ -77,16 +77,16 @@ async fn run_steps(
     cluster: &PbxCluster,
     context: &Context,
 ) -> Result<apply::Applied, ReconcileError> {
-    let led = lead::check(&context.client, cluster, &context.settings).await;
-    match &led {
+    let ownership_result = ownership::check(&context.client, cluster, &context.settings).await;
+    match &ownership_result {
         Ok(()) => context.observers.set_ours(&ClusterKey::of(cluster), true),
-        Err(lead::LeadError::Another { .. }) => {
+        Err(ownership::OwnershipError::OtherOperator { .. }) => {
             context.observers.set_ours(&ClusterKey::of(cluster), false);
         }
         // Keep the last known leader.
         Err(_) => {}
     }
-    led.map_err(ReconcileError::Lead)?;
+    ownership_result.map_err(ReconcileError::Ownership)?;
     let dereferenced = dereference::dereference(&context.client, cluster)
         .await
         .map_err(ReconcileError::Dereference)?;
@@ -105,8 +105,8 @@ async fn run_steps(
 )]
 pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<Context>) -> Action {
     // Not a failure; an Event reports it once.
-    if let ReconcileError::Lead(lead::LeadError::Another { .. }) = error {
-        return Action::requeue(LEAD_RETRY);
+    if let ReconcileError::Ownership(ownership::OwnershipError::OtherOperator { .. }) = error {
+        return Action::requeue(OWNERSHIP_RETRY);
     }
     context.metrics.reconcile_failed(error.reason());
     tracing::warn!(
@@ -124,13 +124,13 @@ pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<C
 }
 
 /// How soon a cluster is taken over after its operator has gone.
-const LEAD_RETRY: Duration = Duration::from_secs(15);
+const OWNERSHIP_RETRY: Duration = Duration::from_secs(15);
 
 fn backoff(failures: u32) -> Duration {
-    const LONGEST: Duration = Duration::from_mins(1);
+    const MAX_BACKOFF: Duration = Duration::from_mins(1);
     Duration::from_secs(1)
         .saturating_mul(1 << failures.saturating_sub(1).min(6))
-        .min(LONGEST)
+        .min(MAX_BACKOFF)
 }
 
 #[cfg(test)]

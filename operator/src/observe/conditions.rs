@@ -13,7 +13,7 @@ use pbx_crds::{PbxClusterStatus, names};
 
 use super::facts::Observed;
 use super::key_rotation::{self, Rotation};
-use super::paths;
+use super::network_paths;
 use super::placement;
 use super::readiness::{node_problem, ready_standbys};
 use super::rollout::Rollout;
@@ -26,12 +26,13 @@ pub fn conditions_of(
     rollout: &Rollout,
     now: Timestamp,
 ) -> Vec<Condition> {
-    let said = [
+    let verdicts = [
         available(observed, status),
         redundant(observed, status),
         progressing(observed, rollout),
     ];
-    said.into_iter()
+    verdicts
+        .into_iter()
         .chain(key_rotated(observed))
         .map(|verdict| condition(observed, status, verdict, now))
         .collect()
@@ -60,7 +61,7 @@ fn condition(
     verdict: Verdict,
     now: Timestamp,
 ) -> Condition {
-    let word = match verdict.is_true {
+    let status_text = match verdict.is_true {
         Some(true) => "True",
         Some(false) => "False",
         None => "Unknown",
@@ -69,13 +70,13 @@ fn condition(
         .status
         .conditions
         .iter()
-        .find(|old| old.type_ == verdict.type_ && old.status == word);
+        .find(|old| old.type_ == verdict.type_ && old.status == status_text);
     Condition {
         last_transition_time: old.map_or(Time(now), |old| old.last_transition_time.clone()),
         message: verdict.message,
         observed_generation: status.observed_generation,
         reason: verdict.reason,
-        status: word.into(),
+        status: status_text.into(),
         type_: verdict.type_.into(),
     }
 }
@@ -91,7 +92,7 @@ fn available(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         let message = "no node has become active yet: the pods are starting".into();
         return verdict("Available", false, "Starting", message);
     }
-    let details: Vec<String> = status.nodes.iter().map(in_words).collect();
+    let details: Vec<String> = status.nodes.iter().map(describe_node).collect();
     let message = format!("no node is active: {}", details.join(", "));
     verdict("Available", false, "NoActive", message)
 }
@@ -99,13 +100,14 @@ fn available(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
 /// The verdict when a node is active: whether phones reach it, and the evidence.
 fn serving(observed: &Observed, active: &str) -> Verdict {
     if !observed.has_traffic(Some(active)) {
-        let said =
+        let traffic_problem =
             node_problem(observed, active).filter(|problem| problem.reason == TRAFFIC_FAILED);
-        let problem = said.unwrap_or_else(|| no_traffic(observed, active));
+        let problem = traffic_problem.unwrap_or_else(|| no_traffic(observed, active));
         return verdict("Available", false, &problem.reason, problem.message);
     }
-    let told = grave_problem(observed, active).filter(|_| !observed.is_unreachable(active));
-    if let Some(problem) = told {
+    let own_problem =
+        serious_problem(observed, active).filter(|_| !observed.is_unreachable(active));
+    if let Some(problem) = own_problem {
         let detail = observed.connected(active).map(|report| &*report.detail);
         // The node is active but does not answer SIP.
         if matches!(detail, Some("NoSip" | "Restarting")) {
@@ -117,12 +119,12 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
         }
     }
     let message = format!("{active} serves");
-    let is_vouched = observed
+    let is_confirmed_by_peer = observed
         .all_connected()
         .any(|(_, report)| report.active.as_deref() == Some(active));
     match node_problem(observed, active).filter(|_| observed.is_unreachable(active)) {
         None => verdict("Available", true, "NodeServes", message),
-        Some(problem) if is_vouched => {
+        Some(problem) if is_confirmed_by_peer => {
             let message = format!("{message}, as the others tell; {}", problem.message);
             verdict("Available", true, &problem.reason, message)
         }
@@ -135,12 +137,12 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
 
 fn no_traffic(observed: &Observed, active: &str) -> Problem {
     let slice = names::endpoint_slice(&observed.name);
-    let place = observed.with_traffic();
-    let place = place.map_or("to nobody".to_owned(), |other| format!("to {other}"));
+    let destination = observed.traffic_target();
+    let destination = destination.map_or("to nobody".to_owned(), |other| format!("to {other}"));
     Problem {
         reason: TRAFFIC_FAILED.into(),
         message: format!(
-            "{active} is active, and the traffic goes {place}: it has not written the EndpointSlice {slice}; open the way from {active} to the API server"
+            "{active} is active, and the traffic goes {destination}: it has not written the EndpointSlice {slice}; open the way from {active} to the API server"
         ),
     }
 }
@@ -153,13 +155,13 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         .collect();
     let ready = ready_standbys(observed, status.active.as_deref(), status.epoch);
     if status.active.is_some() && ready > 0 {
-        if let Some(message) = placement::fatal_machine(observed) {
+        if let Some(message) = placement::single_point_of_failure(observed) {
             return verdict("Redundant", false, "OneMachine", message);
         }
-        let heirs = standbys
+        let successors = standbys
             .iter()
             .filter_map(|node| observed.connected(&node.name));
-        let outdated: Vec<String> = heirs
+        let outdated: Vec<String> = successors
             .filter(|report| report.ready)
             .filter_map(|report| why_behind(&report.node, &report.copies))
             .collect();
@@ -167,46 +169,49 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
             return verdict("Redundant", false, COPY_BEHIND, outdated.join("; "));
         }
         let message = format!("{ready} of {} standbys could take over", standbys.len());
-        if let Some(remark) = slow_link(observed).or_else(|| blocked_way(observed)) {
+        if let Some(remark) = slow_link(observed).or_else(|| blocked_path(observed)) {
             let message = format!("{message}; {}", remark.message);
             return verdict("Redundant", true, &remark.reason, message);
         }
         return verdict("Redundant", true, "StandbyReady", message);
     }
     let alive = standbys.iter().any(|node| node.state != NodeState::Dead);
-    let problems = standbys.iter().map(|node| way_or_problem(observed, node));
+    let problems = standbys
+        .iter()
+        .map(|node| path_or_node_problem(observed, node));
     let problems: Vec<Option<Problem>> = problems.collect();
-    let of_ways = problems.iter().flatten().find(|one| is_of_way(one));
-    let reason = match of_ways {
+    let path_problem = problems.iter().flatten().find(|one| is_path_problem(one));
+    let reason = match path_problem {
         Some(problem) => &problem.reason,
         None if alive => "StandbyNotReady",
         None => "StandbyMissing",
     };
-    let words = standbys.iter().zip(&problems);
-    let words = words.map(|(node, problem)| match problem {
+    let messages = standbys.iter().zip(&problems);
+    let messages = messages.map(|(node, problem)| match problem {
         Some(problem) => problem.message.clone(),
-        None => in_words(node),
+        None => describe_node(node),
     });
-    let mut words: Vec<String> = words.collect();
-    words.dedup();
-    verdict("Redundant", false, reason, words.join("; "))
+    let mut messages: Vec<String> = messages.collect();
+    messages.dedup();
+    verdict("Redundant", false, reason, messages.join("; "))
 }
 
 /// Blocked heartbeats are reported first: they must be fixed before any other problem of a live node.
-fn way_or_problem(observed: &Observed, node: &NodeStatus) -> Option<Problem> {
-    paths::cut_of(observed, &node.name).or_else(|| standby_problem(observed, &node.name))
+fn path_or_node_problem(observed: &Observed, node: &NodeStatus) -> Option<Problem> {
+    network_paths::blocked_heartbeats_of(observed, &node.name)
+        .or_else(|| standby_problem(observed, &node.name))
 }
 
 /// A blocked network path in an otherwise redundant cluster.
-fn blocked_way(observed: &Observed) -> Option<Problem> {
+fn blocked_path(observed: &Observed) -> Option<Problem> {
     let unreachable = observed
         .node_names()
         .find(|name| observed.is_unreachable(name));
-    let unreachable = unreachable.and_then(|name| paths::problem_of(observed, &name));
-    paths::all_cuts(observed).or(unreachable)
+    let unreachable = unreachable.and_then(|name| network_paths::problem_of(observed, &name));
+    network_paths::all_blocked_heartbeats(observed).or(unreachable)
 }
 
-fn is_of_way(problem: &Problem) -> bool {
+fn is_path_problem(problem: &Problem) -> bool {
     [HEARTBEATS_BLOCKED, HEARS_NOBODY, SIDECAR_UNREACHABLE].contains(&problem.reason.as_str())
 }
 
@@ -219,7 +224,7 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
         let message = problem.message.clone();
         return verdict("Progressing", false, &problem.reason, message);
     }
-    if let Some(message) = seats::count::awaited(observed) {
+    if let Some(message) = seats::count::waiting_message(observed) {
         return verdict("Progressing", true, "Resizing", message);
     }
     match rollout {
@@ -253,7 +258,7 @@ fn any_problem(observed: &Observed) -> Option<Problem> {
     of_objects.or(observed.refused.clone()).or_else(|| {
         observed
             .node_names()
-            .find_map(|name| grave_problem(observed, &name))
+            .find_map(|name| serious_problem(observed, &name))
     })
 }
 
@@ -262,14 +267,14 @@ fn standby_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let refused = observed.refused.clone();
     refused
         .filter(|_| !observed.pods.contains_key(name))
-        .or_else(|| grave_problem(observed, name))
-        .or_else(|| seats::predecessor::awaited(observed, name))
+        .or_else(|| serious_problem(observed, name))
+        .or_else(|| seats::predecessor::seat_taken_problem(observed, name))
 }
 
-fn grave_problem(observed: &Observed, name: &str) -> Option<Problem> {
-    let takes_nothing_away = [LINK_TOO_SLOW, CONFIG_IGNORED, CONFIG_NOT_KEPT, COPY_BEHIND];
+fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
+    let harmless_reasons = [LINK_TOO_SLOW, CONFIG_IGNORED, CONFIG_NOT_KEPT, COPY_BEHIND];
     node_problem(observed, name)
-        .filter(|problem| !takes_nothing_away.contains(&problem.reason.as_str()))
+        .filter(|problem| !harmless_reasons.contains(&problem.reason.as_str()))
 }
 
 /// The pods are up to date, but the user's new files are not fully applied. The cause is preferred to the bare fact that the active waits.
@@ -294,7 +299,7 @@ fn slow_link(observed: &Observed) -> Option<Problem> {
         .find(|problem| problem.reason == LINK_TOO_SLOW)
 }
 
-fn in_words(node: &NodeStatus) -> String {
+fn describe_node(node: &NodeStatus) -> String {
     format!("{} is {} ({})", node.name, node.state.as_str(), node.detail)
 }
 

@@ -6,9 +6,11 @@ use pbx_crds::status::WitnessStatus;
 
 use super::*;
 use crate::observe::facts::TrafficFacts;
-use crate::observe::paths::Way;
+use crate::observe::network_paths::NetworkPath;
 use crate::observe::status::{awaits_traffic, status_of};
-use crate::testing::{copy_voicemail, now, observed, said, take_over, unhear};
+use crate::testing::{
+    drop_peer_link, now, observed, report_mut, set_voicemail_replica_level, take_over,
+};
 
 fn node<'a>(status: &'a PbxClusterStatus, name: &str) -> &'a NodeStatus {
     status.nodes.iter().find(|node| node.name == name).unwrap()
@@ -19,7 +21,7 @@ fn state(status: &PbxClusterStatus, name: &str) -> (NodeState, String) {
     (node.state, node.detail.clone())
 }
 
-fn told(status: &PbxClusterStatus, type_: &str) -> (String, String) {
+fn condition_state(status: &PbxClusterStatus, type_: &str) -> (String, String) {
     let found = status.conditions.iter().find(|one| one.type_ == type_);
     let found = found.unwrap();
     (found.status.clone(), found.reason.clone())
@@ -30,40 +32,43 @@ fn message(status: &PbxClusterStatus, type_: &str) -> String {
     found.unwrap().message.clone()
 }
 
-fn cut(observed: &mut Observed, of: &str, by: &str) {
-    unhear(observed, by);
-    observed.blocked.insert(Way::Heartbeats {
-        of: of.into(),
-        by: by.into(),
+fn block_heartbeats(observed: &mut Observed, of: &str, by: &str) {
+    drop_peer_link(observed, by);
+    observed.blocked.insert(NetworkPath::Heartbeats {
+        sender: of.into(),
+        receiver: by.into(),
     });
 }
 
 /// We do not reach this one's sidecar.
-fn lose(observed: &mut Observed, name: &str) {
-    said(observed, name).is_connected = false;
-    observed.blocked.insert(Way::Reports(name.into()));
+fn disconnect_sidecar(observed: &mut Observed, name: &str) {
+    report_mut(observed, name).is_connected = false;
+    observed.blocked.insert(NetworkPath::Reports(name.into()));
 }
 
-fn words(status: &str, reason: &str) -> (String, String) {
+fn status_and_reason(status: &str, reason: &str) -> (String, String) {
     (status.into(), reason.into())
 }
 
 #[test]
 fn blocked_heartbeats_are_named_one_way_and_both_ways() {
     let mut observed = observed();
-    cut(&mut observed, "office-1", "office-0");
+    block_heartbeats(&mut observed, "office-1", "office-0");
     let (status, _) = status_of(&observed, now());
-    assert_eq!(told(&status, "Available"), words("True", "NodeServes"));
     assert_eq!(
-        told(&status, "Redundant"),
-        words("False", "HeartbeatsBlocked")
+        condition_state(&status, "Available"),
+        status_and_reason("True", "NodeServes")
+    );
+    assert_eq!(
+        condition_state(&status, "Redundant"),
+        status_and_reason("False", "HeartbeatsBlocked")
     );
     assert_eq!(
         message(&status, "Redundant"),
         "office-0 does not hear office-1: open UDP 6940 between the pods"
     );
     assert_eq!(status.ready.as_deref(), Some("0/1"));
-    cut(&mut observed, "office-0", "office-1");
+    block_heartbeats(&mut observed, "office-0", "office-1");
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         message(&status, "Redundant"),
@@ -74,7 +79,7 @@ fn blocked_heartbeats_are_named_one_way_and_both_ways() {
 #[test]
 fn a_standbys_own_problem_is_the_reason_before_there_is_proof() {
     let mut observed = observed();
-    let report = &mut said(&mut observed, "office-1").report;
+    let report = &mut report_mut(&mut observed, "office-1").report;
     report.ready = false;
     report.problem = Some(Problem {
         reason: "HeartbeatsBlocked".into(),
@@ -82,15 +87,15 @@ fn a_standbys_own_problem_is_the_reason_before_there_is_proof() {
     });
     let (status, _) = status_of(&observed, now());
     assert_eq!(
-        told(&status, "Redundant"),
-        words("False", "HeartbeatsBlocked")
+        condition_state(&status, "Redundant"),
+        status_and_reason("False", "HeartbeatsBlocked")
     );
 }
 
 #[test]
-fn of_a_standby_out_of_reach_only_what_its_peers_hear_is_told() {
+fn unreachable_standby_is_reported_from_its_peers_reports() {
     let mut observed = observed();
-    lose(&mut observed, "office-1");
+    disconnect_sidecar(&mut observed, "office-1");
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         state(&status, "office-1"),
@@ -98,34 +103,37 @@ fn of_a_standby_out_of_reach_only_what_its_peers_hear_is_told() {
     );
     assert_eq!(node(&status, "office-1").health, None);
     assert_eq!(
-        told(&status, "Redundant"),
-        words("True", "SidecarUnreachable")
+        condition_state(&status, "Redundant"),
+        status_and_reason("True", "SidecarUnreachable")
     );
     assert!(message(&status, "Redundant").contains("cannot reach TCP 8081 of office-1"));
-    let peers = said(&mut observed, "office-0").report.peers.iter_mut();
+    let peers = report_mut(&mut observed, "office-0")
+        .report
+        .peers
+        .iter_mut();
     peers.flatten().for_each(|peer| peer.ready = false);
     let (status, _) = status_of(&observed, now());
     assert_eq!(
-        told(&status, "Redundant"),
-        words("False", "SidecarUnreachable")
+        condition_state(&status, "Redundant"),
+        status_and_reason("False", "SidecarUnreachable")
     );
 }
 
 #[test]
-fn an_active_out_of_reach_serves_as_far_as_others_tell() {
+fn unreachable_active_is_available_while_a_peer_confirms_it() {
     let mut observed = observed();
     take_over(&mut observed);
-    let old = &mut said(&mut observed, "office-0").report;
+    let old = &mut report_mut(&mut observed, "office-0").report;
     (old.role, old.epoch) = (ReportedRole::Standby, 5);
     old.active = Some("office-1".into());
-    lose(&mut observed, "office-1");
+    disconnect_sidecar(&mut observed, "office-1");
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.active.as_deref(), Some("office-1"));
     assert_eq!(
-        told(&status, "Available"),
-        words("True", "SidecarUnreachable")
+        condition_state(&status, "Available"),
+        status_and_reason("True", "SidecarUnreachable")
     );
-    lose(&mut observed, "office-0");
+    disconnect_sidecar(&mut observed, "office-0");
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         status.active.as_deref(),
@@ -133,8 +141,8 @@ fn an_active_out_of_reach_serves_as_far_as_others_tell() {
         "it took the traffic"
     );
     assert_eq!(
-        told(&status, "Available"),
-        words("Unknown", "SidecarUnreachable")
+        condition_state(&status, "Available"),
+        status_and_reason("Unknown", "SidecarUnreachable")
     );
 }
 
@@ -143,41 +151,54 @@ fn an_active_without_traffic_is_not_available() {
     let mut observed = observed();
     observed.traffic = Some(TrafficFacts::default());
     let (status, _) = status_of(&observed, now());
-    assert_eq!(told(&status, "Available"), words("False", "TrafficFailed"));
+    assert_eq!(
+        condition_state(&status, "Available"),
+        status_and_reason("False", "TrafficFailed")
+    );
     assert!(message(&status, "Available").contains("the traffic goes to nobody"));
     assert!(awaits_traffic(&observed, &status));
     observed.traffic = None;
     let (status, _) = status_of(&observed, now());
-    assert_eq!(told(&status, "Available").0, "True", "addresses float");
+    assert_eq!(
+        condition_state(&status, "Available").0,
+        "True",
+        "addresses float"
+    );
 }
 
 #[test]
 fn an_active_that_answers_nobody_is_not_available() {
     let mut observed = observed();
-    let report = &mut said(&mut observed, "office-0").report;
+    let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "NoSip".into();
     report.problem = Some(Problem {
         reason: "SipSilent".into(),
         message: "Asterisk on office-0 answers no SIP".into(),
     });
     let (status, _) = status_of(&observed, now());
-    assert_eq!(told(&status, "Available"), words("False", "SipSilent"));
+    assert_eq!(
+        condition_state(&status, "Available"),
+        status_and_reason("False", "SipSilent")
+    );
 
-    let report = &mut said(&mut observed, "office-0").report;
+    let report = &mut report_mut(&mut observed, "office-0").report;
     report.detail = "Serving".into();
     report.problem = Some(Problem {
         reason: SIP_MISSING.into(),
         message: "Asterisk on office-0 does not answer at the transports tls".into(),
     });
     let (status, _) = status_of(&observed, now());
-    assert_eq!(told(&status, "Available"), words("True", SIP_MISSING));
+    assert_eq!(
+        condition_state(&status, "Available"),
+        status_and_reason("True", SIP_MISSING)
+    );
     assert!(message(&status, "Available").contains("office-0 serves; Asterisk"));
 }
 
 #[test]
-fn a_seat_that_only_a_person_can_free_is_told_with_the_command() {
+fn seat_that_needs_an_administrator_is_reported_with_the_command() {
     let mut observed = observed();
-    let report = &mut said(&mut observed, "office-1").report;
+    let report = &mut report_mut(&mut observed, "office-1").report;
     report.ready = false;
     report.detail = "Quarantined".into();
     let own = observed.pods["office-1"].uid.clone();
@@ -189,21 +210,27 @@ fn a_seat_that_only_a_person_can_free_is_told_with_the_command() {
         });
         message(&status_of(&observed, now()).0, "Redundant")
     };
-    let told = with_seat_of("gone");
-    assert!(told.contains("kubectl taint node node-7 "), "{told}");
-    let told = with_seat_of(&own);
-    assert!(!told.contains("kubectl"), "{told}");
+    let condition_state = with_seat_of("gone");
+    assert!(
+        condition_state.contains("kubectl taint node node-7 "),
+        "{condition_state}"
+    );
+    let condition_state = with_seat_of(&own);
+    assert!(!condition_state.contains("kubectl"), "{condition_state}");
 }
 
 #[test]
-fn a_standby_with_an_outdated_copy_is_no_redundancy() {
+fn standby_with_an_outdated_replica_is_not_redundant() {
     let mut observed = observed();
-    copy_voicemail(&mut observed, "office-1", CopyLevel::NotCopied);
-    assert_eq!(told(&status_of(&observed, now()).0, "Redundant").0, "True");
-    copy_voicemail(&mut observed, "office-1", CopyLevel::Behind);
+    set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::NotCopied);
+    assert_eq!(
+        condition_state(&status_of(&observed, now()).0, "Redundant").0,
+        "True"
+    );
+    set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
     let (status, _) = status_of(&observed, now());
     assert_eq!(
-        told(&status, "Redundant"),
+        condition_state(&status, "Redundant"),
         ("False".into(), COPY_BEHIND.into())
     );
     assert_eq!(

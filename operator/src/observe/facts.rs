@@ -11,7 +11,7 @@ use pbx_crds::report::{Problem, Report};
 use pbx_crds::storage::VOLUME;
 use pbx_crds::{PbxClusterStatus, names};
 
-use super::paths::Way;
+use super::network_paths::NetworkPath;
 
 /// Everything that the status is made from.
 #[derive(Clone, Debug)]
@@ -38,8 +38,8 @@ pub struct Observed {
     pub refused: Option<Problem>,
     /// Where the traffic goes; `None` without an EndpointSlice.
     pub traffic: Option<TrafficFacts>,
-    /// Ways through the network that are blocked.
-    pub blocked: BTreeSet<Way>,
+    /// Blocked network paths.
+    pub blocked: BTreeSet<NetworkPath>,
 }
 
 /// Where the traffic goes, as the EndpointSlice has it.
@@ -150,7 +150,7 @@ impl Observed {
     }
 
     /// The node that the traffic goes to.
-    pub fn with_traffic(&self) -> Option<String> {
+    pub fn traffic_target(&self) -> Option<String> {
         let uid = self.traffic.as_ref()?.uid.as_ref()?;
         let pod = self.pods.values().find(|pod| pod.uid == *uid)?;
         Some(pod.name.clone())
@@ -158,7 +158,7 @@ impl Observed {
 
     /// Whether the EndpointSlice points to `node`. Always true with floating addresses, which have no slice.
     pub fn has_traffic(&self, node: Option<&str>) -> bool {
-        self.traffic.is_none() || self.with_traffic().as_deref() == node
+        self.traffic.is_none() || self.traffic_target().as_deref() == node
     }
 
     /// The names of the nodes, by seat.
@@ -199,7 +199,7 @@ impl PodFacts {
 
 impl PodFacts {
     /// False for a pod of a deleted cluster with the same name. Such a pod may still be terminating and reporting the old cluster's history.
-    pub fn is_of_cluster_made_at(&self, moment: Timestamp) -> bool {
+    pub fn belongs_to_cluster_created_at(&self, moment: Timestamp) -> bool {
         self.created_at >= moment
     }
 }
@@ -253,7 +253,7 @@ fn container_problem(pod: &Pod, status: &ContainerStatus) -> Option<Problem> {
     };
     Some(Problem {
         reason: reason.into(),
-        message: bounded(&message),
+        message: truncated(&message),
     })
 }
 
@@ -272,7 +272,7 @@ fn unschedulable(pod: &Pod, conditions: &[PodCondition]) -> Option<Problem> {
     );
     Some(Problem {
         reason: "Unschedulable".into(),
-        message: bounded(&message),
+        message: truncated(&message),
     })
 }
 
@@ -291,24 +291,23 @@ fn claims(pod: &Pod) -> impl Iterator<Item = (&str, &str)> {
 /// The problem to report if the scheduler's message is about a volume that is missing, or bound where the pod cannot run.
 fn volume_problem(pod: &Pod, detail: &str) -> Option<Problem> {
     let names: Vec<&str> = claims(pod).map(|(_, claim)| claim).collect();
-    let says = |words: &[&str]| {
+    let mentions = |words: &[&str]| {
         let detail = detail.to_lowercase();
         words.iter().any(|word| detail.contains(word))
     };
-    if names.is_empty() || !says(&["volume", "pvc", "storage"]) {
+    if names.is_empty() || !mentions(&["volume", "pvc", "storage"]) {
         return None;
     }
     let (pod, names) = (qualified(pod), names.join(" or "));
-    let what_to_do = if says(&["node affinity", "volume zone"]) {
+    let remedy = if mentions(&["node affinity", "volume zone"]) {
         "it is bound to a machine or a zone that is away or full: bring that back, or, if it is lost for good, delete the claim and then the pod"
     } else {
         "name a StorageClass that makes volumes here (spec.asterisk.storage.storageClassName; see `kubectl get storageclass`), or make a PersistentVolume for it"
     };
-    let message =
-        format!("pod {pod} waits for the volume of claim {names}: {what_to_do} ({detail})");
+    let message = format!("pod {pod} waits for the volume of claim {names}: {remedy} ({detail})");
     Some(Problem {
         reason: "VolumePending".into(),
-        message: bounded(&message),
+        message: truncated(&message),
     })
 }
 
@@ -317,7 +316,7 @@ fn qualified(pod: &Pod) -> String {
 }
 
 /// Events and conditions have room for about a thousand characters.
-fn bounded(message: &str) -> String {
+fn truncated(message: &str) -> String {
     message.chars().take(900).collect()
 }
 
@@ -335,9 +334,9 @@ mod tests {
     #[test]
     fn a_pod_older_than_the_cluster_is_of_a_former_one() {
         let pod = pod("{}");
-        assert!(pod.is_of_cluster_made_at(pod.created_at));
+        assert!(pod.belongs_to_cluster_created_at(pod.created_at));
         let later = pod.created_at + jiff::SignedDuration::from_secs(1);
-        assert!(!pod.is_of_cluster_made_at(later));
+        assert!(!pod.belongs_to_cluster_created_at(later));
     }
 
     #[test]
@@ -364,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_claim_without_a_volume_is_named_with_what_to_do() {
-        let said = |detail: &str| {
+        let problem_for = |detail: &str| {
             let yaml = format!(
                 "metadata: {{name: office-0, namespace: default, uid: u, creationTimestamp: '2026-01-01T00:00:00Z'}}
 spec: {{containers: [], volumes: [{{name: asterisk-data, persistentVolumeClaim: {{claimName: asterisk-data-office-0}}}}]}}
@@ -385,7 +384,7 @@ status: {{conditions: [{{type: PodScheduled, status: 'False', reason: Unschedula
                 "bring that back",
             ),
         ] {
-            let (reason, message) = said(detail);
+            let (reason, message) = problem_for(detail);
             assert_eq!(reason, "VolumePending");
             assert!(
                 message.contains("claim asterisk-data-office-0: "),
@@ -394,13 +393,13 @@ status: {{conditions: [{{type: PodScheduled, status: 'False', reason: Unschedula
             assert!(message.contains(expected), "{message}");
         }
         assert_eq!(
-            said("0/3 nodes are available: 3 Insufficient cpu.").0,
+            problem_for("0/3 nodes are available: 3 Insufficient cpu.").0,
             "Unschedulable"
         );
     }
 
     #[test]
-    fn readiness_that_was_lost_is_told_from_readiness_never_reached() {
+    fn lost_readiness_is_distinguished_from_never_ready() {
         let at = |second: u32, status: &str| {
             format!(
                 "{{startTime: '2026-01-01T00:00:01Z', conditions: [{{type: Ready, status: '{status}', lastTransitionTime: '2026-01-01T00:00:{second:02}Z'}}]}}"

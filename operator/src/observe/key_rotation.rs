@@ -20,13 +20,15 @@ pub enum Rotation {
 /// The combined progress of all nodes; `None` while there is only one key.
 pub fn rotation(observed: &Observed) -> Option<Rotation> {
     let connected = observed.all_connected();
-    let told: Vec<_> = connected
+    let reported: Vec<_> = connected
         .filter_map(|(_, report)| report.key_rotation.as_ref())
         .collect();
-    if told.is_empty() {
+    if reported.is_empty() {
         return None;
     }
-    let awaited = told.into_iter().flat_map(|told| told.waits_for.clone());
+    let awaited = reported
+        .into_iter()
+        .flat_map(|reported| reported.waits_for.clone());
     // A node that is not connected may still need the old key.
     let silent = observed.node_names();
     let silent = silent.filter(|name| observed.connected(name).is_none());
@@ -73,10 +75,10 @@ mod tests {
 
     use super::*;
     use crate::observe::status::status_of;
-    use crate::testing::{now, observed, said};
+    use crate::testing::{now, observed, report_mut};
 
-    fn say(observed: &mut Observed, name: &str, waits_for: &[&str]) {
-        said(observed, name).report.key_rotation = Some(KeyRotation {
+    fn set_waits_for(observed: &mut Observed, name: &str, waits_for: &[&str]) {
+        report_mut(observed, name).report.key_rotation = Some(KeyRotation {
             waits_for: waits_for.iter().map(|name| (*name).to_owned()).collect(),
         });
     }
@@ -90,17 +92,17 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_key_is_told_with_whom_it_waits_for_and_how_it_is_finished() {
+    fn key_rotation_reports_pending_nodes_and_the_finishing_command() {
         let mut observed = observed();
         assert_eq!(condition(&observed), None);
         // The other node runs a version without key rotation.
-        say(&mut observed, "office-0", &["office-1"]);
+        set_waits_for(&mut observed, "office-0", &["office-1"]);
         let (status, reason, message) = condition(&observed).unwrap();
         assert_eq!((&*status, &*reason), ("False", "WaitsForNodes"));
         assert!(message.contains("office-heartbeat: office-1;"), "{message}");
 
-        say(&mut observed, "office-0", &[]);
-        say(&mut observed, "office-1", &[]);
+        set_waits_for(&mut observed, "office-0", &[]);
+        set_waits_for(&mut observed, "office-1", &[]);
         let (status, reason, message) = condition(&observed).unwrap();
         assert_eq!((&*status, &*reason), ("True", "OldKeyRefused"));
         assert!(
@@ -108,7 +110,7 @@ mod tests {
             "{message}"
         );
 
-        said(&mut observed, "office-1").is_connected = false;
+        report_mut(&mut observed, "office-1").is_connected = false;
         let (status, ..) = condition(&observed).unwrap();
         assert_eq!(status, "False", "a silent node may need the old key");
     }

@@ -1,29 +1,29 @@
 //! The live side: one observer per cluster follows its sidecars and writes its status, labels its pods, rolls them, and
 //! keeps the seat map in the status. It waits for no reconcile.
 //!
-//! - [`facts`]: what is observed; [`paths`]: which ways are blocked; [`status`], [`conditions`], [`placement`], [`readiness`], [`rollout`], [`announce`], [`seats`]: what follows
+//! - [`facts`]: what is observed; [`network_paths`]: which are blocked; [`status`], [`conditions`], [`placement`], [`readiness`], [`rollout`], [`cluster_events`], [`seats`]: what follows
 //!   from it (all pure).
-//! - [`refusal`]: why Kubernetes makes no pod; [`making`]: which one the operator makes in its stead.
-//! - [`stream`]: the report stream of one sidecar.
-//! - [`observer`]: the loop of one cluster; [`write`], [`own_status`]: its calls to the API.
+//! - [`pod_refusal`]: why Kubernetes makes no pod; [`missing_pods`]: which one the operator makes in its stead.
+//! - [`report_stream`]: the report stream of one sidecar.
+//! - [`observer`]: the loop of one cluster; [`write`], [`status_patch`]: its calls to the API.
 //!
 //! Here: which clusters have an observer, and what wakes it.
 
-pub mod announce;
+pub mod cluster_events;
 pub mod conditions;
 pub mod facts;
 mod key_rotation;
-pub mod making;
+pub mod missing_pods;
+pub mod network_paths;
 pub mod observer;
-pub mod own_status;
-pub mod paths;
 pub mod placement;
+pub mod pod_refusal;
 mod readiness;
-pub mod refusal;
+pub mod report_stream;
 pub mod rollout;
 pub mod seats;
 pub mod status;
-pub mod stream;
+pub mod status_patch;
 pub mod write;
 
 use std::collections::HashMap;
@@ -41,7 +41,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::cluster_key::ClusterKey;
-use crate::events::Announcer;
+use crate::events::EventRecorder;
 use crate::metrics::Metrics;
 pub use facts::ObjectsState;
 use observer::Observer;
@@ -59,17 +59,17 @@ pub struct Stores {
 
 /// An observer's dependencies.
 #[derive(Clone)]
-pub struct Tools {
+pub struct ObserverContext {
     pub client: Client,
     /// The watches.
     pub stores: Stores,
     pub metrics: Metrics,
-    pub announcer: Announcer,
+    pub announcer: EventRecorder,
 }
 
 /// The observers of all clusters.
 pub struct Observers {
-    tools: Tools,
+    context: ObserverContext,
     running: Mutex<HashMap<ClusterKey, Running>>,
 }
 
@@ -111,20 +111,20 @@ impl Drop for Running {
 }
 
 impl Observers {
-    pub fn new(tools: Tools) -> Self {
+    pub fn new(context: ObserverContext) -> Self {
         Self {
-            tools,
+            context,
             running: Mutex::default(),
         }
     }
 
     /// Wakes the cluster's observer. Starts the observer if there is none, and stops it if the cluster is gone.
     pub fn wake(&self, key: &ClusterKey) {
-        let cluster = self.tools.stores.clusters.get(&key.object_ref());
+        let cluster = self.context.stores.clusters.get(&key.object_ref());
         let mut running = lock(&self.running);
         let Some(cluster) = cluster else {
             if running.remove(key).is_some() {
-                self.tools.metrics.forget_cluster(key);
+                self.context.metrics.forget_cluster(key);
             }
             return;
         };
@@ -137,7 +137,7 @@ impl Observers {
 
     /// Wakes all observers: after a watch restarts, anything may have changed.
     pub fn wake_all(&self) {
-        let stored = self.tools.stores.clusters.state();
+        let stored = self.context.stores.clusters.state();
         let mut keys: Vec<_> = stored.iter().map(|one| ClusterKey::of(one)).collect();
         keys.extend(lock(&self.running).keys().cloned());
         for key in keys {
@@ -167,7 +167,7 @@ impl Observers {
         let Some(one) = running.get(key) else { return };
         let was_ours = one.mailbox.is_ours.load(Ordering::Relaxed);
         if was_ours && !is_ours {
-            self.tools.metrics.forget_cluster(key);
+            self.context.metrics.forget_cluster(key);
         }
         if is_ours && !was_ours {
             // Discard the state recorded while another operator led the cluster.
@@ -191,7 +191,7 @@ impl Observers {
 
     /// Whether a pod of the cluster has not started yet.
     pub fn has_waiting_pod(&self, key: &ClusterKey) -> bool {
-        self.tools.stores.pods.state().iter().any(|pod| {
+        self.context.stores.pods.state().iter().any(|pod| {
             let phase = pod
                 .status
                 .as_ref()
@@ -202,7 +202,7 @@ impl Observers {
 
     fn start(&self, key: &ClusterKey, uid: Option<String>) -> Running {
         let mailbox = Arc::new(Mailbox::default());
-        let observer = Observer::new(key.clone(), self.tools.clone(), Arc::clone(&mailbox));
+        let observer = Observer::new(key.clone(), self.context.clone(), Arc::clone(&mailbox));
         Running {
             uid,
             mailbox,

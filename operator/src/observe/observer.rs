@@ -17,43 +17,43 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::announce::{self, Announced, RedundancyNews};
+use super::cluster_events::{self, RedundancyTracker, ReportedProblems};
 use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts};
-use super::own_status::OwnStatus;
-use super::paths::Paths;
-use super::refusal::RefusalWatch;
+use super::network_paths::BlockedPathDetector;
+use super::pod_refusal::RefusalWatch;
+use super::report_stream::{self, StreamEvent};
 use super::rollout::Rollout;
-use super::seats::SeatKeeper;
-use super::stream::{self, Word};
+use super::seats::SeatReconciler;
+use super::status_patch::StatusPatcher;
 use super::write::Writer;
-use super::{Mailbox, Tools, making, status};
+use super::{Mailbox, ObserverContext, missing_pods, status};
 use crate::cluster_key::ClusterKey;
 
 /// Capacity of the message queue; a full queue applies backpressure to the report streams.
-const QUEUE: usize = 64;
-const FIRST_RETRY: Duration = Duration::from_millis(500);
-const LONGEST_RETRY: Duration = Duration::from_secs(3);
+const QUEUE_CAPACITY: usize = 64;
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(500);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// A move causes several changes in a row (the active, the history, the traffic). This delay batches them into one status write, and lets the API
 /// server handle the traffic change first.
-const SETTLING: Duration = Duration::from_millis(40);
+const STATUS_DEBOUNCE: Duration = Duration::from_millis(40);
 /// How long a standby may take to take over before the status shows no active: many times a normal handover. A planned move is reported after the
 /// same delay: it is not urgent, and by then kube-proxy, which often shares a machine with the API server, has moved the traffic.
-const HANDOVER_PATIENCE: Duration = Duration::from_millis(250);
+const HANDOVER_DEBOUNCE: Duration = Duration::from_millis(250);
 
 /// Follows one cluster.
 pub struct Observer {
     key: ClusterKey,
-    tools: Tools,
+    context: ObserverContext,
     mailbox: Arc<Mailbox>,
     writer: Writer,
-    sender: mpsc::Sender<(String, Word)>,
-    words: mpsc::Receiver<(String, Word)>,
-    followers: HashMap<String, Follower>,
+    sender: mpsc::Sender<(String, StreamEvent)>,
+    stream_events: mpsc::Receiver<(String, StreamEvent)>,
+    report_streams: HashMap<String, ReportStreamTask>,
     reports: BTreeMap<String, NodeReport>,
-    announced: Announced,
-    redundancy: RedundancyNews,
-    paths: Paths,
-    seats: SeatKeeper,
+    reported_problems: ReportedProblems,
+    redundancy: RedundancyTracker,
+    paths: BlockedPathDetector,
+    seats: SeatReconciler,
     refusals: RefusalWatch,
     /// Pods that were deleted here and may still stand in the store.
     deleted: HashSet<String>,
@@ -62,12 +62,12 @@ pub struct Observer {
     differs_since: Option<Instant>,
 }
 
-struct Follower {
+struct ReportStreamTask {
     address: String,
     task: JoinHandle<()>,
 }
 
-impl Drop for Follower {
+impl Drop for ReportStreamTask {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -75,72 +75,72 @@ impl Drop for Follower {
 
 impl Observer {
     /// An observer that has heard nothing yet.
-    pub fn new(key: ClusterKey, tools: Tools, mailbox: Arc<Mailbox>) -> Self {
-        let (sender, words) = mpsc::channel(QUEUE);
-        let status = OwnStatus::new(tools.client.clone(), &key);
+    pub fn new(key: ClusterKey, context: ObserverContext, mailbox: Arc<Mailbox>) -> Self {
+        let (sender, stream_events) = mpsc::channel(QUEUE_CAPACITY);
+        let status = StatusPatcher::new(context.client.clone(), &key);
         Self {
-            writer: Writer::new(tools.client.clone(), key.clone(), status.clone()),
-            seats: SeatKeeper::new(tools.client.clone(), key.clone(), status),
-            refusals: RefusalWatch::new(tools.client.clone(), key.clone()),
+            writer: Writer::new(context.client.clone(), key.clone(), status.clone()),
+            seats: SeatReconciler::new(context.client.clone(), key.clone(), status),
+            refusals: RefusalWatch::new(context.client.clone(), key.clone()),
             key,
-            tools,
+            context,
             mailbox,
             sender,
-            words,
-            followers: HashMap::new(),
+            stream_events,
+            report_streams: HashMap::new(),
             reports: BTreeMap::new(),
-            announced: Announced::default(),
-            redundancy: RedundancyNews::default(),
-            paths: Paths::default(),
+            reported_problems: ReportedProblems::default(),
+            redundancy: RedundancyTracker::default(),
+            paths: BlockedPathDetector::default(),
             deleted: HashSet::new(),
-            retry: FIRST_RETRY,
+            retry: MIN_RETRY_DELAY,
             differs_since: None,
         }
     }
 
     /// Runs until its task is aborted.
     pub async fn run(mut self) {
-        let mut next_turn: Option<Instant> = None;
+        let mut next_sync: Option<Instant> = None;
         loop {
-            let at = next_turn.unwrap_or_else(|| Instant::now() + Duration::from_hours(1));
-            let mut is_news = tokio::select! {
+            let at = next_sync.unwrap_or_else(|| Instant::now() + Duration::from_hours(1));
+            let mut needs_sync = tokio::select! {
                 () = self.mailbox.woken() => true,
-                Some(word) = self.words.recv() => self.take(word),
+                Some(event) = self.stream_events.recv() => self.on_stream_event(event),
                 () = sleep_until(at) => true,
             };
-            while let Ok(word) = self.words.try_recv() {
-                is_news |= self.take(word);
+            while let Ok(event) = self.stream_events.try_recv() {
+                needs_sync |= self.on_stream_event(event);
             }
-            if is_news {
-                next_turn = self.turn().await;
+            if needs_sync {
+                next_sync = self.sync().await;
             }
         }
     }
 
     /// Records a message from a report stream. Returns whether a turn is needed.
-    fn take(&mut self, (uid, word): (String, Word)) -> bool {
+    fn on_stream_event(&mut self, (uid, event): (String, StreamEvent)) -> bool {
         let now = Timestamp::now();
-        match word {
-            Word::Report(report) => {
-                self.paths.on_life(&uid, now);
-                let said = NodeReport {
+        match event {
+            StreamEvent::Report(report) => {
+                self.paths.on_alive(&uid, now);
+                let node_report = NodeReport {
                     report: *report,
                     is_connected: true,
                 };
-                self.reports.insert(uid, said);
+                self.reports.insert(uid, node_report);
                 true
             }
-            Word::Alive => {
-                self.paths.on_life(&uid, now);
+            StreamEvent::Keepalive => {
+                self.paths.on_alive(&uid, now);
                 self.paths.has_suspicion()
             }
-            Word::Lost => {
-                if let Some(said) = self.reports.get_mut(&uid) {
-                    said.is_connected = false;
+            StreamEvent::Disconnected => {
+                if let Some(node_report) = self.reports.get_mut(&uid) {
+                    node_report.is_connected = false;
                 }
                 true
             }
-            Word::Unreached => {
+            StreamEvent::ConnectFailed => {
                 self.paths.on_failure(&uid, now);
                 self.paths.has_suspicion()
             }
@@ -148,93 +148,97 @@ impl Observer {
     }
 
     /// Runs one turn; returns when the next is due if no event comes first.
-    async fn turn(&mut self) -> Option<Instant> {
-        let cluster = self.tools.stores.clusters.get(&self.key.object_ref())?;
+    async fn sync(&mut self) -> Option<Instant> {
+        let cluster = self.context.stores.clusters.get(&self.key.object_ref())?;
         let is_ours = self.mailbox.is_ours();
         let pods = if is_ours {
             self.pods(&cluster)
         } else {
             BTreeMap::new()
         };
-        self.follow(&pods);
+        self.sync_report_streams(&pods);
         let mut observed = self.observe(&cluster, pods);
         if !is_ours {
-            self.announce(&cluster, &observed);
+            self.publish_problem_events(&cluster, &observed);
             return None;
         }
         let now = Timestamp::now();
         observed.blocked = self.paths.blocked(&observed, now);
         let (status, rollout) = status::status_of(&observed, now);
-        if let Some(until) = self.settles_at(&observed, &status) {
+        if let Some(until) = self.debounce_until(&observed, &status) {
             return Some(until);
         }
         let mut retry = self.write_status(&cluster, &observed, &status).await;
-        self.tools
+        self.context
             .metrics
-            .show_cluster(&self.key, observed.node_names(), &status);
+            .set_cluster_gauges(&self.key, observed.node_names(), &status);
         retry |= self.label_pods(&observed, &status).await;
         retry |= self.roll(&rollout).await;
-        retry |= self.make_pod(&observed).await;
+        retry |= self.create_missing_pod(&observed).await;
         // A recreated cluster starts with empty seats, so ignore its predecessor's Lease, which may exist for a moment longer.
         let is_own = |lease: &Arc<Lease>| {
             let mut owners = lease.owner_references().iter();
             owners.any(|owner| cluster.uid().as_ref() == Some(&owner.uid))
         };
         let lease = self
-            .tools
+            .context
             .stores
             .leases
             .get(&self.lease_ref())
             .filter(is_own);
-        let look_again = self.seats.turn(&cluster, &observed, lease.as_deref()).await;
-        self.announce(&cluster, &observed);
-        if let Some(news) = self.redundancy.news(&status, now) {
-            self.tools.announcer.announce(&cluster, news);
+        let seats_recheck_at = self.seats.sync(&cluster, &observed, lease.as_deref()).await;
+        self.publish_problem_events(&cluster, &observed);
+        if let Some(redundancy_event) = self.redundancy.due_event(&status, now) {
+            self.context.announcer.record(&cluster, redundancy_event);
         }
-        let refusals = self.refusals.turn(&observed).await;
+        let refusals = self.refusals.sync(&observed).await;
         let change = status::next_change(&observed, now)
             .into_iter()
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
         let retry = retry.then(|| Instant::now() + self.retry);
-        [change, retry, look_again, refusals]
+        [change, retry, seats_recheck_at, refusals]
             .into_iter()
             .flatten()
             .min()
     }
 
     /// Publishes Events for new problems. If another operator leads the cluster, that is the only problem reported.
-    fn announce(&mut self, cluster: &PbxCluster, observed: &Observed) {
-        for announcement in self.announced.news(observed) {
-            self.tools.announcer.announce(cluster, announcement);
+    fn publish_problem_events(&mut self, cluster: &PbxCluster, observed: &Observed) {
+        for cluster_event in self.reported_problems.due_events(observed) {
+            self.context.announcer.record(cluster, cluster_event);
         }
     }
 
     /// Until when to wait for further changes before writing; `None`: do not wait.
-    fn settles_at(&mut self, observed: &Observed, status: &PbxClusterStatus) -> Option<Instant> {
+    fn debounce_until(
+        &mut self,
+        observed: &Observed,
+        status: &PbxClusterStatus,
+    ) -> Option<Instant> {
         if *status == observed.status {
             self.differs_since = None;
             return None;
         }
-        let has_time = status::is_between_actives(observed, status)
+        let is_handover = status::is_between_actives(observed, status)
             || status::awaits_traffic(observed, status)
-            || status::tells_of_planned_move(observed, status);
-        let patience = if has_time {
-            HANDOVER_PATIENCE
+            || status::reports_switchover(observed, status);
+        let debounce = if is_handover {
+            HANDOVER_DEBOUNCE
         } else {
-            SETTLING
+            STATUS_DEBOUNCE
         };
         let since = *self.differs_since.get_or_insert_with(Instant::now);
-        Some(since + patience).filter(|until| *until > Instant::now())
+        Some(since + debounce).filter(|until| *until > Instant::now())
     }
 
     fn pods(&self, cluster: &PbxCluster) -> BTreeMap<String, PodFacts> {
-        let pods = self.tools.stores.pods.state();
+        let pods = self.context.stores.pods.state();
         let began_at = created_at(cluster);
         pods.iter()
             .filter(|pod| ClusterKey::of_labelled(&***pod).as_ref() == Some(&self.key))
             .filter_map(|pod| PodFacts::of(pod))
-            .filter(|pod| pod.is_of_cluster_made_at(began_at))
+            .filter(|pod| pod.belongs_to_cluster_created_at(began_at))
             .map(|mut pod| {
                 pod.is_terminating |= self.deleted.contains(&pod.uid);
                 (pod.name.clone(), pod)
@@ -246,7 +250,7 @@ impl Observer {
         let set = self.stateful_set();
         let slice_ref = ObjectRef::new(&names::endpoint_slice(&self.key.name));
         let slice = self
-            .tools
+            .context
             .stores
             .slices
             .get(&slice_ref.within(&self.key.namespace));
@@ -267,9 +271,9 @@ impl Observer {
     }
 
     /// Keeps one report stream per pod with an address, and drops the reports of deleted pods.
-    fn follow(&mut self, pods: &BTreeMap<String, PodFacts>) {
+    fn sync_report_streams(&mut self, pods: &BTreeMap<String, PodFacts>) {
         let is_present = |uid: &String| pods.values().any(|pod| pod.uid == *uid);
-        self.followers.retain(|uid, _| is_present(uid));
+        self.report_streams.retain(|uid, _| is_present(uid));
         self.reports.retain(|uid, _| is_present(uid));
         self.deleted.retain(is_present);
         self.writer.forget_marks(is_present);
@@ -278,17 +282,17 @@ impl Observer {
                 continue;
             };
             let is_followed = self
-                .followers
+                .report_streams
                 .get(&pod.uid)
                 .is_some_and(|one| one.address == *address);
             let Ok(ip) = address.parse() else { continue };
             if !is_followed {
-                let following = stream::follow(ip, pod.uid.clone(), self.sender.clone());
-                let follower = Follower {
+                let following = report_stream::follow(ip, pod.uid.clone(), self.sender.clone());
+                let stream_task = ReportStreamTask {
                     address: address.clone(),
                     task: tokio::spawn(following),
                 };
-                self.followers.insert(pod.uid.clone(), follower);
+                self.report_streams.insert(pod.uid.clone(), stream_task);
             }
         }
     }
@@ -305,26 +309,28 @@ impl Observer {
         }
         if let Err(error) = self.writer.write_status(cluster, status).await {
             tracing::warn!(cluster = %self.key.name, namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "status not written");
-            self.retry = (self.retry * 2).min(LONGEST_RETRY);
+            self.retry = (self.retry * 2).min(MAX_RETRY_DELAY);
             return true;
         }
-        self.retry = FIRST_RETRY;
+        self.retry = MIN_RETRY_DELAY;
         self.differs_since = None;
-        for record in announce::new_changes(&observed.status, status) {
-            self.tools.metrics.changed(&self.key, &record);
-            let announcement = announce::of_change(&record);
-            self.tools.announcer.announce(cluster, announcement);
+        for record in cluster_events::new_changes(&observed.status, status) {
+            self.context.metrics.count_role_change(&self.key, &record);
+            let cluster_event = cluster_events::role_change_event(&record);
+            self.context.announcer.record(cluster, cluster_event);
         }
-        for announcement in announce::new_lost_calls(&observed.status, status) {
-            self.tools.announcer.announce(cluster, announcement);
+        for cluster_event in cluster_events::new_lost_calls(&observed.status, status) {
+            self.context.announcer.record(cluster, cluster_event);
         }
-        if let Some(announcement) = announce::new_config(&observed.status, status) {
-            self.tools.announcer.announce(cluster, announcement);
+        if let Some(cluster_event) = cluster_events::new_config(&observed.status, status) {
+            self.context.announcer.record(cluster, cluster_event);
         }
-        for (node, restarts) in announce::new_restarts(&observed.status, status) {
-            self.tools.metrics.restarted(&self.key, &node, restarts);
-            let announcement = announce::of_restart(&node, status.epoch);
-            self.tools.announcer.announce(cluster, announcement);
+        for (node, restarts) in cluster_events::new_restarts(&observed.status, status) {
+            self.context
+                .metrics
+                .count_restarts(&self.key, &node, restarts);
+            let cluster_event = cluster_events::restart_event(&node, status.epoch);
+            self.context.announcer.record(cluster, cluster_event);
         }
         false
     }
@@ -363,18 +369,18 @@ impl Observer {
         }
     }
 
-    async fn make_pod(&self, observed: &Observed) -> bool {
+    async fn create_missing_pod(&self, observed: &Observed) -> bool {
         let set = self.stateful_set();
-        let Some(pod) = set.and_then(|set| making::pod_to_make(observed, &set)) else {
+        let Some(pod) = set.and_then(|set| missing_pods::pod_to_create(observed, &set)) else {
             return false;
         };
         match self.writer.create_pod(&pod).await {
             Ok(()) => {
-                tracing::info!(pod = %pod.name_any(), namespace = %self.key.namespace, "pod made, since its StatefulSet is held up by one without a volume");
+                tracing::info!(pod = %pod.name_any(), namespace = %self.key.namespace, "pod created: its StatefulSet is blocked by a pod without the volume");
                 false
             }
             Err(error) => {
-                tracing::warn!(pod = %pod.name_any(), namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "pod not made");
+                tracing::warn!(pod = %pod.name_any(), namespace = %self.key.namespace, reason = error.reason(), error = %chain(&error), "cannot create pod");
                 true
             }
         }
@@ -382,7 +388,7 @@ impl Observer {
 
     fn stateful_set(&self) -> Option<Arc<StatefulSet>> {
         let set = ObjectRef::new(&self.key.name).within(&self.key.namespace);
-        self.tools.stores.stateful_sets.get(&set)
+        self.context.stores.stateful_sets.get(&set)
     }
 
     fn lease_ref(&self) -> ObjectRef<k8s_openapi::api::coordination::v1::Lease> {

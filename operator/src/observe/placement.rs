@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::facts::Observed;
 
 /// A message naming the machine whose loss would cost the majority, if there is such a machine.
-pub fn fatal_machine(observed: &Observed) -> Option<String> {
+pub fn single_point_of_failure(observed: &Observed) -> Option<String> {
     let mut machines: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for pod in observed.pods.values().filter(|pod| !pod.is_terminating) {
         if let Some(machine) = pod.node_name.as_deref() {
@@ -34,7 +34,7 @@ fn is_survivable(nodes: u8, lost: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{observed, pod_of};
+    use crate::testing::{observed, pod_mut};
 
     #[test]
     fn a_machine_may_be_lost_if_the_rest_has_a_majority() {
@@ -52,16 +52,16 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_cluster_on_one_machine_is_named() {
+    fn all_pods_on_one_machine_are_reported() {
         let mut observed = observed();
-        assert_eq!(fatal_machine(&observed), None);
-        pod_of(&mut observed, "office-1").node_name = Some("kube-0".into());
-        let said = fatal_machine(&observed).unwrap();
+        assert_eq!(single_point_of_failure(&observed), None);
+        pod_mut(&mut observed, "office-1").node_name = Some("kube-0".into());
+        let message = single_point_of_failure(&observed).unwrap();
         assert!(
-            said.starts_with("office-0 and office-1 run on one machine, kube-0"),
-            "{said}"
+            message.starts_with("office-0 and office-1 run on one machine, kube-0"),
+            "{message}"
         );
-        pod_of(&mut observed, "office-1").is_terminating = true;
-        assert_eq!(fatal_machine(&observed), None);
+        pod_mut(&mut observed, "office-1").is_terminating = true;
+        assert_eq!(single_point_of_failure(&observed), None);
     }
 }

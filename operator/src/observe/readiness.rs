@@ -3,7 +3,7 @@
 use pbx_crds::report::{Problem, Report, ReportedRole};
 
 use super::facts::Observed;
-use super::paths;
+use super::network_paths;
 
 /// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path.
 pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
@@ -11,7 +11,7 @@ pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let of_pod = pod.and_then(|pod| pod.problem.clone());
     of_pod
         .or_else(|| observed.connected(name)?.problem.clone())
-        .or_else(|| paths::problem_of(observed, name))
+        .or_else(|| network_paths::problem_of(observed, name))
 }
 
 /// How many standbys could take over now. The last words of a node that has just been replaced, of the epoch before, do not count: it
@@ -27,7 +27,7 @@ pub(super) fn ready_standbys(
         .filter(|name| Some(name.as_str()) != active && !observed.is_cut_off(name));
     others
         .filter(|name| match observed.connected(name) {
-            Some(report) => is_heir(report) && !is_outdated(report),
+            Some(report) => is_successor(report) && !is_outdated(report),
             None => is_ready_to_peers(observed, name),
         })
         .count()
@@ -35,12 +35,12 @@ pub(super) fn ready_standbys(
 
 /// Whether the peers report a sidecar as ready that the operator cannot reach.
 fn is_ready_to_peers(observed: &Observed, name: &str) -> bool {
-    let mut told = observed
+    let mut reported = observed
         .all_connected()
         .flat_map(|(_, report)| report.peers.iter().flatten());
-    told.any(|peer| peer.name == name && peer.ready)
+    reported.any(|peer| peer.name == name && peer.ready)
 }
 
-pub(super) fn is_heir(report: &Report) -> bool {
+pub(super) fn is_successor(report: &Report) -> bool {
     report.role == ReportedRole::Standby && report.ready
 }

@@ -1,7 +1,7 @@
 //! Which pod is replaced next when the template has changed. Pure.
 //!
 //! Standby first, one at a time, and only while a standby could take over; the active last (its sidecar hands over in
-//! order), once the others have its data. One exception: a pod that never became ready may always go, since that is how a broken configuration is mended.
+//! order), once the others have its data. One exception: a pod that never became ready may always go, since that is how a broken configuration is repaired.
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::copies::{CopyLevel, names_at};
@@ -13,7 +13,7 @@ use super::readiness::node_problem;
 pub const STUCK_AFTER: SignedDuration = SignedDuration::from_mins(2);
 /// How long a new pod must live before the next is replaced. Otherwise a pod that dies after a few seconds could be the only standby, and the next
 /// move would coincide with the load that a pod's start puts on kubelet and the API server.
-pub const PROVEN_AFTER: SignedDuration = SignedDuration::from_secs(10);
+pub const MIN_POD_AGE: SignedDuration = SignedDuration::from_secs(10);
 
 /// How far the pods have come.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Roll
         .partition(|pod| pod.revision.as_deref() == Some(revision));
     let absent = first_absent(observed);
     if old.is_empty() {
-        return without_old(observed, &new, absent, now);
+        return step_without_old_pods(observed, &new, absent, now);
     }
     if let Some(name) = absent {
         return rolling(format!("waiting for pod {name} to be made again"));
@@ -68,11 +68,11 @@ pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Roll
     {
         return replace(pod, "it never became ready with its old configuration");
     }
-    if let Some(pod) = new.iter().find(|pod| !is_good(observed, pod)) {
-        return awaiting(observed, pod, now);
+    if let Some(pod) = new.iter().find(|pod| !is_ready_or_active(observed, pod)) {
+        return wait_for_pod(observed, pod, now);
     }
-    if let Some(pod) = new.iter().find(|pod| now < pod.created_at + PROVEN_AFTER) {
-        let seconds = PROVEN_AFTER.as_secs();
+    if let Some(pod) = new.iter().find(|pod| now < pod.created_at + MIN_POD_AGE) {
+        let seconds = MIN_POD_AGE.as_secs();
         return rolling(format!(
             "waiting for pod {} to have lived {seconds} s",
             pod.name
@@ -81,19 +81,21 @@ pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Roll
     if active.is_none() {
         return rolling("waiting for a node to become active".into());
     }
-    if let Some(pod) = old.iter().find(|pod| !is_good(observed, pod)) {
+    if let Some(pod) = old.iter().find(|pod| !is_ready_or_active(observed, pod)) {
         return rolling(format!("waiting for {} to be ready", pod.name));
     }
     let standby = old.iter().rev().find(|pod| active != Some(&pod.name));
     let next = standby.or(old.first()).expect("there is an old pod");
-    let copying = new.iter().find_map(|pod| awaited_copies(observed, pod));
+    let copying = new
+        .iter()
+        .find_map(|pod| pending_replication(observed, pod));
     if let Some(message) = copying.filter(|_| active == Some(&next.name)) {
         return rolling(message);
     }
     replace(next, "its configuration is an old one")
 }
 
-fn without_old(
+fn step_without_old_pods(
     observed: &Observed,
     new: &[&PodFacts],
     absent: Option<String>,
@@ -101,9 +103,9 @@ fn without_old(
 ) -> Rollout {
     if let Some(pod) = new
         .iter()
-        .find(|pod| pod.was_never_ready && !is_good(observed, pod))
+        .find(|pod| pod.was_never_ready && !is_ready_or_active(observed, pod))
     {
-        return match awaiting(observed, pod, now) {
+        return match wait_for_pod(observed, pod, now) {
             Rollout::Rolling { message } => creating(message),
             other => other,
         };
@@ -114,10 +116,10 @@ fn without_old(
     }
 }
 
-fn awaiting(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout {
+fn wait_for_pod(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout {
     let report = observed.connected(&pod.name);
     let is_copying = report.is_some_and(|report| report.detail == "Copying");
-    if let Some(message) = awaited_copies(observed, pod).filter(|_| is_copying) {
+    if let Some(message) = pending_replication(observed, pod).filter(|_| is_copying) {
         return rolling(message);
     }
     if pod.was_never_ready && now >= pod.created_at + STUCK_AFTER {
@@ -132,7 +134,7 @@ fn awaiting(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout {
 }
 
 /// Data that only the active has would end with its pod. A copy that makes no progress is `Behind`, and holds nothing up.
-fn awaited_copies(observed: &Observed, pod: &PodFacts) -> Option<String> {
+fn pending_replication(observed: &Observed, pod: &PodFacts) -> Option<String> {
     let names = names_at(
         &observed.connected(&pod.name)?.copies,
         CopyLevel::CatchingUp,
@@ -149,7 +151,7 @@ fn first_absent(observed: &Observed) -> Option<String> {
         .find(|name| observed.pods.get(name).is_none_or(|pod| pod.is_terminating))
 }
 
-fn is_good(observed: &Observed, pod: &PodFacts) -> bool {
+fn is_ready_or_active(observed: &Observed, pod: &PodFacts) -> bool {
     use pbx_crds::report::ReportedRole;
     observed
         .connected(&pod.name)

@@ -3,7 +3,7 @@
 use pbx_crds::report::ReportedRole;
 
 use super::*;
-use crate::testing::{ago, copy_voicemail, now, observed, pod_of, said, uid};
+use crate::testing::{ago, now, observed, pod_mut, report_mut, set_voicemail_replica_level, uid};
 
 /// Both pods have an old template.
 fn outdated() -> Observed {
@@ -36,19 +36,19 @@ fn the_standby_goes_first() {
 #[test]
 fn the_active_goes_last() {
     let mut observed = outdated();
-    pod_of(&mut observed, "office-1").revision = Some("r2".into());
+    pod_mut(&mut observed, "office-1").revision = Some("r2".into());
     assert_eq!(replaced(&step(&observed)), Some("office-0"));
 }
 
 #[test]
 fn the_active_stays_until_its_voicemail_is_copied() {
     let mut observed = outdated();
-    copy_voicemail(&mut observed, "office-1", CopyLevel::CatchingUp);
+    set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::CatchingUp);
     assert_eq!(replaced(&step(&observed)), Some("office-1"));
-    pod_of(&mut observed, "office-1").revision = Some("r2".into());
+    pod_mut(&mut observed, "office-1").revision = Some("r2".into());
     assert!(matches!(step(&observed), Rollout::Rolling { .. }));
     for level in [CopyLevel::Current, CopyLevel::Behind] {
-        copy_voicemail(&mut observed, "office-1", level);
+        set_voicemail_replica_level(&mut observed, "office-1", level);
         assert_eq!(replaced(&step(&observed)), Some("office-0"));
     }
 }
@@ -56,11 +56,11 @@ fn the_active_stays_until_its_voicemail_is_copied() {
 #[test]
 fn a_new_standby_proves_itself_before_the_active_goes() {
     let mut observed = outdated();
-    let standby = pod_of(&mut observed, "office-1");
+    let standby = pod_mut(&mut observed, "office-1");
     standby.revision = Some("r2".into());
     standby.created_at = ago(9);
     assert!(matches!(step(&observed), Rollout::Rolling { .. }));
-    pod_of(&mut observed, "office-1").created_at = ago(10);
+    pod_mut(&mut observed, "office-1").created_at = ago(10);
     assert_eq!(replaced(&step(&observed)), Some("office-0"));
 }
 
@@ -69,7 +69,7 @@ fn nothing_is_deleted_while_a_pod_is_missing_or_ending() {
     let mut missing = outdated();
     missing.pods.remove("office-1");
     let mut ending = outdated();
-    pod_of(&mut ending, "office-1").is_terminating = true;
+    pod_mut(&mut ending, "office-1").is_terminating = true;
     for observed in [missing, ending] {
         assert!(matches!(step(&observed), Rollout::Rolling { .. }));
     }
@@ -79,8 +79,8 @@ fn nothing_is_deleted_while_a_pod_is_missing_or_ending() {
 fn nothing_is_deleted_while_a_standby_is_not_ready() {
     for revision in ["r1", "r2"] {
         let mut observed = outdated();
-        pod_of(&mut observed, "office-1").revision = Some(revision.into());
-        said(&mut observed, "office-1").report.ready = false;
+        pod_mut(&mut observed, "office-1").revision = Some(revision.into());
+        report_mut(&mut observed, "office-1").report.ready = false;
         assert!(
             matches!(step(&observed), Rollout::Rolling { .. }),
             "{revision}"
@@ -105,14 +105,14 @@ fn nothing_is_deleted_before_the_new_revision_is_known() {
 fn a_pod_that_never_became_ready_may_always_be_replaced() {
     let mut observed = outdated();
     for name in ["office-0", "office-1"] {
-        let pod = pod_of(&mut observed, name);
+        let pod = pod_mut(&mut observed, name);
         pod.is_ready = false;
         pod.was_never_ready = true;
     }
     observed.reports.clear();
     let first = decide(&observed, None, now());
     assert_eq!(replaced(&first), Some("office-0"));
-    pod_of(&mut observed, "office-0").is_terminating = true;
+    pod_mut(&mut observed, "office-0").is_terminating = true;
     let next = decide(&observed, None, now());
     assert!(matches!(next, Rollout::Rolling { .. }), "one at a time");
 }
@@ -120,14 +120,14 @@ fn a_pod_that_never_became_ready_may_always_be_replaced() {
 #[test]
 fn a_new_pod_that_never_becomes_ready_stops_the_roll_after_two_minutes() {
     let mut observed = outdated();
-    said(&mut observed, "office-1").report.ready = false;
-    let fresh = pod_of(&mut observed, "office-1");
+    report_mut(&mut observed, "office-1").report.ready = false;
+    let fresh = pod_mut(&mut observed, "office-1");
     fresh.revision = Some("r2".into());
     fresh.was_never_ready = true;
     fresh.is_ready = false;
     fresh.created_at = ago(119);
     assert!(matches!(step(&observed), Rollout::Rolling { .. }));
-    pod_of(&mut observed, "office-1").created_at = ago(120);
+    pod_mut(&mut observed, "office-1").created_at = ago(120);
     let Rollout::Stuck { message } = step(&observed) else {
         panic!("the roll is stuck");
     };
@@ -138,7 +138,7 @@ fn a_new_pod_that_never_becomes_ready_stops_the_roll_after_two_minutes() {
 fn a_standby_lost_later_is_no_roll() {
     let mut observed = observed();
     observed.reports.remove(&uid("office-1"));
-    pod_of(&mut observed, "office-1").is_ready = false;
+    pod_mut(&mut observed, "office-1").is_ready = false;
     assert_eq!(step(&observed), Rollout::Complete);
 }
 

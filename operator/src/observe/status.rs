@@ -9,10 +9,10 @@ use pbx_crds::report::{Report, ReportedRole};
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::switchover::SwitchoverStatus;
 
-use super::announce;
+use super::cluster_events;
 use super::conditions;
 use super::facts::{Observed, PodFacts};
-use super::readiness::{is_heir, ready_standbys};
+use super::readiness::{is_successor, ready_standbys};
 use super::rollout::{self, Rollout};
 
 /// The status at `now`, and how far a new template has come.
@@ -34,7 +34,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         active_since: active_since(observed, active_name.as_deref(), serving, now),
         epoch,
         ready: Some(ready(observed, active_name.as_deref(), epoch)),
-        replicas: Some(with_pod(observed)),
+        replicas: Some(existing_pod_count(observed)),
         last_cause: history.first().map(|record| record.cause),
         version: serving.and_then(|report| report.asterisk.version.clone()),
         config_hash: serving
@@ -54,7 +54,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
     (status, rollout)
 }
 
-fn with_pod(observed: &Observed) -> i32 {
+fn existing_pod_count(observed: &Observed) -> i32 {
     let names = observed.node_names();
     let present = names.filter(|name| observed.pods.contains_key(name));
     present.fold(0, |count, _| count + 1)
@@ -64,7 +64,9 @@ fn with_pod(observed: &Observed) -> i32 {
 pub fn is_between_actives(observed: &Observed, new: &PbxClusterStatus) -> bool {
     observed.status.active.is_some()
         && new.active.is_none()
-        && observed.all_connected().any(|(_, report)| is_heir(report))
+        && observed
+            .all_connected()
+            .any(|(_, report)| is_successor(report))
 }
 
 /// Whether `new` tells only that the traffic is not yet where the active is: one follows the other within milliseconds.
@@ -73,8 +75,8 @@ pub fn awaits_traffic(observed: &Observed, new: &PbxClusterStatus) -> bool {
 }
 
 /// Whether what `new` tells first is a move that was wanted.
-pub fn tells_of_planned_move(observed: &Observed, new: &PbxClusterStatus) -> bool {
-    announce::new_changes(&observed.status, new)
+pub fn reports_switchover(observed: &Observed, new: &PbxClusterStatus) -> bool {
+    cluster_events::new_changes(&observed.status, new)
         .iter()
         .any(|record| record.planned && record.from.is_some())
 }
@@ -91,7 +93,7 @@ pub fn next_change(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
         });
     let creation = observed.created_at + initdead(observed);
     let pods = observed.pods.values();
-    let proofs = pods.map(|pod| pod.created_at + rollout::PROVEN_AFTER);
+    let proofs = pods.map(|pod| pod.created_at + rollout::MIN_POD_AGE);
     starts
         .chain(proofs)
         .chain([creation])
@@ -111,7 +113,9 @@ fn active_of(observed: &Observed) -> Option<(String, i64)> {
             .all_connected()
             .filter_map(|(name, report)| match (report.role, &report.active) {
                 (ReportedRole::Active, _) => Some((name.to_owned(), report.epoch)),
-                (ReportedRole::Standby, Some(other)) if may_vouch(observed, report, other) => {
+                (ReportedRole::Standby, Some(other))
+                    if is_peer_claim_usable(observed, report, other) =>
+                {
                     Some((other.clone(), report.epoch))
                 }
                 (ReportedRole::Standby, _) => None,
@@ -119,11 +123,11 @@ fn active_of(observed: &Observed) -> Option<(String, i64)> {
     let best = claims.max_by_key(|(_, epoch)| *epoch);
     match best {
         Some(claim) => Some(claim).filter(|claim| !is_contradicted(observed, claim)),
-        None => remembered(observed),
+        None => last_known_active(observed),
     }
 }
 
-fn may_vouch(observed: &Observed, report: &Report, other: &str) -> bool {
+fn is_peer_claim_usable(observed: &Observed, report: &Report, other: &str) -> bool {
     observed.pods.contains_key(other)
         && observed.connected(other).is_none()
         && report.hears(other) == Some(true)
@@ -137,16 +141,17 @@ fn is_contradicted(observed: &Observed, (name, epoch): &(String, i64)) -> bool {
 
 /// If no report names an active, the last one is kept while kubelet calls it ready and only the operator's stream to it is down. A node that has taken the
 /// traffic since counts as the last active.
-fn remembered(observed: &Observed) -> Option<(String, i64)> {
+fn last_known_active(observed: &Observed) -> Option<(String, i64)> {
     let old = &observed.status;
     let last_change = old.failover_history.iter().map(|record| record.epoch).max();
-    let taker = observed
+    let traffic_owner = observed
         .traffic
         .as_ref()
         .filter(|traffic| Some(traffic.epoch) > last_change);
-    let taker = taker.and_then(|traffic| observed.with_traffic().zip(Some(traffic.epoch)));
+    let traffic_owner =
+        traffic_owner.and_then(|traffic| observed.traffic_target().zip(Some(traffic.epoch)));
     let last = old.active.clone().zip(old.epoch.or(Some(0)));
-    let (name, epoch) = taker.or(last)?;
+    let (name, epoch) = traffic_owner.or(last)?;
     let (pod, _) = observed.node(&name);
     let is_kept = pod.is_some_and(|pod| pod.is_ready)
         && observed.connected(&name).is_none()
@@ -155,10 +160,10 @@ fn remembered(observed: &Observed) -> Option<(String, i64)> {
 }
 
 fn is_silent_to_peers(observed: &Observed, name: &str) -> bool {
-    let words = observed
+    let peer_views = observed
         .all_connected()
         .filter_map(|(_, report)| report.hears(name));
-    words.reduce(|one, other| one || other) == Some(false)
+    peer_views.reduce(|one, other| one || other) == Some(false)
 }
 
 fn active_since(
@@ -182,11 +187,11 @@ fn ready(observed: &Observed, active: Option<&str>, epoch: Option<i64>) -> Strin
 /// The newest switchover that any sidecar reports, else the last known. Times are whole seconds: on a tie, a reported switchover beats the known one, and a
 /// finished one beats a running one.
 fn switchover(observed: &Observed) -> Option<SwitchoverStatus> {
-    let told = observed.all_connected();
-    let told = told.filter_map(|(_, report)| report.switchover.clone());
+    let reported = observed.all_connected();
+    let reported = reported.filter_map(|(_, report)| report.switchover.clone());
     let known = observed.status.switchover.clone().into_iter();
     known
-        .chain(told)
+        .chain(reported)
         .max_by_key(|one| (one.since.0, one.state.is_final()))
 }
 

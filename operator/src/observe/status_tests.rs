@@ -5,7 +5,9 @@ use pbx_crds::status::NodeState;
 
 use super::*;
 use crate::observe::facts::TrafficFacts;
-use crate::testing::{ago, now, observed, pod, pod_of, said, silence_active, take_over, uid};
+use crate::testing::{
+    ago, now, observed, pod, pod_mut, report_mut, silence_active, take_over, uid,
+};
 
 fn node<'a>(status: &'a PbxClusterStatus, name: &str) -> &'a NodeStatus {
     status.nodes.iter().find(|node| node.name == name).unwrap()
@@ -22,38 +24,44 @@ fn condition(status: &PbxClusterStatus, type_: &str) -> (String, String) {
     (found.status.clone(), found.reason.clone())
 }
 
-fn words(status: &str, reason: &str) -> (String, String) {
+fn status_and_reason(status: &str, reason: &str) -> (String, String) {
     (status.into(), reason.into())
 }
 
 #[test]
-fn a_whole_cluster_is_available_and_redundant() {
+fn healthy_cluster_is_available_and_redundant() {
     let (status, _) = status_of(&observed(), now());
     assert_eq!(status.active.as_deref(), Some("office-0"));
     assert_eq!(status.epoch, Some(4));
     assert_eq!(status.ready.as_deref(), Some("1/1"));
     assert_eq!(status.version.as_deref(), Some("22.10.1"));
-    assert_eq!(condition(&status, "Available"), words("True", "NodeServes"));
+    assert_eq!(
+        condition(&status, "Available"),
+        status_and_reason("True", "NodeServes")
+    );
     assert_eq!(
         condition(&status, "Redundant"),
-        words("True", "StandbyReady")
+        status_and_reason("True", "StandbyReady")
     );
     assert_eq!(
         condition(&status, "Progressing"),
-        words("False", "Complete")
+        status_and_reason("False", "Complete")
     );
 }
 
 #[test]
 fn a_standby_on_the_machine_of_the_active_is_no_redundancy() {
     let mut observed = observed();
-    pod_of(&mut observed, "office-1").node_name = Some("kube-0".into());
+    pod_mut(&mut observed, "office-1").node_name = Some("kube-0".into());
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
-        words("False", "OneMachine")
+        status_and_reason("False", "OneMachine")
     );
-    assert_eq!(condition(&status, "Available"), words("True", "NodeServes"));
+    assert_eq!(
+        condition(&status, "Available"),
+        status_and_reason("True", "NodeServes")
+    );
 }
 
 #[test]
@@ -67,7 +75,10 @@ fn pods_that_kubernetes_refuses_are_not_starting() {
     });
     let (status, _) = status_of(&observed, now());
     for type_ in ["Available", "Progressing"] {
-        assert_eq!(condition(&status, type_), words("False", "PodRefused"));
+        assert_eq!(
+            condition(&status, type_),
+            status_and_reason("False", "PodRefused")
+        );
     }
     let redundant = status
         .conditions
@@ -77,17 +88,17 @@ fn pods_that_kubernetes_refuses_are_not_starting() {
 }
 
 #[test]
-fn a_path_too_slow_is_said_and_takes_no_redundancy_away() {
+fn slow_link_is_reported_without_losing_redundancy() {
     let mut observed = observed();
     let slow = Problem {
         reason: LINK_TOO_SLOW.into(),
         message: "link office-0 of office-1 is slow".into(),
     };
-    said(&mut observed, "office-1").report.problem = Some(slow.clone());
+    report_mut(&mut observed, "office-1").report.problem = Some(slow.clone());
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
-        words("True", "LinkTooSlow")
+        status_and_reason("True", "LinkTooSlow")
     );
     let redundant = status
         .conditions
@@ -98,18 +109,18 @@ fn a_path_too_slow_is_said_and_takes_no_redundancy_away() {
         *message,
         format!("1 of 1 standbys could take over; {}", slow.message)
     );
-    said(&mut observed, "office-1").report.ready = false;
+    report_mut(&mut observed, "office-1").report.ready = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
-        words("False", "StandbyNotReady")
+        status_and_reason("False", "StandbyNotReady")
     );
 }
 
 #[test]
-fn files_without_effect_are_said_and_explain_no_missing_standby() {
+fn ignored_config_is_reported_but_is_no_reason_for_an_unready_standby() {
     let mut observed = observed();
-    said(&mut observed, "office-1").report.problem = Some(Problem {
+    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
         reason: CONFIG_IGNORED.into(),
         message: "astmoddir of asterisk.conf is not taken over".into(),
     });
@@ -117,13 +128,13 @@ fn files_without_effect_are_said_and_explain_no_missing_standby() {
     assert_eq!(condition(&status, "Redundant").0, "True");
     assert_eq!(
         condition(&status, "Progressing"),
-        words("False", CONFIG_IGNORED)
+        status_and_reason("False", CONFIG_IGNORED)
     );
-    said(&mut observed, "office-1").report.ready = false;
+    report_mut(&mut observed, "office-1").report.ready = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
-        words("False", "StandbyNotReady")
+        status_and_reason("False", "StandbyNotReady")
     );
 }
 
@@ -135,7 +146,7 @@ fn a_steady_cluster_gives_an_equal_status() {
 }
 
 #[test]
-fn a_takeover_is_told_at_once_and_counted_once() {
+fn takeover_is_reported_at_once_and_counted_once() {
     let mut observed = observed();
     silence_active(&mut observed);
     take_over(&mut observed);
@@ -151,7 +162,7 @@ fn a_takeover_is_told_at_once_and_counted_once() {
     assert_eq!(status.ready.as_deref(), Some("0/1"));
     assert_eq!(
         condition(&status, "Redundant"),
-        words("False", "StandbyMissing")
+        status_and_reason("False", "StandbyMissing")
     );
     observed.status = status.clone();
     assert_eq!(status_of(&observed, now()).0, status);
@@ -161,17 +172,17 @@ fn a_takeover_is_told_at_once_and_counted_once() {
 fn between_two_actives_is_only_while_a_standby_is_ready() {
     let mut observed = observed();
     assert!(!is_between_actives(&observed, &observed.status));
-    said(&mut observed, "office-0").report.role = ReportedRole::Standby;
-    said(&mut observed, "office-0").report.ready = false;
+    report_mut(&mut observed, "office-0").report.role = ReportedRole::Standby;
+    report_mut(&mut observed, "office-0").report.ready = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.active, None);
     assert!(is_between_actives(&observed, &status));
-    said(&mut observed, "office-1").report.ready = false;
+    report_mut(&mut observed, "office-1").report.ready = false;
     assert!(!is_between_actives(&observed, &status));
 }
 
 #[test]
-fn a_planned_move_is_told_apart_from_a_failure() {
+fn switchover_is_distinguished_from_failover() {
     let mut observed = observed();
     take_over(&mut observed);
     let (mut status, _) = status_of(&observed, now());
@@ -179,27 +190,27 @@ fn a_planned_move_is_told_apart_from_a_failure() {
         let newest = status.failover_history.iter_mut();
         let newest = newest.max_by_key(|record| record.epoch).unwrap();
         (newest.planned, newest.from) = (is_planned, Some("office-0".into()));
-        assert_eq!(tells_of_planned_move(&observed, &status), is_planned);
+        assert_eq!(reports_switchover(&observed, &status), is_planned);
     }
     observed.status = status.clone();
-    assert!(!tells_of_planned_move(&observed, &status), "told already");
+    assert!(!reports_switchover(&observed, &status), "told already");
 }
 
 #[test]
-fn the_last_words_of_the_replaced_node_are_no_readiness() {
+fn stale_report_of_the_former_active_does_not_count_as_ready() {
     let mut observed = observed();
     take_over(&mut observed);
     for role in [ReportedRole::Active, ReportedRole::Standby] {
-        said(&mut observed, "office-0").report.role = role;
+        report_mut(&mut observed, "office-0").report.role = role;
         let (status, _) = status_of(&observed, now());
         assert_eq!(status.active.as_deref(), Some("office-1"));
         assert_eq!(status.ready.as_deref(), Some("0/1"), "{role:?}");
         assert_eq!(
             condition(&status, "Redundant"),
-            words("False", "StandbyNotReady")
+            status_and_reason("False", "StandbyNotReady")
         );
     }
-    said(&mut observed, "office-0").report.epoch = 5;
+    report_mut(&mut observed, "office-0").report.epoch = 5;
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.ready.as_deref(), Some("1/1"));
 }
@@ -207,7 +218,7 @@ fn the_last_words_of_the_replaced_node_are_no_readiness() {
 #[test]
 fn since_moves_only_with_the_state() {
     let mut observed = observed();
-    said(&mut observed, "office-1").report.detail = "Restarting".into();
+    report_mut(&mut observed, "office-1").report.detail = "Restarting".into();
     let before = node(&observed.status, "office-1").since.clone();
     let (status, _) = status_of(&observed, now());
     assert_eq!(
@@ -229,7 +240,7 @@ fn the_older_of_two_actives_is_not_believed() {
 #[test]
 fn an_active_is_not_believed_against_knowledge_of_a_newer_epoch() {
     let mut observed = observed();
-    let peer = &mut said(&mut observed, "office-1").report;
+    let peer = &mut report_mut(&mut observed, "office-1").report;
     peer.epoch = 5;
     peer.active = Some("office-1".into());
     assert_eq!(status_of(&observed, now()).0.active, None);
@@ -238,7 +249,7 @@ fn an_active_is_not_believed_against_knowledge_of_a_newer_epoch() {
 #[test]
 fn a_bid_that_raises_the_epoch_takes_nothing_from_the_active() {
     let mut observed = observed();
-    said(&mut observed, "office-1").report.epoch = 7;
+    report_mut(&mut observed, "office-1").report.epoch = 7;
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.active.as_deref(), Some("office-0"));
 }
@@ -246,8 +257,8 @@ fn a_bid_that_raises_the_epoch_takes_nothing_from_the_active() {
 #[test]
 fn a_lost_stream_alone_changes_nothing() {
     let mut observed = observed();
-    said(&mut observed, "office-0").is_connected = false;
-    said(&mut observed, "office-1").is_connected = false;
+    report_mut(&mut observed, "office-0").is_connected = false;
+    report_mut(&mut observed, "office-1").is_connected = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.active.as_deref(), Some("office-0"));
     assert_eq!(
@@ -270,7 +281,7 @@ fn a_peer_vouches_for_an_active_that_does_not_reach_us() {
 }
 
 #[test]
-fn an_operator_that_starts_keeps_the_state_until_it_hears() {
+fn restarted_operator_keeps_the_status_until_it_gets_reports() {
     let mut observed = observed();
     observed.reports.clear();
     let (status, _) = status_of(&observed, now());
@@ -283,14 +294,17 @@ fn an_operator_that_starts_keeps_the_state_until_it_hears() {
 fn silence_that_kubelet_confirms_is_death() {
     let mut observed = observed();
     observed.reports.clear();
-    pod_of(&mut observed, "office-0").is_ready = false;
+    pod_mut(&mut observed, "office-0").is_ready = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         state(&status, "office-0"),
         (NodeState::Dead, "Silent".into())
     );
     assert_eq!(status.active, None);
-    assert_eq!(condition(&status, "Available"), words("False", "NoActive"));
+    assert_eq!(
+        condition(&status, "Available"),
+        status_and_reason("False", "NoActive")
+    );
 }
 
 #[test]
@@ -316,7 +330,10 @@ fn a_new_cluster_is_starting_before_it_is_dead() {
         state(&status, "office-0"),
         (NodeState::Standby, "Starting".into())
     );
-    assert_eq!(condition(&status, "Available"), words("False", "Starting"));
+    assert_eq!(
+        condition(&status, "Available"),
+        status_and_reason("False", "Starting")
+    );
     assert!(next_change(&observed, now()).is_some());
     observed.created_at = ago(31);
     observed.status = status;
@@ -328,11 +345,11 @@ fn a_new_cluster_is_starting_before_it_is_dead() {
 }
 
 #[test]
-fn a_pod_never_heard_is_dead_after_initdead() {
+fn pod_that_never_reported_is_dead_after_initdead() {
     let mut observed = observed();
     observed.status = PbxClusterStatus::default();
     observed.reports.remove(&uid("office-1"));
-    let late = pod_of(&mut observed, "office-1");
+    let late = pod_mut(&mut observed, "office-1");
     late.is_ready = false;
     late.created_at = ago(29);
     let (status, _) = status_of(&observed, now());
@@ -375,32 +392,32 @@ fn the_obstacle_to_starting_is_the_reason() {
     observed.status = PbxClusterStatus::default();
     observed.reports.clear();
     observed.traffic = Some(TrafficFacts::default());
-    pod_of(&mut observed, "office-0").problem = Some(problem("ImageUnavailable"));
+    pod_mut(&mut observed, "office-0").problem = Some(problem("ImageUnavailable"));
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Available"),
-        words("False", "ImageUnavailable")
+        status_and_reason("False", "ImageUnavailable")
     );
     observed.objects.problem = Some(problem("ConfigMapMissing"));
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Available"),
-        words("False", "ConfigMapMissing")
+        status_and_reason("False", "ConfigMapMissing")
     );
     assert_eq!(
         condition(&status, "Progressing"),
-        words("False", "ConfigMapMissing")
+        status_and_reason("False", "ConfigMapMissing")
     );
 }
 
 #[test]
 fn an_unready_standby_is_not_redundancy() {
     let mut observed = observed();
-    said(&mut observed, "office-1").report.ready = false;
+    report_mut(&mut observed, "office-1").report.ready = false;
     let (status, _) = status_of(&observed, now());
     assert_eq!(
         condition(&status, "Redundant"),
-        words("False", "StandbyNotReady")
+        status_and_reason("False", "StandbyNotReady")
     );
     assert_eq!(status.ready.as_deref(), Some("0/1"));
 }
@@ -411,7 +428,7 @@ fn counts_survive_a_restart_of_operator_and_sidecars() {
     take_over(&mut observed);
     observed.status = status_of(&observed, now()).0;
     for name in ["office-0", "office-1"] {
-        said(&mut observed, name).report.ledger = Ledger::default();
+        report_mut(&mut observed, name).report.ledger = Ledger::default();
     }
     let (status, _) = status_of(&observed, now());
     assert_eq!(status.counts.failovers, 1);

@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::facts::PodFacts;
-use super::own_status::{OwnStatus, StatusError, version_of};
+use super::status_patch::{StatusError, StatusPatcher, version_of};
 use crate::cluster_key::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -64,7 +64,7 @@ impl WriteError {
 pub struct Writer {
     client: Client,
     key: ClusterKey,
-    status: OwnStatus,
+    status: StatusPatcher,
     written: Option<(u64, PbxClusterStatus)>,
     marked: HashMap<String, Mark>,
 }
@@ -73,7 +73,7 @@ pub struct Writer {
 type Mark = (&'static str, Option<String>);
 
 impl Writer {
-    pub fn new(client: Client, key: ClusterKey, status: OwnStatus) -> Self {
+    pub fn new(client: Client, key: ClusterKey, status: StatusPatcher) -> Self {
         Self {
             status,
             client,

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_is_said_with_its_path() {
+    fn every_problem_is_reported_with_its_path() {
         let (_, problems) = planned(
             "[{name: a, address: '192.0.2.9:1', addresses: [{name: lan, address: '192.0.2.1:6940'}, {name: lan, address: '192.0.2.1:6940'}]}, \
               {name: b, addresses: [{name: WAN, address: '0.0.0.0:6940'}]}, {name: c}]",

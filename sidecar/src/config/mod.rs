@@ -2,7 +2,7 @@
 //!
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
 
-mod doors;
+mod interfaces;
 mod links;
 mod network;
 
@@ -15,13 +15,13 @@ use pbx_crds::{copied_folders, names, timing};
 use pbx_peer::heartbeat::key_files::{KeyFileError, KeyFiles};
 use pbx_peer::heartbeat::{ClusterKey, LinkPlan, key_files};
 use pbx_support::clock::unix_time;
-use pbx_vip::plan::Plan;
+use pbx_vip::plan::VipPlan;
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+use crate::kubernetes::endpoint_slice::OwnEndpoint;
 use crate::kubernetes::parse_uid;
 use crate::kubernetes::ports::{self, SlicePort};
-use crate::kubernetes::slice::OwnEndpoint;
 
 /// Why a file cannot be used.
 #[derive(Debug, Error)]
@@ -71,7 +71,7 @@ impl Environment {
 }
 
 /// A checked configuration.
-pub struct Checked {
+pub struct ValidatedConfig {
     pub file: SidecarConfig,
     /// Name of this node.
     pub node: String,
@@ -84,7 +84,7 @@ pub struct Checked {
     /// Why the second key's file is unusable.
     pub next_key_problem: Option<String>,
     /// The floating addresses and their fence, if addresses float.
-    pub plan: Option<Plan>,
+    pub vip_plan: Option<VipPlan>,
     /// This node as an endpoint, if traffic is moved by an EndpointSlice.
     pub endpoint: Option<OwnEndpoint>,
     /// The links to the peers.
@@ -93,7 +93,7 @@ pub struct Checked {
     pub names: Vec<String>,
 }
 
-impl Checked {
+impl ValidatedConfig {
     /// Name of the node in `seat`.
     pub fn name_of(&self, seat: Seat) -> String {
         let name = self.names.get(usize::from(seat.0));
@@ -127,12 +127,12 @@ impl Checked {
     pub fn slice_ports(&self) -> Vec<SlicePort> {
         let kubernetes = self.file.kubernetes.as_ref();
         let slice = kubernetes.and_then(|kubernetes| kubernetes.endpoint_slice.as_ref());
-        slice.map_or_else(Vec::new, |slice| ports::wanted(&slice.ports))
+        slice.map_or_else(Vec::new, |slice| ports::desired(&slice.ports))
     }
 }
 
 /// Reads and checks the file at `path`.
-pub fn load(path: &Path, environment: &Environment) -> Result<Checked, ConfigError> {
+pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, ConfigError> {
     let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
         path: path.into(),
         source,
@@ -148,7 +148,7 @@ pub fn load(path: &Path, environment: &Environment) -> Result<Checked, ConfigErr
     })
 }
 
-/// A life for a sidecar without a record: above any earlier one, since clocks go forward.
+/// An incarnation for a sidecar without a record: above any earlier one, since clocks go forward.
 pub fn new_incarnation() -> Incarnation {
     Incarnation((unix_time().as_nanos() as u64).max(1))
 }
@@ -157,7 +157,7 @@ fn check(
     file: SidecarConfig,
     environment: &Environment,
     keys: Result<KeyFiles, KeyFileError>,
-) -> Result<Checked, Vec<String>> {
+) -> Result<ValidatedConfig, Vec<String>> {
     let mut problems = Vec::new();
     let node = own_name(&file, environment, &mut problems);
     let seat = own_seat(&file, &node, &mut problems);
@@ -166,7 +166,7 @@ fn check(
     let preferred_seat = preferred_seat(&file, &mut problems);
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
-    let plan = network::plan(&file, &mut problems);
+    let vip_plan = network::plan(&file, &mut problems);
     if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(
             "calls.recover: needs floating addresses: add network.vip, or leave it out".into(),
@@ -174,7 +174,7 @@ fn check(
     }
     check_strategies(&file, &mut problems);
     let links = links::plan(&file, usize::from(seat.0), &mut problems);
-    doors::check(&file, &mut problems);
+    interfaces::check(&file, &mut problems);
     for folder in &file.asterisk.copied_folders {
         if let Some(problem) = copied_folders::problem(folder) {
             let folder = folder.display();
@@ -199,14 +199,14 @@ fn check(
         },
         fixed_seats: file.kubernetes.is_none().then(|| fixed_seats(&file)),
     };
-    Ok(Checked {
+    Ok(ValidatedConfig {
         file,
         node,
         uid,
         settings,
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
-        plan,
+        vip_plan,
         endpoint,
         links,
         names,
@@ -222,10 +222,10 @@ fn check_strategies(file: &SidecarConfig, problems: &mut Vec<String>) {
         ),
         ("drills.strategy", file.drills.strategy),
     ];
-    for (place, strategy) in strategies {
+    for (field, strategy) in strategies {
         if strategy == Some(SwitchoverStrategy::Move) && !file.calls.recover {
             problems.push(format!(
-                "{place}: Move takes calls along by calls.recover: set that to true, or choose another strategy"
+                "{field}: Move takes calls along by calls.recover: set that to true, or choose another strategy"
             ));
         }
     }
@@ -233,8 +233,8 @@ fn check_strategies(file: &SidecarConfig, problems: &mut Vec<String>) {
 
 fn names_by_seat(file: &SidecarConfig) -> Vec<String> {
     let mut names: Vec<String> = file.nodes.iter().map(|node| node.name.clone()).collect();
-    let is_placed = |node: &PeerConfig| node.address.is_some() || !node.addresses.is_empty();
-    if file.kubernetes.is_some() && !file.nodes.iter().any(is_placed) {
+    let has_address = |node: &PeerConfig| node.address.is_some() || !node.addresses.is_empty();
+    if file.kubernetes.is_some() && !file.nodes.iter().any(has_address) {
         let more = names.len()..MAX_NODES;
         names.extend(more.map(|seat| names::pod(&file.cluster, seat as u8)));
     }
@@ -287,9 +287,9 @@ fn check_nodes(file: &SidecarConfig, problems: &mut Vec<String>) {
 
 fn check_timing(file: &SidecarConfig, problems: &mut Vec<String>) -> Timing {
     let failover = &file.failover;
-    let broken = timing::problems(failover, file.network.is_some());
+    let violations = timing::problems(failover, file.network.is_some());
     problems.extend(
-        broken
+        violations
             .iter()
             .map(|problem| format!("failover.{}: {}", problem.field, problem.message)),
     );
@@ -298,7 +298,7 @@ fn check_timing(file: &SidecarConfig, problems: &mut Vec<String>) -> Timing {
         failover.warntime.get(),
         failover.deadtime.get(),
     );
-    if broken.is_empty() {
+    if violations.is_empty() {
         problems.extend(
             timing
                 .problems(file.nodes.len() as u8)
@@ -395,7 +395,7 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
         }
     }
 
-    fn check_text(text: &str, environment: &Environment) -> Result<Checked, Vec<String>> {
+    fn check_text(text: &str, environment: &Environment) -> Result<ValidatedConfig, Vec<String>> {
         let keys = KeyFiles {
             keys: vec![ClusterKey::new(&[7; 32]).unwrap()],
             next_problem: None,
@@ -405,14 +405,11 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
 
     #[test]
     fn a_pod_is_known_by_its_environment() {
-        let checked =
+        let config =
             check_text(POD, &pod_environment()).unwrap_or_else(|problems| panic!("{problems:?}"));
-        assert_eq!(
-            (checked.settings.seat, checked.settings.nodes),
-            (Seat(1), 2)
-        );
-        assert!(checked.settings.traffic_needs_api);
-        assert_eq!(checked.name_of(Seat(0)), "office-0");
+        assert_eq!((config.settings.seat, config.settings.nodes), (Seat(1), 2));
+        assert!(config.settings.traffic_needs_api);
+        assert_eq!(config.name_of(Seat(0)), "office-0");
     }
 
     #[test]
@@ -424,13 +421,13 @@ nodes: [{name: a, address: '127.0.0.1:1'}, {name: b, address: '127.0.0.1:2'}, {n
 heartbeat: {keyFile: /key}
 asterisk: {userDirs: []}
 ";
-        let checked = check_text(text, &Environment::default())
+        let config = check_text(text, &Environment::default())
             .unwrap_or_else(|problems| panic!("{problems:?}"));
-        assert!(checked.settings.fixed_seats.is_some());
+        assert!(config.settings.fixed_seats.is_some());
     }
 
     #[test]
-    fn every_problem_is_said_at_once_with_its_path() {
+    fn all_problems_are_reported_at_once_with_their_paths() {
         let text = r"
 cluster: office
 node: c

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use pbx_crds::cluster::Protocol;
 use pbx_crds::sidecar_config::{FencedPorts, NetworkConfig, SidecarConfig, VipConfig};
-use pbx_vip::plan::{FloatingAddress, Plan, PortRange};
+use pbx_vip::plan::{PortRange, Vip, VipPlan};
 
 /// More addresses than any PBX needs; each is announced several times at a promotion.
 const MAX_ADDRESSES: usize = 8;
@@ -13,7 +13,7 @@ const MAX_ADDRESSES: usize = 8;
 const MAX_INTERFACE_BYTES: usize = 15;
 
 /// The plan of a file that has a `network`; every problem is added with its path.
-pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<Plan> {
+pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<VipPlan> {
     let network = file.network.as_ref()?;
     let is_slice_named = file
         .kubernetes
@@ -29,7 +29,7 @@ pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<Plan> {
     for (at, address) in addresses.iter().enumerate() {
         check_use(file, at, address, problems);
     }
-    Some(Plan {
+    Some(VipPlan {
         table: table_name(&file.cluster),
         addresses,
         ports: ports(file, network, problems),
@@ -37,14 +37,14 @@ pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<Plan> {
     })
 }
 
-fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<FloatingAddress> {
+fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Vip> {
     if !(1..=MAX_ADDRESSES).contains(&network.vip.len()) {
         problems.push(format!(
             "network.vip: {} addresses: list 1 to {MAX_ADDRESSES}, or leave network out",
             network.vip.len()
         ));
     }
-    let mut addresses: Vec<FloatingAddress> = Vec::new();
+    let mut addresses: Vec<Vip> = Vec::new();
     for (at, vip) in network.vip.iter().enumerate() {
         check_interface(at, &vip.interface, problems);
         match parse_address(vip) {
@@ -61,7 +61,7 @@ fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Floatin
     addresses
 }
 
-fn parse_address(vip: &VipConfig) -> Result<FloatingAddress, String> {
+fn parse_address(vip: &VipConfig) -> Result<Vip, String> {
     let text = &vip.address;
     let example = "write it as 192.0.2.50/24 or 2001:db8::50/64";
     let (ip, prefix) = text
@@ -70,19 +70,19 @@ fn parse_address(vip: &VipConfig) -> Result<FloatingAddress, String> {
     let ip: IpAddr = ip
         .parse()
         .map_err(|_| format!("{text} is no address: {example}"))?;
-    let longest = if ip.is_ipv4() { 32 } else { 128 };
+    let max_prefix = if ip.is_ipv4() { 32 } else { 128 };
     let prefix = prefix
         .parse()
         .ok()
-        .filter(|prefix| (1..=longest).contains(prefix))
-        .ok_or_else(|| format!("{text} has no prefix length from 1 to {longest}: {example}"))?;
+        .filter(|prefix| (1..=max_prefix).contains(prefix))
+        .ok_or_else(|| format!("{text} has no prefix length from 1 to {max_prefix}: {example}"))?;
     if ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() {
         return Err(format!(
             "{ip} is not the address of one host on a link: choose a free address of the link's network"
         ));
     }
     let interface = vip.interface.clone();
-    Ok(FloatingAddress {
+    Ok(Vip {
         ip,
         prefix,
         interface,
@@ -100,12 +100,7 @@ fn check_interface(at: usize, name: &str, problems: &mut Vec<String>) {
 }
 
 /// Heartbeats and HTTP must not use a floating address, since it is fenced on a standby.
-fn check_use(
-    file: &SidecarConfig,
-    at: usize,
-    address: &FloatingAddress,
-    problems: &mut Vec<String>,
-) {
+fn check_use(file: &SidecarConfig, at: usize, address: &Vip, problems: &mut Vec<String>) {
     let ip = address.ip;
     if heartbeat_addresses(file).any(|own| own.ip() == ip) {
         problems.push(format!(
@@ -196,7 +191,7 @@ asterisk: {userDirs: []}
 network:
 ";
 
-    fn plan_of(network: &str) -> (Option<Plan>, Vec<String>) {
+    fn plan_of(network: &str) -> (Option<VipPlan>, Vec<String>) {
         let file = serde_yaml::from_str(&format!("{HOSTS}{network}")).unwrap();
         let mut problems = Vec::new();
         (plan(&file, &mut problems), problems)
@@ -216,13 +211,13 @@ network:
     }
 
     #[test]
-    fn every_problem_is_said_with_its_path() {
+    fn every_problem_is_reported_with_its_path() {
         let (_, problems) = plan_of(
             "  vip: [{address: 192.0.2.11/24, interface: eth0}, {address: 192.0.2.50, interface: 'eth0;x'}, \
              {address: 224.0.0.1/4, interface: lo}, {address: '::1/200', interface: eth0}]\n  \
              fence: {ports: [{port: 6000, endPort: 7000}, {protocol: TCP, port: 8081}, {port: 9, endPort: 8}]}\n",
         );
-        let said = problems.join("\n");
+        let text = problems.join("\n");
         for part in [
             "network.vip[0].address: 192.0.2.11 is where heartbeats go",
             "network.vip[1].address: 192.0.2.50 has no prefix length",
@@ -234,7 +229,7 @@ network:
             "network.fence.ports[1]: holds the port of http",
             "network.fence.ports[2]: 9 to 8 is no range",
         ] {
-            assert!(said.contains(part), "{part} is missing in\n{said}");
+            assert!(text.contains(part), "{part} is missing in\n{text}");
         }
     }
 

@@ -14,48 +14,48 @@ use pbx_core::{BootTime, Cause};
 use pbx_crds::switchover::SwitchoverStrategy;
 use tokio::sync::{broadcast, mpsc};
 
-use super::awaited::{Active, Awaits, Facts, Outcome};
-use super::{Services, now};
+use super::job_completion::{ActiveNode, JobOutcome, Observed, WaitFor};
+use super::{Controller, now};
 use crate::daemon::ToCore;
-use crate::switchover::mover::Objection;
+use crate::switchover::state_machine::SwitchoverError;
 
 const DONE: i32 = 0;
 const REFUSED: i32 = 1;
-const NOT_IN_TIME: i32 = 2;
+const TIMED_OUT: i32 = 2;
 
 /// The ends of the queues to the doors, and the job under way.
 pub struct Jobs {
     requests: mpsc::Receiver<Request>,
-    told: broadcast::Sender<Arc<Job>>,
-    numbers: Arc<AtomicU64>,
-    under_way: Option<UnderWay>,
+    updates: broadcast::Sender<Arc<Job>>,
+    next_id: Arc<AtomicU64>,
+    running: Option<RunningJob>,
 }
 
-struct UnderWay {
+struct RunningJob {
     job: Job,
-    awaits: Awaits,
+    wait_for: WaitFor,
 }
 
 /// The immediate result of starting an action.
-enum Begun {
+enum ActionStart {
     /// The action is still running.
-    Awaits(Awaits),
+    Pending(WaitFor),
     /// The action has finished.
     Done(&'static str),
 }
 
 impl Jobs {
-    /// Receives `requests` and broadcasts jobs on `told`, with IDs from `numbers`.
+    /// Receives `requests` and broadcasts jobs on `updates`, with IDs from `next_id`.
     pub fn new(
         requests: mpsc::Receiver<Request>,
-        told: broadcast::Sender<Arc<Job>>,
-        numbers: Arc<AtomicU64>,
+        updates: broadcast::Sender<Arc<Job>>,
+        next_id: Arc<AtomicU64>,
     ) -> Self {
         Self {
             requests,
-            told,
-            numbers,
-            under_way: None,
+            updates,
+            next_id,
+            running: None,
         }
     }
 
@@ -69,11 +69,11 @@ impl Jobs {
 
     /// When the job under way must have ended.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.under_way.as_ref()?.awaits.deadline()
+        self.running.as_ref()?.wait_for.deadline()
     }
 
-    fn begin(&mut self, request: Request, command: String, awaits: Awaits) {
-        let id = self.numbers.fetch_add(1, Ordering::Relaxed);
+    fn begin(&mut self, request: Request, command: String, wait_for: WaitFor) {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut job = Job {
             id,
             action: request.action,
@@ -89,23 +89,23 @@ impl Jobs {
         };
         // Reply before the job's first broadcast. The requester may be gone.
         let _ = request.reply.send(Ok(id));
-        self.tell(&job);
+        self.publish(&job);
         job.state = JobState::Running { current: 0 };
         job.started_at = Some(Timestamp::now());
-        self.tell(&job);
-        self.under_way = Some(UnderWay { job, awaits });
+        self.publish(&job);
+        self.running = Some(RunningJob { job, wait_for });
     }
 
-    fn end(&mut self, outcome: &Outcome) {
+    fn end(&mut self, outcome: &JobOutcome) {
         match outcome {
-            Outcome::Done(log) => self.finish(DONE, log),
-            Outcome::Refused(log) => self.finish(REFUSED, log),
-            Outcome::NotInTime(log) => self.finish(NOT_IN_TIME, log),
+            JobOutcome::Done(log) => self.finish(DONE, log),
+            JobOutcome::Refused(log) => self.finish(REFUSED, log),
+            JobOutcome::TimedOut(log) => self.finish(TIMED_OUT, log),
         }
     }
 
     fn finish(&mut self, return_code: i32, log: &str) {
-        let Some(UnderWay { mut job, .. }) = self.under_way.take() else {
+        let Some(RunningJob { mut job, .. }) = self.running.take() else {
             return;
         };
         tracing::info!(job = job.id, return_code, log, "an action ended");
@@ -115,22 +115,22 @@ impl Jobs {
             log.clone_into(&mut step.log);
             step.return_code = Some(return_code);
         }
-        self.tell(&job);
+        self.publish(&job);
     }
 
     /// Broadcasts the job; having no subscribers is fine.
-    fn tell(&self, job: &Job) {
-        let _ = self.told.send(Arc::new(job.clone()));
+    fn publish(&self, job: &Job) {
+        let _ = self.updates.send(Arc::new(job.clone()));
     }
 }
 
-impl Services {
+impl Controller {
     pub(super) fn on_request(&mut self, request: Request) {
-        let command = command_of(&request.action);
+        let command = command_name(&request.action);
         match self.begin_action(&request.action, &request.who) {
-            Ok(Begun::Awaits(awaits)) => self.jobs.begin(request, command, awaits),
-            Ok(Begun::Done(log)) => {
-                self.jobs.begin(request, command, Awaits::Reload);
+            Ok(ActionStart::Pending(wait_for)) => self.jobs.begin(request, command, wait_for),
+            Ok(ActionStart::Done(log)) => {
+                self.jobs.begin(request, command, WaitFor::Reload);
                 self.jobs.finish(DONE, log);
             }
             Err(refusal) => drop(request.reply.send(Err(refusal))),
@@ -138,26 +138,29 @@ impl Services {
     }
 
     /// Ends the current job once its awaited condition is met or has timed out.
-    pub(super) fn tend_job(&mut self) {
-        let Some(UnderWay { awaits, .. }) = &mut self.jobs.under_way else {
+    pub(super) fn tick_job(&mut self) {
+        let Some(RunningJob { wait_for, .. }) = &mut self.jobs.running else {
             return;
         };
         let view = *self.channels.view.borrow();
-        let own = self.checked.settings.seat;
-        let name = view.active.map(|seat| self.checked.name_of(seat));
+        let own = self.config.settings.seat;
+        let name = view.active.map(|seat| self.config.name_of(seat));
         let active = match &name {
-            None => Active::Nobody,
-            Some(_) if view.active == Some(own) => Active::Own,
-            Some(name) => Active::Other(name),
+            None => ActiveNode::Nobody,
+            Some(_) if view.active == Some(own) => ActiveNode::Own,
+            Some(name) => ActiveNode::Other(name),
         };
-        let progress = self.mover.progress().filter(|_| !self.mover.is_busy());
-        let facts = Facts {
+        let progress = self
+            .switchover
+            .progress()
+            .filter(|_| !self.switchover.is_busy());
+        let observed = Observed {
             now: now(),
             active,
             epoch: view.epoch,
-            ended_move: progress.map(|ended| (ended.state, ended.message.as_str())),
+            finished_switchover: progress.map(|ended| (ended.state, ended.message.as_str())),
         };
-        if let Some(outcome) = awaits.look(facts) {
+        if let Some(outcome) = wait_for.check(observed) {
             self.end_job(outcome);
         }
     }
@@ -166,9 +169,9 @@ impl Services {
     pub(super) fn end_reload_job(&mut self, failure: Option<&str>) {
         let is_awaited = self
             .jobs
-            .under_way
+            .running
             .as_ref()
-            .is_some_and(|under_way| under_way.awaits == Awaits::Reload);
+            .is_some_and(|running| running.wait_for == WaitFor::Reload);
         if is_awaited {
             let code = failure.map_or(DONE, |_| REFUSED);
             self.jobs.finish(code, failure.unwrap_or("reloaded"));
@@ -176,137 +179,137 @@ impl Services {
     }
 
     /// Ends the job. If its handover was for a fence action, the node is fenced now.
-    fn end_job(&mut self, outcome: Outcome) {
-        let under_way = self.jobs.under_way.as_ref();
-        let is_fence = under_way.is_some_and(|under_way| under_way.job.action == Action::Fence);
+    fn end_job(&mut self, outcome: JobOutcome) {
+        let running = self.jobs.running.as_ref();
+        let is_fence = running.is_some_and(|running| running.job.action == Action::Fence);
         let outcome = match outcome {
-            Outcome::Done(log) if is_fence => match self.set_fenced(true) {
-                Ok(()) => Outcome::Done(log),
-                Err(refusal) => Outcome::Refused(refusal.to_string()),
+            JobOutcome::Done(log) if is_fence => match self.set_fenced(true) {
+                Ok(()) => JobOutcome::Done(log),
+                Err(refusal) => JobOutcome::Refused(refusal.to_string()),
             },
             other => other,
         };
         self.jobs.end(&outcome);
     }
 
-    fn begin_action(&mut self, action: &Action, who: &str) -> Result<Begun, Refusal> {
-        if self.ending.is_begun() {
+    fn begin_action(&mut self, action: &Action, who: &str) -> Result<ActionStart, Refusal> {
+        if self.shutdown.is_started() {
             return Err(Refusal::Ending);
         }
         if let Action::CancelSwitchover = action {
-            self.mover.cancel().map_err(refusal_of)?;
+            self.switchover.cancel().map_err(to_refusal)?;
             // The job of that switchover ends, before this one takes its place.
-            self.tend_job();
-            return Ok(Begun::Done("called off"));
+            self.tick_job();
+            return Ok(ActionStart::Done("called off"));
         }
-        if let Some(under_way) = &self.jobs.under_way {
-            return Err(Refusal::Busy(under_way.job.id));
+        if let Some(running) = &self.jobs.running {
+            return Err(Refusal::Busy(running.job.id));
         }
         match action {
-            Action::Demote => self.begin_move(None, None, who),
+            Action::Demote => self.begin_switchover_action(None, None, who),
             Action::Switchover { to, strategy } => {
-                self.begin_move(to.as_deref(), strategy.map(strategy_of), who)
+                self.begin_switchover_action(to.as_deref(), strategy.map(to_crd_strategy), who)
             }
             Action::Drill => {
-                let begun = self.begin_drill(who);
-                begun.map_err(|reason| Refusal::NotPossible(format!("skipped: {reason}")))?;
-                Ok(Begun::Awaits(Awaits::Move))
+                let started = self.begin_drill(who);
+                started.map_err(|reason| Refusal::NotPossible(format!("skipped: {reason}")))?;
+                Ok(ActionStart::Pending(WaitFor::Switchover))
             }
             Action::Promote => self.begin_promotion(),
             Action::Fence => self.begin_fence(who),
             Action::Unfence => {
                 self.set_fenced(false)?;
-                Ok(Begun::Done("it may be active again"))
+                Ok(ActionStart::Done("it may be active again"))
             }
             Action::Pause => self.begin_pause(true),
             Action::Resume => self.begin_pause(false),
             Action::ReloadAsterisk => self.begin_reload(),
             Action::StartAsterisk | Action::StopAsterisk | Action::RestartAsterisk => {
-                self.begin_life(action)
+                self.begin_process_action(action)
             }
             Action::CancelSwitchover => unreachable!("answered above"),
         }
     }
 
-    fn begin_move(
+    fn begin_switchover_action(
         &mut self,
         to: Option<&str>,
         strategy: Option<SwitchoverStrategy>,
         who: &str,
-    ) -> Result<Begun, Refusal> {
-        let begun = self.begin_switchover(to, strategy, Cause::Switchover, who);
-        begun.map_err(refusal_of)?;
-        Ok(Begun::Awaits(Awaits::Move))
+    ) -> Result<ActionStart, Refusal> {
+        let started = self.begin_switchover(to, strategy, Cause::Switchover, who);
+        started.map_err(to_refusal)?;
+        Ok(ActionStart::Pending(WaitFor::Switchover))
     }
 
     /// The doors ask for it only while no node is active.
-    fn begin_promotion(&mut self) -> Result<Begun, Refusal> {
+    fn begin_promotion(&mut self) -> Result<ActionStart, Refusal> {
         if self.lockout.is_set() {
-            return Err(fenced());
+            return Err(fenced_refusal());
         }
-        self.take_over_by_word();
-        Ok(Begun::Awaits(Awaits::role(now())))
+        self.allow_manual_takeover();
+        Ok(ActionStart::Pending(WaitFor::promotion(now())))
     }
 
-    fn begin_pause(&mut self, is_paused: bool) -> Result<Begun, Refusal> {
-        if self.road.is_some() {
+    fn begin_pause(&mut self, is_paused: bool) -> Result<ActionStart, Refusal> {
+        if self.endpoints.is_some() {
             let message = "spec.paused of the PbxCluster says so: change it there";
             return Err(Refusal::NotPossible(message.into()));
         }
         self.set_paused(is_paused);
-        Ok(Begun::Done("this node alone: each has its own word"))
+        Ok(ActionStart::Done("this node alone: each has its own word"))
     }
 
-    fn begin_reload(&mut self) -> Result<Begun, Refusal> {
+    fn begin_reload(&mut self) -> Result<ActionStart, Refusal> {
         let is_idle = self.supervisor.phase() == Phase::Booted;
-        if !is_idle || self.files.settled().is_none() {
+        if !is_idle || self.asterisk_config.settled().is_none() {
             let message = "Asterisk is not fully booted, or is reloading";
             return Err(Refusal::NotPossible(message.into()));
         }
         self.reload();
-        Ok(Begun::Awaits(Awaits::Reload))
+        Ok(ActionStart::Pending(WaitFor::Reload))
     }
 
     /// An active hands over first, and is not fenced if no node can take over.
-    fn begin_fence(&mut self, who: &str) -> Result<Begun, Refusal> {
+    fn begin_fence(&mut self, who: &str) -> Result<ActionStart, Refusal> {
         if self.active_epoch.is_some() {
-            return self.begin_move(None, None, who);
+            return self.begin_switchover_action(None, None, who);
         }
         self.set_fenced(true)?;
-        Ok(Begun::Done("it is kept out until it is unfenced"))
+        Ok(ActionStart::Done("it is kept out until it is unfenced"))
     }
 
     fn set_fenced(&mut self, is_fenced: bool) -> Result<(), Refusal> {
         let written = self.lockout.set(is_fenced);
         written.map_err(|error| Refusal::NotPossible(error.to_string()))?;
-        self.supervisor.halt(is_fenced);
+        self.supervisor.set_halted(is_fenced);
         if is_fenced {
-            self.send(ToCore::StopSlack);
+            self.send(ToCore::StopStandby);
         }
         Ok(())
     }
 
-    fn begin_life(&mut self, action: &Action) -> Result<Begun, Refusal> {
+    fn begin_process_action(&mut self, action: &Action) -> Result<ActionStart, Refusal> {
         if self.active_epoch.is_some() {
             let message = "it serves: switch over first";
             return Err(Refusal::NotPossible(message.into()));
         }
         if self.lockout.is_set() {
-            return Err(fenced());
+            return Err(fenced_refusal());
         }
-        self.supervisor.halt(*action == Action::StopAsterisk);
+        self.supervisor.set_halted(*action == Action::StopAsterisk);
         if *action != Action::StartAsterisk {
-            self.send(ToCore::StopSlack);
+            self.send(ToCore::StopStandby);
         }
-        Ok(Begun::Done("ordered"))
+        Ok(ActionStart::Done("ordered"))
     }
 }
 
-fn fenced() -> Refusal {
+fn fenced_refusal() -> Refusal {
     Refusal::NotPossible("it is fenced: unfence it first".into())
 }
 
-fn command_of(action: &Action) -> String {
+fn command_name(action: &Action) -> String {
     match action {
         Action::Promote => "promote".into(),
         Action::Demote => "demote".into(),
@@ -325,14 +328,14 @@ fn command_of(action: &Action) -> String {
     }
 }
 
-fn refusal_of(objection: Objection) -> Refusal {
-    match objection {
-        Objection::NoSuchNode(name) => Refusal::NoSuchNode(name),
+fn to_refusal(error: SwitchoverError) -> Refusal {
+    match error {
+        SwitchoverError::NoSuchNode(name) => Refusal::NoSuchNode(name),
         other => Refusal::NotPossible(other.to_string()),
     }
 }
 
-fn strategy_of(strategy: Strategy) -> SwitchoverStrategy {
+fn to_crd_strategy(strategy: Strategy) -> SwitchoverStrategy {
     match strategy {
         Strategy::Immediate => SwitchoverStrategy::Immediate,
         Strategy::Drain => SwitchoverStrategy::Drain,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pbx_crds::error_chain::chain;
 use pbx_crds::switchover::{HookEvent, HookSpec};
-use pbx_support::command::{Outcome, run_bounded};
+use pbx_support::command::{CommandOutcome, run_bounded};
 use pbx_support::metrics::count_reason;
 use serde::Serialize;
 use thiserror::Error;
@@ -21,7 +21,7 @@ const QUEUE: usize = 64;
 /// The payload sent to hooks.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Happening {
+pub struct HookPayload {
     /// The event's name, as in the resource.
     pub event: &'static str,
     /// Name of the cluster.
@@ -52,12 +52,12 @@ pub enum HookError {
         source: std::io::Error,
     },
     /// The command exited with a failure.
-    #[error("the command ended with {code:?}: {said}")]
+    #[error("the command ended with {code:?}: {output}")]
     Command {
         /// Exit code; none: a signal.
         code: Option<i32>,
         /// The beginning of the command's output.
-        said: String,
+        output: String,
     },
     /// The hook timed out.
     #[error("it did not end within {limit:?}")]
@@ -87,7 +87,7 @@ impl HookError {
 
 /// A handle to the hooks' task; dropping it aborts the task.
 pub struct Hooks {
-    queue: mpsc::Sender<(HookEvent, Happening)>,
+    queue: mpsc::Sender<(HookEvent, HookPayload)>,
     metrics: Metrics,
     task: AbortHandle,
 }
@@ -105,8 +105,8 @@ impl Hooks {
     }
 
     /// Queues an event for the hooks, without waiting.
-    pub fn tell(&self, event: HookEvent, happening: Happening) {
-        if self.queue.try_send((event, happening)).is_err() {
+    pub fn notify(&self, event: HookEvent, payload: HookPayload) {
+        if self.queue.try_send((event, payload)).is_err() {
             count_reason(&self.metrics.hooks, "QueueFull");
         }
     }
@@ -120,11 +120,11 @@ impl Drop for Hooks {
 
 async fn serve(
     hooks: Vec<HookSpec>,
-    mut events: mpsc::Receiver<(HookEvent, Happening)>,
+    mut events: mpsc::Receiver<(HookEvent, HookPayload)>,
     metrics: Metrics,
 ) {
-    while let Some((event, happening)) = events.recv().await {
-        let json = serde_json::to_string(&happening).expect("names and numbers are JSON");
+    while let Some((event, payload)) = events.recv().await {
+        let json = serde_json::to_string(&payload).expect("names and numbers are JSON");
         for hook in hooks.iter().filter(|hook| hook.events.contains(&event)) {
             match call(hook, event, &json).await {
                 Ok(()) => count_reason(&metrics.hooks, "Told"),
@@ -135,7 +135,7 @@ async fn serve(
                         event = event.as_str(),
                         reason = error.reason(),
                         error = %chain(&error),
-                        "a hook was not told"
+                        "hook failed"
                     );
                 }
             }
@@ -150,10 +150,13 @@ async fn call(hook: &HookSpec, event: HookEvent, json: &str) -> Result<(), HookE
     }
     let environment = [("PBXHA_EVENT", event.as_str())];
     match run_bounded(&hook.command, &environment, json.as_bytes(), limit).await {
-        Outcome::Ended { code: Some(0), .. } => Ok(()),
-        Outcome::Ended { code, said } => Err(HookError::Command { code, said }),
-        Outcome::TimedOut => Err(HookError::TimedOut { limit }),
-        Outcome::NotStarted(source) => Err(HookError::Start {
+        CommandOutcome::Exited { code: Some(0), .. } => Ok(()),
+        CommandOutcome::Exited {
+            code,
+            stdout: output,
+        } => Err(HookError::Command { code, output }),
+        CommandOutcome::TimedOut => Err(HookError::TimedOut { limit }),
+        CommandOutcome::NotStarted(source) => Err(HookError::Start {
             program: hook.command.first().cloned().unwrap_or_default(),
             source,
         }),
@@ -192,8 +195,8 @@ mod tests {
 
     use super::*;
 
-    fn happening() -> Happening {
-        Happening {
+    fn payload() -> HookPayload {
+        HookPayload {
             event: "Promote",
             cluster: "office".into(),
             node: "office-1".into(),
@@ -216,31 +219,31 @@ mod tests {
     #[tokio::test]
     async fn a_command_gets_the_event_on_its_input_and_others_do_not_run() {
         let folder = tempfile::tempdir().unwrap();
-        let (told, other) = (folder.path().join("told"), folder.path().join("other"));
+        let (event_file, other) = (folder.path().join("told"), folder.path().join("other"));
         let script = |path: &std::path::Path| format!("cat > {}", path.display());
         let hooks = vec![
             hook(&format!(
                 "{{name: a, events: [Promote], command: [sh, -c, '{}']}}",
-                script(&told)
+                script(&event_file)
             )),
             hook(&format!(
                 "{{name: b, events: [Demote], command: [sh, -c, '{}']}}",
                 script(&other)
             )),
         ];
-        let counted = metrics();
+        let shared_metrics = metrics();
         let local = LocalSet::new();
         local
             .run_until(async {
-                let hooks = Hooks::start(hooks, counted.clone());
-                hooks.tell(HookEvent::Promote, happening());
-                while !counted.text().contains("reason=\"Told\"} 1") {
+                let hooks = Hooks::start(hooks, shared_metrics.clone());
+                hooks.notify(HookEvent::Promote, payload());
+                while !shared_metrics.text().contains("reason=\"Told\"} 1") {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             })
             .await;
         let json: serde_json::Value =
-            serde_json::from_slice(&std::fs::read(told).unwrap()).unwrap();
+            serde_json::from_slice(&std::fs::read(event_file).unwrap()).unwrap();
         assert_eq!(
             (json["event"].as_str(), json["epoch"].as_u64()),
             (Some("Promote"), Some(7))
@@ -256,11 +259,11 @@ mod tests {
             for status in ["204 No Content", "500 Oops"] {
                 let (mut socket, _) = listener.accept().unwrap();
                 // Read the whole request: closing with unread data would reset the connection.
-                let (mut text, mut piece) = (Vec::new(), [0; 4096]);
+                let (mut text, mut chunk) = (Vec::new(), [0; 4096]);
                 while !text.ends_with(b"{}") {
-                    let length = socket.read(&mut piece).unwrap();
+                    let length = socket.read(&mut chunk).unwrap();
                     assert_ne!(length, 0, "{}", String::from_utf8_lossy(&text));
-                    text.extend_from_slice(&piece[..length]);
+                    text.extend_from_slice(&chunk[..length]);
                 }
                 assert!(text.starts_with(b"POST /hook"));
                 write!(
@@ -278,7 +281,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_hangs_or_fails_is_given_up() {
+    async fn hanging_or_failing_hook_is_an_error() {
         let slow = hook("{name: a, events: [Demote], command: [sleep, '100'], timeout: 200ms}");
         let error = call(&slow, HookEvent::Demote, "{}").await.unwrap_err();
         assert_eq!(error.reason(), "TimedOut");
@@ -289,20 +292,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_is_counted_and_nobody_waits() {
-        let counted = metrics();
+        let shared_metrics = metrics();
         let local = LocalSet::new();
         local
             .run_until(async {
-                let hooks = Hooks::start(Vec::new(), counted.clone());
+                let hooks = Hooks::start(Vec::new(), shared_metrics.clone());
                 for _ in 0..=QUEUE {
-                    hooks.tell(HookEvent::Promote, happening());
+                    hooks.notify(HookEvent::Promote, payload());
                 }
             })
             .await;
         assert!(
-            counted.text().contains("reason=\"QueueFull\"} 1"),
+            shared_metrics.text().contains("reason=\"QueueFull\"} 1"),
             "{}",
-            counted.text()
+            shared_metrics.text()
         );
     }
 }

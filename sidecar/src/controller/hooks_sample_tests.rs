@@ -2,7 +2,7 @@
 
 #[test]
 fn event() {
-    let event = super::Happening {
+    let event = super::HookPayload {
         event: "Failover",
         cluster: "office".into(),
         node: "office-1".into(),

@@ -1,119 +1,129 @@
 //! The fallback at a start with files that Asterisk refuses: ask the peers for the configuration that they run, and failing that, use the one saved
-//! in the Secret (`keeping.rs`).
+//! in the Secret (`last_good_writer.rs`).
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_asterisk::config::{ConfigError, Snapshot, expand, note_proven};
-use pbx_asterisk::proof::Standing;
+use pbx_asterisk::config::{ConfigError, Snapshot, decompress, record_verified};
+use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{Configured, received};
+use pbx_asterisk::{BuiltConfig, unpack_received};
 use pbx_crds::last_good;
 use pbx_crds::report::Problem;
-use pbx_support::clock::alarm::sleep;
+use pbx_support::clock::coalescing_timer::sleep;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{spawn_blocking, spawn_local};
 
-use super::{Done, Services};
-use crate::config::Checked;
+use super::{Controller, TaskEvent};
+use crate::config::ValidatedConfig;
 use crate::kubernetes::last_good as secret;
-use crate::peer_streams::configuration::Ask;
+use crate::peer_streams::configuration::FetchReply;
 
 /// Interval for asking the peers again while this node has no configuration.
-const ASK_AGAIN: Duration = Duration::from_secs(3);
+const FETCH_RETRY: Duration = Duration::from_secs(3);
 
 /// Exchanges configurations with the peers, through the doors.
 pub struct LastGood {
     in_use: watch::Sender<Option<Arc<Snapshot>>>,
-    asks: mpsc::Sender<Ask>,
+    fetch_requests: mpsc::Sender<FetchReply>,
     /// A request to the peers is pending.
-    is_asking: bool,
+    is_fetching: bool,
     /// The local build, which Asterisk partly refuses; used as a last resort.
-    flawed: Option<Configured>,
+    invalid_local: Option<BuiltConfig>,
 }
 
 /// A configuration from a peer or from the Secret.
-pub struct Given {
+pub struct FallbackConfig {
     /// Its origin, worded as the end of a message.
     from: String,
-    configured: Configured,
+    built_config: BuiltConfig,
 }
 
 impl LastGood {
     /// The doors hold the other ends of these channels.
-    pub fn new(in_use: watch::Sender<Option<Arc<Snapshot>>>, asks: mpsc::Sender<Ask>) -> Self {
+    pub fn new(
+        in_use: watch::Sender<Option<Arc<Snapshot>>>,
+        fetch_requests: mpsc::Sender<FetchReply>,
+    ) -> Self {
         Self {
             in_use,
-            asks,
-            is_asking: false,
-            flawed: None,
+            fetch_requests,
+            is_fetching: false,
+            invalid_local: None,
         }
     }
 
     /// Whether the first start is still waiting for the peers' answer.
-    pub(super) fn is_asking(&self) -> bool {
-        self.is_asking
+    pub(super) fn is_fetching(&self) -> bool {
+        self.is_fetching
     }
 }
 
-impl Services {
+impl Controller {
     /// The first configuration has a file that Asterisk would refuse, or cannot be built at all.
-    pub(super) fn ask_for_last_good(&mut self, flawed: Option<Configured>) {
-        self.channels.last_good.flawed = flawed;
-        self.ask_peers(Duration::ZERO);
+    pub(super) fn fetch_last_good(&mut self, invalid_local: Option<BuiltConfig>) {
+        self.channels.last_good.invalid_local = invalid_local;
+        self.fetch_from_peers(Duration::ZERO);
     }
 
-    fn ask_peers(&mut self, wait: Duration) {
-        self.channels.last_good.is_asking = true;
-        let (asks, done) = (self.channels.last_good.asks.clone(), self.done.clone());
-        let (checked, names) = (self.checked.clone(), self.checked.names.clone());
+    fn fetch_from_peers(&mut self, wait: Duration) {
+        self.channels.last_good.is_fetching = true;
+        let (fetch_requests, task_events) = (
+            self.channels.last_good.fetch_requests.clone(),
+            self.task_events.clone(),
+        );
+        let (config, names) = (self.config.clone(), self.config.names.clone());
         spawn_local(async move {
             sleep(wait).await;
             let (reply, answer) = oneshot::channel();
-            let _ = asks.send(reply).await;
-            let given = match answer.await {
-                Ok(Some((seat, parcel))) => {
-                    let unpacked = received(&checked.file.asterisk, parcel).await;
+            let _ = fetch_requests.send(reply).await;
+            let fallback = match answer.await {
+                Ok(Some((seat, bundle))) => {
+                    let unpacked = unpack_received(&config.file.asterisk, bundle).await;
                     unpacked
                         .inspect_err(|error: &ConfigError| {
                             tracing::warn!(seat, %error, "a peer's configuration cannot be used");
                         })
                         .ok()
-                        .map(|configured| Given {
+                        .map(|built_config| FallbackConfig {
                             from: format!("of {}", names[seat]),
-                            configured,
+                            built_config,
                         })
                 }
                 _ => None,
             };
-            let given = match given {
-                None if checked.resource_namespace().is_some() => kept(&checked).await,
-                given => given,
+            let fallback = match fallback {
+                None if config.resource_namespace().is_some() => saved(&config).await,
+                fallback => fallback,
             };
-            let _ = done.send(Done::LastGood(given.map(Box::new))).await;
+            let _ = task_events
+                .send(TaskEvent::LastGood(fallback.map(Box::new)))
+                .await;
         });
     }
 
     /// Handles the result of the search for a last good configuration.
-    pub(super) fn on_last_good(&mut self, given: Option<Given>) {
-        self.channels.last_good.is_asking = false;
-        let flawed = self.channels.last_good.flawed.take();
-        if self.files.present().is_some() {
-            // The files were mended meanwhile.
+    pub(super) fn on_last_good(&mut self, fallback: Option<FallbackConfig>) {
+        self.channels.last_good.is_fetching = false;
+        let invalid_local = self.channels.last_good.invalid_local.take();
+        if self.asterisk_config.current().is_some() {
+            // The files were fixed meanwhile.
             return;
         }
-        match (given, flawed) {
-            (Some(given), flawed) => {
-                let hash = &given.configured.snapshot.hash;
+        match (fallback, invalid_local) {
+            (Some(fallback), invalid_local) => {
+                let hash = &fallback.built_config.snapshot.hash;
                 tracing::warn!(
                     hash,
-                    from = given.from,
+                    from = fallback.from,
                     "the user's files are refused: Asterisk starts with the last good configuration"
                 );
-                let refused = flawed.as_ref().and_then(|one| one.snapshot.refused.first());
-                let why = match (refused, self.files.problem()) {
+                let refused = invalid_local
+                    .as_ref()
+                    .and_then(|one| one.snapshot.invalid_files.first());
+                let why = match (refused, self.asterisk_config.problem()) {
                     (Some(refused), _) => &refused.why,
                     (None, Some(problem)) => &problem.message,
                     (None, None) => "the files are refused",
@@ -122,37 +132,41 @@ impl Services {
                     reason: "ConfigRejected".into(),
                     message: format!(
                         "{why}; until that is mended, {} runs with the last good configuration, {hash} {}",
-                        self.checked.node, given.from
+                        self.config.node, fallback.from
                     ),
                 };
-                self.use_first(given.configured, Some(problem));
+                self.set_initial_config(fallback.built_config, Some(problem));
             }
-            (None, Some(flawed)) => self.use_first(flawed, None),
-            (None, None) => self.ask_peers(ASK_AGAIN),
+            (None, Some(invalid_local)) => self.set_initial_config(invalid_local, None),
+            (None, None) => self.fetch_from_peers(FETCH_RETRY),
         }
     }
 
     /// The running configuration, if Asterisk lacks no transport or module and refuses none of the files.
-    pub(super) fn good_configuration(&self) -> Option<&Configured> {
-        let is_good =
-            self.supervisor.phase() == Phase::Booted && self.serving.standing() == Standing::Whole;
-        let configured = self.files.settled().filter(|_| is_good)?;
-        configured.snapshot.refused.is_empty().then_some(configured)
+    pub(super) fn good_configuration(&self) -> Option<&BuiltConfig> {
+        let is_good = self.supervisor.phase() == Phase::Booted
+            && self.serving.sip_readiness() == SipReadiness::Complete;
+        let built_config = self.asterisk_config.settled().filter(|_| is_good)?;
+        built_config
+            .snapshot
+            .invalid_files
+            .is_empty()
+            .then_some(built_config)
     }
 
     /// Gives the doors the snapshot that this node can offer to a peer.
     pub(super) fn offer_configuration(&self) {
-        let Some(configured) = self.good_configuration() else {
+        let Some(built_config) = self.good_configuration() else {
             return;
         };
-        let snapshot = &configured.snapshot;
+        let snapshot = &built_config.snapshot;
         self.channels.last_good.in_use.send_if_modified(|known| {
             let is_new = known
                 .as_ref()
                 .is_none_or(|known| known.hash != snapshot.hash);
             if is_new {
-                if let Err(error) = note_proven(snapshot) {
-                    tracing::warn!(%error, "the configuration in use cannot be noted: a restarted sidecar takes changed files without a trial");
+                if let Err(error) = record_verified(snapshot) {
+                    tracing::warn!(%error, "cannot record the configuration in use: a restarted sidecar would apply changed files without a trial");
                 }
                 *known = Some(Arc::new(snapshot.clone()));
             }
@@ -162,31 +176,27 @@ impl Services {
 }
 
 /// The configuration saved in the Secret.
-async fn kept(checked: &Checked) -> Option<Given> {
+async fn saved(config: &ValidatedConfig) -> Option<FallbackConfig> {
     let reading = spawn_blocking(|| {
-        let kept = secret::read(Path::new(last_good::DIR))?;
-        Some((expand(&kept.packed), kept.at))
+        let saved = secret::read(Path::new(last_good::DIR))?;
+        Some((decompress(&saved.packed), saved.saved_at))
     });
-    let (parcel, at) = reading.await.expect("reading a Secret does not panic")?;
-    let unpacked = match parcel {
-        Ok(parcel) => received(&checked.file.asterisk, parcel).await,
+    let (bundle, at) = reading.await.expect("reading a Secret does not panic")?;
+    let unpacked = match bundle {
+        Ok(bundle) => unpack_received(&config.file.asterisk, bundle).await,
         Err(error) => Err(error),
     };
-    let configured = unpacked.inspect_err(|error| {
-        tracing::warn!(%error, "the configuration that served last cannot be used");
+    let built_config = unpacked.inspect_err(|error| {
+        tracing::warn!(%error, "cannot use the saved last good configuration");
     });
-    Some(Given {
-        from: since(
-            &last_good::name(&checked.file.cluster),
-            at,
-            Timestamp::now(),
-        ),
-        configured: configured.ok()?,
+    Some(FallbackConfig {
+        from: describe_saved(&last_good::name(&config.file.cluster), at, Timestamp::now()),
+        built_config: built_config.ok()?,
     })
 }
 
 /// Describes the saved configuration. Its age is computed once, at this start: an age that kept changing would cause a status write every hour.
-fn since(secret: &str, at: Timestamp, now: Timestamp) -> String {
+fn describe_saved(secret: &str, at: Timestamp, now: Timestamp) -> String {
     let minutes = now.duration_since(at).as_mins().max(0);
     let age = match minutes {
         0..120 => format!("{minutes} minutes"),
@@ -202,10 +212,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_age_of_a_kept_configuration_is_told() {
-        let told = |now: &str| {
+    fn description_includes_age_of_saved_config() {
+        let describe = |now: &str| {
             let at = "2026-12-01T08:00:30Z".parse().unwrap();
-            since("office-last-good", at, now.parse().unwrap())
+            describe_saved("office-last-good", at, now.parse().unwrap())
         };
         for (now, age) in [
             ("2026-12-01T08:00:00Z", "(0 minutes before"),
@@ -213,8 +223,8 @@ mod tests {
             ("2026-12-02T08:00:30Z", "(24 hours before"),
             ("2026-12-21T09:00:00Z", "(20 days before"),
         ] {
-            assert!(told(now).contains(age), "{}", told(now));
-            assert!(told(now).contains("at 2026-12-01 08:00 UTC"));
+            assert!(describe(now).contains(age), "{}", describe(now));
+            assert!(describe(now).contains("at 2026-12-01 08:00 UTC"));
         }
     }
 }

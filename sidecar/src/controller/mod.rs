@@ -1,46 +1,46 @@
 //! Everything that may wait, on one thread beside the core's: API calls, traffic, Asterisk's boot and trunks, history, report.
 //!
-//! Reading order: this file (state, loop, dispatch), [`pbx`] (Asterisk), [`traffic`] (the EndpointSlice), [`host`] (floating addresses),
+//! Reading order: this file (state, loop, dispatch), [`asterisk_lifecycle`] (Asterisk), [`endpoints`] (the EndpointSlice), [`vip_events`] (floating addresses),
 //! [`serving`] (whether anybody would be answered), [`actions`] (what doors ask for).
 //!
 //! One owner of all state: events come in through one bounded queue, what takes time is a task that ends in an event.
 
 mod actions;
 mod api_watch;
-mod awaited;
-mod configuration;
+mod asterisk_lifecycle;
+mod config_state;
 mod detour;
-mod ending;
 mod endpoint_reconciler;
-mod health;
+mod endpoints;
+mod health_monitor;
 mod hooks;
-mod host;
-mod keeping;
+mod job_completion;
 mod last_good;
-mod moves;
+mod last_good_writer;
+mod manual_requests;
 mod notices;
-mod pbx;
+mod publish;
 mod quorum_diagnosis;
 mod redundancy;
 mod reload;
 mod report;
 mod serving;
 mod settings;
-mod tell;
-mod traffic;
-mod wishes;
+mod shutdown;
+mod switchover_steps;
+mod vip_events;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kube::Client;
-use pbx_asterisk::addresses::Addresses;
-use pbx_asterisk::proof::Found;
-use pbx_asterisk::reload::ReloadEnd;
+use pbx_asterisk::bind_addresses::BindAddresses;
+use pbx_asterisk::rollout::ReloadOutcome;
+use pbx_asterisk::sip_readiness::Inventory;
 use pbx_asterisk::supervisor::Supervisor;
-use pbx_asterisk::{Booted, Life, files};
-use pbx_call_state::tracker::{Loss, Outlook};
-use pbx_calls::Parting;
+use pbx_asterisk::{AsteriskProcess, BootedAsterisk, config_watch};
+use pbx_call_state::tracker::{CallLoss, HandoverForecast};
+use pbx_calls::HandoverNotice;
 use pbx_core::{
     ApiAnswer, ApiCall, CallId, Command, Condition, Epoch, Input, LeaseView, Notice, Seat,
 };
@@ -51,46 +51,46 @@ use pbx_crds::switchover::LiveSettings;
 use pbx_health::Reading;
 use pbx_peer::heartbeat::key_files;
 use pbx_recorder::entry::Mark;
-use pbx_replication::status::Copies;
+use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::now;
 use pbx_support::metrics::count_reason;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_local;
 
 pub use self::actions::Jobs;
-use self::configuration::Configuration;
-use self::ending::Ending;
-use self::health::Health;
-pub use self::host::Host;
-use self::keeping::Keeping;
-pub use self::last_good::{Given, LastGood};
-use self::pbx::Pbx;
-use self::serving::Serving;
-pub use self::tell::first_report;
-use self::traffic::Road;
-use self::wishes::Wishes;
-use crate::config::Checked;
+use self::asterisk_lifecycle::AsteriskLifecycle;
+use self::config_state::ConfigState;
+use self::endpoints::EndpointState;
+use self::health_monitor::HealthState;
+pub use self::last_good::{FallbackConfig, LastGood};
+use self::last_good_writer::LastGoodWriter;
+use self::manual_requests::ManualRequests;
+pub use self::publish::initial_report;
+use self::serving::ServingState;
+use self::shutdown::Shutdown;
+pub use self::vip_events::VipState;
+use crate::config::ValidatedConfig;
 use crate::controller::hooks::Hooks;
-use crate::controller::quorum_diagnosis::{Hearing, others};
+use crate::controller::quorum_diagnosis::{QuorumDiagnosis, peer_seats};
 use crate::controller::redundancy::Redundancy;
 use crate::daemon::{CoreView, FromCore, ToCore};
 use crate::kubernetes::KubeError;
-use crate::kubernetes::resource::Wanted;
-use crate::kubernetes::slice::{Moved, Traffic, TrafficView};
+use crate::kubernetes::endpoint_slice::{MoveOutcome, SliceClient, SliceView};
+use crate::kubernetes::resource::DesiredState;
 use crate::kubernetes::witness::WitnessLease;
 use crate::metrics::Metrics;
 use crate::state_store::history::History;
 use crate::switchover::drills::Drills;
 use crate::switchover::lockout::Lockout;
-use crate::switchover::mover::Mover;
 use crate::switchover::request_file;
-use crate::switchover::told::Told;
+use crate::switchover::state_machine::Switchover;
+use crate::switchover::status::StatusReporter;
 
 /// Nothing is due: the loop waits for events.
 const IDLE: Duration = Duration::from_hours(1);
 
 /// The result of a background task.
-pub enum Done {
+pub enum TaskEvent {
     /// Whether the API server is reachable.
     ApiReachable(bool),
     /// The Lease has another seat map than the core.
@@ -98,57 +98,57 @@ pub enum Done {
     /// The witness, as the core read or wrote it.
     WitnessSeen(Box<LeaseView>),
     /// The slice as a watch or a read shows it.
-    TrafficSeen(TrafficView),
+    TrafficSeen(SliceView),
     /// The supervisor's uncached read.
-    TrafficRead(Option<TrafficView>),
+    TrafficRead(Option<SliceView>),
     /// The signpost's uncached read, for this epoch.
-    TrafficLooked(Epoch, Option<TrafficView>),
+    TrafficVerified(Epoch, Option<SliceView>),
     /// The traffic points here, or somebody with a newer epoch wrote first.
-    TrafficMoved(Epoch, Moved, Duration),
+    TrafficMoved(Epoch, MoveOutcome, Duration),
     /// The traffic could not be moved.
     TrafficFailed(Epoch, KubeError),
     /// Asterisk is fully booted.
-    Booted(Booted),
+    Booted(BootedAsterisk),
     /// Asterisk's transports and modules after a reload.
-    Proven(Option<Found>),
+    InventoryRead(Option<Inventory>),
     /// The fault, if any, of the files that this standby's Asterisk started with.
-    Tried(Option<String>),
+    TrialChecked(Option<String>),
     /// The history read from the resource's status.
     History(Ledger),
     /// Trunks are unregistered: the node may leave.
-    MayLeave,
+    ReadyToLeave,
     /// A sensor was read.
     Sensor(String, Reading),
     /// Trunks are unregistered for a planned move.
-    Unregistered,
+    TrunksUnregistered,
     /// The peers have acknowledged the calls to take over; `None` if they did not in time.
-    CallsTold(Option<Outlook>),
+    CallsReplicated(Option<HandoverForecast>),
     /// Number of calls left on this node.
-    Calls(u32),
+    CallCount(u32),
     /// The settings and requests read from the resource.
-    Wanted(Box<Wanted>),
+    DesiredState(Box<DesiredState>),
     /// A request from a bare host's request file.
-    Asked(String),
+    ManualRequest(String),
     /// The result of building the user's changed files.
-    Files(files::Built),
+    ConfigBuilt(config_watch::BuildResult),
     /// The last good configuration, if one was found.
-    LastGood(Option<Box<Given>>),
+    LastGood(Option<Box<FallbackConfig>>),
     /// The result of saving the configuration with this hash.
-    Kept(String, keeping::End),
+    LastGoodSaved(String, last_good_writer::SaveOutcome),
     /// The result of a reload.
-    Reloaded(ReloadEnd),
+    Reloaded(ReloadOutcome),
     /// Calls lost with the previous active.
-    CallsLost(Loss),
+    CallsLost(CallLoss),
 }
 
 /// The cluster's objects.
 #[derive(Clone)]
-pub struct Objects {
+pub struct KubeObjects {
     pub client: Client,
     /// The witness.
     pub lease: WitnessLease,
     /// The traffic, in Pod mode.
-    pub traffic: Option<Traffic>,
+    pub traffic: Option<SliceClient>,
 }
 
 /// The ends of the queues that the services hold.
@@ -159,156 +159,157 @@ pub struct Channels {
     /// The report, for HTTP.
     pub report: watch::Sender<Arc<Report>>,
     /// How current this node's copies are; the doors' thread reports their progress.
-    pub copies: watch::Sender<Copies>,
+    pub replication: watch::Sender<ReplicationStatus>,
     /// Calls lost with the previous active.
-    pub losses: watch::Receiver<Option<Loss>>,
+    pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
-    pub partings: mpsc::Sender<Parting>,
+    pub handover_notices: mpsc::Sender<HandoverNotice>,
     /// Fetches a peer's configuration through the doors.
     pub last_good: LastGood,
     /// Publishes the running Asterisk to the replication tasks.
-    pub asterisk: watch::Sender<Option<Life>>,
+    pub asterisk: watch::Sender<Option<AsteriskProcess>>,
 }
 
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub struct Services {
-    checked: Arc<Checked>,
-    objects: Option<Objects>,
-    detour: Option<detour::Outbox>,
-    host: Option<Host>,
+pub struct Controller {
+    config: Arc<ValidatedConfig>,
+    objects: Option<KubeObjects>,
+    detour: Option<detour::RelaySender>,
+    vip: Option<VipState>,
     channels: Channels,
     jobs: Jobs,
     metrics: Metrics,
-    done: mpsc::Sender<Done>,
+    task_events: mpsc::Sender<TaskEvent>,
     history: History,
     supervisor: Supervisor,
     lockout: Lockout,
     /// The configurations of Asterisk.
-    files: Configuration,
-    pbx: Pbx,
+    asterisk_config: ConfigState,
+    asterisk: AsteriskLifecycle,
     /// The epoch this node serves under.
     active_epoch: Option<Epoch>,
     /// In Pod mode.
-    road: Option<Road>,
+    endpoints: Option<EndpointState>,
     is_api_reachable: bool,
     /// The condition last sent to the core, which forgets readiness whenever Asterisk exits.
-    told_condition: Option<Condition>,
-    ending: Ending,
+    sent_condition: Option<Condition>,
+    shutdown: Shutdown,
     /// Settings that may change at run time.
-    live: LiveSettings,
-    wishes: Wishes,
-    health: Health,
-    serving: Serving,
-    addresses: Addresses,
-    hearing: Hearing,
+    live_settings: LiveSettings,
+    manual_requests: ManualRequests,
+    health: HealthState,
+    serving: ServingState,
+    bind_addresses: BindAddresses,
+    quorum_diagnosis: QuorumDiagnosis,
     redundancy: Redundancy,
     hooks: Hooks,
     /// The planned move.
-    mover: Mover,
-    told_move: Told,
+    switchover: Switchover,
+    switchover_reporter: StatusReporter,
     drills: Drills,
-    keeping: Keeping,
+    last_good_writer: LastGoodWriter,
 }
 
-impl Services {
+impl Controller {
     /// Starts the tasks that look at the API.
     pub fn start(
-        checked: Arc<Checked>,
-        objects: Option<Objects>,
-        host: Option<Host>,
+        config: Arc<ValidatedConfig>,
+        objects: Option<KubeObjects>,
+        vip: Option<VipState>,
         channels: Channels,
         jobs: Jobs,
         metrics: Metrics,
         history: History,
-    ) -> (Self, mpsc::Receiver<Done>) {
-        let (done, done_rx) = mpsc::channel(256);
-        let road = objects
+    ) -> (Self, mpsc::Receiver<TaskEvent>) {
+        let (task_events, task_events_rx) = mpsc::channel(256);
+        let endpoints = objects
             .as_ref()
             .and_then(|objects| objects.traffic.clone())
-            .map(|traffic| Road::new(traffic, checked.slice_ports()));
-        let needs_traffic_read = road.is_some();
-        let live = checked.file.live_settings();
-        let is_cold = checked.file.asterisk.standby == StandbyMode::Cold;
-        let lockout = Lockout::of(&checked.file.record_dir);
+            .map(|traffic| EndpointState::new(traffic, config.slice_ports()));
+        let needs_traffic_read = endpoints.is_some();
+        let live_settings = config.file.live_settings();
+        let is_cold = config.file.asterisk.standby == StandbyMode::Cold;
+        let lockout = Lockout::load(&config.file.record_dir);
         let mut supervisor = Supervisor::new(needs_traffic_read, is_cold);
-        supervisor.halt(lockout.is_set());
-        let mut services = Self {
+        supervisor.set_halted(lockout.is_set());
+        let mut controller = Self {
             supervisor,
             lockout,
-            health: Health::start(&live.health, &checked, &metrics, &done),
-            hooks: Hooks::start(live.hooks.clone(), metrics.clone()),
-            serving: Serving::new(checked.settings.timing.deadtime, is_cold, now()),
-            addresses: Addresses::default(),
-            hearing: Hearing::default(),
+            health: HealthState::start(&live_settings.health, &config, &metrics, &task_events),
+            hooks: Hooks::start(live_settings.hooks.clone(), metrics.clone()),
+            serving: ServingState::new(config.settings.timing.deadtime, is_cold, now()),
+            bind_addresses: BindAddresses::default(),
+            quorum_diagnosis: QuorumDiagnosis::default(),
             redundancy: Redundancy::default(),
-            live,
-            wishes: Wishes::default(),
-            mover: Mover::default(),
-            told_move: Told::default(),
+            live_settings,
+            manual_requests: ManualRequests::default(),
+            switchover: Switchover::default(),
+            switchover_reporter: StatusReporter::default(),
             drills: Drills::default(),
-            keeping: Keeping::default(),
-            files: Configuration::new(&checked.node),
-            pbx: Pbx::default(),
-            detour: detour::open(objects.as_ref(), &checked, &channels),
-            checked,
+            last_good_writer: LastGoodWriter::default(),
+            asterisk_config: ConfigState::new(&config.node),
+            asterisk: AsteriskLifecycle::default(),
+            detour: detour::open(objects.as_ref(), &config, &channels),
+            config,
             objects,
-            host,
+            vip,
             channels,
             jobs,
             metrics,
-            done,
+            task_events,
             history,
             active_epoch: None,
-            road,
+            endpoints,
             is_api_reachable: false,
-            told_condition: None,
-            ending: Ending::default(),
+            sent_condition: None,
+            shutdown: Shutdown::default(),
         };
-        services.note_ledger();
-        services.apply_schedule();
-        services.watch_outside(needs_traffic_read);
-        (services, done_rx)
+        controller.update_ledger_metrics();
+        controller.apply_schedule();
+        controller.spawn_watchers(needs_traffic_read);
+        (controller, task_events_rx)
     }
 
     /// Watches external inputs: the user's files, requests and the cluster's objects.
-    fn watch_outside(&self, is_asked_by_resource: bool) {
+    fn spawn_watchers(&self, has_resource: bool) {
         // In a pod, requests come through the resource.
-        if !is_asked_by_resource {
-            let record_dir = self.checked.file.record_dir.clone();
+        if !has_resource {
+            let record_dir = self.config.file.record_dir.clone();
             spawn_local(request_file::watch(
                 record_dir,
-                self.done.clone(),
-                Done::Asked,
+                self.task_events.clone(),
+                TaskEvent::ManualRequest,
             ));
         }
-        spawn_local(files::watch(
-            Arc::new(self.checked.asterisk_settings()),
-            self.done.clone(),
-            Done::Files,
+        spawn_local(config_watch::watch(
+            Arc::new(self.config.asterisk_settings()),
+            self.task_events.clone(),
+            TaskEvent::ConfigBuilt,
         ));
         spawn_local(key_files::watch(
-            self.checked.file.heartbeat.key_file.clone(),
-            files::LOOK_EVERY,
-            self.checked.keys.clone(),
+            self.config.file.heartbeat.key_file.clone(),
+            config_watch::POLL_INTERVAL,
+            self.config.keys.clone(),
             self.channels.to_core.clone(),
             ToCore::Keys,
         ));
-        let (mut losses, done) = (self.channels.losses.clone(), self.done.clone());
+        let (mut call_losses, task_events) =
+            (self.channels.call_losses.clone(), self.task_events.clone());
         spawn_local(async move {
-            while losses.changed().await.is_ok() {
-                let loss = *losses.borrow_and_update();
+            while call_losses.changed().await.is_ok() {
+                let loss = *call_losses.borrow_and_update();
                 if let Some(loss) = loss {
-                    let _ = done.send(Done::CallsLost(loss)).await;
+                    let _ = task_events.send(TaskEvent::CallsLost(loss)).await;
                 }
             }
         });
         if let Some(objects) = &self.objects {
             api_watch::spawn(
                 objects.clone(),
-                self.checked.clone(),
+                self.config.clone(),
                 self.channels.view.clone(),
                 self.channels.to_core.clone(),
-                self.done.clone(),
+                self.task_events.clone(),
             );
         }
     }
@@ -316,10 +317,10 @@ impl Services {
     /// Runs until this node has left and its containers may end.
     pub async fn run(
         mut self,
-        mut done: mpsc::Receiver<Done>,
+        mut done: mpsc::Receiver<TaskEvent>,
         mut terminate: tokio::signal::unix::Signal,
     ) {
-        let mut copies = self.channels.copies.subscribe();
+        let mut replication = self.channels.replication.subscribe();
         loop {
             let wait = self.next_wait();
             tokio::select! {
@@ -336,35 +337,35 @@ impl Services {
                     }
                     None => return,
                 },
-                Some(done) = done.recv() => self.on_done(done),
-                event = host::next_event(&mut self.host) => self.on_host(event),
+                Some(done) = done.recv() => self.on_task_event(done),
+                event = vip_events::next_event(&mut self.vip) => self.on_vip_event(event),
                 request = self.jobs.next_request() => self.on_request(request),
                 changed = self.channels.view.changed() => if changed.is_err() { return },
-                _ = copies.changed() => {}
+                _ = replication.changed() => {}
                 _ = terminate.recv() => {
-                    self.ending.on_signal();
+                    self.shutdown.on_signal();
                     self.on_terminating(None);
                 }
                 () = tokio::time::sleep(wait) => {}
             }
-            if self.ending.is_over() {
-                self.take_addresses_away().await;
+            if self.shutdown.can_exit() {
+                self.remove_vips().await;
                 return;
             }
-            self.tend_copies();
-            self.tend_asterisk();
-            self.tend_serving();
-            self.tend_health();
-            self.tend_moves();
-            self.tend_reload();
+            self.tick_replication();
+            self.tick_asterisk();
+            self.tick_serving();
+            self.tick_health();
+            self.tick_switchover();
+            self.tick_rollout();
             self.offer_configuration();
-            self.tend_keeping();
-            self.tend_end();
-            self.tend_job();
-            self.tend_traffic();
-            self.tend_redundancy();
-            self.tend_host();
-            self.tell_condition();
+            self.tick_last_good_writer();
+            self.tick_shutdown();
+            self.tick_job();
+            self.tick_traffic();
+            self.tick_redundancy();
+            self.tick_vips();
+            self.send_condition();
             self.publish();
         }
     }
@@ -382,12 +383,13 @@ impl Services {
             FromCore::Guard(note) => self.on_guard(note),
             FromCore::GuardLost => self.on_guard_lost(),
             FromCore::Close => self.close_asterisk(),
-            FromCore::AskWitness => self.ask_witness(),
-            FromCore::Ledger(part) => {
-                let is_else =
-                    self.on_told(&part) || self.on_fence_told(&part) || self.on_fault_told(&part);
-                if !is_else && self.history.on_part(&part) {
-                    self.note_ledger();
+            FromCore::ReadWitness => self.read_witness(),
+            FromCore::Ledger(payload) => {
+                let is_handled = self.on_config_message(&payload)
+                    || self.on_fence_message(&payload)
+                    || self.on_fault_message(&payload);
+                if !is_handled && self.history.on_part(&payload) {
+                    self.update_ledger_metrics();
                 }
             }
             FromCore::LedgerDiffers(seat) => {
@@ -400,14 +402,14 @@ impl Services {
 
     fn call_api(&self, id: CallId, call: Box<ApiCall>) {
         let Some(objects) = &self.objects else { return };
-        let (lease, to_core, done, metrics) = (
+        let (lease, to_core, task_events, metrics) = (
             objects.lease.clone(),
             self.channels.to_core.clone(),
-            self.done.clone(),
+            self.task_events.clone(),
             self.metrics.clone(),
         );
         spawn_local(async move {
-            let _ = to_core.try_send(ToCore::Mark(now(), Mark::LeaseAsked(id)));
+            let _ = to_core.try_send(ToCore::Mark(now(), Mark::LeaseRequested(id)));
             let (answer, is_reachable) = lease.call(&call).await;
             let _ = to_core.try_send(ToCore::Mark(now(), Mark::LeaseAnswered(id)));
             count_reason(
@@ -418,56 +420,64 @@ impl Services {
                 .send(ToCore::Input(Box::new(Input::Api { call: id, answer })))
                 .await;
             if let ApiAnswer::Lease(lease) = answer {
-                let _ = done.send(Done::WitnessSeen(Box::new(lease))).await;
+                let _ = task_events
+                    .send(TaskEvent::WitnessSeen(Box::new(lease)))
+                    .await;
             }
-            let _ = done.send(Done::ApiReachable(is_reachable)).await;
+            let _ = task_events
+                .send(TaskEvent::ApiReachable(is_reachable))
+                .await;
         });
     }
 
-    fn on_done(&mut self, done: Done) {
-        match done {
-            Done::ApiReachable(is_reachable) => self.on_api_reachable(is_reachable),
-            Done::WitnessSeen(lease) => self.hearing.on_lease(self.checked.settings.seat, &lease),
-            Done::TrafficSeen(view) => self.on_traffic_seen(view),
-            Done::TrafficRead(view) => self.on_traffic_read(view),
-            Done::TrafficLooked(epoch, view) => self.on_traffic_looked(epoch, view),
-            Done::TrafficMoved(epoch, moved, took) => self.on_traffic_moved(epoch, moved, took),
-            Done::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
-            Done::Booted(booted) => {
-                self.note_boot();
-                self.gather_evidence(&booted);
-                self.on_found(booted.found.clone());
-                self.pbx.on_booted(booted);
+    fn on_task_event(&mut self, event: TaskEvent) {
+        match event {
+            TaskEvent::ApiReachable(is_reachable) => self.on_api_reachable(is_reachable),
+            TaskEvent::WitnessSeen(lease) => self
+                .quorum_diagnosis
+                .on_lease(self.config.settings.seat, &lease),
+            TaskEvent::TrafficSeen(view) => self.on_traffic_seen(view),
+            TaskEvent::TrafficRead(view) => self.on_traffic_read(view),
+            TaskEvent::TrafficVerified(epoch, view) => self.on_traffic_verified(epoch, view),
+            TaskEvent::TrafficMoved(epoch, moved, took) => {
+                self.on_traffic_moved(epoch, moved, took);
+            }
+            TaskEvent::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
+            TaskEvent::Booted(booted) => {
+                self.record_boot();
+                self.check_trial(&booted);
+                self.on_inventory(booted.inventory.clone());
+                self.asterisk.on_booted(booted);
                 self.supervisor.on_booted();
                 self.send(ToCore::Mark(now(), Mark::AsteriskBooted));
-                self.note_life();
+                self.publish_asterisk_process();
                 self.register_trunks();
                 self.register_lost_trunks();
                 self.on_ports(None);
             }
-            Done::Proven(found) => self.on_found(found),
-            Done::Tried(fault) => self.serving.on_tried(fault),
-            Done::History(ledger) => {
+            TaskEvent::InventoryRead(inventory) => self.on_inventory(inventory),
+            TaskEvent::TrialChecked(fault) => self.serving.on_trial_checked(fault),
+            TaskEvent::History(ledger) => {
                 if self.history.merge(&ledger) {
-                    self.note_ledger();
+                    self.update_ledger_metrics();
                 }
             }
-            Done::SeatsDiffer => self.ask(&Input::Command(Command::LookAtSeats)),
-            Done::MayLeave => self.ask(&Input::Command(Command::Leave)),
-            Done::Sensor(name, reading) => self.on_sensor(&name, reading),
-            Done::Unregistered => self.on_unregistered(),
-            Done::CallsTold(outlook) => self.on_calls_told(outlook),
-            Done::Calls(calls) => self.on_calls(calls),
-            Done::Wanted(wanted) => self.on_wanted(*wanted),
-            Done::Asked(value) => self.on_asked(&value),
-            Done::Files(built) => self.on_files(*built),
-            Done::LastGood(given) => self.on_last_good(given.map(|given| *given)),
-            Done::Kept(hash, end) => self.on_kept(hash, end),
-            Done::Reloaded(end) => {
-                self.on_reloaded(&end);
+            TaskEvent::SeatsDiffer => self.send_input(&Input::Command(Command::LookAtSeats)),
+            TaskEvent::ReadyToLeave => self.send_input(&Input::Command(Command::Leave)),
+            TaskEvent::Sensor(name, reading) => self.on_sensor(&name, reading),
+            TaskEvent::TrunksUnregistered => self.on_trunks_unregistered(),
+            TaskEvent::CallsReplicated(outlook) => self.on_calls_replicated(outlook),
+            TaskEvent::CallCount(calls) => self.on_call_count(calls),
+            TaskEvent::DesiredState(desired) => self.on_desired_state(*desired),
+            TaskEvent::ManualRequest(value) => self.on_request_file(&value),
+            TaskEvent::ConfigBuilt(built) => self.on_config_built(*built),
+            TaskEvent::LastGood(fallback) => self.on_last_good(fallback.map(|fallback| *fallback)),
+            TaskEvent::LastGoodSaved(hash, outcome) => self.on_last_good_saved(hash, outcome),
+            TaskEvent::Reloaded(outcome) => {
+                self.on_reloaded(&outcome);
                 self.on_ports(None);
             }
-            Done::CallsLost(loss) => self.on_calls_lost(loss),
+            TaskEvent::CallsLost(loss) => self.on_calls_lost(loss),
         }
     }
 
@@ -478,22 +488,25 @@ impl Services {
             self.health_deadline(),
             self.serving_deadline(),
             self.jobs.next_deadline(),
-            self.files.next_deadline(),
-            self.keeping.next_deadline(),
+            self.asterisk_config.next_deadline(),
+            self.last_good_writer.next_deadline(),
             self.traffic_deadline(),
             self.redundancy.next_deadline(),
-            self.channels.copies.borrow().next_deadline(now()),
-            self.host.as_ref().and_then(Host::next_deadline),
+            self.channels.replication.borrow().next_deadline(now()),
+            self.vip.as_ref().and_then(VipState::next_deadline),
         ];
         let at = now();
         // These two may pass without anything to do.
-        let passing = [self.files.next_word(), self.wishes.next_deadline()];
-        let passing = passing.into_iter().flatten();
-        let passing = passing.filter(|due| *due > at);
-        let deadlines = deadlines.into_iter().flatten().chain(passing);
+        let optional = [
+            self.asterisk_config.next_announcement_at(),
+            self.manual_requests.next_deadline(),
+        ];
+        let optional = optional.into_iter().flatten();
+        let optional = optional.filter(|due| *due > at);
+        let deadlines = deadlines.into_iter().flatten().chain(optional);
         let waits = deadlines.map(|due| due.since(at));
         waits
-            .chain(self.moves_wait())
+            .chain(self.switchover_wait())
             .min()
             .unwrap_or(IDLE)
             .min(IDLE)
@@ -501,15 +514,15 @@ impl Services {
 
     /// Whether this node could take over, or serves as it should.
     fn is_ready(&self) -> bool {
-        self.supervisor.is_ready() && self.is_network_ready() && !self.files.is_trying()
+        self.supervisor.is_ready() && self.is_network_ready() && !self.asterisk_config.is_on_trial()
     }
 
     fn other_seats(&self) -> Vec<Seat> {
-        let seats = others(&self.checked, &self.channels.view.borrow());
+        let seats = peer_seats(&self.config, &self.channels.view.borrow());
         seats.map(|seat| Seat(seat as u8)).collect()
     }
 
-    fn ask(&self, input: &Input) {
+    fn send_input(&self, input: &Input) {
         self.send(ToCore::Input(Box::new(*input)));
     }
 

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use pbx_call_state::tracker::Loss;
+use pbx_call_state::tracker::CallLoss;
 use pbx_core::{Cause, Epoch, Notice};
 use pbx_crds::switchover::HookEvent;
 
-use super::{Services, moves};
+use super::{Controller, switchover_steps};
 use crate::daemon::ToCore;
-use crate::state_store::history::{Calls, Promotion, crd_cause};
+use crate::state_store::history::{CallCounts, Promotion, crd_cause};
 
-impl Services {
+impl Controller {
     pub(super) fn on_notice(&mut self, notice: Notice) {
         match notice {
             Notice::Promoted {
@@ -30,74 +30,74 @@ impl Services {
                 };
                 // Moving the traffic comes first, since clients wait for it.
                 self.on_active(epoch, false);
-                let from = from.map(|seat| self.checked.name_of(seat));
+                let from = from.map(|seat| self.config.name_of(seat));
                 self.history
                     .on_promoted(Time(Timestamp::now()), from.clone(), promotion);
-                self.note_ledger();
-                self.tell_promotion(cause, from);
+                self.update_ledger_metrics();
+                self.notify_promotion(cause, from);
             }
             Notice::Resumed { epoch } => self.on_active(epoch, true),
             Notice::EpochRaised { epoch } => self.on_epoch_raised(epoch),
             Notice::Demoted { cause, .. } => {
-                self.note_blamed_fault();
+                self.record_pending_fault();
                 self.active_epoch = None;
-                self.mover.on_demoted();
-                self.note_moved_for_health();
-                self.tell_role();
-                self.tell_hooks(HookEvent::Demote, Some(crd_cause(cause).to_string()), None);
+                self.switchover.on_demoted();
+                self.clear_health_switchover();
+                self.update_sensor_role();
+                self.notify_hooks(HookEvent::Demote, Some(crd_cause(cause).to_string()), None);
                 self.release_traffic();
                 self.supervisor.on_role(false);
             }
             Notice::RestartedInPlace { reason, .. } => {
-                self.note_blamed_fault();
-                let reason = moves::suppression_reason(reason);
-                self.note_restarted(reason);
+                self.record_pending_fault();
+                let reason = switchover_steps::suppression_reason(reason);
+                self.on_restarted_in_place(reason);
                 self.metrics.asterisk_restarts.inc();
-                self.tell_hooks(HookEvent::AsteriskRestart, Some(reason.into()), None);
+                self.notify_hooks(HookEvent::AsteriskRestart, Some(reason.into()), None);
                 self.history.on_restarted_in_place();
-                self.note_ledger();
+                self.update_ledger_metrics();
             }
-            Notice::SwitchoverRefused { reason } => self.on_refused(reason),
+            Notice::SwitchoverRefused { reason } => self.on_switchover_refused(reason),
             Notice::SeatsChanged => {}
             Notice::Left => {
-                self.ending.on_left();
-                self.send(ToCore::EndGuard);
+                self.shutdown.on_left();
+                self.send(ToCore::StopGuard);
             }
         }
     }
 
     fn on_active(&mut self, epoch: Epoch, resumes: bool) {
         self.active_epoch = Some(epoch);
-        self.wishes.on_active();
+        self.manual_requests.on_active();
         self.supervisor.on_role(true);
-        self.attract_traffic(epoch, resumes);
-        self.tell_role();
-        if let Some(configured) = self.files.present() {
-            configured.link(true);
+        self.acquire_traffic(epoch, resumes);
+        self.update_sensor_role();
+        if let Some(built_config) = self.asterisk_config.current() {
+            built_config.link(true);
         }
         self.register_trunks();
-        self.pbx.on_active(resumes);
+        self.asterisk.on_active(resumes);
         self.register_lost_trunks();
     }
 
-    pub(super) fn on_calls_lost(&mut self, loss: Loss) {
+    pub(super) fn on_calls_lost(&mut self, loss: CallLoss) {
         let (before, recovered) = (loss.calls, loss.recovered);
         self.history
-            .on_calls(loss.epoch.cast_signed(), Calls { before, recovered });
-        self.note_ledger();
+            .on_calls(loss.epoch.cast_signed(), CallCounts { before, recovered });
+        self.update_ledger_metrics();
         if before > recovered {
             let count = format!("{} of {before} calls", before - recovered);
-            self.tell_hooks(HookEvent::CallsLost, Some(count), None);
+            self.notify_hooks(HookEvent::CallsLost, Some(count), None);
         }
     }
 
-    pub(super) fn tell_promotion(&self, cause: Cause, from: Option<String>) {
+    pub(super) fn notify_promotion(&self, cause: Cause, from: Option<String>) {
         let why = Some(crd_cause(cause).to_string());
-        self.tell_hooks(HookEvent::Promote, why.clone(), from.clone());
+        self.notify_hooks(HookEvent::Promote, why.clone(), from.clone());
         if !cause.is_planned() {
-            self.tell_hooks(HookEvent::Failover, why, from);
+            self.notify_hooks(HookEvent::Failover, why, from);
         } else if cause == Cause::Drill {
-            self.tell_hooks(HookEvent::Drill, why, from);
+            self.notify_hooks(HookEvent::Drill, why, from);
         }
     }
 }

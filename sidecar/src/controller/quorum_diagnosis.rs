@@ -4,38 +4,38 @@
 use pbx_core::{Holder, LeaseView, Role, Seat};
 use pbx_crds::report::{HEARS_NOBODY, HEARTBEATS_BLOCKED, Problem};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 
 /// The witness, as it was read while its holder was not heard.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Hearing {
-    held: Option<Held>,
+pub struct QuorumDiagnosis {
+    witness: Option<ObservedLease>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
-    by: Seat,
+struct ObservedLease {
+    holder: Seat,
     uid: u128,
     version: u64,
     /// The Lease changed between two reads, so its holder is alive.
     is_renewed: bool,
 }
 
-impl Hearing {
+impl QuorumDiagnosis {
     /// The witness was read or written.
     pub fn on_lease(&mut self, own: Seat, lease: &LeaseView) {
         let by = match lease.content.holder {
             Holder::Node { seat, .. } if seat != own => seat,
-            _ => return self.held = None,
+            _ => return self.witness = None,
         };
         let before = self
-            .held
-            .filter(|held| held.by == by && held.uid == lease.uid);
+            .witness
+            .filter(|witness| witness.holder == by && witness.uid == lease.uid);
         let is_renewed =
-            before.is_some_and(|held| held.is_renewed || held.version != lease.version);
-        self.held = Some(Held {
-            by,
+            before.is_some_and(|witness| witness.is_renewed || witness.version != lease.version);
+        self.witness = Some(ObservedLease {
+            holder: by,
             uid: lease.uid,
             version: lease.version,
             is_renewed,
@@ -44,71 +44,79 @@ impl Hearing {
 
     /// Forgets the Lease once its holder is heard again: the Lease is then no longer read, so the copy would go stale.
     pub fn on_view(&mut self, view: &CoreView) {
-        self.held = self
-            .held
-            .filter(|held| !view.is_peer_up[usize::from(held.by.0)]);
+        self.witness = self
+            .witness
+            .filter(|witness| !view.is_peer_up[usize::from(witness.holder.0)]);
     }
 
     /// Whether the reachable votes make a quorum: this node's, those of the peers that it hears, and the witness unless another node holds it.
-    pub fn could_win(&self, checked: &Checked, view: &CoreView, is_api_reachable: bool) -> bool {
-        let count = node_count(checked, view);
+    pub fn can_win_election(
+        &self,
+        config: &ValidatedConfig,
+        view: &CoreView,
+        is_api_reachable: bool,
+    ) -> bool {
+        let count = node_count(config, view);
         let has_witness = count.is_multiple_of(2);
         let voters = count + usize::from(has_witness);
-        let heard = others(checked, view).filter(|seat| view.is_peer_up[*seat]);
-        let of_witness = has_witness && is_api_reachable && self.held.is_none();
-        1 + heard.count() + usize::from(of_witness) > voters / 2
+        let live_peers = peer_seats(config, view).filter(|seat| view.is_peer_up[*seat]);
+        let has_witness_vote = has_witness && is_api_reachable && self.witness.is_none();
+        1 + live_peers.count() + usize::from(has_witness_vote) > voters / 2
     }
 
     /// Why this node does not take over from silent peers.
     pub fn problem(
         &self,
-        checked: &Checked,
+        config: &ValidatedConfig,
         view: &CoreView,
         is_api_reachable: bool,
     ) -> Option<Problem> {
         let is_waiting = matches!(view.role, Role::Standby | Role::Bidding);
-        if !is_waiting || self.could_win(checked, view, is_api_reachable) {
+        if !is_waiting || self.can_win_election(config, view, is_api_reachable) {
             return None;
         }
-        let (node, port) = (&checked.node, checked.file.heartbeat.peer_port());
-        let places = if checked.endpoint.is_some() {
+        let (node, port) = (&config.node, config.file.heartbeat.peer_port());
+        let node_kind = if config.endpoint.is_some() {
             "pods"
         } else {
             "hosts"
         };
-        if let Some(held) = self.held.filter(|held| held.is_renewed) {
-            let other = checked.name_of(held.by);
+        if let Some(witness) = self.witness.filter(|witness| witness.is_renewed) {
+            let other = config.name_of(witness.holder);
             return Some(Problem {
                 reason: HEARTBEATS_BLOCKED.into(),
                 message: format!(
-                    "{node} does not hear {other}: open UDP {port} between the {places}"
+                    "{node} does not hear {other}: open UDP {port} between the {node_kind}"
                 ),
             });
         }
         // Until a peer has been heard once, assume that the cluster is starting.
-        let was_heard = others(checked, view).any(|seat| view.is_peer_known[seat]);
-        let hears = others(checked, view).any(|seat| view.is_peer_up[seat]);
-        (was_heard && !hears && self.held.is_none()).then(|| Problem {
+        let has_seen_peer = peer_seats(config, view).any(|seat| view.is_peer_known[seat]);
+        let has_live_peer = peer_seats(config, view).any(|seat| view.is_peer_up[seat]);
+        (has_seen_peer && !has_live_peer && self.witness.is_none()).then(|| Problem {
             reason: HEARS_NOBODY.into(),
             message: format!(
-                "{node} hears no other node and cannot win the vote alone: start the others, or open UDP {port} between the {places}"
+                "{node} hears no other node and cannot win the vote alone: start the others, or open UDP {port} between the {node_kind}"
             ),
         })
     }
 }
 
 /// How many nodes there are now: it can change while they run.
-pub fn node_count(checked: &Checked, view: &CoreView) -> usize {
+pub fn node_count(config: &ValidatedConfig, view: &CoreView) -> usize {
     let count = view
         .seats
-        .map_or(checked.settings.nodes, |seats| seats.count);
+        .map_or(config.settings.nodes, |seats| seats.count);
     usize::from(count)
 }
 
 /// The seats of the other nodes.
-pub fn others(checked: &Checked, view: &CoreView) -> impl Iterator<Item = usize> + use<> {
-    let own = usize::from(checked.settings.seat.0);
-    (0..node_count(checked, view)).filter(move |seat| *seat != own)
+pub fn peer_seats(
+    config: &ValidatedConfig,
+    view: &CoreView,
+) -> impl Iterator<Item = usize> + use<> {
+    let own = usize::from(config.settings.seat.0);
+    (0..node_count(config, view)).filter(move |seat| *seat != own)
 }
 
 #[cfg(test)]

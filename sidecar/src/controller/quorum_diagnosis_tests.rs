@@ -1,4 +1,4 @@
-//! The votes of a node by whom it hears.
+//! Whether a node can win an election, given its live peers.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::*;
 use crate::config::{Environment, load};
 use crate::daemon::view_before_start;
 
-fn checked(names: &[&str]) -> Checked {
+fn config(names: &[&str]) -> ValidatedConfig {
     let folder = tempfile::tempdir().unwrap();
     let (key, file) = (
         folder.path().join("key"),
@@ -30,14 +30,14 @@ fn checked(names: &[&str]) -> Checked {
 }
 
 /// A standby that hears these seats, and has heard all.
-fn view(heard: &[usize]) -> CoreView {
+fn view(live_seats: &[usize]) -> CoreView {
     let mut view = CoreView {
         has_started: true,
         role: Role::Standby,
         is_peer_known: [true; pbx_core::MAX_NODES],
         ..view_before_start()
     };
-    for seat in heard {
+    for seat in live_seats {
         view.is_peer_up[*seat] = true;
     }
     view
@@ -67,56 +67,56 @@ fn lease(holder: Option<u8>, version: u64) -> LeaseView {
 }
 
 #[test]
-fn of_two_the_standby_wins_with_the_witness_unless_the_silent_one_holds_it() {
-    let checked = checked(&["office-0", "office-1"]);
+fn standby_of_two_wins_with_witness_unless_silent_peer_holds_it() {
+    let config = config(&["office-0", "office-1"]);
     let (alone, own) = (view(&[]), Seat(1));
-    let mut hearing = Hearing::default();
+    let mut diagnosis = QuorumDiagnosis::default();
     assert!(
-        hearing.could_win(&checked, &alone, true),
+        diagnosis.can_win_election(&config, &alone, true),
         "the active is dead"
     );
     assert!(
-        !hearing.could_win(&checked, &alone, false),
+        !diagnosis.can_win_election(&config, &alone, false),
         "and the API server too"
     );
-    assert!(hearing.could_win(&checked, &view(&[0]), false));
-    hearing.on_lease(own, &lease(Some(0), 5));
-    assert!(!hearing.could_win(&checked, &alone, true));
+    assert!(diagnosis.can_win_election(&config, &view(&[0]), false));
+    diagnosis.on_lease(own, &lease(Some(0), 5));
+    assert!(!diagnosis.can_win_election(&config, &alone, true));
     assert_eq!(
-        hearing.problem(&checked, &alone, true),
+        diagnosis.problem(&config, &alone, true),
         None,
         "it may be dead since"
     );
-    hearing.on_lease(own, &lease(Some(0), 6));
-    hearing.on_lease(own, &lease(Some(0), 6));
-    let problem = hearing.problem(&checked, &alone, true).unwrap();
+    diagnosis.on_lease(own, &lease(Some(0), 6));
+    diagnosis.on_lease(own, &lease(Some(0), 6));
+    let problem = diagnosis.problem(&config, &alone, true).unwrap();
     assert_eq!(problem.reason, HEARTBEATS_BLOCKED);
     assert_eq!(
         problem.message,
         "office-1 does not hear office-0: open UDP 6940 between the hosts"
     );
-    hearing.on_view(&view(&[0]));
+    diagnosis.on_view(&view(&[0]));
     assert!(
-        hearing.could_win(&checked, &alone, true),
+        diagnosis.can_win_election(&config, &alone, true),
         "heard again: what was read is old"
     );
-    hearing.on_lease(own, &lease(Some(0), 7));
-    hearing.on_lease(own, &lease(None, 8));
-    assert!(hearing.could_win(&checked, &alone, true));
+    diagnosis.on_lease(own, &lease(Some(0), 7));
+    diagnosis.on_lease(own, &lease(None, 8));
+    assert!(diagnosis.can_win_election(&config, &alone, true));
 }
 
 #[test]
-fn of_three_one_that_hears_nobody_could_not_take_over() {
-    let checked = checked(&["office-0", "office-1", "office-2"]);
-    let hearing = Hearing::default();
-    assert!(hearing.could_win(&checked, &view(&[2]), true));
+fn isolated_node_of_three_cannot_win() {
+    let config = config(&["office-0", "office-1", "office-2"]);
+    let diagnosis = QuorumDiagnosis::default();
+    assert!(diagnosis.can_win_election(&config, &view(&[2]), true));
     let alone = view(&[]);
-    assert!(!hearing.could_win(&checked, &alone, true));
-    let problem = hearing.problem(&checked, &alone, true).unwrap();
+    assert!(!diagnosis.can_win_election(&config, &alone, true));
+    let problem = diagnosis.problem(&config, &alone, true).unwrap();
     assert_eq!(problem.reason, HEARS_NOBODY);
     let starting = CoreView {
         is_peer_known: [false; pbx_core::MAX_NODES],
         ..alone
     };
-    assert_eq!(hearing.problem(&checked, &starting, true), None);
+    assert_eq!(diagnosis.problem(&config, &starting, true), None);
 }

@@ -7,30 +7,35 @@ use pbx_crds::switchover::{HookEvent, REDUNDANCY_PATIENCE};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Redundancy {
     lost_at: Option<BootTime>,
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Redundancy {
     /// The notice that is due, if any. Only the active gives notices, and the next active begins anew.
-    pub fn on_tick(&mut self, now: BootTime, is_active: bool, has_heir: bool) -> Option<HookEvent> {
+    pub fn on_tick(
+        &mut self,
+        now: BootTime,
+        is_active: bool,
+        has_successor: bool,
+    ) -> Option<HookEvent> {
         if !is_active {
             *self = Self::default();
             return None;
         }
-        if has_heir {
-            let was_told = self.is_told;
+        if has_successor {
+            let was_reported = self.is_reported;
             *self = Self::default();
-            return was_told.then_some(HookEvent::RedundancyBack);
+            return was_reported.then_some(HookEvent::RedundancyBack);
         }
         let lost_at = *self.lost_at.get_or_insert(now);
-        let is_due = !self.is_told && now >= lost_at.after(REDUNDANCY_PATIENCE);
-        self.is_told |= is_due;
+        let is_due = !self.is_reported && now >= lost_at.after(REDUNDANCY_PATIENCE);
+        self.is_reported |= is_due;
         is_due.then_some(HookEvent::RedundancyLost)
     }
 
-    /// When there may be something to tell though nothing happens.
+    /// When there may be something to report though nothing happens.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let lost_at = self.lost_at.filter(|_| !self.is_told)?;
+        let lost_at = self.lost_at.filter(|_| !self.is_reported)?;
         Some(lost_at.after(REDUNDANCY_PATIENCE))
     }
 }
@@ -46,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_told_once_after_its_patience_and_its_end_too() {
+    fn loss_is_reported_once_after_timeout_and_so_is_recovery() {
         let mut redundancy = Redundancy::default();
         assert_eq!(redundancy.on_tick(at(1), true, false), None);
         assert_eq!(redundancy.next_deadline(), Some(at(11)));
@@ -65,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standby_that_is_back_in_time_wakes_nobody() {
+    fn short_standby_outage_is_not_reported() {
         let mut redundancy = Redundancy::default();
         for second in [1, 9] {
             assert_eq!(redundancy.on_tick(at(second), true, false), None);

@@ -1,130 +1,141 @@
 //! Applies a changed configuration: a standby tries it, and the active follows once a standby has proven it.
 //! [`Configuration`](super::configuration::Configuration) decides each step.
 
-use pbx_asterisk::addresses::Addresses;
+use pbx_asterisk::bind_addresses::BindAddresses;
 use pbx_asterisk::config::ConfigError;
-use pbx_asterisk::proof::Standing;
-use pbx_asterisk::reload::{ReloadEnd, State};
+use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs};
+use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{Configured, RELOAD_PATIENCE};
+use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT};
 use pbx_core::{Cause, Seat};
 use pbx_crds::switchover::SwitchoverStrategy;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_local;
 
-use super::configuration::Order;
-use super::{Done, Services, now};
+use super::config_state::ConfigAction;
+use super::{Controller, TaskEvent, now};
 use crate::daemon::ToCore;
 
 /// A standby's announcement of the configuration that its Asterisk runs successfully.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct LivesWith {
+pub(super) struct ConfigVerified {
     node: String,
     config_hash: String,
 }
 
-impl Services {
+impl Controller {
     /// The files have changed.
-    pub(super) fn on_files(&mut self, built: Result<Configured, ConfigError>) {
+    pub(super) fn on_config_built(&mut self, built: Result<BuiltConfig, ConfigError>) {
         match built {
             Ok(built) => {
-                let order = self.files.on_built(now(), built);
-                self.heed(order);
+                let action = self.asterisk_config.on_built(now(), built);
+                self.apply_config_action(action);
             }
             Err(error) => {
                 tracing::error!(reason = error.reason(), %error, "the changed configuration cannot be built: nothing is applied");
-                self.files.on_unusable(&error);
+                self.asterisk_config.on_build_failed(&error);
             }
         }
     }
 
-    /// Handles a peer's `LivesWith` message; returns false if `json` is something else.
-    pub(super) fn on_told(&mut self, json: &[u8]) -> bool {
-        let told = serde_json::from_slice::<LivesWith>(json);
-        let Ok(told) = told else { return false };
-        if self.checked.names.contains(&told.node) {
-            self.files.on_told(now(), &told.node, &told.config_hash);
+    /// Handles a peer's `ConfigVerified` message; returns false if `json` is something else.
+    pub(super) fn on_config_message(&mut self, json: &[u8]) -> bool {
+        let message = serde_json::from_slice::<ConfigVerified>(json);
+        let Ok(message) = message else { return false };
+        if self.config.names.contains(&message.node) {
+            self.asterisk_config
+                .on_peer_verified(now(), &message.node, &message.config_hash);
         }
         true
     }
 
     /// Runs the rollout step that is due.
-    pub(super) fn tend_reload(&mut self) {
-        self.tell_config();
-        let state = self.reload_state();
-        let order = self.files.on_tick(now(), state, self.serving.trial_fault());
-        self.heed(order);
+    pub(super) fn tick_rollout(&mut self) {
+        self.announce_config();
+        let state = self.rollout_state();
+        let action = self
+            .asterisk_config
+            .on_tick(now(), state, self.serving.trial_fault());
+        self.apply_config_action(action);
     }
 
     /// Asterisk has read its files again, or could not.
-    pub(super) fn on_reloaded(&mut self, end: &ReloadEnd) {
-        self.tell_reloading(false);
-        self.end_reload_job(end.failure());
-        self.prove_again();
-        let is_serving = self.active_epoch.is_some() && self.pbx.booted().is_some();
-        let order = self.files.on_read(end, is_serving);
-        self.heed(order);
+    pub(super) fn on_reloaded(&mut self, outcome: &ReloadOutcome) {
+        self.update_sensor_reloading(false);
+        self.end_reload_job(outcome.failure());
+        self.recheck_readiness();
+        let is_serving = self.active_epoch.is_some() && self.asterisk.booted().is_some();
+        let action = self.asterisk_config.on_reload_finished(outcome, is_serving);
+        self.apply_config_action(action);
     }
 
     pub(super) fn reload(&mut self) {
-        let Some(configured) = self.files.present().cloned() else {
+        let Some(built_config) = self.asterisk_config.current().cloned() else {
             return;
         };
-        let Some(booted) = self.pbx.booted().cloned() else {
+        let Some(booted) = self.asterisk.booted().cloned() else {
             return;
         };
-        self.files.on_reading();
-        let before = self.files.answers_by(true).unwrap_or(&configured).clone();
-        self.tell_reloading(true);
-        let done = self.done.clone();
+        self.asterisk_config.on_reload_started();
+        let before = self
+            .asterisk_config
+            .effective(true)
+            .unwrap_or(&built_config)
+            .clone();
+        self.update_sensor_reloading(true);
+        let task_events = self.task_events.clone();
         spawn_local(async move {
-            let reload = configured.reload_all(&before);
-            let end = match tokio::time::timeout(RELOAD_PATIENCE, reload).await {
-                Ok(ReloadEnd::Read) => {
-                    let refused = configured.refused_trunks(&booted, &before).await;
-                    refused.map_or(ReloadEnd::Read, ReloadEnd::Refused)
+            let reload = built_config.reload_all(&before);
+            let outcome = match tokio::time::timeout(RELOAD_TIMEOUT, reload).await {
+                Ok(ReloadOutcome::Read) => {
+                    let refused = built_config.refused_trunks(&booted, &before).await;
+                    refused.map_or(ReloadOutcome::Read, ReloadOutcome::Refused)
                 }
-                Ok(end) => end,
-                Err(_) => ReloadEnd::Refused(format!("no answer within {RELOAD_PATIENCE:?}")),
+                Ok(outcome) => outcome,
+                Err(_) => ReloadOutcome::Refused(format!("no answer within {RELOAD_TIMEOUT:?}")),
             };
-            let _ = done.send(Done::Reloaded(end)).await;
+            let _ = task_events.send(TaskEvent::Reloaded(outcome)).await;
         });
     }
 
     /// Asterisk reads the present configuration from now on: as an active, or as a standby.
-    fn link_files(&mut self, is_active: bool) {
-        if let Some(configured) = self.files.present() {
-            configured.link(is_active);
+    fn link_config(&mut self, is_active: bool) {
+        if let Some(built_config) = self.asterisk_config.current() {
+            built_config.link(is_active);
         }
-        self.note_addresses();
+        self.update_bind_addresses();
     }
 
     /// The present configuration says which addresses Asterisk is bound to.
-    pub(super) fn note_addresses(&mut self) {
-        if let Some(configured) = self.files.present() {
-            self.addresses = Addresses::of(&configured.snapshot.transports);
-            self.send(ToCore::Addresses(self.addresses.clone()));
+    pub(super) fn update_bind_addresses(&mut self) {
+        if let Some(built_config) = self.asterisk_config.current() {
+            self.bind_addresses = BindAddresses::of(&built_config.snapshot.transports);
+            self.send(ToCore::BindAddresses(self.bind_addresses.clone()));
         }
     }
 
-    fn reload_state(&self) -> State {
+    fn rollout_state(&self) -> RolloutInputs {
         let phase = self.supervisor.phase();
-        let own = self.checked.settings.seat;
+        let own = self.config.settings.seat;
         let active = self.channels.view.borrow().active;
         let is_before = |seat: &u8| Some(Seat(*seat)) != active;
-        let is_silent = self.serving.standing() == Standing::Silent;
-        let is_asked = self.files.on_trial().is_some() && self.serving.awaits_evidence();
-        State {
+        let has_no_sip = self.serving.sip_readiness() == SipReadiness::NoSip;
+        let is_trial_check_pending =
+            self.asterisk_config.on_trial().is_some() && self.serving.is_trial_check_pending();
+        RolloutInputs {
             is_active: self.active_epoch.is_some(),
-            is_booted: phase == Phase::Booted && !is_asked,
-            is_stopped: phase == Phase::Held
-                && (self.supervisor.is_cold() || !self.pbx.is_viable()),
-            is_sick: self.health.assessment.status.level == pbx_crds::health::HealthLevel::Failure
+            is_booted: phase == Phase::Booted && !is_trial_check_pending,
+            is_stopped: phase == Phase::Stopped
+                && (self.supervisor.is_cold() || !self.asterisk.is_viable()),
+            is_unhealthy: self.health.assessment.status.level
+                == pbx_crds::health::HealthLevel::Failure
                 || self.serving.trial_fault().is_some(),
-            is_silent,
-            is_busy: self.mover.is_busy() || self.ending.is_begun() || self.files.is_reading(),
-            standbys_before: if is_silent {
+            has_no_sip,
+            is_busy: self.switchover.is_busy()
+                || self.shutdown.is_started()
+                || self.asterisk_config.is_reloading(),
+            standbys_before: if has_no_sip {
                 0
             } else {
                 (0..own.0).filter(is_before).count() as u32
@@ -132,41 +143,41 @@ impl Services {
         }
     }
 
-    fn heed(&mut self, order: Option<Order>) {
-        match order {
+    fn apply_config_action(&mut self, action: Option<ConfigAction>) {
+        match action {
             None => {}
-            Some(Order::Begin) => {
-                self.link_files(false);
-                self.allow_asterisk();
+            Some(ConfigAction::AllowStart) => {
+                self.link_config(false);
+                self.allow_asterisk_start();
             }
-            Some(Order::Try) => {
-                self.link_files(false);
+            Some(ConfigAction::StartTrial) => {
+                self.link_config(false);
                 self.serving.begin_trial();
                 self.restart_standby();
             }
-            Some(Order::Keep) => {
-                tracing::info!("this standby lives with the new configuration");
-                self.tell_config();
+            Some(ConfigAction::Accept) => {
+                tracing::info!("the new configuration passed its trial on this standby");
+                self.announce_config();
                 if self.supervisor.is_cold() {
-                    self.send(ToCore::StopSlack);
+                    self.send(ToCore::StopStandby);
                 }
             }
-            Some(Order::GoBack) => {
+            Some(ConfigAction::RollBack) => {
                 let is_active = self.active_epoch.is_some();
-                self.link_files(is_active);
+                self.link_config(is_active);
                 if !is_active {
                     self.restart_standby();
                 }
             }
-            Some(Order::Read) => {
-                self.link_files(true);
+            Some(ConfigAction::Reload) => {
+                self.link_config(true);
                 self.reload();
             }
-            Some(Order::Take) => {
-                self.link_files(true);
+            Some(ConfigAction::UseAtNextStart) => {
+                self.link_config(true);
             }
-            Some(Order::Move { hash, can_wait }) => {
-                let strategy = can_wait.then(|| match self.drain_obstacle() {
+            Some(ConfigAction::Switchover { hash, can_wait }) => {
+                let strategy = can_wait.then(|| match self.drain_blocker() {
                     None => SwitchoverStrategy::Drain,
                     Some(_) => SwitchoverStrategy::WhenIdle,
                 });
@@ -180,30 +191,33 @@ impl Services {
     /// Restarts the standby's Asterisk with the linked configuration.
     fn restart_standby(&mut self) {
         match self.supervisor.phase() {
-            Phase::Held if self.supervisor.is_cold() => self.send(ToCore::StartSlack),
+            Phase::Stopped if self.supervisor.is_cold() => self.send(ToCore::StartStandby),
             // The supervisor starts Asterisk when that is allowed.
-            Phase::Held => {}
-            _ => self.send(ToCore::StopSlack),
+            Phase::Stopped => {}
+            _ => self.send(ToCore::StopStandby),
         }
     }
 
     /// Announces the configuration that this standby runs successfully; the active and the other standbys wait for that. The active announces nothing.
-    fn tell_config(&mut self) {
+    fn announce_config(&mut self) {
         let active = self.channels.view.borrow().active;
-        let Some(active) = active.filter(|seat| *seat != self.checked.settings.seat) else {
+        let Some(active) = active.filter(|seat| *seat != self.config.settings.seat) else {
             return;
         };
         // A configuration with which Asterisk answers no SIP is not proven, however long it runs.
-        let lives = (self.supervisor.phase() == Phase::Booted || self.supervisor.is_cold())
-            && self.serving.standing() != Standing::Silent;
-        let Some(config_hash) = self.files.word(now(), active, lives) else {
+        let is_working = (self.supervisor.phase() == Phase::Booted || self.supervisor.is_cold())
+            && self.serving.sip_readiness() != SipReadiness::NoSip;
+        let Some(config_hash) = self
+            .asterisk_config
+            .due_announcement(now(), active, is_working)
+        else {
             return;
         };
-        let told = LivesWith {
-            node: self.checked.node.clone(),
+        let message = ConfigVerified {
+            node: self.config.node.clone(),
             config_hash,
         };
-        let json = serde_json::to_vec(&told).expect("two texts are JSON");
+        let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
         for seat in self.other_seats() {
             self.send(ToCore::SendLedger(seat, vec![json.clone()]));
         }

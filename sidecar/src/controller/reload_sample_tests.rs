@@ -2,7 +2,7 @@
 
 #[test]
 fn datagram() {
-    pbx_testkit::samples::assert_exact_round_trip::<super::LivesWith>(include_str!(
+    pbx_testkit::samples::assert_exact_round_trip::<super::ConfigVerified>(include_str!(
         "samples/0.1.0/configuration-works.json"
     ));
 }

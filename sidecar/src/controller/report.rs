@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use pbx_asterisk::proof::Standing;
+use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
 use pbx_crds::copies::CopyStatus;
@@ -13,18 +13,18 @@ use pbx_crds::report::{
 };
 use pbx_crds::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use pbx_crds::switchover::SwitchoverStatus;
-use pbx_peer::heartbeat::meter::slowest;
+use pbx_peer::heartbeat::link_stats::max_round_trip;
 use pbx_peer::heartbeat::metrics::link_name;
 
-use crate::config::Checked;
-use crate::controller::quorum_diagnosis::others;
+use crate::config::ValidatedConfig;
+use crate::controller::quorum_diagnosis::peer_seats;
 use crate::daemon::CoreView;
 
 /// The report's inputs from the services, in addition to the core's view.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub struct Known<'a> {
+pub struct ReportInputs<'a> {
     pub view: CoreView,
-    pub copies: &'a [CopyStatus],
+    pub replication: &'a [CopyStatus],
     /// This node is new or was away, and the active's data is on the way.
     pub is_catching_up: bool,
     /// Asterisk's lifecycle phase.
@@ -32,7 +32,7 @@ pub struct Known<'a> {
     /// Whether this node could take over now.
     pub is_ready: bool,
     /// How well its Asterisk could serve.
-    pub standing: Standing,
+    pub sip_readiness: SipReadiness,
     /// The pod was told to end.
     pub is_terminating: bool,
     pub version: Option<&'a str>,
@@ -44,71 +44,75 @@ pub struct Known<'a> {
     /// A standby's Asterisk does not run.
     pub is_cold: bool,
     /// The votes within its reach are a quorum.
-    pub could_win: bool,
+    pub can_win_election: bool,
     pub problem: Option<&'a Problem>,
     /// History and counts.
     pub ledger: &'a Ledger,
 }
 
 /// Builds the current report; `since` changes only with the role.
-pub fn build_report(checked: &Checked, known: &Known<'_>, before: Option<&Report>) -> Report {
-    let role = if known.view.role == Role::Active {
+pub fn build_report(
+    config: &ValidatedConfig,
+    inputs: &ReportInputs<'_>,
+    previous: Option<&Report>,
+) -> Report {
+    let role = if inputs.view.role == Role::Active {
         ReportedRole::Active
     } else {
         ReportedRole::Standby
     };
-    let since = before
-        .filter(|before| before.role == role)
-        .map_or_else(|| Time(Timestamp::now()), |before| before.since.clone());
+    let since = previous
+        .filter(|previous| previous.role == role)
+        .map_or_else(|| Time(Timestamp::now()), |previous| previous.since.clone());
     Report {
-        node: checked.node.clone(),
-        uid: checked.uid.clone(),
+        node: config.node.clone(),
+        uid: config.uid.clone(),
         role,
-        detail: if checked.file.vote_only && known.view.role == Role::Standby {
+        detail: if config.file.vote_only && inputs.view.role == Role::Standby {
             VOTER
         } else {
-            detail(known)
+            detail(inputs)
         }
         .into(),
         since,
-        started_at: before
-            .and_then(|before| before.started_at.clone())
+        started_at: previous
+            .and_then(|previous| previous.started_at.clone())
             .or_else(|| Some(Time(Timestamp::now()))),
-        epoch: known.view.epoch.cast_signed(),
-        active: known.view.active.map(|seat| checked.name_of(seat)),
-        ready: known.is_ready
-            && !known.is_catching_up
-            && known.standing == Standing::Whole
-            && is_voting(known.view.role)
-            && !is_replaced(known)
-            && !is_alone(known),
+        epoch: inputs.view.epoch.cast_signed(),
+        active: inputs.view.active.map(|seat| config.name_of(seat)),
+        ready: inputs.is_ready
+            && !inputs.is_catching_up
+            && inputs.sip_readiness == SipReadiness::Complete
+            && is_voting(inputs.view.role)
+            && !is_replaced(inputs)
+            && !lacks_quorum(inputs),
         asterisk: AsteriskStatus {
-            state: asterisk_state(known.phase),
-            version: known.version.map(Into::into),
+            state: asterisk_state(inputs.phase),
+            version: inputs.version.map(Into::into),
         },
-        config_hash: known.config_hash.map(Into::into),
-        health: known.health.clone(),
-        copies: known.copies.to_vec(),
-        switchover: known.switchover.cloned(),
-        links: links(checked, &known.view),
-        peers: Some(peers(checked, &known.view)),
-        holds_witness: known.view.holds_witness,
-        key_rotation: known
+        config_hash: inputs.config_hash.map(Into::into),
+        health: inputs.health.clone(),
+        copies: inputs.replication.to_vec(),
+        switchover: inputs.switchover.cloned(),
+        links: links(config, &inputs.view),
+        peers: Some(peers(config, &inputs.view)),
+        holds_witness: inputs.view.holds_witness,
+        key_rotation: inputs
             .view
             .keys
             .awaited
-            .map(|awaited| key_rotation(checked, awaited)),
-        terminating: known.is_terminating,
-        problem: known.problem.cloned(),
-        ledger: known.ledger.clone(),
+            .map(|awaited| key_rotation(config, awaited)),
+        terminating: inputs.is_terminating,
+        problem: inputs.problem.cloned(),
+        ledger: inputs.ledger.clone(),
     }
 }
 
-fn key_rotation(checked: &Checked, awaited: [bool; MAX_NODES]) -> KeyRotation {
+fn key_rotation(config: &ValidatedConfig, awaited: [bool; MAX_NODES]) -> KeyRotation {
     let seats = (0..).map(Seat).zip(awaited);
     let awaited = seats.filter(|(_, is_awaited)| *is_awaited);
     KeyRotation {
-        waits_for: awaited.map(|(seat, _)| checked.name_of(seat)).collect(),
+        waits_for: awaited.map(|(seat, _)| config.name_of(seat)).collect(),
     }
 }
 
@@ -117,47 +121,47 @@ fn is_voting(role: Role) -> bool {
 }
 
 /// Its Asterisk has ended and another node serves. That the traffic still pointed here let it be promoted while nobody did.
-fn is_replaced(known: &Known<'_>) -> bool {
-    let is_stopped = known.phase == Phase::Held && !known.is_cold;
-    is_stopped && known.view.role != Role::Active && known.view.active.is_some()
+fn is_replaced(inputs: &ReportInputs<'_>) -> bool {
+    let is_stopped = inputs.phase == Phase::Stopped && !inputs.is_cold;
+    is_stopped && inputs.view.role != Role::Active && inputs.view.active.is_some()
 }
 
 /// Whether this node could not be elected, regardless of its Asterisk's state.
-fn is_alone(known: &Known<'_>) -> bool {
-    known.view.role != Role::Active && !known.could_win
+fn lacks_quorum(inputs: &ReportInputs<'_>) -> bool {
+    inputs.view.role != Role::Active && !inputs.can_win_election
 }
 
-fn detail(known: &Known<'_>) -> &'static str {
-    match (known.view.role, known.phase) {
-        (_, _) if known.is_terminating => "Leaving",
+fn detail(inputs: &ReportInputs<'_>) -> &'static str {
+    match (inputs.view.role, inputs.phase) {
+        (_, _) if inputs.is_terminating => "Leaving",
         (_, Phase::Draining) => "Draining",
-        (Role::Active, Phase::Booted) if known.standing == Standing::Silent => "NoSip",
+        (Role::Active, Phase::Booted) if inputs.sip_readiness == SipReadiness::NoSip => "NoSip",
         (Role::Active, Phase::Booted) => "Serving",
         (Role::Active, _) => "Restarting",
         (Role::Quarantined, _) => "Quarantined",
         (Role::Leaving | Role::Left, _) => "Leaving",
-        (Role::Standby | Role::Bidding, _) if known.is_ready && is_alone(known) => "Alone",
-        (Role::Standby, _) if known.is_ready && known.is_catching_up => "Copying",
-        (Role::Standby, Phase::Held) if known.is_cold && known.is_ready => "Cold",
+        (Role::Standby | Role::Bidding, _) if inputs.is_ready && lacks_quorum(inputs) => "Alone",
+        (Role::Standby, _) if inputs.is_ready && inputs.is_catching_up => "Copying",
+        (Role::Standby, Phase::Stopped) if inputs.is_cold && inputs.is_ready => "Cold",
         (Role::Standby | Role::Bidding | Role::Stopping, Phase::Booted) => "Ready",
         (Role::Standby | Role::Bidding | Role::Stopping, Phase::Starting) => "Starting",
         (
             Role::Standby | Role::Bidding | Role::Stopping,
-            Phase::Held | Phase::Ordered | Phase::Ending,
+            Phase::Stopped | Phase::StartRequested | Phase::Exiting,
         ) => "AsteriskDown",
     }
 }
 
 fn asterisk_state(phase: Phase) -> AsteriskState {
     match phase {
-        Phase::Held | Phase::Ordered | Phase::Ending => AsteriskState::Stopped,
+        Phase::Stopped | Phase::StartRequested | Phase::Exiting => AsteriskState::Stopped,
         Phase::Starting => AsteriskState::Starting,
         Phase::Booted | Phase::Draining => AsteriskState::Running,
     }
 }
 
 /// The problem of an active that serves without a quorum: its peers or the API server are unreachable.
-pub fn without_quorum(view: &CoreView) -> Option<Problem> {
+pub fn no_quorum_problem(view: &CoreView) -> Option<Problem> {
     view.is_without_quorum.then(|| Problem {
         reason: WITHOUT_QUORUM.into(),
         message: "serving without a quorum, since failover.onQuorumLoss is Continue: another node may serve too; \
@@ -167,36 +171,36 @@ pub fn without_quorum(view: &CoreView) -> Option<Problem> {
 }
 
 /// The problem of a silent peer whose packets none of this node's keys can decrypt.
-pub fn other_key(checked: &Checked, view: &CoreView) -> Option<Problem> {
+pub fn key_mismatch_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
     let seat = view.keys.differs.iter().position(|differs| *differs)?;
     Some(Problem {
         reason: "HeartbeatKeyDiffers".into(),
         message: format!(
             "{} and {} have different heartbeat keys and do not understand each other: give both the same {}; a key that was changed \
              on Kubernetes reaches running pods within two minutes",
-            checked.node,
-            checked.name_of(Seat(seat as u8)),
-            checked.file.heartbeat.key_file.display(),
+            config.node,
+            config.name_of(Seat(seat as u8)),
+            config.file.heartbeat.key_file.display(),
         ),
     })
 }
 
 /// The other nodes as their heartbeats tell of them.
-fn peers(checked: &Checked, view: &CoreView) -> Vec<PeerReport> {
+fn peers(config: &ValidatedConfig, view: &CoreView) -> Vec<PeerReport> {
     let peer = |seat: usize| PeerReport {
-        name: checked.name_of(Seat(seat as u8)),
+        name: config.name_of(Seat(seat as u8)),
         heard: view.links[seat].iter().any(|link| link.is_up),
         ready: view.is_peer_ready[seat],
     };
-    others(checked, view).map(peer).collect()
+    peer_seats(config, view).map(peer).collect()
 }
 
 /// Each link to each peer that was ever heard.
-fn links(checked: &Checked, view: &CoreView) -> Vec<LinkStatus> {
-    peers_heard(checked, view)
+fn links(config: &ValidatedConfig, view: &CoreView) -> Vec<LinkStatus> {
+    known_peers(config, view)
         .flat_map(|(seat, peer)| {
             let states = view.links[seat].iter();
-            let links = checked.links.iter().zip(states);
+            let links = config.links.iter().zip(states);
             links.map(move |(link, state)| LinkStatus {
                 name: link_name(peer, link.name.as_deref()),
                 state: if state.is_up {
@@ -210,25 +214,25 @@ fn links(checked: &Checked, view: &CoreView) -> Vec<LinkStatus> {
 }
 
 /// The problem of a link too slow for the timing rules. It omits the figures, which change constantly and are in `/status` and the metrics.
-pub fn slow_link(checked: &Checked, view: &CoreView) -> Option<Problem> {
-    let (peer, link) = peers_heard(checked, view).find_map(|(seat, peer)| {
+pub fn slow_link_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
+    let (peer, link) = known_peers(config, view).find_map(|(seat, peer)| {
         let states = view.links[seat].iter();
-        let slow = checked
+        let slow = config
             .links
             .iter()
             .zip(states)
             .find(|(_, state)| state.is_slow);
         slow.map(|(link, _)| (peer, link))
     })?;
-    let timing = &checked.settings.timing;
+    let timing = &config.settings.timing;
     Some(Problem {
         reason: LINK_TOO_SLOW.into(),
         message: format!(
             "link {} of {}: round-trip time plus four times its jitter is above the {:?} that warntime {:?}, deadtime {:?} and \
              keepalive {:?} bear: mend the path, or raise warntime and deadtime (figures: pbxha_link_round_trip_seconds)",
             link_name(peer, link.name.as_deref()),
-            checked.node,
-            slowest(timing),
+            config.node,
+            max_round_trip(timing),
             timing.warntime,
             timing.deadtime,
             timing.keepalive,
@@ -236,12 +240,12 @@ pub fn slow_link(checked: &Checked, view: &CoreView) -> Option<Problem> {
     })
 }
 
-fn peers_heard<'a>(
-    checked: &'a Checked,
+fn known_peers<'a>(
+    config: &'a ValidatedConfig,
     view: &'a CoreView,
 ) -> impl Iterator<Item = (usize, &'a str)> {
-    let own = usize::from(checked.settings.seat.0);
-    let nodes = checked.names.iter().enumerate();
+    let own = usize::from(config.settings.seat.0);
+    let nodes = config.names.iter().enumerate();
     nodes
         .filter(move |(seat, _)| *seat != own && view.is_peer_known[*seat])
         .map(|(seat, name)| (seat, name.as_str()))

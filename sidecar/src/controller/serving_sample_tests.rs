@@ -2,7 +2,7 @@
 
 #[test]
 fn datagram() {
-    pbx_testkit::samples::assert_exact_round_trip::<super::FaultTold>(include_str!(
+    pbx_testkit::samples::assert_exact_round_trip::<super::FaultMessage>(include_str!(
         "samples/0.1.0/faults.jsonl"
     ));
 }

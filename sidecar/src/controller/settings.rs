@@ -3,19 +3,19 @@
 use k8s_openapi::jiff::Timestamp;
 use pbx_crds::switchover::LiveSettings;
 
-use super::Services;
+use super::Controller;
 use crate::controller::hooks::Hooks;
-use crate::kubernetes::resource::Wanted;
+use crate::kubernetes::resource::DesiredState;
 
-impl Services {
+impl Controller {
     /// Applies the settings, ports and request read from the resource.
-    pub(super) fn on_wanted(&mut self, wanted: Wanted) {
-        if wanted.live != self.live {
-            self.apply_settings(wanted.live);
+    pub(super) fn on_desired_state(&mut self, desired: DesiredState) {
+        if desired.live_settings != self.live_settings {
+            self.apply_settings(desired.live_settings);
         }
-        self.on_ports(Some(wanted.ports));
-        if let Some(value) = self.wishes.on_annotation(wanted.request) {
-            self.on_wish(&value);
+        self.on_ports(Some(desired.ports));
+        if let Some(value) = self.manual_requests.on_annotation(desired.request) {
+            self.on_manual_request(&value);
         }
     }
 
@@ -23,27 +23,27 @@ impl Services {
     pub(super) fn set_paused(&mut self, is_paused: bool) {
         let live = LiveSettings {
             paused: is_paused,
-            ..self.live.clone()
+            ..self.live_settings.clone()
         };
         self.apply_settings(live);
     }
 
     /// Applies the schedule of the present settings.
     pub(super) fn apply_schedule(&mut self) {
-        let schedule = self.live.drills.schedule.as_deref();
+        let schedule = self.live_settings.drills.schedule.as_deref();
         self.drills.apply(schedule, Timestamp::now());
     }
 
     fn apply_settings(&mut self, live: LiveSettings) {
         tracing::info!(paused = live.paused, mode = ?live.mode, "settings changed");
-        let before = std::mem::replace(&mut self.live, live);
-        if before.health != self.live.health {
+        let before = std::mem::replace(&mut self.live_settings, live);
+        if before.health != self.live_settings.health {
             self.restart_sensors();
         }
-        if before.hooks != self.live.hooks {
-            self.hooks = Hooks::start(self.live.hooks.clone(), self.metrics.clone());
+        if before.hooks != self.live_settings.hooks {
+            self.hooks = Hooks::start(self.live_settings.hooks.clone(), self.metrics.clone());
         }
-        if before.drills.schedule != self.live.drills.schedule {
+        if before.drills.schedule != self.live_settings.drills.schedule {
             self.apply_schedule();
         }
     }

@@ -28,7 +28,7 @@ pub struct GuardLink {
     received: Vec<u8>,
     retry_at: Instant,
     /// A lost connection has not been reported yet.
-    is_loss_untold: bool,
+    is_loss_unreported: bool,
 }
 
 impl GuardLink {
@@ -39,7 +39,7 @@ impl GuardLink {
             stream: None,
             received: Vec::with_capacity(256),
             retry_at: Instant::now(),
-            is_loss_untold: false,
+            is_loss_unreported: false,
         };
         link.connect();
         link
@@ -58,19 +58,19 @@ impl GuardLink {
         if rustix::io::write(stream, &frame).is_ok_and(|written| written == frame.len()) {
             return;
         }
-        self.lose();
+        self.disconnect();
     }
 
     /// The next thing that happens. Cancel-safe.
     pub async fn next(&mut self) -> LinkEvent {
         loop {
-            if std::mem::take(&mut self.is_loss_untold) {
+            if std::mem::take(&mut self.is_loss_unreported) {
                 return LinkEvent::Lost;
             }
             if let Some(event) = self.decode() {
                 return LinkEvent::Event(event);
             }
-            if self.is_loss_untold {
+            if self.is_loss_unreported {
                 continue;
             }
             if self.stream.is_none() {
@@ -79,7 +79,7 @@ impl GuardLink {
                 continue;
             }
             if !self.receive().await {
-                self.lose();
+                self.disconnect();
             }
         }
     }
@@ -105,8 +105,8 @@ impl GuardLink {
                 Some(event)
             }
             Err(error) => {
-                tracing::error!(%error, "the guard speaks another language; its image is of another release");
-                self.lose();
+                tracing::error!(%error, "cannot decode the guard's message: its image is of another release");
+                self.disconnect();
                 None
             }
         }
@@ -131,8 +131,8 @@ impl GuardLink {
     }
 
     /// Drops the connection and reports the loss, so that the driver does not wait for ever for an answer.
-    fn lose(&mut self) {
-        self.is_loss_untold = true;
+    fn disconnect(&mut self) {
+        self.is_loss_unreported = true;
         self.stream = None;
         self.received.clear();
         self.retry_at = Instant::now() + RETRY;
@@ -140,11 +140,11 @@ impl GuardLink {
 }
 
 /// The guard's state, if it answers. Without a guard no Asterisk runs: the guard's exit ends its pid namespace.
-pub async fn first_state(link: &mut GuardLink, patience: Duration) -> Option<Event> {
+pub async fn read_initial_state(link: &mut GuardLink, timeout: Duration) -> Option<Event> {
     if !link.is_connected() {
         return None;
     }
-    match tokio::time::timeout(patience, link.next()).await {
+    match tokio::time::timeout(timeout, link.next()).await {
         Ok(LinkEvent::Event(event @ Event::State { .. })) => Some(event),
         _ => None,
     }

@@ -8,29 +8,29 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pbx_asterisk::addresses::{Addresses, LOOK_AGAIN};
+use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_core::{
     ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
     Node, Notice, Seat, Start, View,
 };
-use pbx_driver::{Driver, GuardNote, Order, found};
+use pbx_driver::{Driver, GuardNote, Order, found_at_start};
 use pbx_guard::protocol::Event;
 use pbx_peer::heartbeat::network::Arrival;
 use pbx_peer::heartbeat::seal::MAX_DATAGRAM_BYTES;
 use pbx_peer::heartbeat::{ClusterKey, Network, Payload};
-use pbx_peer::stream::ChannelKey;
+use pbx_peer::stream::StreamKey;
 use pbx_recorder::entry::Mark;
-use pbx_recorder::{Recorder, Shot};
+use pbx_recorder::{Recorder, RingDump};
 use pbx_support::clock::boot_timer::BootTimer;
-use pbx_support::clock::{alarm, now, unix_time};
-use pbx_support::role::Office;
-use pbx_vip::defence::Doubt;
+use pbx_support::clock::{coalescing_timer, now, unix_time};
+use pbx_support::role::RoleState;
+use pbx_vip::defence::ReannounceReason;
 use pbx_vip::fence::FenceEvent;
 use pbx_vip::gate::FenceGate;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::config::{self, Checked};
-use crate::daemon::guard_link::{GuardLink, LinkEvent, first_state};
+use crate::config::{self, ValidatedConfig};
+use crate::daemon::guard_link::{GuardLink, LinkEvent, read_initial_state};
 use crate::metrics::Metrics;
 use crate::state_store::record::RecordStore;
 
@@ -42,7 +42,7 @@ pub use self::view::{CoreView, view_before_start};
 
 /// How long beyond deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
 /// under an older deadline, even if the guard is frozen.
-const GUARD_PATIENCE: Duration = Duration::from_millis(500);
+const GUARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Requests from the services to the core loop.
 #[derive(Debug)]
@@ -50,9 +50,9 @@ pub enum ToCore {
     /// An input of the core.
     Input(Box<Input>),
     /// Start Asterisk without a deadline: a standby's.
-    StartSlack,
+    StartStandby,
     /// End a standby's Asterisk, which does not answer or has to read its files anew.
-    StopSlack,
+    StopStandby,
     /// Hand over, and let this node's calls continue until `until`.
     Drain {
         /// The heir; none: the best.
@@ -70,22 +70,22 @@ pub enum ToCore {
     Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
     Keys(Vec<ClusterKey>),
-    /// Tell a peer parts of the ledger.
+    /// Send a peer parts of the ledger.
     SendLedger(Seat, Vec<Vec<u8>>),
     /// The state of the fence's rules.
     Fence(FenceEvent),
     /// Neighbours may look for the floating addresses in the wrong place.
-    Doubt(Doubt),
-    /// The Lease as it was read at this moment or later, by [`FromCore::AskWitness`].
+    Reannounce(ReannounceReason),
+    /// The Lease as it was read at this moment or later, by [`FromCore::ReadWitness`].
     Witness(BootTime, Holder),
     /// End the PBX container.
-    EndGuard,
+    StopGuard,
     /// The addresses that Asterisk needs before it is started.
-    Addresses(Addresses),
+    BindAddresses(BindAddresses),
     /// Add an event of the services to the flight recorder.
     Mark(BootTime, Mark),
     /// A copy of the flight recorder; none, if one was taken just before.
-    TakeFlight(oneshot::Sender<Option<Shot>>),
+    SnapshotRecorder(oneshot::Sender<Option<RingDump>>),
 }
 
 /// Requests and events from the core loop to the services.
@@ -95,17 +95,17 @@ pub enum FromCore {
     Call(CallId, Box<ApiCall>),
     /// Send a datagram through the API server.
     Detour(Seat, Vec<u8>),
-    /// The core tells what happened.
+    /// A notice of the core.
     Notice(Notice),
     /// Close Asterisk to new work, and answer with [`ToCore::Closed`].
     Close,
-    /// The guard tells what happened.
+    /// An event of the guard.
     Guard(GuardNote),
     /// The guard is gone.
     GuardLost,
     /// Read the Lease, and answer with [`ToCore::Witness`]: the core's own calls go on beside it.
-    AskWitness,
-    /// A peer told a part of its ledger.
+    ReadWitness,
+    /// A peer sent a part of its ledger.
     Ledger(Vec<u8>),
     /// A peer's ledger differs from ours.
     LedgerDiffers(Seat),
@@ -120,11 +120,11 @@ pub struct Channels {
     /// The core's state, for the doors.
     pub view: watch::Sender<CoreView>,
     /// The role alone, for replication and call tracking.
-    pub role: watch::Sender<Office>,
+    pub role: watch::Sender<RoleState>,
     /// Copies of the flight recorder, to be written.
-    pub shots: mpsc::Sender<Shot>,
+    pub snapshots: mpsc::Sender<RingDump>,
     /// The keys of the streams between the nodes, the newest first.
-    pub keys: watch::Sender<Vec<ChannelKey>>,
+    pub keys: watch::Sender<Vec<StreamKey>>,
 }
 
 /// The loop.
@@ -134,59 +134,60 @@ pub struct Daemon {
     link: GuardLink,
     gate: FenceGate,
     network: Network,
-    addresses: Addresses,
+    bind_addresses: BindAddresses,
     timer: BootTimer,
     records: RecordStore,
     channels: Channels,
     metrics: Metrics,
     recorder: Recorder,
     silence: Duration,
-    work: Work,
+    work: PendingWork,
     /// Set when the switchover requested in this step is to drain Asterisk instead of killing it.
     drain_until: Option<BootTime>,
 }
 
 /// Reused buffers: what is still to be done within the present step.
 #[derive(Default)]
-struct Work {
+struct PendingWork {
     inputs: VecDeque<Input>,
     effects: Vec<Effect>,
     orders: Vec<Order>,
 }
 
 /// Lives on the stack between two awaits: boxing the request would cost an allocation and save nothing.
-enum Happened {
+enum Wakeup {
     Datagram(Arrival),
     Guard(LinkEvent),
-    Asked(ToCore),
+    Request(ToCore),
     Tick,
-    ServicesGone,
+    ControllerGone,
 }
 
 impl Daemon {
     /// Binds the socket, asks the guard what runs, and starts the core from its record.
     pub async fn start(
-        checked: &Checked,
+        config: &ValidatedConfig,
         records: RecordStore,
         metrics: Metrics,
         channels: Channels,
         gate: FenceGate,
     ) -> anyhow::Result<Self> {
-        let settings = checked.settings;
-        alarm::set_beat(settings.timing.calm_keepalive());
+        let settings = config.settings;
+        coalescing_timer::set_beat_interval(settings.timing.relaxed_keepalive());
         let started_us = records.begin_session(unix_time().as_micros() as u64);
         let network = Network::bind(
-            &checked.links,
-            &checked.keys,
+            &config.links,
+            &config.keys,
             &settings,
             metrics.heartbeat.clone(),
             metrics.ledger_digest.clone(),
             started_us,
             channels.keys.clone(),
         )?;
-        let mut link = GuardLink::new(checked.file.asterisk.guard_socket.clone());
-        let first = first_state(&mut link, settings.timing.deadtime + GUARD_PATIENCE).await;
-        let mut work = Work::default();
+        let mut link = GuardLink::new(config.file.asterisk.guard_socket.clone());
+        let initial_state =
+            read_initial_state(&mut link, settings.timing.deadtime + GUARD_TIMEOUT).await;
+        let mut work = PendingWork::default();
         let start = Start {
             now: now(),
             incarnation: config::new_incarnation(),
@@ -194,7 +195,7 @@ impl Daemon {
                 // Without an API server the seats are fixed, so a node that left may rejoin after its quarantine.
                 !record.has_left || settings.fixed_seats.is_none()
             }),
-            guard: first.map_or(FoundAtStart::Nothing, |event| found(&event)),
+            guard: initial_state.map_or(FoundAtStart::Nothing, |event| found_at_start(&event)),
         };
         tracing::info!(seat = settings.seat.0, has_record = start.record.is_some(), found = ?start.guard, "core starts");
         let node = Node::new(settings, start, &mut work.effects);
@@ -205,22 +206,22 @@ impl Daemon {
             link,
             gate,
             network,
-            addresses: Addresses::default(),
+            bind_addresses: BindAddresses::default(),
             timer: BootTimer::new()?,
             records,
             channels,
             metrics,
             recorder,
-            silence: settings.timing.silence(),
+            silence: settings.timing.max_silence(),
             work,
             drain_until: None,
         };
-        if let Some(event) = first {
+        if let Some(event) = initial_state {
             daemon
                 .driver
                 .on_event(now(), event, &mut daemon.work.orders);
         }
-        daemon.carry_out(now());
+        daemon.run_pending_work(now());
         Ok(daemon)
     }
 
@@ -228,39 +229,39 @@ impl Daemon {
     pub async fn run(mut self) {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES + 1];
         loop {
-            let happened = self.wait(&mut buffer).await;
+            let wakeup = self.wait(&mut buffer).await;
             let now = now();
-            match happened {
-                Happened::Datagram(arrival) => self.on_datagram(now, arrival, &mut buffer),
-                Happened::Guard(LinkEvent::Event(event)) => {
+            match wakeup {
+                Wakeup::Datagram(arrival) => self.on_datagram(now, arrival, &mut buffer),
+                Wakeup::Guard(LinkEvent::Event(event)) => {
                     self.mark_event(now, &event);
                     self.driver.on_event(now, event, &mut self.work.orders);
                 }
-                Happened::Guard(LinkEvent::Lost) => {
-                    self.driver.on_lost();
-                    self.tell(FromCore::GuardLost);
+                Wakeup::Guard(LinkEvent::Lost) => {
+                    self.driver.on_disconnected();
+                    self.send_to_controller(FromCore::GuardLost);
                 }
-                Happened::Asked(asked) => self.on_asked(asked),
-                Happened::Tick => {
+                Wakeup::Request(request) => self.on_request(request),
+                Wakeup::Tick => {
                     self.driver.on_tick(now, &mut self.work.orders);
                     self.work.inputs.push_back(Input::Tick);
                 }
-                Happened::ServicesGone => return,
+                Wakeup::ControllerGone => return,
             }
-            self.carry_out(now);
+            self.run_pending_work(now);
             self.drain_until = None;
             let view = self.node.view(now);
             self.publish(now, &view);
             if self.gate.defend(now, &view) {
-                self.tell(FromCore::AskWitness);
+                self.send_to_controller(FromCore::ReadWitness);
             }
-            self.keep_flight(now);
-            self.gate.tend();
+            self.flush_recorder(now);
+            self.gate.check_if_due();
             self.metrics.last_step_at_ns.store(now.0, Ordering::Relaxed);
         }
     }
 
-    async fn wait(&mut self, buffer: &mut [u8]) -> Happened {
+    async fn wait(&mut self, buffer: &mut [u8]) -> Wakeup {
         let deadline = self.node.next_deadline().min(self.recorder.next_deadline());
         let deadline = deadline.min(self.gate.next_deadline());
         let deadline = self
@@ -269,11 +270,11 @@ impl Daemon {
             .map_or(deadline, |due| due.min(deadline));
         tokio::select! {
             biased;
-            event = self.link.next() => Happened::Guard(event),
+            event = self.link.next() => Wakeup::Guard(event),
             // An error comes from an earlier send. Ignore it: an unreachable peer is detected by its silence.
-            received = self.network.receive(buffer) => received.map_or(Happened::Tick, Happened::Datagram),
-            asked = self.channels.inbox.recv() => asked.map_or(Happened::ServicesGone, Happened::Asked),
-            () = self.timer.until(deadline) => Happened::Tick,
+            received = self.network.receive(buffer) => received.map_or(Wakeup::Tick, Wakeup::Datagram),
+            request = self.channels.inbox.recv() => request.map_or(Wakeup::ControllerGone, Wakeup::Request),
+            () = self.timer.until(deadline) => Wakeup::Tick,
         }
     }
 
@@ -288,31 +289,31 @@ impl Daemon {
                 ..
             } => {
                 if ledger_digest != self.metrics.ledger_digest.load(Ordering::Relaxed) {
-                    self.tell(FromCore::LedgerDiffers(seat));
+                    self.send_to_controller(FromCore::LedgerDiffers(seat));
                 }
                 self.work.inputs.push_back(Input::Message(message));
             }
-            Payload::Ledger(json) => self.tell(FromCore::Ledger(json)),
+            Payload::Ledger(json) => self.send_to_controller(FromCore::Ledger(json)),
         }
     }
 
-    fn on_asked(&mut self, asked: ToCore) {
-        match asked {
+    fn on_request(&mut self, request: ToCore) {
+        match request {
             ToCore::Input(input) => self.work.inputs.push_back(*input),
-            ToCore::StartSlack => self.driver.start_slack(&mut self.work.orders),
-            ToCore::StopSlack => self.driver.stop_slack(&mut self.work.orders),
+            ToCore::StartStandby => self.driver.start_unarmed(&mut self.work.orders),
+            ToCore::StopStandby => self.driver.stop_unarmed(&mut self.work.orders),
             ToCore::Drain { to, cause, until } => {
                 self.drain_until = Some(until);
                 let command = Input::Command(Command::Switchover { to, cause });
                 self.work.inputs.push_back(command);
             }
             ToCore::Closed(is_closed) => self.driver.on_closed(is_closed, &mut self.work.orders),
-            ToCore::PeerAddress(seat, address) => self.network.note(seat, address),
+            ToCore::PeerAddress(seat, address) => self.network.set_peer_address(seat, address),
             ToCore::Detoured(mut datagram) => {
                 let message = self.network.open_from_detour(now(), &mut datagram);
                 self.work.inputs.extend(message.map(Input::Message));
             }
-            ToCore::Addresses(addresses) => self.addresses = addresses,
+            ToCore::BindAddresses(bind_addresses) => self.bind_addresses = bind_addresses,
             ToCore::Keys(keys) => self.network.set_keys(keys),
             ToCore::SendLedger(seat, parts) => {
                 for part in &parts {
@@ -323,17 +324,19 @@ impl Daemon {
                 let event = self.gate.on_rules(rules).map(Input::Guard);
                 self.work.inputs.extend(event);
             }
-            ToCore::Doubt(doubt) => self.gate.on_doubt(now(), doubt),
-            ToCore::Witness(asked_at, holder) => self.gate.on_witness(asked_at, holder),
-            ToCore::EndGuard => Driver::exit(&mut self.work.orders),
+            ToCore::Reannounce(reason) => self.gate.request_announcement(now(), reason),
+            ToCore::Witness(requested_at, holder) => self.gate.on_witness(requested_at, holder),
+            ToCore::StopGuard => Driver::exit(&mut self.work.orders),
             ToCore::Mark(at, mark) => self.recorder.on_mark(at, mark, &self.node),
             // The requester may have gone away.
-            ToCore::TakeFlight(reply) => drop(reply.send(self.recorder.on_asked(now()))),
+            ToCore::SnapshotRecorder(reply) => {
+                drop(reply.send(self.recorder.dump_on_request(now())));
+            }
         }
     }
 
     /// Runs all pending work: effects, then orders, then inputs, which preserves the order within a step.
-    fn carry_out(&mut self, now: BootTime) {
+    fn run_pending_work(&mut self, now: BootTime) {
         loop {
             if !self.work.effects.is_empty() {
                 let mut effects = std::mem::take(&mut self.work.effects);
@@ -364,7 +367,9 @@ impl Daemon {
         match effect {
             Effect::Record(record) => self.write_record(record),
             Effect::Send(message) => self.send(now, message),
-            Effect::Call { id, call } => self.tell(FromCore::Call(*id, Box::new(*call))),
+            Effect::Call { id, call } => {
+                self.send_to_controller(FromCore::Call(*id, Box::new(*call)));
+            }
             Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
                 let mut orders = std::mem::take(&mut self.work.orders);
                 self.driver.arm(now, *deadline, &mut orders);
@@ -373,7 +378,7 @@ impl Daemon {
             Effect::Stop => self.on_stop(),
             Effect::Notice(notice) => {
                 tracing::info!(?notice, boot_ns = now.0, "core");
-                self.tell(FromCore::Notice(*notice));
+                self.send_to_controller(FromCore::Notice(*notice));
             }
         }
     }
@@ -382,7 +387,7 @@ impl Daemon {
         match self.drain_until.take() {
             Some(until) => {
                 if self.driver.drain(until, &mut self.work.orders) {
-                    self.tell(FromCore::Close);
+                    self.send_to_controller(FromCore::Close);
                 }
             }
             None => self.driver.stop(&mut self.work.orders),
@@ -393,15 +398,15 @@ impl Daemon {
         match order {
             Order::Send(pbx_guard::protocol::Command::Start {
                 deadline_ns: Some(_),
-            }) if !self.addresses.allow_start(now()) => {
-                self.driver.hold_start(now().after(LOOK_AGAIN));
+            }) if !self.bind_addresses.allow_start(now()) => {
+                self.driver.hold_start(now().after(ADDRESS_POLL_INTERVAL));
             }
             Order::Send(command) => self.link.send(command),
             Order::Core(event) => {
                 let event = self.gate.on_guard(event).map(Input::Guard);
                 self.work.inputs.extend(event);
             }
-            Order::Note(note) => self.tell(FromCore::Guard(note)),
+            Order::Note(note) => self.send_to_controller(FromCore::Guard(note)),
         }
     }
 
@@ -411,7 +416,7 @@ impl Daemon {
         if let Err(error) = self.records.write_record(record) {
             tracing::error!(
                 error = %pbx_crds::error_chain::chain(&error),
-                "the record cannot be written: the sidecar ends"
+                "cannot write the vote record: exiting"
             );
             std::process::exit(1);
         }
@@ -422,9 +427,9 @@ impl Daemon {
         let leaves_at = matches!(message.body, Body::Handover { .. }).then(self::now);
         self.network.send(now, message);
         for datagram in self.network.seal_for_detour(now, message) {
-            self.tell(FromCore::Detour(message.to, datagram));
+            self.send_to_controller(FromCore::Detour(message.to, datagram));
         }
-        alarm::note_sent(now);
+        coalescing_timer::record_send(now);
         if let Some(at) = leaves_at {
             let mark = Mark::HandoverSent { to: message.to };
             self.recorder.on_mark(at, mark, &self.node);
@@ -433,8 +438,8 @@ impl Daemon {
 
     fn mark_event(&mut self, now: BootTime, event: &Event) {
         let (at, mark) = match event {
-            Event::Doomed { at_ns, .. } => (BootTime(*at_ns), Mark::EndSeen),
-            Event::Exited { at_ns, .. } => (BootTime(*at_ns), Mark::AsteriskGone),
+            Event::Dying { at_ns, .. } => (BootTime(*at_ns), Mark::ExitDetected),
+            Event::Exited { at_ns, .. } => (BootTime(*at_ns), Mark::AsteriskReaped),
             Event::Started { .. } => (now, Mark::AsteriskStarted),
             _ => return,
         };
@@ -442,16 +447,16 @@ impl Daemon {
     }
 
     /// Runs after the effects, so that copying the recorder does not delay a takeover.
-    fn keep_flight(&mut self, now: BootTime) {
-        if let Some(shot) = self.recorder.due(now)
-            && self.channels.shots.try_send(shot).is_err()
+    fn flush_recorder(&mut self, now: BootTime) {
+        if let Some(snapshot) = self.recorder.take_due_dump(now)
+            && self.channels.snapshots.try_send(snapshot).is_err()
         {
             self.metrics.queue_full.inc();
         }
     }
 
-    fn tell(&self, what: FromCore) {
-        if self.channels.outbox.try_send(what).is_err() {
+    fn send_to_controller(&self, message: FromCore) {
+        if self.channels.outbox.try_send(message).is_err() {
             self.metrics.queue_full.inc();
         }
     }
@@ -466,13 +471,13 @@ impl Daemon {
             keys: self.network.key_view(now),
             ..core_view(view, now, self.silence, links)
         };
-        self.channels.view.send_if_modified(|known| {
-            let is_new = *known != view;
-            *known = view;
+        self.channels.view.send_if_modified(|published| {
+            let is_new = *published != view;
+            *published = view;
             is_new
         });
-        let role = Office::from(&view);
-        let replace = |known: &mut Office| std::mem::replace(known, role) != role;
+        let role = RoleState::from(&view);
+        let replace = |published: &mut RoleState| std::mem::replace(published, role) != role;
         self.channels.role.send_if_modified(replace);
     }
 }

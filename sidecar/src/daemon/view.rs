@@ -5,7 +5,7 @@ use std::time::Duration;
 use pbx_core::{BootTime, Role, Seat, Seats, View};
 use pbx_peer::heartbeat::LinkViews;
 use pbx_peer::heartbeat::network::{Addresses, KeyView};
-use pbx_support::role::Office;
+use pbx_support::role::RoleState;
 
 /// The core's state: published when it changes, not with every beat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +40,12 @@ pub struct CoreView {
     pub keys: KeyView,
 }
 
-impl From<&CoreView> for Office {
+impl From<&CoreView> for RoleState {
     fn from(view: &CoreView) -> Self {
         let is_active = view.role == Role::Active;
         Self {
             is_active,
-            is_served: is_active || view.active.is_some(),
+            has_active: is_active || view.active.is_some(),
             epoch: view.epoch,
         }
     }
@@ -86,15 +86,15 @@ pub(super) fn core_view(
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,
         is_peer_up: view.peers.map(|peer| {
-            peer.heard_at
-                .is_some_and(|heard_at| now.since(heard_at) < silence)
+            peer.last_seen_at
+                .is_some_and(|last_seen_at| now.since(last_seen_at) < silence)
         }),
         is_peer_ready: view.peers.map(|peer| {
-            let is_fresh = |heard_at| now.since(heard_at) < silence;
-            peer.condition.is_ready && !peer.is_leaving && peer.heard_at.is_some_and(is_fresh)
+            let is_fresh = |last_seen_at| now.since(last_seen_at) < silence;
+            peer.condition.is_ready && !peer.is_leaving && peer.last_seen_at.is_some_and(is_fresh)
         }),
         peer_ranks: view.peers.map(|peer| peer.condition.rank),
-        is_peer_known: view.peers.map(|peer| peer.heard_at.is_some()),
+        is_peer_known: view.peers.map(|peer| peer.last_seen_at.is_some()),
         links,
         seats: view.seats,
         addresses: Addresses::default(),

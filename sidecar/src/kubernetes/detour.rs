@@ -17,7 +17,7 @@ use pbx_crds::names;
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::{follow, within};
+use super::{call_with_timeout, watch_object};
 
 /// The most datagrams that wait for a write.
 pub const QUEUE: usize = 32;
@@ -44,11 +44,11 @@ impl DetourLease {
 
     /// Writes all waiting datagrams at once, one write at a time. A write that fails or exceeds `deadline` loses them, as a network may.
     pub async fn write(self, mut queue: mpsc::Receiver<(Seat, Vec<u8>)>, deadline: Duration) {
-        let (mut waiting, params) = (Vec::new(), PatchParams::default());
+        let (mut pending, params) = (Vec::new(), PatchParams::default());
         let mut has_failed = false;
-        while queue.recv_many(&mut waiting, QUEUE).await > 0 {
+        while queue.recv_many(&mut pending, QUEUE).await > 0 {
             let mut lists = BTreeMap::<_, Vec<_>>::new();
-            for (to, datagram) in waiting.drain(..) {
+            for (to, datagram) in pending.drain(..) {
                 lists
                     .entry(annotation(self.own, to))
                     .or_default()
@@ -61,7 +61,8 @@ impl DetourLease {
                 json!({"metadata": {"annotations": texts.collect::<BTreeMap<_, _>>()}}),
             );
             let call = self.api.patch(&self.name, &params, &patch);
-            let written = within("write heartbeats into Lease", &self.name, deadline, call).await;
+            let written =
+                call_with_timeout("write heartbeats into Lease", &self.name, deadline, call).await;
             if let Err(error) = &written
                 && !has_failed
             {
@@ -72,27 +73,27 @@ impl DetourLease {
     }
 
     /// Sends an `event` for each datagram that is written for this node from now on.
-    pub async fn read<E>(self, listener: mpsc::Sender<E>, event: fn(Vec<u8>) -> E) {
-        let mut leases = pin!(follow(self.api, &self.name));
-        let mut known: Option<Lease> = None;
+    pub async fn read<E>(self, sender: mpsc::Sender<E>, event: fn(Vec<u8>) -> E) {
+        let mut leases = pin!(watch_object(self.api, &self.name));
+        let mut previous: Option<Lease> = None;
         while let Some(lease) = leases.next().await {
             let Ok(lease) = lease else {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
-            for datagram in known
+            for datagram in previous
                 .iter()
-                .flat_map(|known| arrivals(known, &lease, self.own))
+                .flat_map(|previous| new_datagrams(previous, &lease, self.own))
             {
                 // A full queue loses the datagram.
-                let _ = listener.try_send(event(datagram.0));
+                let _ = sender.try_send(event(datagram.0));
             }
-            known = Some(lease);
+            previous = Some(lease);
         }
     }
 }
 
-fn arrivals(before: &Lease, now: &Lease, own: Seat) -> Vec<ByteString> {
+fn new_datagrams(before: &Lease, now: &Lease, own: Seat) -> Vec<ByteString> {
     let keys = (0..MAX_NODES as u8).map(|from| annotation(Seat(from), own));
     let changed = keys.filter(|key| before.annotations().get(key) != now.annotations().get(key));
     let lists =

@@ -11,27 +11,27 @@ use kube::api::{Api, PostParams};
 use kube::{Client, Resource as _};
 use pbx_crds::{PbxCluster, last_good, names};
 
-use super::{KubeError, within};
+use super::{KubeError, call_with_timeout};
 
 /// Generous: the request can exceed a megabyte, and nothing waits for it.
-const DEADLINE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The content of the Secret.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct SavedConfig {
     /// Hash of the configuration.
     pub hash: String,
     /// When the configuration was saved.
-    pub at: Timestamp,
+    pub saved_at: Timestamp,
     pub packed: Vec<u8>,
 }
 
 /// Reads the Secret mounted at `dir`; `None` if it is empty or does not exist.
-pub fn read(dir: &Path) -> Option<Kept> {
+pub fn read(dir: &Path) -> Option<SavedConfig> {
     let at = fs::read_to_string(dir.join(last_good::KEPT_AT)).ok()?;
-    Some(Kept {
+    Some(SavedConfig {
         hash: read_hash(dir)?,
-        at: at.parse().ok()?,
+        saved_at: at.parse().ok()?,
         packed: fs::read(dir.join(last_good::CONFIGURATION)).ok()?,
     })
 }
@@ -46,16 +46,17 @@ pub async fn write(
     client: &Client,
     namespace: &str,
     cluster: &str,
-    kept: Kept,
+    saved: SavedConfig,
 ) -> Result<(), KubeError> {
     let resources = Api::<PbxCluster>::namespaced(client.clone(), namespace);
-    let resource = within("read PbxCluster", cluster, DEADLINE, resources.get(cluster)).await?;
+    let resource =
+        call_with_timeout("read PbxCluster", cluster, TIMEOUT, resources.get(cluster)).await?;
     let owner = resource.controller_owner_ref(&());
     let owner = owner.expect("an object of the API server has a name and a UID");
     let entries = [
-        (last_good::CONFIGURATION, kept.packed),
-        (last_good::HASH, kept.hash.into_bytes()),
-        (last_good::KEPT_AT, kept.at.to_string().into_bytes()),
+        (last_good::CONFIGURATION, saved.packed),
+        (last_good::HASH, saved.hash.into_bytes()),
+        (last_good::KEPT_AT, saved.saved_at.to_string().into_bytes()),
     ];
     let entries = entries.map(|(name, bytes)| (name.to_owned(), ByteString(bytes)));
     let secret = last_good::secret(cluster, namespace, owner, BTreeMap::from(entries));
@@ -68,7 +69,7 @@ pub async fn write(
         last_good::name(cluster),
     );
     let call = api.replace(&name, &params, &secret);
-    within("write Secret", &name, DEADLINE, call)
+    call_with_timeout("write Secret", &name, TIMEOUT, call)
         .await
         .map(drop)
 }
@@ -87,8 +88,8 @@ mod tests {
         write(last_good::HASH, "0123456789ab");
         assert_eq!(read(dir.path()), None);
         write(last_good::KEPT_AT, "2026-12-01T08:00:00Z");
-        let kept = read(dir.path()).unwrap();
-        assert_eq!(kept.packed, b"files");
-        assert_eq!(kept.at.to_string(), "2026-12-01T08:00:00Z");
+        let saved = read(dir.path()).unwrap();
+        assert_eq!(saved.packed, b"files");
+        assert_eq!(saved.saved_at.to_string(), "2026-12-01T08:00:00Z");
     }
 }

@@ -1,14 +1,14 @@
-//! The cluster's objects in Kubernetes as a sidecar uses them: the [`witness`] Lease, the heartbeats' [`detour`], the EndpointSlice ([`slice`]),
+//! The cluster's objects in Kubernetes as a sidecar uses them: the [`witness`] Lease, the heartbeats' [`detour`], the EndpointSlice ([`endpoint_slice`]),
 //! and its [`ports`], the peers' [`pods`], the configuration that served last ([`last_good`]), and the resource's status as a source of history ([`resource`]).
 //!
-//! Every call has a deadline, and its error names the action and the object. Changes are watched with [`follow`].
+//! Every call has a deadline, and its error names the action and the object. Changes are watched with [`watch_object`].
 
 pub mod detour;
+pub mod endpoint_slice;
 pub mod last_good;
 pub mod pods;
 pub mod ports;
 pub mod resource;
-pub mod slice;
 pub mod witness;
 
 use std::path::PathBuf;
@@ -113,7 +113,7 @@ pub async fn connect(kubeconfig: Option<&PathBuf>) -> Result<Client, KubeError> 
 }
 
 /// Awaits `call` for at most `deadline`.
-pub(crate) async fn within<T>(
+pub(crate) async fn call_with_timeout<T>(
     action: &'static str,
     object: &str,
     deadline: Duration,
@@ -136,7 +136,7 @@ pub(crate) async fn within<T>(
 
 /// Watches the named object forever, yielding its current state and then each change. After an error the next poll retries at once, so the caller
 /// must pause. Changes made during an outage arrive within half a minute of its end.
-pub(crate) fn follow<K>(
+pub(crate) fn watch_object<K>(
     api: Api<K>,
     name: &str,
 ) -> impl Stream<Item = Result<K, KubeError>> + use<K>

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};
 
-use super::{KubeError, within};
+use super::{KubeError, call_with_timeout};
 
 /// The heartbeat address of `pod`; `None` while it has no address.
 pub async fn heartbeat_address(
@@ -17,7 +17,7 @@ pub async fn heartbeat_address(
     deadline: Duration,
 ) -> Result<Option<SocketAddr>, KubeError> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let found = within("read Pod", pod, deadline, api.get(pod)).await?;
+    let found = call_with_timeout("read Pod", pod, deadline, api.get(pod)).await?;
     let address: Option<IpAddr> = found
         .status
         .and_then(|status| status.pod_ip)

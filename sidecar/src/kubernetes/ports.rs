@@ -8,15 +8,15 @@ use k8s_openapi::api::discovery::v1::EndpointPort;
 use pbx_crds::cluster::{PortSpec, Protocol};
 
 /// The kernel's socket tables, which a pod's containers share.
-const SOCKETS: [(&str, Protocol); 4] = [
+const SOCKET_TABLES: [(&str, Protocol); 4] = [
     ("/proc/self/net/udp", Protocol::Udp),
     ("/proc/self/net/udp6", Protocol::Udp),
     ("/proc/self/net/tcp", Protocol::Tcp),
     ("/proc/self/net/tcp6", Protocol::Tcp),
 ];
 /// State codes in these tables: an unconnected UDP socket, and a listening TCP socket.
-const UDP_OPEN: &str = "07";
-const TCP_LISTENS: &str = "0A";
+const UDP_UNCONNECTED: &str = "07";
+const TCP_LISTEN: &str = "0A";
 
 /// One port of the slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,18 +29,18 @@ pub struct SlicePort {
 }
 
 /// The ports that the resource asks for.
-pub fn wanted(ports: &[PortSpec]) -> Vec<SlicePort> {
-    let wanted = ports.iter().map(|port| SlicePort {
+pub fn desired(ports: &[PortSpec]) -> Vec<SlicePort> {
+    let desired = ports.iter().map(|port| SlicePort {
         name: port.name.clone(),
         port: port.target_port.unwrap_or(port.port),
         protocol: port.protocol,
     });
-    wanted.collect()
+    desired.collect()
 }
 
 /// The current ports of a slice.
-pub fn of_slice(ports: &[EndpointPort]) -> Vec<SlicePort> {
-    let standing = ports.iter().filter_map(|port| {
+pub fn from_slice(ports: &[EndpointPort]) -> Vec<SlicePort> {
+    let current = ports.iter().filter_map(|port| {
         Some(SlicePort {
             name: port.name.clone().unwrap_or_default(),
             port: port.port?.try_into().ok()?,
@@ -50,47 +50,48 @@ pub fn of_slice(ports: &[EndpointPort]) -> Vec<SlicePort> {
             },
         })
     });
-    standing.collect()
+    current.collect()
 }
 
-/// The ports to write in place of the slice's `standing` ports; `None` if they are correct.
+/// The ports to write in place of the slice's `current` ports; `None` if they are correct.
 pub fn change(
-    wanted: &[SlicePort],
-    standing: &[SlicePort],
-    sockets: impl FnOnce() -> Sockets,
+    desired: &[SlicePort],
+    current: &[SlicePort],
+    sockets: impl FnOnce() -> ListeningPorts,
 ) -> Option<Vec<SlicePort>> {
-    if wanted == standing {
+    if desired == current {
         return None;
     }
     let sockets = sockets();
-    let chosen: Vec<SlicePort> = wanted
+    let chosen: Vec<SlicePort> = desired
         .iter()
-        .map(|port| choose(port, standing, &sockets).clone())
+        .map(|port| choose(port, current, &sockets).clone())
         .collect();
-    (chosen != standing).then_some(chosen)
+    (chosen != current).then_some(chosen)
 }
 
 /// Keeps the old port while Asterisk listens on it and not on the new one.
 fn choose<'a>(
-    wanted: &'a SlicePort,
-    standing: &'a [SlicePort],
-    sockets: &Sockets,
+    desired: &'a SlicePort,
+    current: &'a [SlicePort],
+    sockets: &ListeningPorts,
 ) -> &'a SlicePort {
-    let is_same = |port: &&SlicePort| port.name == wanted.name && port.protocol == wanted.protocol;
-    let before = standing.iter().find(is_same);
-    let before = before.filter(|before| sockets.has(before) && !sockets.has(wanted));
-    before.unwrap_or(wanted)
+    let is_same =
+        |port: &&SlicePort| port.name == desired.name && port.protocol == desired.protocol;
+    let before = current.iter().find(is_same);
+    let before = before.filter(|before| sockets.contains(before) && !sockets.contains(desired));
+    before.unwrap_or(desired)
 }
 
 /// The pod's listening ports, excluding those bound to loopback.
 #[derive(Debug, Default)]
-pub struct Sockets(BTreeSet<(&'static str, u16)>);
+pub struct ListeningPorts(BTreeSet<(&'static str, u16)>);
 
-impl Sockets {
+impl ListeningPorts {
     /// Reads the kernel's tables; an unreadable table counts as empty.
     pub fn read() -> Self {
         let mut sockets = Self::default();
-        for (path, protocol) in SOCKETS {
+        for (path, protocol) in SOCKET_TABLES {
             sockets.add(&fs::read_to_string(path).unwrap_or_default(), protocol);
         }
         sockets
@@ -102,8 +103,8 @@ impl Sockets {
             let (address, port) = fields.next()?.split_once(':')?;
             let state = fields.nth(1)?;
             let is_open = match protocol {
-                Protocol::Udp => state == UDP_OPEN,
-                Protocol::Tcp => state == TCP_LISTENS,
+                Protocol::Udp => state == UDP_UNCONNECTED,
+                Protocol::Tcp => state == TCP_LISTEN,
             };
             let port = u16::from_str_radix(port, 16).ok()?;
             (is_open && !is_loopback(address)).then_some((protocol.as_str(), port))
@@ -111,7 +112,7 @@ impl Sockets {
         self.0.extend(ports);
     }
 
-    fn has(&self, port: &SlicePort) -> bool {
+    fn contains(&self, port: &SlicePort) -> bool {
         self.0.contains(&(port.protocol.as_str(), port.port))
     }
 }
@@ -137,7 +138,7 @@ mod tests {
 ";
 
     fn sip(port: u16) -> Vec<SlicePort> {
-        wanted(&[PortSpec {
+        desired(&[PortSpec {
             name: "sip".into(),
             port: 5060,
             protocol: Protocol::Udp,
@@ -146,8 +147,8 @@ mod tests {
         }])
     }
 
-    fn listens_on(ports: &[u16]) -> Sockets {
-        Sockets(ports.iter().map(|port| ("UDP", *port)).collect())
+    fn listens_on(ports: &[u16]) -> ListeningPorts {
+        ListeningPorts(ports.iter().map(|port| ("UDP", *port)).collect())
     }
 
     #[test]
@@ -173,13 +174,13 @@ mod tests {
 
     #[test]
     fn nothing_is_read_where_nothing_changes() {
-        let read = || -> Sockets { panic!("it costs time at a failover") };
+        let read = || -> ListeningPorts { panic!("it costs time at a failover") };
         assert_eq!(change(&sip(5060), &sip(5060), read), None);
     }
 
     #[test]
     fn loopback_and_connected_sockets_serve_nobody() {
-        let mut sockets = Sockets::default();
+        let mut sockets = ListeningPorts::default();
         sockets.add(UDP, Protocol::Udp);
         assert_eq!(sockets.0, [("UDP", 5060)].into());
     }
@@ -188,6 +189,6 @@ mod tests {
     fn a_real_socket_is_found_by_its_port() {
         let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
         let port = socket.local_addr().unwrap().port();
-        assert!(Sockets::read().has(&sip(port)[0]));
+        assert!(ListeningPorts::read().contains(&sip(port)[0]));
     }
 }

@@ -11,9 +11,9 @@ use super::ports::{self, SlicePort};
 
 /// The user's settings and requests for a running cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct DesiredState {
     /// Settings that need no restart.
-    pub live: LiveSettings,
+    pub live_settings: LiveSettings,
     /// The annotation that asks for a planned move.
     pub request: Option<String>,
     /// The Service's target ports.
@@ -21,11 +21,11 @@ pub struct Wanted {
 }
 
 /// The settings that `resource` asks for.
-pub fn wanted(resource: &PbxCluster) -> Wanted {
-    Wanted {
-        live: LiveSettings::of(&resource.spec),
+pub fn desired_state(resource: &PbxCluster) -> DesiredState {
+    DesiredState {
+        live_settings: LiveSettings::of(&resource.spec),
         request: resource.annotations().get(SWITCHOVER_ANNOTATION).cloned(),
-        ports: ports::wanted(&resource.spec.network.service.ports),
+        ports: ports::desired(&resource.spec.network.service.ports),
     }
 }
 

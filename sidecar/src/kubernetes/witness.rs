@@ -19,7 +19,7 @@ use pbx_crds::names;
 use pbx_crds::quorum::{HolderRecord, QuorumRecord, SeatsRecord};
 use serde_json::json;
 
-use super::{KubeError, format_uid, parse_uid, within};
+use super::{KubeError, call_with_timeout, format_uid, parse_uid};
 
 /// This pod's identity, and its machine's boot ID.
 #[derive(Clone, Debug)]
@@ -77,11 +77,11 @@ impl WitnessLease {
         };
         match result {
             Ok(answer) => {
-                self.note_answer();
+                self.record_success();
                 (answer, true)
             }
             Err(error) => {
-                self.note_failure(&error);
+                self.record_failure(&error);
                 (ApiAnswer::Failed, error.is_answered())
             }
         }
@@ -91,27 +91,27 @@ impl WitnessLease {
         &self.apis[self.current.load(Ordering::Relaxed)]
     }
 
-    fn note_answer(&self) {
+    fn record_success(&self) {
         let failures = self.failures.swap(0, Ordering::Relaxed);
         if failures > 0 {
             tracing::info!(failures, "the witness answers again");
         }
     }
 
-    fn note_failure(&self, error: &KubeError) {
+    fn record_failure(&self, error: &KubeError) {
         if !error.is_answered() {
             self.current.fetch_xor(1, Ordering::Relaxed);
         }
         if self.failures.fetch_add(1, Ordering::Relaxed) == 0 {
             tracing::warn!(
                 error = %chain(error),
-                "a call to the witness failed: trying on"
+                "a call to the witness failed: retrying"
             );
         }
     }
 
     async fn read(&self) -> Result<ApiAnswer, KubeError> {
-        match within(
+        match call_with_timeout(
             "read Lease",
             &self.name,
             self.deadline,
@@ -120,7 +120,7 @@ impl WitnessLease {
         .await
         {
             Ok(lease) => {
-                let lease = self.register(lease).await?;
+                let lease = self.record_boot_id(lease).await?;
                 Ok(view(&lease).map_or(ApiAnswer::Missing, ApiAnswer::Lease))
             }
             Err(error) if error.code() == Some(404) => Ok(ApiAnswer::Missing),
@@ -130,14 +130,14 @@ impl WitnessLease {
 
     /// R13 2c: if the Lease has an earlier boot ID for this pod, the operator may consider the pod dead. So the current boot ID is written before the
     /// core sees a seat map that names this pod.
-    async fn register(&self, lease: Lease) -> Result<Lease, KubeError> {
-        let Some(patch) = self.voter.registration(&lease) else {
+    async fn record_boot_id(&self, lease: Lease) -> Result<Lease, KubeError> {
+        let Some(patch) = self.voter.boot_id_patch(&lease) else {
             return Ok(lease);
         };
         let patch = Patch::Merge(patch);
         let params = PatchParams::default();
         let call = self.api().patch(&self.name, &params, &patch);
-        within(
+        call_with_timeout(
             "write this boot into Lease",
             &self.name,
             self.deadline,
@@ -153,7 +153,7 @@ impl WitnessLease {
             ..PatchParams::default()
         };
         let call = self.api().patch(&self.name, &params, &patch);
-        match within("write Lease", &self.name, self.deadline, call).await {
+        match call_with_timeout("write Lease", &self.name, self.deadline, call).await {
             Ok(written) => Ok(view(&written).map_or(ApiAnswer::Conflict, ApiAnswer::Lease)),
             Err(error) if matches!(error.code(), Some(404 | 409)) => Ok(ApiAnswer::Conflict),
             Err(error) => Err(error),
@@ -168,16 +168,16 @@ impl Voter {
         (names::boot_annotation(self.seat.0), value)
     }
 
-    fn sits_in(&self, seats: &Seats) -> bool {
+    fn has_seat_in(&self, seats: &Seats) -> bool {
         seats.occupants.get(usize::from(self.seat.0)) == Some(&Some(self.occupant))
     }
 
     /// The patch, if any, that must record the boot ID in `lease` before this pod may vote.
-    fn registration(&self, lease: &Lease) -> Option<serde_json::Value> {
-        let read = view(lease).filter(|read| self.sits_in(&read.content.seats))?;
+    fn boot_id_patch(&self, lease: &Lease) -> Option<serde_json::Value> {
+        let read = view(lease).filter(|read| self.has_seat_in(&read.content.seats))?;
         let (name, value) = self.boot();
-        let stands = lease.metadata.annotations.as_ref()?.get(&name) == Some(&value);
-        (!stands).then(|| {
+        let is_recorded = lease.metadata.annotations.as_ref()?.get(&name) == Some(&value);
+        (!is_recorded).then(|| {
             json!({
                 "metadata": {
                     "uid": format_uid(read.uid),
@@ -290,7 +290,7 @@ fn patch(cluster: &str, voter: &Voter, write: &LeaseWrite, now: Timestamp) -> se
         Holder::Nobody | Holder::Created => None,
     };
     let mut annotations = BTreeMap::from([(names::LEASE_ANNOTATION.to_owned(), text)]);
-    if voter.sits_in(&write.content.seats) {
+    if voter.has_seat_in(&write.content.seats) {
         annotations.extend([voter.boot()]);
     }
     json!({
@@ -350,15 +350,19 @@ mod tests {
 
     #[test]
     fn a_seated_pod_writes_its_boot_before_it_votes() {
-        let sitting = voter(5, 0);
+        let seated = voter(5, 0);
         for other in [None, Some("an earlier one")] {
-            let patch = sitting.registration(&lease(other)).unwrap();
+            let patch = seated.boot_id_patch(&lease(other)).unwrap();
             assert_eq!(patch["metadata"]["resourceVersion"], "42");
             let written = &patch["metadata"]["annotations"][names::boot_annotation(0)];
             assert_eq!(*written, names::boot(&format_uid(5), "boot"));
         }
-        assert_eq!(sitting.registration(&lease(Some("boot"))), None);
-        assert_eq!(voter(6, 0).registration(&lease(None)), None, "not its seat");
+        assert_eq!(seated.boot_id_patch(&lease(Some("boot"))), None);
+        assert_eq!(
+            voter(6, 0).boot_id_patch(&lease(None)),
+            None,
+            "not its seat"
+        );
     }
 
     #[test]
@@ -385,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_with_too_many_seats_is_none_of_ours() {
+    fn lease_with_too_many_seats_is_rejected() {
         let mut record = record(&contents()[0]);
         record.seats.count = 9;
         assert_eq!(content(&record), None);

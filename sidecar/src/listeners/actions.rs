@@ -6,66 +6,66 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_api::{Action, Doorway, Job, JobState, Refusal, Request, Step};
+use pbx_api::{Action, ApiContext, Job, JobState, Refusal, Request, Step};
 use pbx_peer::stream::message::{read_message, write_message};
-use pbx_peer::stream::{ChannelError, Incoming, PeerStream, Service};
+use pbx_peer::stream::{Incoming, PeerStream, PeerStreamError, Service};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::Inputs;
+use super::ListenerInputs;
 use super::route::{Route, route};
 
 /// The maximum size of a request, an answer or a job.
 const MAX_MESSAGE_BYTES: usize = 256 << 10;
 /// How long to wait for a peer to accept or refuse an action, and for each write.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The return code of a step whose outcome is unknown because the peer was lost.
 const LOST: i32 = 255;
 
 /// Dispatches each request to the responsible node.
 #[derive(Clone)]
 pub struct Dispatcher {
-    doorway: Doorway,
-    services: mpsc::Sender<Request>,
-    numbers: Arc<AtomicU64>,
+    api: ApiContext,
+    controller: mpsc::Sender<Request>,
+    next_job_id: Arc<AtomicU64>,
 }
 
 /// A request to a peer.
 #[derive(Serialize, Deserialize)]
-struct Asked {
+struct ForwardedAction {
     action: Action,
     who: String,
 }
 
 /// A peer's replies: first an answer, then, if the action was accepted, job updates until the job is finished.
 #[derive(Serialize, Deserialize)]
-enum Told {
+enum PeerReply {
     Answer(Result<u64, Refusal>),
     Job(Job),
 }
 
 impl Dispatcher {
-    /// A dispatcher for the doors that share `doorway`.
-    pub fn new(inputs: &Inputs, doorway: Doorway) -> Self {
+    /// A dispatcher for the doors that share `api`.
+    pub fn new(inputs: &ListenerInputs, api: ApiContext) -> Self {
         Self {
-            doorway,
-            services: inputs.services.clone(),
-            numbers: inputs.numbers.clone(),
+            api,
+            controller: inputs.controller.clone(),
+            next_job_id: inputs.next_job_id.clone(),
         }
     }
 
     /// Serves this node's doors.
-    pub async fn serve(self, mut asked: mpsc::Receiver<Request>) {
-        while let Some(request) = asked.recv().await {
-            let route = route(&self.doorway.view.borrow(), request.action.clone());
+    pub async fn serve(self, mut incoming: mpsc::Receiver<Request>) {
+        while let Some(request) = incoming.recv().await {
+            let route = route(&self.api.view.borrow(), request.action.clone());
             tracing::info!(who = request.who, action = ?request.action, ?route, "an action was asked for");
             match route {
-                Route::Here(action) => self.give(Request { action, ..request }),
+                Route::Here(action) => self.submit(Request { action, ..request }),
                 Route::There(seat, action) => {
-                    let asked = Request { action, ..request };
-                    tokio::spawn(self.clone().forward(seat, asked));
+                    let incoming = Request { action, ..request };
+                    tokio::spawn(self.clone().forward(seat, incoming));
                 }
                 Route::Nowhere(refusal) => answer(request.reply, Err(refusal)),
             }
@@ -78,39 +78,43 @@ impl Dispatcher {
             let dispatcher = self.clone();
             tokio::spawn(async move {
                 if let Err(error) = dispatcher.serve_peer(seat, stream).await {
-                    tracing::debug!(seat, reason = error.reason(), "a peer asked and went");
+                    tracing::debug!(
+                        seat,
+                        reason = error.reason(),
+                        "a peer disconnected during its request"
+                    );
                 }
             });
         }
     }
 
-    fn give(&self, request: Request) {
-        if let Err(full) = self.services.try_send(request) {
+    fn submit(&self, request: Request) {
+        if let Err(full) = self.controller.try_send(request) {
             answer(full.into_inner().reply, Err(busy()));
         }
     }
 
-    async fn serve_peer(&self, seat: usize, mut stream: PeerStream) -> Result<(), ChannelError> {
-        let Some(asked) = receive::<Asked>(&mut stream).await? else {
+    async fn serve_peer(&self, seat: usize, mut stream: PeerStream) -> Result<(), PeerStreamError> {
+        let Some(forwarded) = receive::<ForwardedAction>(&mut stream).await? else {
             return Ok(());
         };
-        let mut jobs = self.doorway.jobs.subscribe();
-        let begun = self.begin(seat, asked).await;
-        send(&mut stream, &Told::Answer(begun.clone())).await?;
-        let Ok(number) = begun else {
-            return stream_end(stream).await;
+        let mut jobs = self.api.jobs.subscribe();
+        let begun = self.begin(seat, forwarded).await;
+        send(&mut stream, &PeerReply::Answer(begun.clone())).await?;
+        let Ok(job_id) = begun else {
+            return close_stream(stream).await;
         };
-        let mut nothing = [0; 1];
+        let mut eof_probe = [0; 1];
         loop {
             let job = tokio::select! {
                 job = jobs.recv() => job,
-                _ = stream.read(&mut nothing) => return Ok(()),
+                _ = stream.read(&mut eof_probe) => return Ok(()),
             };
             match job {
-                Ok(job) if job.id == number => {
-                    send(&mut stream, &Told::Job(Job::clone(&job))).await?;
+                Ok(job) if job.id == job_id => {
+                    send(&mut stream, &PeerReply::Job(Job::clone(&job))).await?;
                     if job.state == JobState::Finished {
-                        return stream_end(stream).await;
+                        return close_stream(stream).await;
                     }
                 }
                 Ok(_) | Err(broadcast::error::RecvError::Lagged(_)) => {}
@@ -119,64 +123,65 @@ impl Dispatcher {
         }
     }
 
-    async fn begin(&self, seat: usize, asked: Asked) -> Result<u64, Refusal> {
-        let view = self.doorway.view.borrow().clone();
+    async fn begin(&self, seat: usize, forwarded: ForwardedAction) -> Result<u64, Refusal> {
+        let view = self.api.view.borrow().clone();
         // Never forward a forwarded action: it could loop while roles change.
-        let Route::Here(action) = route(&view, asked.action) else {
+        let Route::Here(action) = route(&view, forwarded.action) else {
             let message = "the role moved just now: ask again";
             return Err(Refusal::NotPossible(message.into()));
         };
         let by = view.nodes.get(seat).map_or("?", |node| &node.name);
-        let who = format!("{} via {by}", asked.who);
+        let who = format!("{} via {by}", forwarded.who);
         tracing::info!(who, ?action, "a peer asked for an action");
         let (reply, begun) = oneshot::channel();
-        self.give(Request { action, who, reply });
+        self.submit(Request { action, who, reply });
         begun.await.unwrap_or(Err(Refusal::Ending))
     }
 
     async fn forward(self, seat: usize, request: Request) {
         let Request { action, who, reply } = request;
-        let asked = Asked {
+        let forwarded = ForwardedAction {
             action: action.clone(),
             who: who.clone(),
         };
-        match timeout(PATIENCE, self.ask_peer(seat, &asked)).await {
+        match timeout(PEER_TIMEOUT, self.request_from_peer(seat, &forwarded)).await {
             Ok(Ok((Ok(_), stream))) => {
-                let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-                answer(reply, Ok(number));
-                self.retell(unheard(number, action, who), stream).await;
+                let job_id = self.next_job_id.fetch_add(1, Ordering::Relaxed);
+                answer(reply, Ok(job_id));
+                self.relay_job_updates(pending_job(job_id, action, who), stream)
+                    .await;
             }
             Ok(Ok((Err(refusal), _))) => answer(reply, Err(refusal)),
             Ok(Err(_)) | Err(_) => {
-                let name = self.doorway.view.borrow().nodes[seat].name.clone();
+                let name = self.api.view.borrow().nodes[seat].name.clone();
                 let message = format!("{name}, which would have to do it, does not answer");
                 answer(reply, Err(Refusal::NotPossible(message)));
             }
         }
     }
 
-    async fn ask_peer(
+    async fn request_from_peer(
         &self,
         seat: usize,
-        asked: &Asked,
-    ) -> Result<(Result<u64, Refusal>, PeerStream), ChannelError> {
-        let mut stream = self.doorway.channel.open(seat, Service::Action).await?;
-        send(&mut stream, asked).await?;
+        forwarded: &ForwardedAction,
+    ) -> Result<(Result<u64, Refusal>, PeerStream), PeerStreamError> {
+        let mut stream = self.api.dialer.open(seat, Service::Action).await?;
+        send(&mut stream, forwarded).await?;
         match receive(&mut stream).await? {
-            Some(Told::Answer(answer)) => Ok((answer, stream)),
-            Some(Told::Job(_)) | None => Err(ChannelError::NotAuthentic),
+            Some(PeerReply::Answer(answer)) => Ok((answer, stream)),
+            Some(PeerReply::Job(_)) | None => Err(PeerStreamError::NotAuthentic),
         }
     }
 
     /// Republishes the peer's job updates under this node's job number. If the stream ends early, the job is finished as lost.
-    async fn retell(&self, mut last: Job, mut stream: PeerStream) {
-        while let Ok(Some(Told::Job(job))) = receive(&mut stream).await {
+    async fn relay_job_updates(&self, mut last: Job, mut stream: PeerStream) {
+        while let Ok(Some(PeerReply::Job(job))) = receive(&mut stream).await {
             last = Job { id: last.id, ..job };
             // There may be no subscriber.
-            let _ = self.doorway.jobs.send(Arc::new(last.clone()));
+            let _ = self.api.jobs.send(Arc::new(last.clone()));
         }
         if last.state != JobState::Finished {
-            let _ = self.doorway.jobs.send(Arc::new(lost(last)));
+            let _ = self.api.jobs.send(Arc::new(finish_as_lost(last)));
         }
     }
 }
@@ -190,7 +195,7 @@ fn answer(reply: oneshot::Sender<Result<u64, Refusal>>, answer: Result<u64, Refu
     let _ = reply.send(answer);
 }
 
-fn unheard(id: u64, action: Action, who: String) -> Job {
+fn pending_job(id: u64, action: Action, who: String) -> Job {
     Job {
         id,
         action,
@@ -202,7 +207,7 @@ fn unheard(id: u64, action: Action, who: String) -> Job {
     }
 }
 
-fn lost(mut job: Job) -> Job {
+fn finish_as_lost(mut job: Job) -> Job {
     job.state = JobState::Finished;
     job.finished_at = Some(Timestamp::now());
     if job.steps.is_empty() {
@@ -221,21 +226,21 @@ fn lost(mut job: Job) -> Job {
     job
 }
 
-async fn send(stream: &mut PeerStream, what: &impl Serialize) -> Result<(), ChannelError> {
-    let json = serde_json::to_vec(what).expect("requests and jobs are JSON");
-    let sent = timeout(PATIENCE, write_message(stream, &json)).await;
-    sent.unwrap_or(Err(ChannelError::Deadline(PATIENCE)))
+async fn send(stream: &mut PeerStream, message: &impl Serialize) -> Result<(), PeerStreamError> {
+    let json = serde_json::to_vec(message).expect("requests and jobs are JSON");
+    let sent = timeout(PEER_TIMEOUT, write_message(stream, &json)).await;
+    sent.unwrap_or(Err(PeerStreamError::Timeout(PEER_TIMEOUT)))
 }
 
 /// The next message; `None` at a clean end of the stream, or if the message cannot be parsed (the versions differ).
 async fn receive<T: for<'a> Deserialize<'a>>(
     stream: &mut PeerStream,
-) -> Result<Option<T>, ChannelError> {
+) -> Result<Option<T>, PeerStreamError> {
     let message = read_message(stream, MAX_MESSAGE_BYTES).await?;
     Ok(message.and_then(|json| serde_json::from_slice(&json).ok()))
 }
 
-async fn stream_end(mut stream: PeerStream) -> Result<(), ChannelError> {
+async fn close_stream(mut stream: PeerStream) -> Result<(), PeerStreamError> {
     Ok(stream.shutdown().await?)
 }
 
@@ -249,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_job_whose_node_is_lost_ends_with_a_code() {
-        let job = lost(unheard(7, Action::Drill, "http".into()));
+        let job = finish_as_lost(pending_job(7, Action::Drill, "http".into()));
         assert_eq!(
             (job.state, job.steps[0].return_code),
             (JobState::Finished, Some(LOST))

@@ -8,7 +8,7 @@ use pbx_compat::heartbeat::peers::PeerChannel;
 use pbx_compat::heartbeat::{ApiAuth, FromPeer, Rule, Settings, ToPeers};
 use pbx_crds::sidecar_doors::HeartbeatDoor;
 use pbx_peer::stream::message::{read_message, write_message};
-use pbx_peer::stream::{Channel, ChannelError, Incoming, PeerStream, Service, serve_each_peer};
+use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -16,16 +16,16 @@ use tokio::time::{sleep, timeout};
 /// Room for the fields that the sidecars add to a client's message.
 const ADDED_BYTES: usize = 1024;
 /// Messages that wait for one peer; more are lost.
-const WAITING: usize = 256;
+const PEER_QUEUE: usize = 256;
 /// If a write to a peer blocks for this long, the stream is reopened.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The initial and the longest pause between attempts to reach a peer.
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-const RETRY_MOST: Duration = Duration::from_secs(2);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Converts the configuration section into the door's settings.
-pub fn settings(door: &HeartbeatDoor, udp_port: u16) -> Settings {
-    let rules = door.apiauth.iter().map(|rule| Rule {
+pub fn settings(interface: &HeartbeatDoor, udp_port: u16) -> Settings {
+    let rules = interface.apiauth.iter().map(|rule| Rule {
         client: rule.name.clone(),
         uids: rule.uids.clone(),
         gids: rule.gids.clone(),
@@ -38,94 +38,96 @@ pub fn settings(door: &HeartbeatDoor, udp_port: u16) -> Settings {
 }
 
 /// Carries messages between this node's clients and those on other nodes. `names` lists the nodes in seat order.
-pub async fn carry(
-    channel: Channel,
+pub async fn relay_messages(
+    channel: Dialer,
     own: usize,
     names: Vec<String>,
-    border: PeerChannel,
+    peer_channel: PeerChannel,
     streams: mpsc::Receiver<Incoming>,
     on_dropped: OnDropped,
 ) {
     let peers = names.iter().enumerate().map(|(seat, name)| {
-        let (queue, waiting) = mpsc::channel(WAITING);
+        let (queue, pending) = mpsc::channel(PEER_QUEUE);
         if seat != own {
-            tokio::spawn(tell(channel.clone(), seat, waiting));
+            tokio::spawn(send_to_peer(channel.clone(), seat, pending));
         }
         (name.clone(), queue)
     });
     let peers: Vec<_> = peers.collect();
-    tokio::spawn(hear(streams, names, border.incoming));
-    let mut outgoing = border.outgoing;
+    tokio::spawn(receive_from_peers(streams, names, peer_channel.incoming));
+    let mut outgoing = peer_channel.outgoing;
     while let Some(ToPeers { to, body }) = outgoing.recv().await {
         let others = peers.iter().enumerate().filter(|(seat, _)| *seat != own);
-        let meant = others.filter(|(_, (name, _))| to.as_ref().is_none_or(|to| to == name));
-        for (_, (_, queue)) in meant {
+        let recipients = others.filter(|(_, (name, _))| to.as_ref().is_none_or(|to| to == name));
+        for (_, (_, queue)) in recipients {
             if queue.try_send(body.clone()).is_err() {
-                on_dropped.tell("HeartbeatMessageLost");
+                on_dropped.report("HeartbeatMessageLost");
             }
         }
     }
 }
 
 /// Sends the queued messages to the node in `seat`, reconnecting as needed.
-async fn tell(channel: Channel, seat: usize, mut waiting: mpsc::Receiver<Vec<u8>>) {
-    let mut pause = RETRY_FIRST;
-    while !waiting.is_closed() {
+async fn send_to_peer(channel: Dialer, seat: usize, mut pending: mpsc::Receiver<Vec<u8>>) {
+    let mut backoff = MIN_BACKOFF;
+    while !pending.is_closed() {
         match channel.open(seat, Service::Heartbeat).await {
             Ok(stream) => {
-                pause = RETRY_FIRST;
-                if let Err(error) = tell_over(stream, &mut waiting).await {
+                backoff = MIN_BACKOFF;
+                if let Err(error) = send_on_stream(stream, &mut pending).await {
                     tracing::debug!(seat, reason = error.reason(), "a stream to a peer ended");
                 }
             }
-            Err(error) => tracing::debug!(seat, reason = error.reason(), "a peer is not reached"),
+            Err(error) => {
+                tracing::debug!(seat, reason = error.reason(), "cannot connect to a peer");
+            }
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MOST);
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 
-async fn tell_over(
+async fn send_on_stream(
     mut stream: PeerStream,
-    waiting: &mut mpsc::Receiver<Vec<u8>>,
-) -> Result<(), ChannelError> {
-    let mut nothing = [0; 1];
+    pending: &mut mpsc::Receiver<Vec<u8>>,
+) -> Result<(), PeerStreamError> {
+    let mut eof_probe = [0; 1];
     loop {
         let body = tokio::select! {
-            body = waiting.recv() => body,
+            body = pending.recv() => body,
             // The peer never writes on this stream, so a read returns only when it closes.
-            _ = stream.read(&mut nothing) => return Ok(()),
+            _ = stream.read(&mut eof_probe) => return Ok(()),
         };
         let Some(body) = body else { return Ok(()) };
         let written = timeout(WRITE_TIMEOUT, write_message(&mut stream, &body));
         written
             .await
-            .unwrap_or(Err(ChannelError::Deadline(WRITE_TIMEOUT)))?;
+            .unwrap_or(Err(PeerStreamError::Timeout(WRITE_TIMEOUT)))?;
     }
 }
 
 /// Accepts peers' streams. Each peer has one stream; a new one replaces the old.
-async fn hear(
+async fn receive_from_peers(
     streams: mpsc::Receiver<Incoming>,
     names: Vec<String>,
-    heard: mpsc::Sender<FromPeer>,
+    received: mpsc::Sender<FromPeer>,
 ) {
     serve_each_peer(streams, |Incoming { seat, stream }| {
-        let (name, heard) = (names.get(seat).cloned(), heard.clone());
+        let (name, received) = (names.get(seat).cloned(), received.clone());
         async move {
             if let Some(name) = name {
-                hear_one(name, stream, heard).await;
+                receive_stream(name, stream, received).await;
             }
         }
     })
     .await;
 }
 
-async fn hear_one(from: String, mut stream: PeerStream, heard: mpsc::Sender<FromPeer>) {
-    const LONGEST: usize = MAX_BODY_BYTES + ADDED_BYTES;
-    while let Ok(Some(body)) = read_message(&mut stream, LONGEST).await {
+async fn receive_stream(from: String, mut stream: PeerStream, received: mpsc::Sender<FromPeer>) {
+    const MAX_MESSAGE_BYTES: usize = MAX_BODY_BYTES + ADDED_BYTES;
+    while let Ok(Some(body)) = read_message(&mut stream, MAX_MESSAGE_BYTES).await {
         let from = from.clone();
-        if heard.send(FromPeer { from, body }).await.is_err() {
+        if received.send(FromPeer { from, body }).await.is_err() {
             return;
         }
     }

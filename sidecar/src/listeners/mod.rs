@@ -3,8 +3,8 @@
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`actions`] (which node carries out a request), [`http`], [`webrtc`].
 
 mod actions;
-mod ami;
-pub mod descriptors;
+mod ami_hub;
+pub mod fd_limit;
 mod heartbeat;
 pub mod http;
 mod open;
@@ -15,14 +15,14 @@ mod webrtc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use pbx_api::{Doorway, Job, Request};
+use pbx_api::{ApiContext, Job, Request};
 use pbx_crds::report::Report;
 use pbx_peer::stream::Service;
-use pbx_recorder::keeper::FlightDoor;
+use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::backup::Backups;
 use tokio::sync::{broadcast, mpsc, watch};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::metrics::Metrics;
 use crate::peer_streams::{PeerStreams, reports};
@@ -31,46 +31,46 @@ use crate::peer_streams::{PeerStreams, reports};
 const REQUESTS: usize = 16;
 
 /// The listeners' inputs from the rest of the sidecar.
-pub struct Inputs {
-    pub checked: Arc<Checked>,
+pub struct ListenerInputs {
+    pub config: Arc<ValidatedConfig>,
     /// This node's report.
     pub report: watch::Receiver<Arc<Report>>,
     pub core: watch::Receiver<CoreView>,
     pub metrics: Metrics,
     /// Snapshots of the flight recorder.
-    pub flight: FlightDoor,
+    pub recorder: RecorderHandle,
     /// Actions for this node's controller.
-    pub services: mpsc::Sender<Request>,
+    pub controller: mpsc::Sender<Request>,
     /// Jobs of this node, and those it had others do.
     pub jobs: broadcast::Sender<Arc<Job>>,
     /// The next job's number.
-    pub numbers: Arc<AtomicU64>,
+    pub next_job_id: Arc<AtomicU64>,
 }
 
 /// Opens the configured listeners, as tasks of the current runtime.
 pub fn start(
-    inputs: &Inputs,
-    peer_reports: mpsc::Receiver<reports::Told>,
+    inputs: &ListenerInputs,
+    peer_reports: mpsc::Receiver<reports::SeatReport>,
     backups: Backups,
     streams: &mut PeerStreams,
 ) {
-    let (view, followed) = view::follow(
-        inputs.checked.clone(),
+    let (view, view_task) = view::follow(
+        inputs.config.clone(),
         inputs.report.clone(),
         inputs.core.clone(),
         peer_reports,
     );
-    tokio::spawn(followed);
-    let (requests, asked) = mpsc::channel(REQUESTS);
-    let doorway = Doorway {
+    tokio::spawn(view_task);
+    let (requests, requests_rx) = mpsc::channel(REQUESTS);
+    let api = ApiContext {
         view,
         requests,
         jobs: inputs.jobs.clone(),
-        channel: streams.channel.clone(),
+        dialer: streams.dialer.clone(),
     };
-    let dispatcher = actions::Dispatcher::new(inputs, doorway.clone());
-    let from_peers = streams.routes.take(Service::Action);
+    let dispatcher = actions::Dispatcher::new(inputs, api.clone());
+    let from_peers = streams.routes.subscribe(Service::Action);
     tokio::spawn(dispatcher.clone().serve_peers(from_peers));
-    tokio::spawn(dispatcher.serve(asked));
-    open::open(inputs, &doorway, backups, &mut streams.routes);
+    tokio::spawn(dispatcher.serve(requests_rx));
+    open::open(inputs, &api, backups, &mut streams.routes);
 }

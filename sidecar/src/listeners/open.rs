@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use pbx_api::tls::Tls;
 use pbx_api::token::Token;
-use pbx_api::{Doorway, OnDropped};
+use pbx_api::{ApiContext, OnDropped};
 use pbx_compat::droonga::Droonga;
 use pbx_compat::droonga::status::Naming;
 use pbx_compat::haast;
@@ -18,47 +18,51 @@ use pbx_replication::backup::Backups;
 use pbx_support::metrics::count_reason;
 use tokio::net::TcpListener;
 
-use super::{Inputs, ami, heartbeat, http, webrtc};
+use super::{ListenerInputs, ami_hub, heartbeat, http, webrtc};
 use crate::tcp_listener;
 
 /// Opens them; `routes` are given to those that peers reach too.
-pub fn open(inputs: &Inputs, doorway: &Doorway, backups: Backups, routes: &mut Routes) {
-    let doors = &inputs.checked.file.doors;
-    let (token, reread) = Token::follow(doors.token_file.clone());
+pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes: &mut Routes) {
+    let doors = &inputs.config.file.doors;
+    let (token, reread) = Token::load_and_watch(doors.token_file.clone());
     tokio::spawn(reread);
     let sysadm = doors.sysadm.as_ref().map(|door| {
-        let sysadm = open_sysadm(inputs, doorway, token.clone(), door);
-        tokio::spawn(sysadm.clone().serve_peers(routes.take(Service::SysAdm)));
+        let sysadm = open_sysadm(inputs, api, token.clone(), door);
+        tokio::spawn(
+            sysadm
+                .clone()
+                .serve_peers(routes.subscribe(Service::SysAdm)),
+        );
         sysadm
     });
     let droonga = doors.droonga.as_ref();
-    let droonga = droonga.map(|door| open_droonga(inputs, doorway, door));
+    let droonga = droonga.map(|door| open_droonga(inputs, api, door));
     if let Some(door) = &doors.haast {
-        open_haast(inputs, doorway, &token, door);
+        open_haast(inputs, api, &token, door);
     }
     if let Some(door) = &doors.heartbeat {
-        open_heartbeat(inputs, doorway, routes, door);
+        open_heartbeat(inputs, api, routes, door);
     }
     if let Some(door) = &doors.webrtc {
         open_webrtc(inputs, door);
     }
-    let ami = ami::open(inputs, doorway, routes);
-    open_http(inputs, doorway, (token, backups), (sysadm, droonga, ami));
+    let ami = ami_hub::open(inputs, api, routes);
+    open_http(inputs, api, (token, backups), (sysadm, droonga, ami));
 }
 
-fn open_haast(inputs: &Inputs, doorway: &Doorway, token: &Token, door: &HaastDoor) {
-    let haast = haast::Door {
-        view: doorway.view.clone(),
-        actions: doorway.requests.clone(),
+fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, door: &HaastDoor) {
+    let haast = haast::HaastContext {
+        view: api.view.clone(),
+        actions: api.requests.clone(),
         on_dropped: on_dropped(inputs),
     };
     if let Some(path) = &door.socket {
         match haast::bind(path) {
             Ok(listener) => drop(tokio::spawn(haast::serve(listener, haast.clone()))),
-            Err(error) => shut("HAAst's door", &error),
+            Err(error) => log_open_error("HAAst's door", &error),
         }
     }
-    let files = inputs.checked.file.doors.tls.clone();
+    let files = inputs.config.file.doors.tls.clone();
     let Some((address, files)) = door.listen.zip(files) else {
         return;
     };
@@ -68,61 +72,71 @@ fn open_haast(inputs: &Inputs, doorway: &Doorway, token: &Token, door: &HaastDoo
                 tokio::spawn(haast::serve_remote(listener, tls, token.clone(), haast));
             }
         }
-        Err(error) => shut("HAAst's door over TLS", &error),
+        Err(error) => log_open_error("HAAst's door over TLS", &error),
     }
 }
 
-fn open_heartbeat(inputs: &Inputs, doorway: &Doorway, routes: &mut Routes, door: &HeartbeatDoor) {
+fn open_heartbeat(
+    inputs: &ListenerInputs,
+    api: &ApiContext,
+    routes: &mut Routes,
+    door: &HeartbeatDoor,
+) {
     let listener = match pbx_compat::heartbeat::bind(&door.socket) {
         Ok(listener) => listener,
-        Err(error) => return shut("Heartbeat's door", &error),
+        Err(error) => return log_open_error("Heartbeat's door", &error),
     };
-    let links = &inputs.checked.links;
+    let links = &inputs.config.links;
     let udp_port = links.first().map_or(0, |link| link.listen.port());
-    let (messages, border) = peers::border();
+    let (messages, peer_channel) = peers::queue_pair();
     let serving = pbx_compat::heartbeat::serve(
         listener,
         heartbeat::settings(door, udp_port),
-        doorway.view.clone(),
-        doorway.requests.clone(),
+        api.view.clone(),
+        api.requests.clone(),
         messages,
         on_dropped(inputs),
     );
     tokio::spawn(serving);
-    let nodes = inputs.checked.file.nodes.iter();
-    let carrying = heartbeat::carry(
-        doorway.channel.clone(),
-        usize::from(inputs.checked.settings.seat.0),
+    let nodes = inputs.config.file.nodes.iter();
+    let relay = heartbeat::relay_messages(
+        api.dialer.clone(),
+        usize::from(inputs.config.settings.seat.0),
         nodes.map(|node| node.name.clone()).collect(),
-        border,
-        routes.take(Service::Heartbeat),
+        peer_channel,
+        routes.subscribe(Service::Heartbeat),
         on_dropped(inputs),
     );
-    tokio::spawn(carrying);
+    tokio::spawn(relay);
 }
 
-fn on_dropped(inputs: &Inputs) -> OnDropped {
-    let dropped = inputs.metrics.doors_dropped.clone();
+fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
+    let dropped = inputs.metrics.clients_dropped.clone();
     OnDropped::new(move |reason| count_reason(&dropped, reason))
 }
 
-fn shut(door: &'static str, error: &(dyn std::error::Error + 'static)) {
+fn log_open_error(door: &'static str, error: &(dyn std::error::Error + 'static)) {
     tracing::error!(
         door,
         error = %chain(error),
-        "a door cannot be opened: the node works, and nobody sees it there"
+        "cannot open a listener: the node runs without it"
     );
 }
 
-fn open_sysadm(inputs: &Inputs, doorway: &Doorway, token: Token, door: &SysadmDoor) -> Sysadm {
-    let (hub, events) = Hub::follow(doorway.clone(), storage(inputs, door));
+fn open_sysadm(
+    inputs: &ListenerInputs,
+    api: &ApiContext,
+    token: Token,
+    door: &SysadmDoor,
+) -> Sysadm {
+    let (hub, events) = Hub::follow(api.clone(), storage(inputs, door));
     tokio::spawn(events);
-    Sysadm::new(doorway.clone(), hub, token)
+    Sysadm::new(api.clone(), hub, token)
 }
 
 /// By the name of the folder that is kept on it.
-fn storage(inputs: &Inputs, door: &SysadmDoor) -> Vec<(String, PathBuf)> {
-    let file = &inputs.checked.file;
+fn storage(inputs: &ListenerInputs, door: &SysadmDoor) -> Vec<(String, PathBuf)> {
+    let file = &inputs.config.file;
     if door.storage.is_empty() {
         return vec![
             ("record".into(), file.record_dir.clone()),
@@ -135,16 +149,16 @@ fn storage(inputs: &Inputs, door: &SysadmDoor) -> Vec<(String, PathBuf)> {
         .collect()
 }
 
-fn open_droonga(inputs: &Inputs, doorway: &Doorway, door: &DroongaDoor) -> Droonga {
-    let links = &inputs.checked.links;
+fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, door: &DroongaDoor) -> Droonga {
+    let links = &inputs.config.links;
     let naming = Naming {
         port: door.listen.port(),
         internal_port: links.first().map_or(0, |link| link.listen.port()),
         tag: door.tag.clone(),
     };
-    let droonga = Droonga::new(doorway.view.clone(), naming);
+    let droonga = Droonga::new(api.view.clone(), naming);
     if let Some(listener) = bind("Droonga's door", door.listen) {
-        let dropped = inputs.metrics.doors_dropped.clone();
+        let dropped = inputs.metrics.clients_dropped.clone();
         let serving = droonga
             .clone()
             .serve(listener, move |reason| count_reason(&dropped, reason));
@@ -154,28 +168,28 @@ fn open_droonga(inputs: &Inputs, doorway: &Doorway, door: &DroongaDoor) -> Droon
 }
 
 fn open_http(
-    inputs: &Inputs,
-    doorway: &Doorway,
+    inputs: &ListenerInputs,
+    api: &ApiContext,
     (token, backups): (Token, Backups),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
 ) {
-    let router = http::router(http::House {
+    let router = http::router(http::HttpInputs {
         report: inputs.report.clone(),
         metrics: inputs.metrics.clone(),
-        flight: inputs.flight.clone(),
-        doorway: doorway.clone(),
+        recorder: inputs.recorder.clone(),
+        api: api.clone(),
         token,
         backups,
         sysadm,
         droonga,
         ami,
     });
-    let file = &inputs.checked.file;
+    let file = &inputs.config.file;
     let listen = (Some(file.http), file.doors.http.tls_listen);
     serve_http(inputs, ["HTTP", "HTTPS"], listen, &router);
 }
 
-fn open_webrtc(inputs: &Inputs, door: &WebrtcDoor) {
+fn open_webrtc(inputs: &ListenerInputs, door: &WebrtcDoor) {
     let router = webrtc::router(&door.paths, inputs.core.clone(), on_dropped(inputs));
     let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
     serve_http(inputs, names, (door.listen, door.tls_listen), &router);
@@ -183,7 +197,7 @@ fn open_webrtc(inputs: &Inputs, door: &WebrtcDoor) {
 
 /// Serves `router` on a plain port and on one for TLS, as far as they are asked for.
 fn serve_http(
-    inputs: &Inputs,
+    inputs: &ListenerInputs,
     [plain_name, tls_name]: [&'static str; 2],
     (listen, tls_listen): (Option<SocketAddr>, Option<SocketAddr>),
     router: &axum::Router,
@@ -192,7 +206,7 @@ fn serve_http(
         let serving = http::serve(listener, None, router.clone(), on_dropped(inputs));
         tokio::spawn(serving);
     }
-    let Some((address, files)) = tls_listen.zip(inputs.checked.file.doors.tls.clone()) else {
+    let Some((address, files)) = tls_listen.zip(inputs.config.file.doors.tls.clone()) else {
         return;
     };
     match Tls::read(&files, &[b"http/1.1"]) {
@@ -202,7 +216,7 @@ fn serve_http(
                 tokio::spawn(serving);
             }
         }
-        Err(error) => shut(tls_name, &error),
+        Err(error) => log_open_error(tls_name, &error),
     }
 }
 
@@ -210,7 +224,7 @@ fn bind(door: &'static str, address: SocketAddr) -> Option<TcpListener> {
     let bound = tcp_listener::bind(address, false);
     bound
         .inspect_err(|error| {
-            tracing::error!(door, %address, %error, "a door cannot be opened: end what uses its port; the node works, and nobody sees it there");
+            tracing::error!(door, %address, %error, "cannot open a listener: free its port; the node runs without it");
         })
         .ok()
 }

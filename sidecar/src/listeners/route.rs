@@ -27,7 +27,7 @@ pub fn route(view: &View, action: Action) -> Route {
     if !moves_role {
         return Route::Here(action);
     }
-    let heir = match &action {
+    let successor = match &action {
         Action::Promote => Some(view.own),
         Action::Switchover { to: Some(name), .. } => match seat_of(view, name) {
             Some(seat) => Some(seat),
@@ -36,13 +36,13 @@ pub fn route(view: &View, action: Action) -> Route {
         _ => None,
     };
     let Some(active) = view.active else {
-        return match heir {
-            Some(heir) if heir == view.own => Route::Here(Action::Promote),
-            Some(heir) => Route::There(heir, Action::Promote),
+        return match successor {
+            Some(successor) if successor == view.own => Route::Here(Action::Promote),
+            Some(successor) => Route::There(successor, Action::Promote),
             None => not_possible("no node is active: name the node that shall take over"),
         };
     };
-    if heir == Some(active) {
+    if successor == Some(active) {
         return not_possible(&format!("{} is active already", view.nodes[active].name));
     }
     match action {
@@ -108,14 +108,14 @@ mod tests {
 
     #[test]
     fn a_switchover_is_done_by_the_active_wherever_it_is_asked() {
-        let asked = switchover(Some("c"));
+        let requested = switchover(Some("c"));
         assert_eq!(
-            route(&view(0, Some(0)), asked.clone()),
-            Route::Here(asked.clone())
+            route(&view(0, Some(0)), requested.clone()),
+            Route::Here(requested.clone())
         );
         assert_eq!(
-            route(&view(1, Some(0)), asked.clone()),
-            Route::There(0, asked)
+            route(&view(1, Some(0)), requested.clone()),
+            Route::There(0, requested)
         );
         let promoted = Route::There(0, switchover(Some("b")));
         assert_eq!(route(&view(1, Some(0)), Action::Promote), promoted);

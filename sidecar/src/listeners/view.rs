@@ -9,40 +9,40 @@ use pbx_core::MAX_NODES;
 use pbx_crds::report::Report;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
-use crate::peer_streams::reports::Told;
+use crate::peer_streams::reports::SeatReport;
 
 /// The view, and the task that keeps it up to date until a sender is gone.
 pub fn follow(
-    checked: Arc<Checked>,
+    config: Arc<ValidatedConfig>,
     report: watch::Receiver<Arc<Report>>,
     core: watch::Receiver<CoreView>,
-    told: mpsc::Receiver<Told>,
+    peer_reports: mpsc::Receiver<SeatReport>,
 ) -> (watch::Receiver<Arc<View>>, impl Future<Output = ()>) {
     let sources = Sources {
-        checked,
+        config,
         started_at: Timestamp::now(),
         reports: Default::default(),
     };
     let first = sources.view(&report.borrow(), &core.borrow());
     let (view, view_rx) = watch::channel(Arc::new(first));
-    let task = keep_up(sources, report, core, told, view);
+    let task = update_view(sources, report, core, peer_reports, view);
     (view_rx, task)
 }
 
-async fn keep_up(
+async fn update_view(
     mut sources: Sources,
     mut report: watch::Receiver<Arc<Report>>,
     mut core: watch::Receiver<CoreView>,
-    mut told: mpsc::Receiver<Told>,
+    mut peer_reports: mpsc::Receiver<SeatReport>,
     view: watch::Sender<Arc<View>>,
 ) {
     loop {
         let is_open = tokio::select! {
             changed = report.changed() => changed.is_ok(),
             changed = core.changed() => changed.is_ok(),
-            told = told.recv() => told.is_some_and(|told| sources.on_told(told)),
+            peer_reports = peer_reports.recv() => peer_reports.is_some_and(|peer_reports| sources.on_peer_report(peer_reports)),
         };
         if !is_open {
             return;
@@ -64,15 +64,15 @@ fn publish(view: &watch::Sender<Arc<View>>, new: View) {
 }
 
 struct Sources {
-    checked: Arc<Checked>,
+    config: Arc<ValidatedConfig>,
     started_at: Timestamp,
     reports: [Option<Arc<Report>>; MAX_NODES],
 }
 
 impl Sources {
     /// Stores a report only if its node name matches the sender's seat.
-    fn on_told(&mut self, (seat, report): Told) -> bool {
-        let named = self.checked.file.nodes.get(seat);
+    fn on_peer_report(&mut self, (seat, report): SeatReport) -> bool {
+        let named = self.config.file.nodes.get(seat);
         if named.is_some_and(|node| node.name == report.node) {
             self.reports[seat] = Some(report);
         }
@@ -80,16 +80,16 @@ impl Sources {
     }
 
     fn view(&self, report: &Arc<Report>, core: &CoreView) -> View {
-        let own = usize::from(self.checked.settings.seat.0);
-        let timing = &self.checked.settings.timing;
+        let own = usize::from(self.config.settings.seat.0);
+        let timing = &self.config.settings.timing;
         let entries = &report.ledger.entries;
         let first_change = entries.values().map(|entry| entry.time.0).min();
         View {
-            cluster: self.checked.file.cluster.clone(),
+            cluster: self.config.file.cluster.clone(),
             cluster_started_at: first_change.map_or(self.started_at, |at| at.min(self.started_at)),
             started_at: self.started_at,
             own,
-            nodes: (0..self.checked.file.nodes.len())
+            nodes: (0..self.config.file.nodes.len())
                 .map(|seat| self.node(seat, own, report, core))
                 .collect(),
             active: core.active.map(|seat| usize::from(seat.0)),
@@ -97,22 +97,22 @@ impl Sources {
             keepalive: timing.keepalive,
             warntime: timing.warntime,
             deadtime: timing.deadtime,
-            initdead: self.checked.file.failover.initdead.get(),
+            initdead: self.config.file.failover.initdead.get(),
         }
     }
 
     fn node(&self, seat: usize, own: usize, report: &Arc<Report>, core: &CoreView) -> NodeView {
         let is_own = seat == own;
-        let peer = &self.checked.file.nodes[seat];
-        let heard: Option<SocketAddr> = core.addresses[seat].iter().flatten().next().copied();
-        let written = peer
+        let peer = &self.config.file.nodes[seat];
+        let observed: Option<SocketAddr> = core.addresses[seat].iter().flatten().next().copied();
+        let configured_address = peer
             .address
             .or(peer.addresses.first().map(|link| link.address));
-        let endpoint = self.checked.endpoint.as_ref().filter(|_| is_own);
-        let of_pod = endpoint.and_then(|endpoint| endpoint.address.parse().ok());
+        let endpoint = self.config.endpoint.as_ref().filter(|_| is_own);
+        let pod_ip = endpoint.and_then(|endpoint| endpoint.address.parse().ok());
         NodeView {
             name: peer.name.clone(),
-            address: of_pod.or(heard.or(written).map(|address| address.ip())),
+            address: pod_ip.or(observed.or(configured_address).map(|address| address.ip())),
             is_up: is_own || core.is_peer_up[seat],
             is_known: is_own || core.is_peer_known[seat],
             report: if is_own {

@@ -19,7 +19,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use pbx_api::OnDropped;
 use pbx_api::tls::TlsStream;
-use pbx_asterisk::config::{HTTP_PORT, WEB_CLIENTS};
+use pbx_asterisk::config::{HTTP_PORT, MAX_WEB_CLIENTS};
 use pbx_core::Role;
 use socket2::SockRef;
 use thiserror::Error;
@@ -27,17 +27,17 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-use super::descriptors;
+use super::fd_limit;
 use crate::daemon::CoreView;
 
 /// Where phones connect.
-const PHONES_PATH: &str = "/ws";
+const WEBSOCKET_PATH: &str = "/ws";
 /// Asterisk accepts at once, and answers within this.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(30);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a response's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 /// How long a client has to read the remaining data and close its side.
-const END_PATIENCE: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Why a request is not forwarded; the text is sent to the client.
@@ -55,7 +55,7 @@ enum Refusal {
     NotActive,
     /// The client limit is reached.
     #[error("too many clients are connected to this node: close some")]
-    Crowd,
+    TooManyClients,
     /// Asterisk is starting, or hung.
     #[error("Asterisk does not answer: connect again in a second")]
     NoAnswer,
@@ -65,38 +65,40 @@ impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         let status = match self {
             Self::Path => StatusCode::NOT_FOUND,
-            Self::NotActive | Self::Crowd | Self::NoAnswer => StatusCode::SERVICE_UNAVAILABLE,
+            Self::NotActive | Self::TooManyClients | Self::NoAnswer => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
         };
         (status, format!("{self}\n")).into_response()
     }
 }
 
 #[derive(Clone)]
-struct Shared {
+struct ProxyState {
     asterisk: SocketAddr,
     paths: Arc<[String]>,
     is_active: watch::Receiver<bool>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     on_dropped: OnDropped,
 }
 
-/// Serves [`PHONES_PATH`] and `paths` while `core` says that this node is active.
+/// Serves [`WEBSOCKET_PATH`] and `paths` while `core` says that this node is active.
 pub fn router(paths: &[String], core: watch::Receiver<CoreView>, on_dropped: OnDropped) -> Router {
     let (active, is_active) = watch::channel(false);
-    tokio::spawn(follow(core, active));
+    tokio::spawn(follow_role(core, active));
     // Each client needs two descriptors: its own connection and one to Asterisk.
-    let places = WEB_CLIENTS.min(descriptors::allowed() / 8);
-    serve(Shared {
+    let permits = MAX_WEB_CLIENTS.min(fd_limit::soft_limit() / 8);
+    serve(ProxyState {
         asterisk: SocketAddr::from((Ipv4Addr::LOCALHOST, HTTP_PORT)),
         paths: paths.into(),
         is_active,
-        places: Arc::new(Semaphore::new(places)),
+        permits: Arc::new(Semaphore::new(permits)),
         on_dropped,
     })
 }
 
 /// Publishes only whether this node is active, so that phones' connections are not woken by every change of a peer.
-async fn follow(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>) {
+async fn follow_role(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>) {
     loop {
         let now = core.borrow_and_update().role == Role::Active;
         active.send_if_modified(|known| std::mem::replace(known, now) != now);
@@ -106,43 +108,47 @@ async fn follow(mut core: watch::Receiver<CoreView>, active: watch::Sender<bool>
     }
 }
 
-fn serve(shared: Shared) -> Router {
-    Router::new().fallback(answer).with_state(shared)
+fn serve(shared: ProxyState) -> Router {
+    Router::new().fallback(handle).with_state(shared)
 }
 
-async fn answer(
-    State(shared): State<Shared>,
+async fn handle(
+    State(shared): State<ProxyState>,
     axum::Extension(ConnectInfo(from)): axum::Extension<ConnectInfo<SocketAddr>>,
     request: Request,
 ) -> Response {
-    match pass_on(shared, from.ip(), request).await {
+    match forward(shared, from.ip(), request).await {
         Ok(response) => response,
         Err(refusal) => refusal.into_response(),
     }
 }
 
-async fn pass_on(shared: Shared, from: IpAddr, mut request: Request) -> Result<Response, Refusal> {
+async fn forward(
+    shared: ProxyState,
+    from: IpAddr,
+    mut request: Request,
+) -> Result<Response, Refusal> {
     if !is_served(request.uri().path(), &shared.paths) {
         return Err(Refusal::Path);
     }
     if !*shared.is_active.borrow() {
         return Err(Refusal::NotActive);
     }
-    let Ok(place) = shared.places.clone().try_acquire_owned() else {
-        shared.on_dropped.tell("WebrtcCrowd");
-        return Err(Refusal::Crowd);
+    let Ok(permit) = shared.permits.clone().try_acquire_owned() else {
+        shared.on_dropped.report("WebrtcCrowd");
+        return Err(Refusal::TooManyClients);
     };
-    let stay = Stay {
+    let active_permit = ActivePermit {
         is_active: shared.is_active,
-        _place: Arc::new(place),
+        _permit: Arc::new(permit),
     };
-    note_address(request.headers_mut(), from);
+    append_forwarded_for(request.headers_mut(), from);
     // A client may send an absolute URI, as to a proxy.
     let target = request.uri().path_and_query().cloned();
     *request.uri_mut() = Uri::from(target.unwrap_or(PathAndQuery::from_static("/")));
     let client = request.extensions_mut().remove::<OnUpgrade>();
-    let asked = ask(shared.asterisk, request, stay.clone());
-    let answered = tokio::time::timeout(ANSWER_PATIENCE, asked).await;
+    let upstream = send_upstream(shared.asterisk, request, active_permit.clone());
+    let answered = tokio::time::timeout(ANSWER_TIMEOUT, upstream).await;
     let mut response = answered
         .map_err(|_| Refusal::NoAnswer)?
         .inspect_err(|error| tracing::debug!(%error, "Asterisk's HTTP server does not answer"))
@@ -151,7 +157,7 @@ async fn pass_on(shared: Shared, from: IpAddr, mut request: Request) -> Result<R
         && let Some(client) = client
     {
         let asterisk = hyper::upgrade::on(&mut response);
-        tokio::spawn(join(client, asterisk, stay));
+        tokio::spawn(tunnel(client, asterisk, active_permit));
     }
     Ok(response)
 }
@@ -162,28 +168,28 @@ fn is_served(path: &str, paths: &[String]) -> bool {
         let rest = path.strip_prefix(&**listed);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    path == PHONES_PATH || paths.iter().any(is_below)
+    path == WEBSOCKET_PATH || paths.iter().any(is_below)
 }
 
 /// Appends the client's address to `X-Forwarded-For`, after any that a proxy in front has added.
-fn note_address(headers: &mut HeaderMap, from: IpAddr) {
+fn append_forwarded_for(headers: &mut HeaderMap, from: IpAddr) {
     let before = headers.get(&FORWARDED_FOR).map(HeaderValue::as_bytes);
-    let mut told = before.map_or_else(Vec::new, |before| [before, b", "].concat());
-    told.extend(from.to_canonical().to_string().bytes());
-    let told = HeaderValue::from_bytes(&told).expect("a header's value and an address are one");
-    headers.insert(FORWARDED_FOR, told);
+    let mut value = before.map_or_else(Vec::new, |before| [before, b", "].concat());
+    value.extend(from.to_canonical().to_string().bytes());
+    let value = HeaderValue::from_bytes(&value).expect("a header's value and an address are one");
+    headers.insert(FORWARDED_FOR, value);
 }
 
 /// A client's permit, valid for as long as this node is active.
 #[derive(Clone)]
-struct Stay {
+struct ActivePermit {
     is_active: watch::Receiver<bool>,
-    _place: Arc<OwnedSemaphorePermit>,
+    _permit: Arc<OwnedSemaphorePermit>,
 }
 
-impl Stay {
+impl ActivePermit {
     /// Runs `exchange` until it ends or this node is no longer active.
-    async fn during(&mut self, exchange: impl Future<Output = ()>) {
+    async fn run_while_active(&mut self, exchange: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             _ = self.is_active.wait_for(|is_active| !is_active) => {}
@@ -192,8 +198,12 @@ impl Stay {
     }
 }
 
-/// Sends `request` over a connection of its own, which ends with the answer's body or with the `stay`.
-async fn ask(asterisk: SocketAddr, request: Request, mut stay: Stay) -> anyhow::Result<Response> {
+/// Sends `request` over a connection of its own, which ends with the answer's body or with the `active_permit`.
+async fn send_upstream(
+    asterisk: SocketAddr,
+    request: Request,
+    mut active_permit: ActivePermit,
+) -> anyhow::Result<Response> {
     let socket = TcpStream::connect(asterisk).await?;
     socket.set_nodelay(true)?;
     let (mut sender, connection) = http1::Builder::new()
@@ -206,25 +216,29 @@ async fn ask(asterisk: SocketAddr, request: Request, mut stay: Stay) -> anyhow::
                 tracing::debug!(%error, "a connection to Asterisk's HTTP server ended");
             }
         };
-        stay.during(exchange).await;
+        active_permit.run_while_active(exchange).await;
     });
     Ok(sender.send_request(request).await?.map(Body::new))
 }
 
 /// Copies bytes between a client and Asterisk until either closes or this node is no longer active.
-async fn join(client: OnUpgrade, asterisk: OnUpgrade, mut stay: Stay) {
+async fn tunnel(client: OnUpgrade, asterisk: OnUpgrade, mut active_permit: ActivePermit) {
     let (Ok(client), Ok(asterisk)) = tokio::join!(client, asterisk) else {
         return;
     };
     let (mut client, mut asterisk) = (TokioIo::new(client), TokioIo::new(asterisk));
-    stay.during(exchange(&mut client, &mut asterisk)).await;
-    let farewell = tokio::time::timeout(END_PATIENCE, say_goodbye(&mut client));
-    stay.during(async { drop(farewell.await) }).await;
+    active_permit
+        .run_while_active(exchange(&mut client, &mut asterisk))
+        .await;
+    let closing = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(&mut client));
+    active_permit
+        .run_while_active(async { drop(closing.await) })
+        .await;
     reset(client.into_inner());
 }
 
 /// Closes gracefully: once the client closes its side too, it has read everything.
-async fn say_goodbye(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+async fn close_gracefully(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
     if client.shutdown().await.is_ok() {
         let _ = tokio::io::copy(client, &mut tokio::io::sink()).await;
     }

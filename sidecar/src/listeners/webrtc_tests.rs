@@ -1,4 +1,4 @@
-//! The door in front of a fake of Asterisk's HTTP server.
+//! The proxy in front of a fake of Asterisk's HTTP server.
 
 use std::time::Duration;
 
@@ -8,42 +8,42 @@ use tokio::net::TcpListener;
 use super::*;
 use crate::listeners::http;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const UPGRADE: &str = "connection: Upgrade\r\nupgrade: websocket\r\n";
 
-/// A door whose Asterisk greets each websocket, and sends back what it gets; other requests are answered with their own head.
-struct World {
-    door: SocketAddr,
+/// A proxy whose Asterisk greets each websocket, and sends back what it gets; other requests are answered with their own head.
+struct Fixture {
+    proxy: SocketAddr,
     active: watch::Sender<bool>,
 }
 
-impl World {
-    async fn new(places: usize) -> Self {
+impl Fixture {
+    async fn new(permits: usize) -> Self {
         let any = (Ipv4Addr::LOCALHOST, 0);
         let asterisk = TcpListener::bind(any).await.unwrap();
         let listener = TcpListener::bind(any).await.unwrap();
         let (active, is_active) = watch::channel(true);
-        let shared = Shared {
+        let shared = ProxyState {
             asterisk: asterisk.local_addr().unwrap(),
             paths: ["/ari".to_owned()].into(),
             is_active,
-            places: Arc::new(Semaphore::new(places)),
+            permits: Arc::new(Semaphore::new(permits)),
             on_dropped: OnDropped::new(|_| {}),
         };
         tokio::spawn(async move {
             while let Ok((socket, _)) = asterisk.accept().await {
-                tokio::spawn(be_asterisk(socket));
+                tokio::spawn(fake_asterisk(socket));
             }
         });
-        let door = listener.local_addr().unwrap();
+        let proxy = listener.local_addr().unwrap();
         let dropped = OnDropped::new(|_| {});
         tokio::spawn(http::serve(listener, None, serve(shared), dropped));
-        Self { door, active }
+        Self { proxy, active }
     }
 
     /// Sends a request; returns the connection and the head of the answer.
-    async fn ask(&self, path: &str, headers: &str) -> (BufReader<TcpStream>, String) {
-        let mut socket = TcpStream::connect(self.door).await.unwrap();
+    async fn request(&self, path: &str, headers: &str) -> (BufReader<TcpStream>, String) {
+        let mut socket = TcpStream::connect(self.proxy).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: pbx\r\n{headers}\r\n");
         socket.write_all(request.as_bytes()).await.unwrap();
         let mut socket = BufReader::new(socket);
@@ -58,7 +58,7 @@ async fn head_of(socket: &mut BufReader<TcpStream>) -> String {
     head.to_lowercase()
 }
 
-async fn be_asterisk(socket: TcpStream) {
+async fn fake_asterisk(socket: TcpStream) {
     let mut socket = BufReader::new(socket);
     let head = head_of(&mut socket).await;
     if !head.contains("upgrade: websocket") {
@@ -81,36 +81,36 @@ async fn read<const N: usize>(socket: &mut BufReader<TcpStream>) -> [u8; N] {
     bytes
 }
 
-async fn ends(socket: &mut BufReader<TcpStream>) {
-    let end = tokio::time::timeout(PATIENCE, socket.read(&mut [0])).await;
+async fn assert_closed(socket: &mut BufReader<TcpStream>) {
+    let end = tokio::time::timeout(TIMEOUT, socket.read(&mut [0])).await;
     assert_eq!(end.unwrap().unwrap(), 0);
 }
 
 #[tokio::test]
 async fn a_phone_is_connected_until_asterisk_ends_it_or_the_node_is_not_active() {
-    let world = World::new(9).await;
-    let (mut first, head) = world.ask("/ws?a=b", UPGRADE).await;
+    let fixture = Fixture::new(9).await;
+    let (mut first, head) = fixture.request("/ws?a=b", UPGRADE).await;
     assert!(head.starts_with("http/1.1 101 "), "{head}");
     assert_eq!(read(&mut first).await, *b"hello");
     first.write_all(b"12345").await.unwrap();
     assert_eq!(read(&mut first).await, *b"12345");
     first.write_all(b"leave").await.unwrap();
-    ends(&mut first).await;
+    assert_closed(&mut first).await;
 
-    let (mut second, _) = world.ask("/ws", UPGRADE).await;
+    let (mut second, _) = fixture.request("/ws", UPGRADE).await;
     assert_eq!(read(&mut second).await, *b"hello");
-    world.active.send_replace(false);
-    let end = tokio::time::timeout(PATIENCE, second.read(&mut [0])).await;
+    fixture.active.send_replace(false);
+    let end = tokio::time::timeout(TIMEOUT, second.read(&mut [0])).await;
     // The fence of a floating address lets nothing else out.
     let kind = end.unwrap().unwrap_err().kind();
     assert_eq!(kind, std::io::ErrorKind::ConnectionReset);
-    let (_, head) = world.ask("/ws", UPGRADE).await;
+    let (_, head) = fixture.request("/ws", UPGRADE).await;
     assert!(head.starts_with("http/1.1 503 "), "{head}");
 }
 
 #[tokio::test]
 async fn other_paths_are_passed_on_where_they_are_listed() {
-    let world = World::new(9).await;
+    let fixture = Fixture::new(9).await;
     for path in [
         "/",
         "/wss",
@@ -120,11 +120,13 @@ async fn other_paths_are_passed_on_where_they_are_listed() {
         "/%61ri",
         "//ari",
     ] {
-        let (_, head) = world.ask(path, "").await;
+        let (_, head) = fixture.request(path, "").await;
         assert!(head.starts_with("http/1.1 404 "), "{path}: {head}");
     }
-    let told = "x-forwarded-for: 192.0.2.1\r\n";
-    let (mut socket, head) = world.ask("http://pbx/ari/channels?api_key=a:b", told).await;
+    let header = "x-forwarded-for: 192.0.2.1\r\n";
+    let (mut socket, head) = fixture
+        .request("http://pbx/ari/channels?api_key=a:b", header)
+        .await;
     assert!(head.starts_with("http/1.1 200 "), "{head}");
     let seen = head_of(&mut socket).await;
     assert!(
@@ -139,14 +141,14 @@ async fn other_paths_are_passed_on_where_they_are_listed() {
 
 #[tokio::test]
 async fn one_too_many_is_refused_until_another_leaves() {
-    let world = World::new(1).await;
-    let (first, _) = world.ask("/ws", UPGRADE).await;
-    let (_, head) = world.ask("/ws", UPGRADE).await;
+    let fixture = Fixture::new(1).await;
+    let (first, _) = fixture.request("/ws", UPGRADE).await;
+    let (_, head) = fixture.request("/ws", UPGRADE).await;
     assert!(head.starts_with("http/1.1 503 "), "{head}");
     drop(first);
-    let has_place = async {
-        while !world
-            .ask("/ws", UPGRADE)
+    let is_accepted = async {
+        while !fixture
+            .request("/ws", UPGRADE)
             .await
             .1
             .starts_with("http/1.1 101 ")
@@ -154,5 +156,5 @@ async fn one_too_many_is_refused_until_another_leaves() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, has_place).await.unwrap();
+    tokio::time::timeout(TIMEOUT, is_accepted).await.unwrap();
 }

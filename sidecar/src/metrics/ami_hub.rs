@@ -36,7 +36,7 @@ impl Collector for AmiHubMetrics {
             None,
             clients.metric_type(),
         )?)?;
-        for (name, help, counter) in named(hub) {
+        for (name, help, counter) in counter_table(hub) {
             let counter = ConstCounter::new(read(counter));
             let metric = encoder.encode_descriptor(name, help, None, counter.metric_type())?;
             counter.encode(metric)?;
@@ -45,7 +45,7 @@ impl Collector for AmiHubMetrics {
     }
 }
 
-fn named(hub: &Counters) -> [(&'static str, &'static str, &AtomicU64); 10] {
+fn counter_table(hub: &Counters) -> [(&'static str, &'static str, &AtomicU64); 10] {
     [
         ("ami_accepted", "Clients of the AMI hub ever", &hub.accepted),
         (
@@ -62,7 +62,7 @@ fn named(hub: &Counters) -> [(&'static str, &'static str, &AtomicU64); 10] {
         (
             "ami_pings_joined",
             "Pings answered by the answer to another that waited with them",
-            &hub.joined,
+            &hub.merged_pings,
         ),
         (
             "ami_actions_refused",
@@ -96,20 +96,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hub_that_has_started_is_shown_and_none_is_not() {
+    fn hub_metrics_appear_only_after_the_hub_starts() {
         let metrics = AmiHubMetrics::default();
         let mut registry = Registry::with_prefix("pbxha");
         registry.register_collector(Box::new(metrics.clone()));
-        let shown = || {
+        let encoded = || {
             let mut text = String::new();
             encode(&mut text, &registry).unwrap();
             text
         };
-        assert!(!shown().contains("ami_"));
+        assert!(!encoded().contains("ami_"));
         let counters = Arc::new(Counters::default());
         counters.actions.store(7, Ordering::Relaxed);
         metrics.set(counters);
-        let text = shown();
+        let text = encoded();
         assert!(text.contains("pbxha_ami_actions_total 7"), "{text}");
         assert!(text.contains("pbxha_ami_clients 0"), "{text}");
     }

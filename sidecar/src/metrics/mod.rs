@@ -12,7 +12,7 @@ use pbx_calls::metrics::CallMetrics;
 use pbx_health::metrics::HealthMetrics;
 use pbx_peer::heartbeat::metrics::HeartbeatMetrics;
 use pbx_replication::metrics::ReplicationMetrics;
-use pbx_support::metrics::{Reason, registered};
+use pbx_support::metrics::{Reason, register};
 use pbx_vip::metrics::FenceMetrics;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -30,7 +30,7 @@ pub struct Metrics {
     /// The highest epoch seen.
     pub epoch: Gauge,
     /// Changes of roles by cause, as the ledger has them.
-    pub moves: Family<Reason, Gauge>,
+    pub role_changes: Family<Reason, Gauge>,
     /// Starts of Asterisk.
     pub asterisk_starts: Counter,
     /// Restarts of the active's Asterisk in place: each ends its calls.
@@ -46,7 +46,7 @@ pub struct Metrics {
     /// Actions that were asked for by HTTP, by what came of it.
     pub actions: Family<Reason, Counter>,
     /// Clients of the doors that were dropped, by reason.
-    pub doors_dropped: Family<Reason, Counter>,
+    pub clients_dropped: Family<Reason, Counter>,
     /// Incoming peer streams that were refused, by reason.
     pub channel_refused: Family<Reason, Counter>,
     /// Messages that found their queue full.
@@ -75,61 +75,73 @@ impl Metrics {
         let mut registry = Registry::with_prefix("pbxha");
         let ami_hub = AmiHubMetrics::default();
         registry.register_collector(Box::new(ami_hub.clone()));
-        let all = &mut registry;
+        let metrics_registry = &mut registry;
         Self {
             ami_hub,
-            heartbeat: HeartbeatMetrics::new(all, peers, links),
-            replication: ReplicationMetrics::new(all),
-            fence: FenceMetrics::new(all),
-            active: registered(all, "active", "1 while this node serves"),
-            epoch: registered(all, "epoch", "Highest epoch seen"),
-            moves: registered(
-                all,
+            heartbeat: HeartbeatMetrics::new(metrics_registry, peers, links),
+            replication: ReplicationMetrics::new(metrics_registry),
+            fence: FenceMetrics::new(metrics_registry),
+            active: register(metrics_registry, "active", "1 while this node serves"),
+            epoch: register(metrics_registry, "epoch", "Highest epoch seen"),
+            role_changes: register(
+                metrics_registry,
                 "role_changes",
                 "Changes of the active that this node knows, by cause",
             ),
-            asterisk_starts: registered(all, "asterisk_starts", "Starts of Asterisk"),
-            asterisk_restarts: registered(all, "asterisk_restarts", "Restarts that end calls"),
-            redundant: registered(
-                all,
+            asterisk_starts: register(metrics_registry, "asterisk_starts", "Starts of Asterisk"),
+            asterisk_restarts: register(
+                metrics_registry,
+                "asterisk_restarts",
+                "Restarts that end calls",
+            ),
+            redundant: register(
+                metrics_registry,
                 "redundant",
                 "1 while active and another could take over",
             ),
-            api_calls: registered(all, "api_calls", "Calls to the Kubernetes API, by outcome"),
-            address_conflicts: registered(
-                all,
+            api_calls: register(
+                metrics_registry,
+                "api_calls",
+                "Calls to the Kubernetes API, by outcome",
+            ),
+            address_conflicts: register(
+                metrics_registry,
                 "address_conflicts",
                 "Times that another machine claimed a floating address of this active node",
             ),
-            actions: registered(
-                all,
+            actions: register(
+                metrics_registry,
                 "actions",
                 "Actions asked for by HTTP, by what came of it",
             ),
-            doors_dropped: registered(
-                all,
+            clients_dropped: register(
+                metrics_registry,
                 "doors_dropped",
                 "Clients of the doors that were dropped, by reason",
             ),
-            channel_refused: registered(
-                all,
+            channel_refused: register(
+                metrics_registry,
                 "channel_refused",
                 "TCP connections to the heartbeat port that came to nothing, by reason",
             ),
-            queue_full: registered(
-                all,
+            queue_full: register(
+                metrics_registry,
                 "queue_full",
                 "Messages between the threads that found the queue full",
             ),
-            suppressed: registered(
-                all,
+            suppressed: register(
+                metrics_registry,
                 "moves_suppressed",
                 "Moves that were not made, by reason",
             ),
-            hooks: registered(all, "hooks", "What became of telling hooks"),
-            health: HealthMetrics::new(all),
-            calls_left: registered(all, "calls_left", "Calls that a planned move waits for"),
-            calls: CallMetrics::new(all),
+            hooks: register(metrics_registry, "hooks", "What became of telling hooks"),
+            health: HealthMetrics::new(metrics_registry),
+            calls_left: register(
+                metrics_registry,
+                "calls_left",
+                "Calls that a planned move waits for",
+            ),
+            calls: CallMetrics::new(metrics_registry),
             ledger_digest: Arc::default(),
             last_step_at_ns: Arc::default(),
             registry: Arc::new(registry),

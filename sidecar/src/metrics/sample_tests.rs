@@ -17,7 +17,7 @@ fn series() {
         &metrics.api_calls,
         &metrics.fence.events,
         &metrics.actions,
-        &metrics.doors_dropped,
+        &metrics.clients_dropped,
         &metrics.channel_refused,
         &metrics.suppressed,
         &metrics.hooks,
@@ -28,8 +28,10 @@ fn series() {
     for family in families {
         family.get_or_create(&reason).inc();
     }
-    metrics.moves.get_or_create(&reason).inc();
-    metrics.health.note_sensor("Disk", false, false, Some(1.0));
+    metrics.role_changes.get_or_create(&reason).inc();
+    metrics
+        .health
+        .record_sensor("Disk", false, false, Some(1.0));
     metrics.heartbeat.link(Seat(1), 0).unwrap();
     metrics.ami_hub.set(Arc::default());
     assert_has_lines(

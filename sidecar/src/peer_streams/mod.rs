@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Report;
-use pbx_peer::stream::{Channel, ChannelKey, Listeners, PeerAddresses, Routes, Service};
+use pbx_peer::stream::{Dialer, Listeners, PeerAddresses, Routes, Service, StreamKey};
 use pbx_support::metrics::count_reason;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::metrics::Metrics;
 use crate::tcp_listener;
@@ -23,18 +23,18 @@ const REPORT_QUEUE: usize = 16;
 /// Both directions of the streams, until [`PeerStreams::listen`] begins to accept them.
 pub struct PeerStreams {
     /// Opens streams to peers.
-    pub channel: Channel,
+    pub dialer: Dialer,
     /// Each service takes its incoming streams from here.
     pub routes: Routes,
-    checked: Arc<Checked>,
-    keys: watch::Receiver<Vec<ChannelKey>>,
+    config: Arc<ValidatedConfig>,
+    keys: watch::Receiver<Vec<StreamKey>>,
 }
 
 impl PeerStreams {
     /// Dials each peer at the addresses that its heartbeats come from.
     pub fn new(
-        checked: Arc<Checked>,
-        keys: watch::Receiver<Vec<ChannelKey>>,
+        config: Arc<ValidatedConfig>,
+        keys: watch::Receiver<Vec<StreamKey>>,
         mut core: watch::Receiver<CoreView>,
     ) -> Self {
         let (addresses, addresses_rx) = watch::channel(peer_addresses(&core.borrow_and_update()));
@@ -44,9 +44,9 @@ impl PeerStreams {
             }
         });
         Self {
-            channel: Channel::new(keys.clone(), checked.settings.seat.0, addresses_rx),
+            dialer: Dialer::new(keys.clone(), config.settings.seat.0, addresses_rx),
             routes: Routes::default(),
-            checked,
+            config,
             keys,
         }
     }
@@ -55,35 +55,42 @@ impl PeerStreams {
     pub fn exchange_reports(
         &mut self,
         own: &watch::Receiver<Arc<Report>>,
-    ) -> mpsc::Receiver<reports::Told> {
-        for seat in self.checked.peer_seats() {
-            tokio::spawn(reports::tell(self.channel.clone(), seat, own.clone()));
+    ) -> mpsc::Receiver<reports::SeatReport> {
+        for seat in self.config.peer_seats() {
+            tokio::spawn(reports::send_reports(
+                self.dialer.clone(),
+                seat,
+                own.clone(),
+            ));
         }
         let (sender, received) = mpsc::channel(REPORT_QUEUE);
-        tokio::spawn(reports::hear(self.routes.take(Service::Report), sender));
+        tokio::spawn(reports::receive_reports(
+            self.routes.subscribe(Service::Report),
+            sender,
+        ));
         received
     }
 
     /// Serves this node's configuration to peers, and fetches theirs on request.
-    pub fn exchange_configurations(&mut self, exchange: configuration::Exchange) {
-        let incoming = self.routes.take(Service::Configuration);
-        tokio::spawn(configuration::give(incoming, exchange.in_use));
-        let own = self.checked.settings.seat.0.into();
-        tokio::spawn(configuration::ask(
-            self.channel.clone(),
+    pub fn exchange_configurations(&mut self, exchange: configuration::ConfigChannels) {
+        let incoming = self.routes.subscribe(Service::Configuration);
+        tokio::spawn(configuration::serve(incoming, exchange.in_use));
+        let own = self.config.settings.seat.0.into();
+        tokio::spawn(configuration::fetch(
+            self.dialer.clone(),
             own,
-            exchange.wanted,
+            exchange.fetch_requests,
         ));
     }
 
     /// Accepts streams on every link, for the services that have taken their route.
     pub fn listen(self, metrics: &Metrics) {
         let refused = metrics.channel_refused.clone();
-        let own = self.checked.settings.seat.0;
+        let own = self.config.settings.seat.0;
         let listeners = Listeners::new(self.keys, own, self.routes, move |reason| {
             count_reason(&refused, reason);
         });
-        for link in &self.checked.links {
+        for link in &self.config.links {
             match tcp_listener::bind(link.listen, link.name.is_some()) {
                 Ok(listener) => {
                     let listeners = listeners.clone();

@@ -1,41 +1,41 @@
 //! The thread `network`: streams between the nodes, replication, and the clients' listeners. Neither the core nor the controller waits for it (I5).
 
 use anyhow::Context;
-use pbx_asterisk::Life;
-use pbx_call_state::tracker::Loss;
-use pbx_calls::Parting;
-use pbx_peer::stream::{ChannelKey, Service};
-use pbx_replication::status::Copies;
-use pbx_support::role::Office;
+use pbx_asterisk::AsteriskProcess;
+use pbx_call_state::tracker::CallLoss;
+use pbx_calls::HandoverNotice;
+use pbx_peer::stream::{Service, StreamKey};
+use pbx_replication::status::ReplicationStatus;
+use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 
-use crate::config::Checked;
+use crate::config::ValidatedConfig;
 use crate::listeners;
 use crate::peer_streams::{PeerStreams, configuration};
 
 /// The ends of the queues that this thread holds.
-pub struct Inputs {
-    pub listeners: listeners::Inputs,
-    pub role: watch::Receiver<Office>,
+pub struct ListenerInputs {
+    pub listeners: listeners::ListenerInputs,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The keys of the streams between the nodes, the newest first.
-    pub keys: watch::Receiver<Vec<ChannelKey>>,
-    pub configurations: configuration::Exchange,
+    pub keys: watch::Receiver<Vec<StreamKey>>,
+    pub configurations: configuration::ConfigChannels,
     /// How current this node's replicated data is.
-    pub copies: watch::Sender<Copies>,
+    pub replication: watch::Sender<ReplicationStatus>,
     /// Calls that ended with the previous active.
-    pub losses: watch::Sender<Option<Loss>>,
+    pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of planned moves, for the calls.
-    pub partings: mpsc::Receiver<Parting>,
+    pub handover_notices: mpsc::Receiver<HandoverNotice>,
 }
 
 /// Starts the thread. A panic ends the process, and the guard starts it again within 50 ms.
-pub fn spawn(inputs: Inputs) -> anyhow::Result<()> {
-    listeners::descriptors::raise();
+pub fn spawn(inputs: ListenerInputs) -> anyhow::Result<()> {
+    listeners::fd_limit::raise();
     let runtime = super::runtime()?;
     let network = move || {
-        pbx_guard::schedule::take_short_turns();
+        pbx_guard::schedule::use_short_time_slices();
         runtime.block_on(run(inputs));
     };
     std::thread::Builder::new()
@@ -45,46 +45,46 @@ pub fn spawn(inputs: Inputs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run(mut inputs: Inputs) {
+async fn run(mut inputs: ListenerInputs) {
     // A restarted sidecar reports nothing before its core knows whether it still serves.
     if inputs.listeners.report.changed().await.is_err() {
         return;
     }
-    let listeners::Inputs {
-        checked,
+    let listeners::ListenerInputs {
+        config,
         core,
         metrics,
         report,
         ..
     } = &inputs.listeners;
-    let mut streams = PeerStreams::new(checked.clone(), inputs.keys, core.clone());
+    let mut streams = PeerStreams::new(config.clone(), inputs.keys, core.clone());
     let replication = pbx_replication::Inputs {
-        settings: replication_settings(checked),
+        settings: replication_settings(config),
         role: inputs.role.clone(),
         asterisk: inputs.asterisk.clone(),
         configuration: inputs.configurations.in_use.clone(),
-        status: inputs.copies,
+        status: inputs.replication,
         metrics: metrics.replication.clone(),
     };
-    let backups = pbx_replication::start(replication, &streams.channel, &mut streams.routes);
-    let vips = checked.plan.iter().flat_map(|plan| &plan.addresses);
+    let backups = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
+    let vips = config.vip_plan.iter().flat_map(|plan| &plan.addresses);
     pbx_calls::start(pbx_calls::Inputs {
-        role: inputs.role,
+        active_rx: inputs.role,
         asterisk: inputs.asterisk,
-        channel: streams.channel.clone(),
-        incoming: streams.routes.take(Service::Calls),
-        own_seat: checked.settings.seat.0.into(),
-        record_dir: checked.file.record_dir.clone(),
-        seats: checked.peer_seats(),
-        floating: vips.map(|vip| vip.ip).collect(),
-        pod: checked
+        channel: streams.dialer.clone(),
+        incoming: streams.routes.subscribe(Service::Calls),
+        own_seat: config.settings.seat.0.into(),
+        record_dir: config.file.record_dir.clone(),
+        seats: config.peer_seats(),
+        vips: vips.map(|vip| vip.ip).collect(),
+        pod: config
             .endpoint
             .as_ref()
             .and_then(|own| own.address.parse().ok()),
-        recovers: checked.file.calls.recover,
+        recovers: config.file.calls.recover,
         metrics: metrics.calls.clone(),
         losses: inputs.losses,
-        partings: inputs.partings,
+        handovers: inputs.handover_notices,
     });
     streams.exchange_configurations(inputs.configurations);
     let peer_reports = streams.exchange_reports(report);
@@ -94,13 +94,13 @@ async fn run(mut inputs: Inputs) {
     std::future::pending::<()>().await;
 }
 
-fn replication_settings(checked: &Checked) -> pbx_replication::Settings {
+fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {
     pbx_replication::Settings {
-        cluster: checked.file.cluster.clone(),
-        node: checked.node.clone(),
-        seat: checked.settings.seat.0.into(),
-        peer_seats: checked.peer_seats(),
-        is_vote_only: checked.file.vote_only,
-        asterisk: checked.file.asterisk.clone(),
+        cluster: config.file.cluster.clone(),
+        node: config.node.clone(),
+        seat: config.settings.seat.0.into(),
+        peer_seats: config.peer_seats(),
+        is_vote_only: config.file.vote_only,
+        asterisk: config.file.asterisk.clone(),
     }
 }

@@ -17,11 +17,11 @@ use crate::state_store::record::RecordStore;
 /// Entries in one part: 200 bytes each, in a datagram of 1300.
 const ENTRIES_PER_PART: usize = 4;
 /// A peer with a different ledger is sent this one at most this often.
-const TELL_INTERVAL: Duration = Duration::from_millis(500);
+const SEND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Answered calls that were up when the active's Asterisk died.
 #[derive(Clone, Copy, Debug)]
-pub struct Calls {
+pub struct CallCounts {
     /// The total.
     pub before: u32,
     /// The calls that were recovered.
@@ -33,14 +33,14 @@ pub struct History {
     ledger: Ledger,
     store: RecordStore,
     node: String,
-    told_at: [Option<BootTime>; MAX_NODES],
+    sent_at: [Option<BootTime>; MAX_NODES],
     /// Call counts that wait for their promotion to be recorded, with its epoch.
-    calls: Option<(i64, Calls)>,
+    pending_calls: Option<(i64, CallCounts)>,
     /// The epoch of this node's last promotion, and its current, possibly raised, epoch.
     own_epochs: Option<(i64, i64)>,
 }
 
-/// A promotion as the core tells it.
+/// A promotion as the core reports it.
 #[derive(Clone, Copy, Debug)]
 pub struct Promotion {
     /// The epoch that began.
@@ -60,8 +60,8 @@ impl History {
             ledger: store.read_ledger(),
             store,
             node,
-            told_at: [None; MAX_NODES],
-            calls: None,
+            sent_at: [None; MAX_NODES],
+            pending_calls: None,
             own_epochs: None,
         }
     }
@@ -90,8 +90,8 @@ impl History {
             to: self.node.clone(),
             cause,
             planned,
-            detection_ms: whole_ms(promotion.detection),
-            promotion_ms: whole_ms(promotion.took),
+            detection_ms: ceil_ms(promotion.detection),
+            promotion_ms: ceil_ms(promotion.took),
             traffic_ms: None,
             calls_before: None,
             calls_recovered: None,
@@ -99,19 +99,19 @@ impl History {
         });
         self.save();
         self.own_epochs = Some((promotion.epoch, promotion.epoch));
-        self.place_calls();
+        self.apply_pending_calls();
     }
 
     /// This node goes on under a higher epoch, which is no promotion.
     pub fn on_epoch_raised(&mut self, epoch: i64) {
-        if let Some((_, present)) = &mut self.own_epochs {
-            *present = epoch;
+        if let Some((_, current)) = &mut self.own_epochs {
+            *current = epoch;
         }
-        self.place_calls();
+        self.apply_pending_calls();
     }
 
-    fn place_calls(&mut self) {
-        if let Some((epoch, calls)) = self.calls.take() {
+    fn apply_pending_calls(&mut self) {
+        if let Some((epoch, calls)) = self.pending_calls.take() {
             self.on_calls(epoch, calls);
         }
     }
@@ -119,15 +119,15 @@ impl History {
     /// The record of the promotion to which an epoch belongs, also if the epoch was raised since.
     fn promotion_of(&self, epoch: i64) -> Option<FailoverRecord> {
         let own = self.own_epochs;
-        let own = own.filter(|(promoted, present)| (promoted..=present).contains(&&epoch));
+        let own = own.filter(|(promoted, current)| (promoted..=current).contains(&&epoch));
         let promoted = own.map_or(epoch, |(promoted, _)| promoted);
         self.ledger.entries.get(&promoted).cloned()
     }
 
     /// Records the outcome of the previous active's calls, which may arrive before the promotion does.
-    pub fn on_calls(&mut self, epoch: i64, calls: Calls) {
+    pub fn on_calls(&mut self, epoch: i64, calls: CallCounts) {
         let Some(known) = self.promotion_of(epoch) else {
-            self.calls = Some((epoch, calls));
+            self.pending_calls = Some((epoch, calls));
             return;
         };
         self.ledger.record(FailoverRecord {
@@ -144,7 +144,7 @@ impl History {
         let known = self.promotion_of(epoch);
         if let Some(known) = known.filter(|known| known.traffic_ms.is_none()) {
             self.ledger.record(FailoverRecord {
-                traffic_ms: Some(whole_ms(took)),
+                traffic_ms: Some(ceil_ms(took)),
                 ..known
             });
             self.save();
@@ -185,11 +185,11 @@ impl History {
 
     /// The ledger parts to send to `seat`, unless they were sent recently.
     pub fn parts_for(&mut self, seat: Seat, now: BootTime) -> Option<Vec<Vec<u8>>> {
-        let told_at = &mut self.told_at[usize::from(seat.0)];
-        if told_at.is_some_and(|told_at| now.since(told_at) < TELL_INTERVAL) {
+        let sent_at = &mut self.sent_at[usize::from(seat.0)];
+        if sent_at.is_some_and(|sent_at| now.since(sent_at) < SEND_INTERVAL) {
             return None;
         }
-        *told_at = Some(now);
+        *sent_at = Some(now);
         Some(parts(&self.ledger))
     }
 
@@ -224,7 +224,7 @@ fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
 }
 
 /// Rounded up, so that a non-zero duration never shows as zero.
-fn whole_ms(duration: Duration) -> i64 {
+fn ceil_ms(duration: Duration) -> i64 {
     duration.as_micros().div_ceil(1000) as i64
 }
 
@@ -273,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn the_twins_of_a_cause_have_one_name() {
+    fn core_and_crd_causes_have_the_same_names() {
         for cause in pbx_peer::heartbeat::codec::CAUSES {
             assert_eq!(crd_cause(cause).as_str(), format!("{cause:?}"));
         }
     }
 
     #[test]
-    fn parts_fit_a_datagram_and_make_the_ledger_whole_in_any_order() {
+    fn parts_fit_a_datagram_and_merge_in_any_order() {
         let folder = tempfile::tempdir().unwrap();
         let mut ours = history(&folder, "a-node-with-a-name-as-long-as-the-rules-allow-0");
         for epoch in 1..=100 {
@@ -309,7 +309,7 @@ mod tests {
     fn lost_calls_belong_to_their_change_whichever_is_known_first() {
         let folder = tempfile::tempdir().unwrap();
         let mut history = history(&folder, "a");
-        let of = |before| Calls {
+        let of = |before| CallCounts {
             before,
             recovered: 0,
         };
@@ -322,11 +322,11 @@ mod tests {
     }
 
     #[test]
-    fn figures_under_a_raised_epoch_belong_to_the_promotion() {
+    fn counts_under_a_raised_epoch_belong_to_the_promotion() {
         let folder = tempfile::tempdir().unwrap();
         let mut history = history(&folder, "a");
         promote(&mut history, 6, "b");
-        let calls = Calls {
+        let calls = CallCounts {
             before: 2,
             recovered: 2,
         };
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_changes_nothing() {
+    fn malformed_part_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let mut ours = history(&folder, "a");
         assert!(!ours.on_part(b"\xff\xfe"));

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
 /// The types that statfs(2) gives tmpfs and ramfs.
-const IN_MEMORY: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
+const MEMORY_FS_TYPES: [rustix::fs::FsWord; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Why the folder of the record cannot be used.
 #[derive(Debug, Error)]
@@ -54,9 +54,9 @@ struct Stored<T> {
 
 /// The boot of this machine, as its Kubernetes node shows it. `PBXHA_BOOT_ID` names it where several nodes share one kernel.
 pub fn boot_id() -> String {
-    let given = std::env::var("PBXHA_BOOT_ID").ok();
-    let of_kernel = || fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-    let found = given.filter(|id| !id.is_empty()).or_else(of_kernel);
+    let from_env = std::env::var("PBXHA_BOOT_ID").ok();
+    let from_kernel = || fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+    let found = from_env.filter(|id| !id.is_empty()).or_else(from_kernel);
     found.unwrap_or_default().trim().to_owned()
 }
 
@@ -108,7 +108,7 @@ impl RecordStore {
             // Peers can still recognise the next session as new by its echo.
             tracing::warn!(
                 error = %pbx_crds::error_chain::chain(&error),
-                "the beginning of the heartbeats is not recorded"
+                "cannot record the start of the heartbeat session"
             );
         }
         begins
@@ -141,7 +141,7 @@ impl RecordStore {
 /// On a disk each vote, and so each move of the role, waits for whatever else is written there.
 fn is_in_memory(folder: &Path) -> bool {
     let kind = rustix::fs::statfs(folder).map(|found| found.f_type);
-    kind.is_ok_and(|kind| IN_MEMORY.contains(&kind))
+    kind.is_ok_and(|kind| MEMORY_FS_TYPES.contains(&kind))
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_told_from_other_file_systems() {
+    fn tmpfs_is_distinguished_from_other_file_systems() {
         let is_in_memory = |folder: &str| is_in_memory(Path::new(folder));
         assert!(is_in_memory("/dev/shm") && !is_in_memory("/proc"));
         assert!(!is_in_memory("/none"));

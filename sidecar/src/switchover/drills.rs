@@ -50,11 +50,11 @@ pub struct Drills {
 
 /// The cluster's state when a drill is due.
 #[derive(Clone, Copy, Debug)]
-pub struct Pair {
+pub struct DrillConditions {
     /// Maintenance.
     pub is_paused: bool,
     /// Another move is under way.
-    pub is_moving: bool,
+    pub is_switching_over: bool,
     /// This node's health level.
     pub level: HealthLevel,
     /// Every other node is heard, and could take over.
@@ -107,7 +107,7 @@ impl Schedule {
             schedule: schedule.to_owned(),
             source,
         })?;
-        let next = next_of(&cron, schedule, now)?;
+        let next = next_occurrence(&cron, schedule, now)?;
         Ok(Self {
             text: schedule.to_owned(),
             cron,
@@ -121,24 +121,28 @@ impl Schedule {
             return false;
         }
         // A schedule that has fired once is expected to fire again.
-        self.next = next_of(&self.cron, &self.text, now).unwrap_or(Timestamp::MAX);
+        self.next = next_occurrence(&self.cron, &self.text, now).unwrap_or(Timestamp::MAX);
         true
     }
 }
 
 /// Why a drill would prove nothing now; `None`: it may begin.
-pub fn obstacle(pair: Pair) -> Option<&'static str> {
+pub fn skip_reason(conditions: DrillConditions) -> Option<&'static str> {
     [
-        (pair.is_paused, "Paused"),
-        (pair.is_moving, "Busy"),
-        (!pair.are_standbys_ready, "StandbyNotReady"),
-        (pair.level >= HealthLevel::Critical, "NodeSick"),
+        (conditions.is_paused, "Paused"),
+        (conditions.is_switching_over, "Busy"),
+        (!conditions.are_standbys_ready, "StandbyNotReady"),
+        (conditions.level >= HealthLevel::Critical, "NodeSick"),
     ]
     .into_iter()
-    .find_map(|(is_so, reason)| is_so.then_some(reason))
+    .find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-fn next_of(cron: &Cron, schedule: &str, now: Timestamp) -> Result<Timestamp, ScheduleError> {
+fn next_occurrence(
+    cron: &Cron,
+    schedule: &str,
+    now: Timestamp,
+) -> Result<Timestamp, ScheduleError> {
     let next = cron.find_next_occurrence(&now.to_zoned(TimeZone::UTC), false);
     let next = next.map_err(|source| ScheduleError::Never {
         schedule: schedule.to_owned(),
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_and_days_that_do_not_exist_are_said() {
+    fn malformed_and_impossible_schedules_are_errors() {
         let now = at("2026-11-20T12:00:00Z");
         let nonsense = Schedule::new("every sunday", now).unwrap_err().to_string();
         assert!(nonsense.contains("write five fields"), "{nonsense}");
@@ -175,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_that_cannot_be_used_turns_drills_off_until_it_is_mended() {
+    fn invalid_schedule_disables_drills_until_fixed() {
         let now = at("2026-11-20T12:00:00Z");
         let mut drills = Drills::default();
         drills.apply(Some("every sunday"), now);
@@ -190,45 +194,45 @@ mod tests {
 
     #[test]
     fn a_drill_needs_a_healthy_pair() {
-        let well = Pair {
+        let healthy = DrillConditions {
             is_paused: false,
-            is_moving: false,
+            is_switching_over: false,
             level: HealthLevel::Warning,
             are_standbys_ready: true,
         };
-        assert_eq!(obstacle(well), None);
+        assert_eq!(skip_reason(healthy), None);
         let cases = [
             (
-                Pair {
+                DrillConditions {
                     is_paused: true,
-                    ..well
+                    ..healthy
                 },
                 "Paused",
             ),
             (
-                Pair {
-                    is_moving: true,
-                    ..well
+                DrillConditions {
+                    is_switching_over: true,
+                    ..healthy
                 },
                 "Busy",
             ),
             (
-                Pair {
+                DrillConditions {
                     are_standbys_ready: false,
-                    ..well
+                    ..healthy
                 },
                 "StandbyNotReady",
             ),
             (
-                Pair {
+                DrillConditions {
                     level: HealthLevel::Critical,
-                    ..well
+                    ..healthy
                 },
                 "NodeSick",
             ),
         ];
-        for (pair, reason) in cases {
-            assert_eq!(obstacle(pair), Some(reason));
+        for (conditions, reason) in cases {
+            assert_eq!(skip_reason(conditions), Some(reason));
         }
     }
 }

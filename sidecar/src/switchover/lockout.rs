@@ -26,7 +26,7 @@ pub struct Lockout {
 
 impl Lockout {
     /// Loads the state that the previous sidecar left in `record_dir`.
-    pub fn of(record_dir: &Path) -> Self {
+    pub fn load(record_dir: &Path) -> Self {
         let path = record_dir.join("fenced");
         Self {
             problem: path.exists().then(problem),
@@ -78,14 +78,14 @@ mod tests {
     #[test]
     fn a_fenced_node_is_so_until_it_is_unfenced() {
         let folder = tempfile::tempdir().unwrap();
-        let mut lockout = Lockout::of(folder.path());
+        let mut lockout = Lockout::load(folder.path());
         assert!(!lockout.is_set());
         for is_fenced in [false, true, true, false, false] {
             lockout.set(is_fenced).unwrap();
             assert_eq!(lockout.is_set(), is_fenced);
-            assert_eq!(Lockout::of(folder.path()).is_set(), is_fenced);
+            assert_eq!(Lockout::load(folder.path()).is_set(), is_fenced);
         }
-        let mut nowhere = Lockout::of(&folder.path().join("nowhere"));
+        let mut nowhere = Lockout::load(&folder.path().join("nowhere"));
         assert!(nowhere.set(true).is_err() && nowhere.set(false).is_ok());
     }
 }

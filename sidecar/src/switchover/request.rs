@@ -7,7 +7,7 @@ use thiserror::Error;
 
 /// A parsed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum ManualRequest {
     /// A move.
     Switchover {
         /// The heir; `None` picks the best standby.
@@ -32,11 +32,11 @@ pub enum RequestError {
 }
 
 /// Parses the annotation's value; a first word that is not a keyword is a node's name.
-pub fn parse(value: &str) -> Result<Asked, RequestError> {
+pub fn parse(value: &str) -> Result<ManualRequest, RequestError> {
     let malformed = || RequestError::Malformed(value.chars().take(80).collect());
-    let wish = value.split('#').next().unwrap_or_default();
-    let mut words = wish.split_whitespace();
-    let what = words.next().ok_or_else(malformed)?;
+    let request = value.split('#').next().unwrap_or_default();
+    let mut words = request.split_whitespace();
+    let target = words.next().ok_or_else(malformed)?;
     let strategy = match words.next() {
         None => None,
         Some("Immediate") => Some(SwitchoverStrategy::Immediate),
@@ -48,12 +48,12 @@ pub fn parse(value: &str) -> Result<Asked, RequestError> {
     if words.next().is_some() {
         return Err(malformed());
     }
-    match (what, strategy) {
-        ("cancel", None) => Ok(Asked::Cancel),
-        ("drill", None) => Ok(Asked::Drill),
+    match (target, strategy) {
+        ("cancel", None) => Ok(ManualRequest::Cancel),
+        ("drill", None) => Ok(ManualRequest::Drill),
         ("cancel" | "drill", Some(_)) => Err(malformed()),
-        ("any", strategy) => Ok(Asked::Switchover { to: None, strategy }),
-        (node, strategy) => Ok(Asked::Switchover {
+        ("any", strategy) => Ok(ManualRequest::Switchover { to: None, strategy }),
+        (node, strategy) => Ok(ManualRequest::Switchover {
             to: Some(node.to_owned()),
             strategy,
         }),
@@ -66,22 +66,22 @@ mod tests {
 
     #[test]
     fn every_form_is_understood() {
-        let any = Asked::Switchover {
+        let any = ManualRequest::Switchover {
             to: None,
             strategy: None,
         };
         assert_eq!(parse("any"), Ok(any));
-        let named = Asked::Switchover {
+        let named = ManualRequest::Switchover {
             to: Some("office-1".into()),
             strategy: Some(SwitchoverStrategy::Drain),
         };
         assert_eq!(parse(" office-1  Drain "), Ok(named));
-        assert_eq!(parse("drill"), Ok(Asked::Drill));
-        assert_eq!(parse("cancel #1795337380"), Ok(Asked::Cancel));
+        assert_eq!(parse("drill"), Ok(ManualRequest::Drill));
+        assert_eq!(parse("cancel #1795337380"), Ok(ManualRequest::Cancel));
     }
 
     #[test]
-    fn anything_else_is_said_with_the_fix() {
+    fn malformed_request_error_names_the_syntax() {
         for wrong in ["", "  ", "any Sometimes", "any Drain now", "cancel Drain"] {
             let error = parse(wrong).unwrap_err().to_string();
             assert!(error.contains("write any"), "{error}");

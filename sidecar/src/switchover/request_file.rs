@@ -6,7 +6,7 @@ use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pbx_support::clock::alarm::rest;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::folder_watch::FolderWatch;
 use tokio::io::unix::AsyncFd;
@@ -14,34 +14,34 @@ use tokio::sync::mpsc;
 
 const FILE: &str = "switchover";
 /// The polling interval with inotify, to catch anything that it misses.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The polling interval without inotify.
-const LOOK_ALONE: Duration = Duration::from_millis(500);
-const LONGEST_BYTES: u64 = 200;
+const POLL_INTERVAL_WITHOUT_INOTIFY: Duration = Duration::from_millis(500);
+const MAX_BYTES: u64 = 200;
 
 /// Watches for the file and sends each request as an `event`, until the receiver is dropped.
-pub async fn watch<E>(record_dir: PathBuf, listener: mpsc::Sender<E>, event: fn(String) -> E) {
+pub async fn watch<E>(record_dir: PathBuf, sender: mpsc::Sender<E>, event: fn(String) -> E) {
     let path = record_dir.join(FILE);
     let watch = FolderWatch::new(&record_dir).and_then(watch_input).ok();
     loop {
         wait(watch.as_ref()).await;
         // The file is almost always absent, which costs one system call.
-        let asked = match fs::File::open(&path) {
+        let request = match fs::File::open(&path) {
             Ok(file) => {
                 let mut text = String::new();
-                let read = file.take(LONGEST_BYTES).read_to_string(&mut text);
+                let read = file.take(MAX_BYTES).read_to_string(&mut text);
                 read.map(|_| text)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             Err(error) => Err(error),
         };
         if let Err(error) = fs::remove_file(&path) {
-            tracing::warn!(%error, path = %path.display(), "a request cannot be taken away: it is not carried out");
+            tracing::warn!(%error, path = %path.display(), "cannot delete the request file: ignoring the request");
             continue;
         }
-        let Ok(asked) = asked else { continue };
-        let told = event(asked.trim().to_owned());
-        if listener.send(told).await.is_err() {
+        let Ok(request) = request else { continue };
+        let message = event(request.trim().to_owned());
+        if sender.send(message).await.is_err() {
             return;
         }
     }
@@ -50,7 +50,7 @@ pub async fn watch<E>(record_dir: PathBuf, listener: mpsc::Sender<E>, event: fn(
 /// Waits for an inotify event or the next polling time.
 async fn wait(watch: Option<&AsyncFd<FolderWatch>>) {
     let Some(watch) = watch else {
-        return rest(LOOK_ALONE).await;
+        return sleep_coalesced(POLL_INTERVAL_WITHOUT_INOTIFY).await;
     };
     watch.get_ref().renew();
     tokio::select! {
@@ -60,6 +60,6 @@ async fn wait(watch: Option<&AsyncFd<FolderWatch>>) {
                 let _ = ready.try_io(|watch| watch.get_ref().take());
             }
         }
-        () = rest(LOOK_INTERVAL) => {}
+        () = sleep_coalesced(POLL_INTERVAL) => {}
     }
 }

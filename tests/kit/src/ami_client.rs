@@ -10,11 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 pub const SECRET: &str = "s3cret";
 /// Connect and read timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
-const END: &[u8] = b"\r\n\r\n";
+const MESSAGE_END: &[u8] = b"\r\n\r\n";
 
 /// An AMI endpoint.
 #[derive(Clone, Copy, Debug)]
-pub struct Door {
+pub struct AmiEndpoint {
     /// The address to connect to.
     pub address: SocketAddrV4,
     /// The user to log in as.
@@ -25,33 +25,33 @@ pub struct Door {
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
-    held: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Client {
     /// Logs in without events.
-    pub fn connect(door: Door) -> Result<Self> {
-        Self::connect_with(door, "off")
+    pub fn connect(endpoint: AmiEndpoint) -> Result<Self> {
+        Self::connect_with(endpoint, "off")
     }
 
     /// Logs in and subscribes to the event classes in `events`.
-    pub fn connect_with(door: Door, events: &str) -> Result<Self> {
-        let address = std::net::SocketAddr::V4(door.address);
+    pub fn connect_with(endpoint: AmiEndpoint, events: &str) -> Result<Self> {
+        let address = std::net::SocketAddr::V4(endpoint.address);
         let stream = TcpStream::connect_timeout(&address, TIMEOUT)
-            .with_context(|| format!("connect to {}", door.address))?;
+            .with_context(|| format!("connect to {}", endpoint.address))?;
         stream.set_nodelay(true).context("set up the connection")?;
         stream
             .set_read_timeout(Some(TIMEOUT))
             .context("set up the connection")?;
         let mut client = Self {
             stream,
-            held: Vec::new(),
+            buffer: Vec::new(),
         };
         client.banner()?;
-        let answer = client.ask(
+        let answer = client.request(
             "Login",
             &[
-                ("Username", door.user),
+                ("Username", endpoint.user),
                 ("Secret", SECRET),
                 ("Events", events),
             ],
@@ -61,11 +61,11 @@ impl Client {
     }
 
     fn banner(&mut self) -> Result<()> {
-        while memchr::memchr(b'\n', &self.held).is_none() {
+        while memchr::memchr(b'\n', &self.buffer).is_none() {
             self.read_more()?;
         }
-        let end = memchr::memchr(b'\n', &self.held).context("no banner")?;
-        self.held.drain(..=end);
+        let end = memchr::memchr(b'\n', &self.buffer).context("no banner")?;
+        self.buffer.drain(..=end);
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Sends an action, and gives its response with all the entries of its list; events between them are left out.
-    pub fn ask(&mut self, action: &str, headers: &[(&str, &str)]) -> Result<String> {
+    pub fn request(&mut self, action: &str, headers: &[(&str, &str)]) -> Result<String> {
         self.write(action_text(action, headers).as_bytes())?;
         let mut answer = String::new();
         let mut is_list = false;
@@ -110,8 +110,8 @@ impl Client {
     /// The next message.
     pub fn message(&mut self) -> Result<String> {
         loop {
-            if let Some(at) = memchr::memmem::find(&self.held, END) {
-                let message = self.held.drain(..at + END.len()).collect();
+            if let Some(at) = memchr::memmem::find(&self.buffer, MESSAGE_END) {
+                let message = self.buffer.drain(..at + MESSAGE_END.len()).collect();
                 return String::from_utf8(message).context("read a message as text");
             }
             self.read_more()?;
@@ -131,7 +131,7 @@ impl Client {
             .context("read from the manager")?
         {
             0 => bail!("the manager closed the connection"),
-            count => self.held.extend_from_slice(&bytes[..count]),
+            count => self.buffer.extend_from_slice(&bytes[..count]),
         }
         Ok(())
     }
@@ -149,21 +149,21 @@ pub fn action_text(action: &str, headers: &[(&str, &str)]) -> String {
 
 /// Counts messages in a stream of bytes, split anywhere.
 #[derive(Debug, Default)]
-pub struct Counter {
+pub struct MessageCounter {
     /// Complete messages seen so far.
     pub messages: usize,
     tail: Vec<u8>,
 }
 
-impl Counter {
+impl MessageCounter {
     /// Takes bytes as they arrive.
     pub fn push(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
-        let ends = memchr::memmem::find_iter(&self.tail, END).count();
-        let last = memchr::memmem::rfind(&self.tail, END);
+        let ends = memchr::memmem::find_iter(&self.tail, MESSAGE_END).count();
+        let last = memchr::memmem::rfind(&self.tail, MESSAGE_END);
         self.messages += ends;
         if let Some(last) = last {
-            self.tail.drain(..last + END.len());
+            self.tail.drain(..last + MESSAGE_END.len());
         }
     }
 }

@@ -19,15 +19,15 @@ pub struct SelfSigned {
 
 /// Generates a certificate and key in `folder` for a server at `address`.
 pub fn self_signed(folder: &Path, address: IpAddr) -> Result<SelfSigned> {
-    let made = files_in(folder);
+    let files = files_in(folder);
     let mut openssl = Command::new("openssl");
     openssl.args(["req", "-x509", "-newkey", "ec", "-pkeyopt"]);
     openssl.args(["ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"]);
     openssl.args(["-subj", "/CN=test", "-addext"]);
     openssl.arg(format!("subjectAltName=IP:{address}"));
-    openssl.arg("-keyout").arg(&made.key);
-    output_of(openssl.arg("-out").arg(&made.certificate))?;
-    Ok(made)
+    openssl.arg("-keyout").arg(&files.key);
+    output_of(openssl.arg("-out").arg(&files.certificate))?;
+    Ok(files)
 }
 
 /// The paths of the certificate and key in `folder`.

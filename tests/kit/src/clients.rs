@@ -42,7 +42,7 @@ pub fn python(script: &str) -> Result<[PathBuf; 2]> {
         let mut pip = Command::new(folder.join("bin/pip"));
         step.run(pip.args(["install", "--quiet"]).args(PYTHON_PACKAGES), &log)?;
         step.done();
-        mark(scratch)
+        write_marker(scratch)
     })?;
     Ok([folder.join("bin/python3"), asset(script)])
 }
@@ -126,7 +126,7 @@ pub fn debian(package: &str) -> Result<PathBuf> {
 }
 
 /// Runs a client and returns its output lines. Fails on a non-zero exit status.
-pub fn said(client: &mut Command) -> Result<Vec<String>> {
+pub fn output_lines(client: &mut Command) -> Result<Vec<String>> {
     let text = output_of(client)?;
     Ok(text.lines().map(ToOwned::to_owned).collect())
 }
@@ -136,7 +136,7 @@ pub fn asset(name: &str) -> PathBuf {
     crate::repository().join("tests/assets/clients").join(name)
 }
 
-fn mark(scratch: &Path) -> Result<PathBuf> {
+fn write_marker(scratch: &Path) -> Result<PathBuf> {
     let path = scratch.join("whole");
     fs::write(&path, "").context("mark the clients as installed")?;
     Ok(path)

@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
-use crate::ami_client::{Client, Door};
+use crate::ami_client::{AmiEndpoint, Client};
 use crate::netns::{Lan, run_in};
 use crate::process::wait_until;
 
 /// The environment variable that names a root file system with Asterisk in it.
 pub const ROOTFS_VARIABLE: &str = "PBXHA_ASTERISK_ROOTFS";
 const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 88, 0);
-const DOOR: Door = Door {
+const AMI_ENDPOINT: AmiEndpoint = AmiEndpoint {
     address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5038),
     user: "reader",
 };
 /// Long enough for a busy machine.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The folder's mount point inside Asterisk's root file system, which is shared and must not be modified.
-const PLACE: &str = "/mnt";
+const MOUNT_POINT: &str = "/mnt";
 const FILES: [(&str, &str); 3] = [
     (
         "asterisk.conf",
@@ -63,8 +63,8 @@ impl ConfigReader {
         let folder = std::env::temp_dir().join(format!("pbxha-{name}"));
         fs::remove_dir_all(&folder).ok();
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
-        let own = FILES.map(|(name, text)| (name.to_owned(), text.into()));
-        for (name, bytes) in own.iter().chain(files) {
+        let base_files = FILES.map(|(name, text)| (name.to_owned(), text.into()));
+        for (name, bytes) in base_files.iter().chain(files) {
             fs::write(folder.join(name), bytes).with_context(|| format!("write {name}"))?;
         }
         let lan = Lan::create(name, NETWORK, 1)?;
@@ -75,7 +75,7 @@ impl ConfigReader {
             asterisk,
         };
         wait_until("Asterisk to answer", BOOT_TIMEOUT, || {
-            Ok(reader.ask(|_| Ok(())).is_ok())
+            Ok(reader.with_client(|_| Ok(())).is_ok())
         })?;
         Ok(reader)
     }
@@ -87,15 +87,18 @@ impl ConfigReader {
 
     /// The sections of each of these files; none where Asterisk refuses the whole file.
     pub fn read(&self, names: &[String]) -> Result<Vec<Option<Vec<Section>>>> {
-        self.ask(|client| {
+        self.with_client(|client| {
             let read = names.iter().map(|name| read_one(client, name));
             read.collect()
         })
     }
 
-    fn ask<T: Send>(&self, work: impl FnOnce(&mut Client) -> Result<T> + Send) -> Result<T> {
+    fn with_client<T: Send>(
+        &self,
+        work: impl FnOnce(&mut Client) -> Result<T> + Send,
+    ) -> Result<T> {
         run_in(&self.lan.hosts()[0].path(), || {
-            let mut client = Client::connect(DOOR)?;
+            let mut client = Client::connect(AMI_ENDPOINT)?;
             work(&mut client)
         })?
     }
@@ -119,7 +122,7 @@ fn start_asterisk(lan: &Lan, folder: &Path, rootfs: &Path) -> Result<Child> {
     command
         .args(["--mount", "sh", "-c", SCRIPT, "sh"])
         .args([folder, rootfs])
-        .arg(PLACE)
+        .arg(MOUNT_POINT)
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors);
@@ -128,7 +131,7 @@ fn start_asterisk(lan: &Lan, folder: &Path, rootfs: &Path) -> Result<Child> {
 
 fn read_one(client: &mut Client, name: &str) -> Result<Option<Vec<Section>>> {
     let headers = [("Filename", name), ("Filter", "TEMPLATES=include")];
-    let answer = client.ask("GetConfig", &headers)?;
+    let answer = client.request("GetConfig", &headers)?;
     if answer.contains("Message: Config file has invalid format") {
         return Ok(None);
     }

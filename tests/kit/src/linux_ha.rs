@@ -43,11 +43,11 @@ pub const HB_STANDBY: &str = "/usr/share/heartbeat/hb_standby";
 pub const HB_TAKEOVER: &str = "/usr/share/heartbeat/hb_takeover";
 /// Part of the cache key. Change it whenever the C client changes.
 const VERSION: &str = "3";
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit that ends a hung client; longer than any test needs.
 const LIFETIME: Duration = Duration::from_mins(1);
 /// Gives the client a private `/run`, leaving the machine's untouched.
-const OWN_RUN: &str =
+const PRIVATE_RUN_SCRIPT: &str =
     "mount -t tmpfs run /run && ln -s \"$0\" /run/heartbeat && exec timeout \"$@\"";
 
 /// Installs any missing client packages.
@@ -63,21 +63,21 @@ pub fn with_socket(command: &mut Command, folder: &Path, client: &[&str]) {
 /// Like `with_socket`, with `lifetime` as the client's time limit.
 pub fn with_socket_for(lifetime: Duration, command: &mut Command, folder: &Path, client: &[&str]) {
     command
-        .args(["-m", "sh", "-c", OWN_RUN])
+        .args(["-m", "sh", "-c", PRIVATE_RUN_SCRIPT])
         .arg(folder)
         .arg(lifetime.as_secs().to_string())
         .args(client);
 }
 
 /// Runs a client to completion and returns its exit code and stdout.
-pub fn answer_of(command: &mut Command) -> Result<(i32, String)> {
+pub fn exit_code_and_stdout(command: &mut Command) -> Result<(i32, String)> {
     let output = command.output().context("run a client")?;
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     Ok((output.status.code().unwrap_or(-1), text))
 }
 
 /// Our C program, compiled once.
-pub fn compiled() -> Result<PathBuf> {
+pub fn compile_c_client() -> Result<PathBuf> {
     let folder = cached(&format!("heartbeat-client-{VERSION}"), |scratch| {
         let step = Step::begin("Heartbeat's C client", "2 s");
         let flags = output_of(Command::new("pkg-config").args(["--cflags", "--libs", "glib-2.0"]))?;
@@ -100,18 +100,18 @@ pub fn ask_haast(socket: &Path, arguments: &[&str]) -> Result<Value> {
     ask_haast_at(&socket.to_string_lossy(), arguments)
 }
 
-/// Like `ask_haast`, over TLS. `authority` is the CA of the door's certificate, which is issued for its IP address.
+/// Like `ask_haast`, over TLS. `ca_file` is the CA of the listener's certificate, which is issued for its IP address.
 pub fn ask_haast_over_tls(
     address: SocketAddr,
-    authority: &Path,
+    ca_file: &Path,
     arguments: &[&str],
 ) -> Result<Value> {
-    ask_haast_at(&format!("{address}:{}", authority.display()), arguments)
+    ask_haast_at(&format!("{address}:{}", ca_file.display()), arguments)
 }
 
-fn ask_haast_at(place: &str, arguments: &[&str]) -> Result<Value> {
+fn ask_haast_at(target: &str, arguments: &[&str]) -> Result<Value> {
     let mut client = Command::new("python3");
-    client.arg(asset("haast_client.py")).arg(place);
+    client.arg(asset("haast_client.py")).arg(target);
     let text = output_of(client.args(arguments))?;
     serde_json::from_str(&text).with_context(|| format!("read the client's answer {text}"))
 }
@@ -150,18 +150,18 @@ impl Client {
     }
 
     /// Sends the client a command; see the header of `heartbeat_client.c`.
-    pub fn tell(&mut self, line: &str) -> Result<()> {
-        writeln!(self.input, "{line}").context("tell a client of Heartbeat")
+    pub fn send_command(&mut self, line: &str) -> Result<()> {
+        writeln!(self.input, "{line}").context("write to the Heartbeat client")
     }
 
-    /// Waits for a line that starts with `beginning`.
-    pub fn expect(&mut self, beginning: &str) -> Result<String> {
-        Ok(self.wait_for(&[beginning])?.1)
+    /// Waits for a line that starts with `prefix`.
+    pub fn expect(&mut self, prefix: &str) -> Result<String> {
+        Ok(self.wait_for(&[prefix])?.1)
     }
 
     /// Like `expect`, and also returns the line's arrival time.
-    pub fn expect_at(&mut self, beginning: &str) -> Result<(Instant, String)> {
-        self.wait_for(&[beginning])
+    pub fn expect_at(&mut self, prefix: &str) -> Result<(Instant, String)> {
+        self.wait_for(&[prefix])
     }
 
     /// The client's output up to the last awaited line.
@@ -169,22 +169,19 @@ impl Client {
         &self.seen
     }
 
-    fn wait_for(&mut self, beginnings: &[&str]) -> Result<(Instant, String)> {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_for(&mut self, prefixes: &[&str]) -> Result<(Instant, String)> {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            let rest = deadline.saturating_duration_since(Instant::now());
-            match self.lines.recv_timeout(rest) {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            match self.lines.recv_timeout(remaining) {
                 Ok((at, line)) => {
                     self.seen.push(line.clone());
-                    if beginnings
-                        .iter()
-                        .any(|beginning| line.starts_with(beginning))
-                    {
+                    if prefixes.iter().any(|prefix| line.starts_with(prefix)) {
                         return Ok((at, line));
                     }
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                    bail!("no {beginnings:?} after {:#?}", self.seen)
+                    bail!("no {prefixes:?} after {:#?}", self.seen)
                 }
             }
         }

@@ -50,9 +50,9 @@ impl Host {
         let (namespace, outer) = (self.namespace.as_str(), self.outer_link.as_str());
         let address = format!("{}/{PREFIX_LENGTH}", self.address);
         ip(&["netns", "add", namespace])?;
-        let hardware = hardware_text(self.hardware());
+        let mac = format_mac(self.mac());
         ip(&[
-            "link", "add", outer, "type", "veth", "peer", "name", HOST_LINK, "address", &hardware,
+            "link", "add", outer, "type", "veth", "peer", "name", HOST_LINK, "address", &mac,
             "netns", namespace,
         ])?;
         ip(&["link", "set", outer, "master", bridge, "up"])?;
@@ -101,8 +101,8 @@ impl Host {
     }
 
     /// The MAC address of the host's link. As on a real machine, it survives recreating the host, so neighbour tables stay valid.
-    pub fn hardware(&self) -> [u8; 6] {
-        hardware_of(self.address)
+    pub fn mac(&self) -> [u8; 6] {
+        mac_of(self.address)
     }
 
     fn set_port(&self, state: &str) -> Result<()> {
@@ -167,8 +167,8 @@ pub struct Cable {
 
 impl Cable {
     /// Hardware address of the host's end.
-    pub fn hardware(&self) -> [u8; 6] {
-        hardware_of(self.address)
+    pub fn mac(&self) -> [u8; 6] {
+        mac_of(self.address)
     }
 
     /// Cuts the link: all packets in either direction are lost.
@@ -184,9 +184,9 @@ impl Cable {
     fn create(&self, bridge: &str) -> Result<()> {
         let (namespace, outer) = (self.namespace.as_str(), self.outer_link.as_str());
         let address = format!("{}/{PREFIX_LENGTH}", self.address);
-        let hardware = hardware_text(hardware_of(self.address));
+        let mac = format_mac(mac_of(self.address));
         ip(&[
-            "link", "add", outer, "type", "veth", "peer", "name", CABLE_LINK, "address", &hardware,
+            "link", "add", outer, "type", "veth", "peer", "name", CABLE_LINK, "address", &mac,
             "netns", namespace,
         ])?;
         ip(&["link", "set", outer, "master", bridge, "up"])?;
@@ -210,7 +210,7 @@ impl Lan {
     pub fn create(name: &str, network: Ipv4Addr, count: u8) -> Result<Self> {
         let bridge = format!("{name}-br");
         let name_lock = lock_name(name)?;
-        sweep(name, count)?;
+        remove_leftovers(name, count)?;
         ip(&["link", "add", &bridge, "type", "bridge"])?;
         let mut lan = Self {
             bridge,
@@ -252,7 +252,7 @@ impl Lan {
     }
 
     /// Gives a host another link to the primary switch, with `address`. The link is removed with the host.
-    pub fn join_again(&self, host: usize, address: Ipv4Addr) -> Result<Cable> {
+    pub fn add_second_link(&self, host: usize, address: Ipv4Addr) -> Result<Cable> {
         let host = &self.hosts[host];
         let cable = Cable {
             namespace: host.namespace.clone(),
@@ -309,7 +309,7 @@ fn lock_name(name: &str) -> Result<File> {
 }
 
 /// Removes the processes, namespaces and links that a killed run left under `name`.
-fn sweep(name: &str, count: u8) -> Result<()> {
+fn remove_leftovers(name: &str, count: u8) -> Result<()> {
     for index in 1..=count {
         let host = Host {
             namespace: format!("{name}-{index}"),
@@ -370,13 +370,13 @@ pub fn command_in(path: &Path, program: &str) -> Command {
     command
 }
 
-fn hardware_of(address: Ipv4Addr) -> [u8; 6] {
+fn mac_of(address: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = address.octets();
     [2, 0, a, b, c, d]
 }
 
-fn hardware_text(hardware: [u8; 6]) -> String {
-    hardware.map(|byte| format!("{byte:02x}")).join(":")
+fn format_mac(mac: [u8; 6]) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// Runs `ip` with these arguments.
@@ -405,7 +405,7 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn is_reached(from: &Host, to: &Host) -> bool {
+    fn is_reachable(from: &Host, to: &Host) -> bool {
         let receiver = to.udp_socket(5060).unwrap();
         receiver
             .set_read_timeout(Some(Duration::from_millis(300)))
@@ -423,12 +423,12 @@ mod tests {
         let [a, b] = lan.hosts() else {
             panic!("two hosts")
         };
-        assert!(is_reached(a, b) && is_reached(b, a));
+        assert!(is_reachable(a, b) && is_reachable(b, a));
         b.cut().unwrap();
-        assert!(!b.is_linked() && !is_reached(a, b) && !is_reached(b, a));
+        assert!(!b.is_linked() && !is_reachable(a, b) && !is_reachable(b, a));
         b.heal().unwrap();
         // The kernel reports link changes once a second (net/core/link_watch.c).
-        let is_back = (0..10).any(|_| is_reached(a, b) && b.is_linked());
+        let is_back = (0..10).any(|_| is_reachable(a, b) && b.is_linked());
         assert!(is_back);
         let path = a.path();
         drop(lan);

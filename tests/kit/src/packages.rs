@@ -124,17 +124,17 @@ pub const FENCE: PackageSet = PackageSet {
 };
 
 /// Moves the wall clock of one host's programs.
-pub const FALSE_CLOCKS: PackageSet = PackageSet {
+pub const FAKETIME: PackageSet = PackageSet {
     purpose: "clocks that differ",
     packages: &["libfaketime"],
 };
 
-const OLDEST_GO: (u32, u32) = (1, 25);
+const MIN_GO_VERSION: (u32, u32) = (1, 25);
 
 /// Installs what is missing of `sets`, in one run of apt; does nothing when all is there.
 pub fn ensure(sets: &[PackageSet]) -> Result<()> {
     // apt holds one lock for the machine, and fails when it is taken.
-    let _turn = lock(&cache_dir()?.join(".apt.lock"))?;
+    let _lock = lock(&cache_dir()?.join(".apt.lock"))?;
     let wanted: BTreeSet<&str> = sets.iter().flat_map(|set| set.packages).copied().collect();
     let missing = missing_of(&wanted)?;
     if missing.is_empty() {
@@ -156,7 +156,7 @@ pub fn ensure_go() -> Result<()> {
                   (https://go.dev/dl) and put it first in PATH";
     let text = output_of(Command::new("go").arg("version")).context(remedy)?;
     match go_version(&text) {
-        Some(found) if found >= OLDEST_GO => Ok(()),
+        Some(found) if found >= MIN_GO_VERSION => Ok(()),
         Some((major, minor)) => bail!("found Go {major}.{minor}, too old. {remedy}"),
         None => bail!("cannot read a version in {:?}. {remedy}", text.trim()),
     }

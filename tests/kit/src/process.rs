@@ -43,9 +43,9 @@ impl Process {
     }
 
     /// Resets the peak resident size to the current one (proc(5), `clear_refs`).
-    pub fn forget_peak(&self) -> Result<()> {
+    pub fn reset_peak_rss(&self) -> Result<()> {
         fs::write(format!("/proc/{}/clear_refs", self.pid), "5")
-            .with_context(|| format!("forget the highest memory of {}", self.pid))
+            .with_context(|| format!("reset the peak RSS of {}", self.pid))
     }
 }
 

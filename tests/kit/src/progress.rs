@@ -15,7 +15,7 @@ use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 /// How often a running command is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Without a terminal, a long step gives a sign of life this often.
+/// Without a terminal, a long step prints its progress this often.
 const PLAIN_INTERVAL: Duration = Duration::from_mins(1);
 /// How much of a log's end is read for the last line and for the tail of a failure.
 const TAIL_BYTES: u64 = 8192;
@@ -33,14 +33,14 @@ pub struct Step {
 }
 
 impl Step {
-    /// Announces a step. `usually` says how long it takes as a rule, such as "6 to 11 minutes".
-    pub fn begin(title: impl Into<String>, usually: &str) -> Self {
+    /// Announces a step. `typical_duration` says how long it takes as a rule, such as "6 to 11 minutes".
+    pub fn begin(title: impl Into<String>, typical_duration: &str) -> Self {
         let title = title.into();
         let spinner = std::io::stderr()
             .is_terminal()
-            .then(|| spinner(&title, usually));
+            .then(|| spinner(&title, typical_duration));
         if spinner.is_none() {
-            eprintln!("==> {title} (usually {usually})");
+            eprintln!("==> {title} (usually {typical_duration})");
         }
         Self {
             title,
@@ -83,21 +83,21 @@ impl Step {
             .stderr(errors)
             .spawn()
             .with_context(|| format!("start {}", command.get_program().to_string_lossy()))?;
-        let mut last_sign_at = Instant::now();
+        let mut last_printed_at = Instant::now();
         loop {
             if let Some(status) = child.try_wait().context("wait for a child process")? {
                 return Ok(status);
             }
-            self.show_life(log, &mut last_sign_at);
+            self.show_progress(log, &mut last_printed_at);
             thread::sleep(POLL_INTERVAL);
         }
     }
 
-    fn show_life(&self, log: &Path, last_sign_at: &mut Instant) {
+    fn show_progress(&self, log: &Path, last_printed_at: &mut Instant) {
         if let Some(spinner) = &self.spinner {
             spinner.set_message(tail(log, 1));
-        } else if last_sign_at.elapsed() >= PLAIN_INTERVAL {
-            *last_sign_at = Instant::now();
+        } else if last_printed_at.elapsed() >= PLAIN_INTERVAL {
+            *last_printed_at = Instant::now();
             let seconds = self.started_at.elapsed().as_secs();
             eprintln!(
                 "    {} still runs after {seconds} s: {}",
@@ -176,11 +176,11 @@ fn open_log(log: &Path) -> Result<File> {
         .with_context(|| format!("open the log {}", log.display()))
 }
 
-fn spinner(title: &str, usually: &str) -> ProgressBar {
+fn spinner(title: &str, typical_duration: &str) -> ProgressBar {
     let style = ProgressStyle::with_template("{spinner} {prefix} {elapsed} {wide_msg:.dim}")
         .expect("the template is valid");
     let spinner = SPINNERS.add(ProgressBar::new_spinner().with_style(style));
-    spinner.set_prefix(format!("{title} (usually {usually})"));
+    spinner.set_prefix(format!("{title} (usually {typical_duration})"));
     spinner.enable_steady_tick(Duration::from_millis(120));
     spinner
 }
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn tail_keeps_the_last_lines_that_say_something() {
+    fn tail_returns_last_non_empty_lines() {
         let log = log("tail");
         fs::write(&log, "one\ntwo\n\nthree\n\n").unwrap();
         assert_eq!(tail(&log, 2), "two\nthree");

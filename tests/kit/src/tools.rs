@@ -70,7 +70,7 @@ pub fn cached_at_any_version(
     cached_if_found(
         prefix,
         || newest_with_prefix(&cache_dir()?, prefix),
-        |scratch| build(scratch).map(|(made, version)| (made, format!("{prefix}{version}"))),
+        |scratch| build(scratch).map(|(built, version)| (built, format!("{prefix}{version}"))),
     )
 }
 
@@ -122,14 +122,14 @@ fn kubectl_and_helm() -> Result<PathBuf> {
 
 /// pip by whichever name the machine has it; Debian's package otherwise.
 fn pip() -> Result<Command> {
-    let answers = |program: &str, args: &[&str]| {
+    let is_available = |program: &str, args: &[&str]| {
         Command::new(program)
             .args(args)
             .arg("--version")
             .output()
             .is_ok_and(|o| o.status.success())
     };
-    if !answers("python3", &["-m", "pip"]) {
+    if !is_available("python3", &["-m", "pip"]) {
         crate::packages::ensure(&[crate::packages::PackageSet {
             purpose: "downloading kubectl and helm",
             packages: &["python3-pip"],
@@ -187,14 +187,15 @@ fn cached_if_found(
         return Ok(found);
     }
     let scratch = empty_folder(cache.join(format!(".making-{lock_name}")))?;
-    let (made, name) = build(&scratch)?;
+    let (product, name) = build(&scratch)?;
     ensure!(
-        made.starts_with(&scratch),
+        product.starts_with(&scratch),
         "{} was not made in the scratch folder",
-        made.display()
+        product.display()
     );
     let entry = cache.join(name);
-    fs::rename(&made, &entry).with_context(|| format!("move {} into the cache", made.display()))?;
+    fs::rename(&product, &entry)
+        .with_context(|| format!("move {} into the cache", product.display()))?;
     fs::remove_dir_all(&scratch).ok();
     Ok(entry)
 }

@@ -10,14 +10,14 @@ use anyhow::{Context, Result, anyhow};
 
 use super::client::{Client, action_text};
 use super::fanout::resident_kib;
-use super::{HUB, SECRET, Stand};
+use super::{AmiHubFixture, HUB, SECRET};
 
 /// How many of the clients are well-behaved.
-const HONEST: usize = 5;
+const WELL_BEHAVED_CLIENTS: usize = 5;
 
 /// The results of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct AbuseOutcome {
     /// Actions of well-behaved clients.
     pub asked: usize,
     /// Actions of well-behaved clients that got no matching response.
@@ -31,7 +31,7 @@ pub struct Seen {
 }
 
 /// Runs `clients` clients for `time`, after a warm-up.
-pub fn measure(stand: &Stand, clients: usize, time: Duration) -> Result<Seen> {
+pub fn measure(stand: &AmiHubFixture, clients: usize, time: Duration) -> Result<AbuseOutcome> {
     let (hub, asterisk) = (stand.hub()?, stand.asterisk());
     stand.run(|| {
         // Warm up, so that one-time allocations (threads, arenas) do not count as growth.
@@ -46,12 +46,12 @@ pub fn measure(stand: &Stand, clients: usize, time: Duration) -> Result<Seen> {
     })?
 }
 
-fn run(clients: usize, time: Duration) -> Result<Seen> {
+fn run(clients: usize, time: Duration) -> Result<AbuseOutcome> {
     let is_over = AtomicBool::new(false);
     let abuses = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let (is_over, abuses) = (&is_over, &abuses);
-        for number in 0..clients.saturating_sub(HONEST) {
+        for number in 0..clients.saturating_sub(WELL_BEHAVED_CLIENTS) {
             scope.spawn(move || {
                 let mut round = number;
                 while !is_over.load(Ordering::Relaxed) {
@@ -63,12 +63,12 @@ fn run(clients: usize, time: Duration) -> Result<Seen> {
                 }
             });
         }
-        let honest: Vec<_> = (0..HONEST)
+        let honest: Vec<_> = (0..WELL_BEHAVED_CLIENTS)
             .map(|_| scope.spawn(move || work(is_over)))
             .collect();
         std::thread::sleep(time);
         is_over.store(true, Ordering::Relaxed);
-        let mut seen = Seen::default();
+        let mut seen = AbuseOutcome::default();
         for worker in honest {
             let (asked, unanswered) = worker
                 .join()
@@ -88,11 +88,11 @@ fn work(is_over: &AtomicBool) -> Result<(usize, usize)> {
     let started_at = Instant::now();
     while !is_over.load(Ordering::Relaxed) {
         let answer = match asked % 5 {
-            0 => client.ask("Ping", &[]),
-            1 => client.ask("Command", &[("Command", "core show channels")]),
-            2 => client.ask("Status", &[]),
-            3 => client.ask("QueueStatus", &[]),
-            _ => client.ask(
+            0 => client.request("Ping", &[]),
+            1 => client.request("Command", &[("Command", "core show channels")]),
+            2 => client.request("Status", &[]),
+            3 => client.request("QueueStatus", &[]),
+            _ => client.request(
                 "Originate",
                 &[
                     ("Channel", "Local/busy@default"),

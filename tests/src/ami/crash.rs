@@ -8,16 +8,16 @@ use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::Signal;
 
 use super::client::Client;
-use super::{DIRECT, HUB, Stand, transact};
+use super::{AmiHubFixture, DIRECT, HUB, transact};
 
 /// Timeout for all actions to reach a final state.
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 /// Threads that submit actions.
-const HANDS: usize = 8;
+const SUBMITTERS: usize = 8;
 
 /// How the actions ended.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct CrashOutcome {
     /// Actions submitted.
     pub actions: usize,
     /// Reported as done, and executed once.
@@ -33,16 +33,16 @@ pub struct Seen {
 }
 
 /// Submits actions while Asterisk is stopped, kills the hub `kills` times, and counts the actions that Asterisk executed.
-pub fn measure(stand: &mut Stand, actions: usize, kills: usize) -> Result<Seen> {
+pub fn measure(stand: &mut AmiHubFixture, actions: usize, kills: usize) -> Result<CrashOutcome> {
     let is_over = AtomicBool::new(false);
     let (ids, done) = std::thread::scope(|scope| -> Result<_> {
         // Stop the listener on errors too, because the scope joins it.
-        let ending = Ending(&is_over);
+        let ending = StopOnDrop(&is_over);
         let is_over = &is_over;
         let listener = stand.run(|| Client::connect_with(DIRECT, "user"))??;
         let counting = scope.spawn(move || count(listener, is_over));
         stand.signal_asterisk(Signal::STOP)?;
-        let ids = hand_in(stand, actions);
+        let ids = submit(stand, actions);
         let killed = ids.and_then(|ids| {
             stand.kill_hub()?;
             Ok(ids)
@@ -69,19 +69,19 @@ pub fn measure(stand: &mut Stand, actions: usize, kills: usize) -> Result<Seen> 
 }
 
 /// Stops the listener on drop.
-struct Ending<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ending<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 /// Compares each action's recorded state with how often Asterisk executed it.
-fn judge(stand: &Stand, ids: &[u64], done: &HashMap<u64, usize>) -> Result<Seen> {
-    let mut seen = Seen {
+fn judge(stand: &AmiHubFixture, ids: &[u64], done: &HashMap<u64, usize>) -> Result<CrashOutcome> {
+    let mut seen = CrashOutcome {
         actions: ids.len(),
-        ..Seen::default()
+        ..CrashOutcome::default()
     };
     for (number, id) in ids.iter().enumerate() {
         let times = done.get(&(number as u64)).copied().unwrap_or(0);
@@ -123,16 +123,16 @@ fn count(mut listener: Client, is_over: &AtomicBool) -> Result<HashMap<u64, usiz
     Ok(done)
 }
 
-fn hand_in(stand: &Stand, actions: usize) -> Result<Vec<u64>> {
+fn submit(stand: &AmiHubFixture, actions: usize) -> Result<Vec<u64>> {
     stand.run(|| {
         let share = |hand: usize| -> Result<Vec<(usize, u64)>> {
-            let numbers = (0..actions).filter(|number| number % HANDS == hand);
+            let numbers = (0..actions).filter(|number| number % SUBMITTERS == hand);
             numbers
-                .map(|number| Ok((number, hand_in_one(number)?)))
+                .map(|number| Ok((number, submit_one(number)?)))
                 .collect()
         };
         std::thread::scope(|scope| {
-            let hands: Vec<_> = (0..HANDS)
+            let hands: Vec<_> = (0..SUBMITTERS)
                 .map(|hand| scope.spawn(move || share(hand)))
                 .collect();
             let mut ids = vec![0; actions];
@@ -146,25 +146,25 @@ fn hand_in(stand: &Stand, actions: usize) -> Result<Vec<u64>> {
     })?
 }
 
-fn hand_in_one(number: usize) -> Result<u64> {
+fn submit_one(number: usize) -> Result<u64> {
     let body = format!(
         r#"{{"action": "UserEvent", "headers": {{"UserEvent": "Once", "Number": {number}}}}}"#
     );
-    let (_, answer) = transact::hand_in_here(&body, None)?;
+    let (_, answer) = transact::submit_in_namespace(&body, None)?;
     answer["id"].as_u64().context("no id in the answer")
 }
 
-fn state(stand: &Stand, id: u64) -> Result<String> {
+fn state(stand: &AmiHubFixture, id: u64) -> Result<String> {
     let record = transact::ask(stand, &format!("/{id}"))?;
     Ok(record["state"].as_str().unwrap_or_default().to_owned())
 }
 
-fn wait_ends(stand: &Stand, ids: &[u64]) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_ends(stand: &AmiHubFixture, ids: &[u64]) -> Result<()> {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     for id in ids {
         while !["done", "failed", "unknown"].contains(&state(stand, *id)?.as_str()) {
             if Instant::now() > deadline {
-                bail!("action {id} has not ended within {PATIENCE:?}");
+                bail!("action {id} has not ended within {WAIT_TIMEOUT:?}");
             }
             std::thread::sleep(Duration::from_millis(20));
         }

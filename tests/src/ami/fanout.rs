@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 
-use super::client::{Client, Counter, action_text};
-use super::{DIRECT, Door, Stand};
+use super::client::{Client, MessageCounter, action_text};
+use super::{AmiEndpoint, AmiHubFixture, DIRECT};
 
 /// The interval between batches of events.
 const PACE: Duration = Duration::from_millis(1);
@@ -22,7 +22,7 @@ const TRICKLE: (usize, Duration) = (64 << 10, Duration::from_millis(100));
 #[derive(Clone, Copy, Debug)]
 pub struct Load {
     /// The endpoint that the clients connect to.
-    pub door: Door,
+    pub endpoint: AmiEndpoint,
     /// Clients that read.
     pub readers: usize,
     /// Clients that never read.
@@ -39,7 +39,7 @@ pub struct Load {
 
 /// The results of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct FanoutOutcome {
     /// Events raised.
     pub raised: usize,
     /// Events that a reader did not get, summed over the readers.
@@ -56,7 +56,7 @@ pub struct Seen {
     pub asterisk_growth_kib: i64,
 }
 
-impl Seen {
+impl FanoutOutcome {
     /// The 99th percentile of the delay, in microseconds.
     pub fn p99_us(&self) -> f64 {
         let mut sorted = self.delays_us.clone();
@@ -67,16 +67,16 @@ impl Seen {
 }
 
 /// Raises events over a direct connection to Asterisk and measures their delivery.
-pub fn measure(stand: &Stand, load: Load) -> Result<Seen> {
+pub fn measure(stand: &AmiHubFixture, load: Load) -> Result<FanoutOutcome> {
     let (hub, asterisk) = (stand.hub()?, stand.asterisk());
     stand.run(|| {
         let origin = Instant::now();
         let is_over = AtomicBool::new(false);
         let readers: Result<Vec<Client>> = (0..load.readers)
-            .map(|_| Client::connect_with(load.door, "user"))
+            .map(|_| Client::connect_with(load.endpoint, "user"))
             .collect();
         let idle: Result<Vec<Client>> = (0..load.stalled + load.trickling)
-            .map(|_| Client::connect_with(load.door, "user"))
+            .map(|_| Client::connect_with(load.endpoint, "user"))
             .collect();
         let (readers, mut idle) = (readers?, idle?);
         let tricklers = idle.split_off(load.stalled);
@@ -102,11 +102,11 @@ pub fn measure(stand: &Stand, load: Load) -> Result<Seen> {
             std::thread::sleep(AFTERMATH);
             is_over.store(true, Ordering::Relaxed);
             let raised = taken?;
-            let mut seen = Seen {
+            let mut seen = FanoutOutcome {
                 raised,
                 rate: number(raised) / took.as_secs_f64(),
                 hub_cpu_percent: (cpu? - before.2) / took.as_secs_f64() / 10.0,
-                ..Seen::default()
+                ..FanoutOutcome::default()
             };
             for worker in listening {
                 let (count, delays) = worker.join().map_err(|_| anyhow!("a reader panicked"))??;
@@ -191,7 +191,7 @@ fn listen(client: &Client, origin: Instant, is_over: &AtomicBool) -> Result<(usi
     stream
         .set_read_timeout(Some(Duration::from_millis(50)))
         .context("set up a reader")?;
-    let (mut counter, mut delays) = (Counter::default(), Vec::new());
+    let (mut counter, mut delays) = (MessageCounter::default(), Vec::new());
     let mut bytes = vec![0; 64 << 10];
     while !is_over.load(Ordering::Relaxed) {
         let count = match stream.read(&mut bytes) {

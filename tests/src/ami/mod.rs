@@ -17,21 +17,21 @@ use crate::plain_asterisk::PlainAsterisk;
 
 pub mod abuse;
 pub mod crash;
+pub mod differential;
 pub mod fanout;
-pub mod others;
 pub mod ping;
-pub mod same;
+pub mod third_party_clients;
 pub mod transact;
 
-pub use pbx_testkit::ami_client::{self as client, Door, SECRET};
+pub use pbx_testkit::ami_client::{self as client, AmiEndpoint, SECRET};
 
 /// Asterisk's own manager.
-pub const DIRECT: Door = Door {
+pub const DIRECT: AmiEndpoint = AmiEndpoint {
     address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5038),
     user: "hub",
 };
 /// The hub.
-pub const HUB: Door = Door {
+pub const HUB: AmiEndpoint = AmiEndpoint {
     address: SocketAddrV4::new(Ipv4Addr::LOCALHOST, 5039),
     user: "desk",
 };
@@ -74,7 +74,7 @@ const AGI: &str = include_str!("../../assets/ami/client.agi");
 
 /// A running Asterisk and hub, torn down on drop.
 #[derive(Debug)]
-pub struct Stand {
+pub struct AmiHubFixture {
     asterisk: PlainAsterisk,
     lan: Lan,
     folder: PathBuf,
@@ -82,7 +82,7 @@ pub struct Stand {
     hub: Option<Child>,
 }
 
-impl Stand {
+impl AmiHubFixture {
     /// Starts Asterisk and the hub and waits until both are ready. `name` (at most 8 bytes) must be unique to the caller.
     pub fn start(name: &str) -> Result<Self> {
         let program = crate::programs::folder(Profile::Local)?.join("pbx-ami");
@@ -149,9 +149,9 @@ impl Stand {
     }
 
     /// Waits until `door` answers a Ping.
-    pub fn wait_ready(&self, door: Door, name: &str) -> Result<()> {
+    pub fn wait_ready(&self, door: AmiEndpoint, name: &str) -> Result<()> {
         wait_until(name, BOOT_TIMEOUT, || {
-            let answer = self.run(|| client::Client::connect(door)?.ask("Ping", &[]))?;
+            let answer = self.run(|| client::Client::connect(door)?.request("Ping", &[]))?;
             Ok(answer.is_ok_and(|answer| answer.contains("Pong")))
         })
     }
@@ -194,7 +194,7 @@ impl Stand {
     }
 }
 
-impl Drop for Stand {
+impl Drop for AmiHubFixture {
     fn drop(&mut self) {
         if let Some(hub) = &mut self.hub {
             hub.kill().ok();

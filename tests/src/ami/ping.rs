@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
 
-use super::client::{Client, Counter, action_text};
-use super::{Door, Stand};
+use super::client::{Client, MessageCounter, action_text};
+use super::{AmiEndpoint, AmiHubFixture};
 
 /// Pings in flight per client.
 const DEPTH: usize = 64;
@@ -15,12 +15,12 @@ const DEPTH: usize = 64;
 /// Headers of a ping.
 pub type Headers = &'static [(&'static str, &'static str)];
 /// An extra header that makes the hub forward a ping like any other action: only plain pings are coalesced.
-pub const ALONE: Headers = &[("Note", "for itself")];
+pub const FORCE_FORWARD: Headers = &[("Note", "for itself")];
 
 /// Total pings per second of `clients` concurrent, pipelining clients.
 pub fn rate(
-    stand: &Stand,
-    door: Door,
+    stand: &AmiHubFixture,
+    door: AmiEndpoint,
     headers: Headers,
     clients: usize,
     time: Duration,
@@ -52,8 +52,8 @@ pub fn rate(
 
 /// Round-trip times in microseconds when `clients` concurrent clients each send `count` sequential pings.
 pub fn times_of_many_us(
-    stand: &Stand,
-    door: Door,
+    stand: &AmiHubFixture,
+    door: AmiEndpoint,
     headers: Headers,
     clients: usize,
     count: usize,
@@ -64,7 +64,7 @@ pub fn times_of_many_us(
         let start = Barrier::new(clients.len());
         let one = |client: &Client| {
             start.wait();
-            one_by_one(client, headers, count)
+            sequential(client, headers, count)
         };
         std::thread::scope(|scope| {
             let one = &one;
@@ -85,7 +85,7 @@ pub fn times_of_many_us(
 fn flood(client: &Client, headers: Headers, time: Duration) -> Result<(usize, Duration)> {
     let burst = action_text("Ping", headers).repeat(DEPTH / 2).into_bytes();
     let mut stream = client.stream();
-    let mut answers = Counter::default();
+    let mut answers = MessageCounter::default();
     let mut bytes = vec![0; 64 << 10];
     let started_at = Instant::now();
     let mut sent = 0;
@@ -102,11 +102,11 @@ fn flood(client: &Client, headers: Headers, time: Duration) -> Result<(usize, Du
 }
 
 /// Round-trip times of `count` sequential pings, in microseconds.
-pub fn times_us(stand: &Stand, door: Door, count: usize) -> Result<Vec<f64>> {
-    stand.run(|| one_by_one(&Client::connect(door)?, &[], count))?
+pub fn times_us(stand: &AmiHubFixture, door: AmiEndpoint, count: usize) -> Result<Vec<f64>> {
+    stand.run(|| sequential(&Client::connect(door)?, &[], count))?
 }
 
-fn one_by_one(client: &Client, headers: Headers, count: usize) -> Result<Vec<f64>> {
+fn sequential(client: &Client, headers: Headers, count: usize) -> Result<Vec<f64>> {
     let mut stream = client.stream();
     let ping = action_text("Ping", headers).into_bytes();
     let mut bytes = [0; 4096];
@@ -114,7 +114,7 @@ fn one_by_one(client: &Client, headers: Headers, count: usize) -> Result<Vec<f64
     for _ in 0..count {
         let started_at = Instant::now();
         stream.write_all(&ping).context("write a ping")?;
-        let mut answer = Counter::default();
+        let mut answer = MessageCounter::default();
         while answer.messages == 0 {
             let count = stream.read(&mut bytes).context("read an answer")?;
             anyhow::ensure!(count > 0, "the manager closed the connection");

@@ -3,15 +3,15 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{HTTP, HUB, SECRET, Stand};
+use super::{AmiHubFixture, HTTP, HUB, SECRET};
 
 /// Submits an action with an optional idempotency key. Returns the response's status and body.
-pub fn hand_in(stand: &Stand, body: &str, key: Option<&str>) -> Result<(u16, Value)> {
-    stand.run(|| hand_in_here(body, key))?
+pub fn submit(stand: &AmiHubFixture, body: &str, key: Option<&str>) -> Result<(u16, Value)> {
+    stand.run(|| submit_in_namespace(body, key))?
 }
 
-/// Like `hand_in`, for a thread that is already in the hub's namespace.
-pub(super) fn hand_in_here(body: &str, key: Option<&str>) -> Result<(u16, Value)> {
+/// Like `submit`, for a thread that is already in the hub's namespace.
+pub(super) fn submit_in_namespace(body: &str, key: Option<&str>) -> Result<(u16, Value)> {
     let mut request = ureq::post(format!("http://{HTTP}/v1/ami/actions"))
         .header("Authorization", authorization())
         .header("Content-Type", "application/json");
@@ -27,7 +27,7 @@ pub(super) fn hand_in_here(body: &str, key: Option<&str>) -> Result<(u16, Value)
 }
 
 /// Fetches `/v1/ami/actions` with `place` appended, such as `/7?wait=30` or `?state=failed`.
-pub fn ask(stand: &Stand, place: &str) -> Result<Value> {
+pub fn ask(stand: &AmiHubFixture, place: &str) -> Result<Value> {
     let text = stand.run(|| -> Result<String> {
         let mut answer = ureq::get(format!("http://{HTTP}/v1/ami/actions{place}"))
             .header("Authorization", authorization())
@@ -40,8 +40,8 @@ pub fn ask(stand: &Stand, place: &str) -> Result<Value> {
 }
 
 /// Submits an action and waits for its final state.
-pub fn transact(stand: &Stand, body: &str) -> Result<Value> {
-    let (status, answer) = hand_in(stand, body, None)?;
+pub fn transact(stand: &AmiHubFixture, body: &str) -> Result<Value> {
+    let (status, answer) = submit(stand, body, None)?;
     ensure!(status == 202, "{status}: {answer}");
     ask(stand, &format!("/{}?wait=30", answer["id"]))
 }

@@ -56,7 +56,8 @@ impl BareHosts {
     /// Calls an extension on a host, and returns after a second of audio.
     pub fn talk(&self, index: usize, extension: &str) -> Result<Call> {
         let caller = self.host(self.count() + 1);
-        let call = Call::begin_talk(&caller.path(), caller.address, self.sip(index), extension)?;
+        let call =
+            Call::begin_with_audio(&caller.path(), caller.address, self.sip(index), extension)?;
         std::thread::sleep(SPOKEN);
         Ok(call)
     }

@@ -29,7 +29,7 @@ use crate::{logs, packages, programs};
 
 mod callers;
 mod setup;
-mod told;
+mod sidecar_status;
 
 pub use crate::images::Release;
 pub use callers::{INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section};
@@ -44,10 +44,10 @@ pub const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 65, 200);
 pub const VIP6: &str = "fd00:65::200";
 const SECOND_NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 66, 0);
 /// A standby's readiness reaches the active with its next beat, 100 ms later at most.
-const TOLD_WITHIN: Duration = Duration::from_millis(300);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// systemd's stop timeout, after which it kills a service.
-const STOPPED_WITHIN: Duration = Duration::from_secs(90);
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The configuration of a set of hosts.
 #[derive(Clone, Debug)]
@@ -161,7 +161,7 @@ impl BareHosts {
         }
         let programs = match settings.release {
             Release::Present if !settings.clocks_ahead.is_empty() => {
-                packages::ensure(&[packages::FALSE_CLOCKS])?;
+                packages::ensure(&[packages::FAKETIME])?;
                 programs::dynamic_folder()?
             }
             Release::Present => programs::folder(settings.profile)?,
@@ -243,7 +243,7 @@ impl BareHosts {
     }
 
     /// Waits until one host is active and all others could take over, as the active knows too; returns the active one.
-    pub fn wait_whole(&self, timeout: Duration) -> Result<usize> {
+    pub fn wait_healthy(&self, timeout: Duration) -> Result<usize> {
         let mut whole_since = None;
         wait_until("one active and ready standbys", timeout, || {
             let reports = (0..self.count()).filter_map(|index| self.report(index).ok());
@@ -256,7 +256,7 @@ impl BareHosts {
                 return Ok(false);
             }
             let since = *whole_since.get_or_insert_with(Instant::now);
-            Ok(since.elapsed() >= TOLD_WITHIN)
+            Ok(since.elapsed() >= REPORT_TIMEOUT)
         })
         .with_context(|| self.describe())?;
         Ok(self.actives()[0])
@@ -332,7 +332,7 @@ impl BareHosts {
         for mut service in std::mem::take(&mut self.children[index]).into_iter().rev() {
             let pid = Pid::from_child(&service);
             kill_process(pid, Signal::TERM).context("stop a service")?;
-            wait_until("a service to stop", STOPPED_WITHIN, || {
+            wait_until("a service to stop", STOP_TIMEOUT, || {
                 Ok(service.try_wait()?.is_some())
             })?;
         }
@@ -351,7 +351,7 @@ impl BareHosts {
                 .args(["addr", "add", &own, "dev", HOST_LINK]),
         )?;
         if self.settings.has_vip {
-            self.add_own_six(index)?;
+            self.add_static_ipv6(index)?;
         }
         Ok(())
     }
@@ -457,7 +457,7 @@ impl BareHosts {
     }
 
     /// Requests a switchover by writing `what` to the sidecar's request file.
-    pub fn ask_for(&self, index: usize, what: &str) -> Result<()> {
+    pub fn request_switchover(&self, index: usize, what: &str) -> Result<()> {
         write(&self.home(index).join("record/switchover"), what.as_bytes())
     }
 
@@ -495,12 +495,12 @@ impl BareHosts {
     /// Prints the log tails after a test failure, before the logs are deleted.
     fn show_logs(&self) {
         for index in 0..self.count() {
-            eprintln!("{}", self.latest(index));
+            eprintln!("{}", self.log_tail(index));
         }
     }
 
     /// The tail of a host's sidecar log.
-    pub fn latest(&self, index: usize) -> String {
+    pub fn log_tail(&self, index: usize) -> String {
         let log = self.home(index).join("sidecar.log");
         format!("{}: {}", log.display(), tail(&log, 30))
     }

@@ -70,14 +70,14 @@ impl BareHosts {
             .context("write the sidecar's file")?;
         write(&home.join("sidecar.yaml"), settings.as_bytes())?;
         if self.settings.has_vip {
-            self.add_own_six(index)?;
+            self.add_static_ipv6(index)?;
         }
         Ok(())
     }
 
     /// Assigns the host its static IPv6 address in the floating address's subnet.
-    pub(super) fn add_own_six(&self, index: usize) -> Result<()> {
-        let own = format!("{}/64", own_six(index));
+    pub(super) fn add_static_ipv6(&self, index: usize) -> Result<()> {
+        let own = format!("{}/64", static_ipv6(index));
         let host = self.host(index);
         let add = ["addr", "add", &own, "dev", HOST_LINK, "nodad"];
         output_of(host.command("ip").args(add)).map(drop)
@@ -144,7 +144,7 @@ impl BareHosts {
 
     /// The host's pjsip.conf. With floating addresses, calls advertise the host's static ones, so that they survive a drain.
     fn pjsip(&self, index: usize) -> String {
-        let (four, six) = (self.host(index).address, own_six(index));
+        let (four, six) = (self.host(index).address, static_ipv6(index));
         let transport = |name: &str, bind: &str| {
             format!("[{name}]\ntype=transport\nprotocol=udp\nbind={bind}:5060\n")
         };
@@ -219,9 +219,12 @@ impl BareHosts {
             vote_only: false,
             http: SocketAddr::from((any, HTTP_PORT)),
             doors: if self.settings.has_webrtc {
-                with_webrtc(doors(home, self.settings.has_ami_hub), &self.folder)
+                with_webrtc(
+                    interfaces_config(home, self.settings.has_ami_hub),
+                    &self.folder,
+                )
             } else {
-                doors(home, self.settings.has_ami_hub)
+                interfaces_config(home, self.settings.has_ami_hub)
             },
             asterisk: AsteriskConfig {
                 guard_socket: home.join("guard.sock"),
@@ -265,12 +268,12 @@ fn text(path: &Path) -> String {
 }
 
 /// A host's static IPv6 address in the floating address's subnet.
-fn own_six(index: usize) -> String {
+fn static_ipv6(index: usize) -> String {
     format!("fd00:65::{}", index + 1)
 }
 
 /// Enables all doors that need only a token.
-fn doors(home: &Path, has_ami_hub: bool) -> DoorsConfig {
+fn interfaces_config(home: &Path, has_ami_hub: bool) -> DoorsConfig {
     DoorsConfig {
         token_file: Some(home.join("token")),
         haast: Some(HaastDoor {
@@ -294,7 +297,7 @@ fn doors(home: &Path, has_ami_hub: bool) -> DoorsConfig {
 }
 
 /// Adds the WebRTC door, using the certificate in `folder`.
-fn with_webrtc(doors: DoorsConfig, folder: &Path) -> DoorsConfig {
+fn with_webrtc(interfaces_config: DoorsConfig, folder: &Path) -> DoorsConfig {
     let SelfSigned { certificate, key } = certificate::files_in(folder);
     let at = |port| Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     DoorsConfig {
@@ -304,7 +307,7 @@ fn with_webrtc(doors: DoorsConfig, folder: &Path) -> DoorsConfig {
             tls_listen: at(8089),
             paths: vec![ARI_PATH.into()],
         }),
-        ..doors
+        ..interfaces_config
     }
 }
 

@@ -47,8 +47,8 @@ pub(super) fn start_second_api(layout: &Layout, kube: &Path) -> Result<String> {
 
 /// Starts controllers and scheduler.
 pub(super) fn start_controllers(layout: &Layout, kube: &Path) -> Result<()> {
-    process::keep(&layout.log(), CONTROLLERS, &controllers(layout, kube))?;
-    process::keep(&layout.log(), SCHEDULER, &scheduler(layout, kube))
+    process::start_supervised(&layout.log(), CONTROLLERS, &controllers(layout, kube))?;
+    process::start_supervised(&layout.log(), SCHEDULER, &scheduler(layout, kube))
 }
 
 /// Ends controllers and scheduler.

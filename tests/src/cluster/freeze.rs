@@ -136,12 +136,12 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         self.set(false).ok();
-        self.groups.iter().for_each(|group| dissolve(group));
+        self.groups.iter().for_each(|group| remove_cgroup(group));
     }
 }
 
 /// Moves a cgroup's processes to its parent and removes it. Retries until the removal succeeds, since they may fork meanwhile.
-fn dissolve(group: &Path) {
+fn remove_cgroup(group: &Path) {
     let origin = group.parent().expect("the group was made below another");
     let attempt = || {
         let pids = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
@@ -159,7 +159,7 @@ fn dissolve(group: &Path) {
 
 impl Stopped {
     /// Resumes the processes.
-    pub fn proceed(self) {}
+    pub fn resume(self) {}
 }
 
 impl Drop for Stopped {

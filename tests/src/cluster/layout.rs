@@ -27,7 +27,7 @@ pub const SERVICES: &str = "198.19.0.0/24";
 /// The pod CIDR.
 pub const PODS: &str = "198.18.128.0/17";
 /// The maximum number of nodes; each needs a pod subnet.
-pub const MOST_NODES: u8 = 100;
+pub const MAX_NODES: u8 = 100;
 
 /// The folder that holds all state of the running cluster.
 #[derive(Clone, Debug)]
@@ -105,8 +105,8 @@ impl NodeId {
     /// The node of this number.
     pub fn new(number: u8) -> Result<Self> {
         ensure!(
-            (1..=MOST_NODES).contains(&number),
-            "nodes are numbered from 1 to {MOST_NODES}"
+            (1..=MAX_NODES).contains(&number),
+            "nodes are numbered from 1 to {MAX_NODES}"
         );
         Ok(Self(number))
     }

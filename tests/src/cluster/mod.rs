@@ -283,8 +283,8 @@ impl Cluster {
     }
 
     /// Hardware address of a node.
-    pub fn hardware_of(&self, node: NodeId) -> [u8; 6] {
-        node.host().hardware()
+    pub fn mac_of(&self, node: NodeId) -> [u8; 6] {
+        node.host().mac()
     }
 
     /// Every pod with running containers, on all nodes.

@@ -46,7 +46,7 @@ pub(super) fn start(folder: &Path, name: &str, command: &[String]) -> Result<()>
 
 /// Like `start`, but restarts the daemon when it exits, as kubelet does for control plane components. The scheduler exits when it
 /// finds its pod cache inconsistent, which API outages can cause. The daemon dies with its supervising shell.
-pub(super) fn keep(folder: &Path, name: &str, command: &[String]) -> Result<()> {
+pub(super) fn start_supervised(folder: &Path, name: &str, command: &[String]) -> Result<()> {
     let keeper = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
     let kept = ["sh", "-c", keeper, name].map(str::to_owned);
     start(folder, name, &[&kept[..], command].concat())
@@ -195,11 +195,11 @@ mod tests {
     }
 
     #[test]
-    fn kept_daemon_runs_again_until_its_keeper_is_killed() {
+    fn supervised_daemon_restarts_until_its_supervisor_is_killed() {
         let folder = std::env::temp_dir().join(format!("pbxha-kept-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let seconds = format!("600.{}", std::process::id());
-        keep(&folder, "kept", &["sleep".into(), seconds.clone()]).unwrap();
+        start_supervised(&folder, "kept", &["sleep".into(), seconds.clone()]).unwrap();
         let sleepers = || find(|one| one.program() == "sleep" && one.arguments[1] == seconds);
         let limit = Duration::from_secs(20);
         wait_until("the daemon", limit, || Ok(sleepers().len() == 1)).unwrap();

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::{Contender, HEARTBEAT_BYTES};
+use super::{HEARTBEAT_BYTES, HaSystem};
 use crate::cluster::Process;
 use crate::netns::{Host, Lan};
 
 const SECONDS_AN_HOUR: f64 = 3600.0;
 const KIB_A_MIB: f64 = 1024.0;
 /// The socket read timeout, longer than any reply takes.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Programs that are the service, or only watch it for the measurement.
 const SERVICE: [&str; 3] = ["asterisk", "bench", "sh"];
 
@@ -30,8 +30,8 @@ pub struct Cost {
 }
 
 /// Measures for `time` and prints the CPU use of each thread on the most expensive node.
-pub fn cost(contender: &mut dyn Contender, time: Duration) -> Result<Cost> {
-    contender.wait_whole()?;
+pub fn cost(contender: &mut dyn HaSystem, time: Duration) -> Result<Cost> {
+    contender.wait_healthy()?;
     let nodes = contender.lan().hosts().len() - 2;
     let own = (0..nodes).map(|node| {
         Ok(contender
@@ -63,7 +63,7 @@ pub fn cost(contender: &mut dyn Contender, time: Duration) -> Result<Cost> {
 }
 
 /// The baseline cost of wake-ups on this machine: a thread that only wakes every `pause` and sends itself a datagram.
-pub fn least_cost(time: Duration, pause: Duration) -> Result<Cost> {
+pub fn baseline_cost(time: Duration, pause: Duration) -> Result<Cost> {
     let socket = UdpSocket::bind("127.0.0.1:0").context("open a socket")?;
     socket.connect(socket.local_addr()?)?;
     let mut buffer = [0; HEARTBEAT_BYTES];
@@ -74,7 +74,7 @@ pub fn least_cost(time: Duration, pause: Duration) -> Result<Cost> {
 }
 
 /// The baseline cost of heartbeats: a thread that wakes every `pause`, sends to all other hosts and reads their replies.
-pub fn least_cost_of_beats(lan: &Lan, time: Duration, pause: Duration) -> Result<Cost> {
+pub fn baseline_heartbeat_cost(lan: &Lan, time: Duration, pause: Duration) -> Result<Cost> {
     let sockets = lan.hosts().iter().map(open_on);
     let sockets = sockets.collect::<Result<Vec<_>>>()?;
     let (own, peers) = sockets.split_first().context("a switch without hosts")?;
@@ -99,7 +99,7 @@ pub fn least_cost_of_beats(lan: &Lan, time: Duration, pause: Duration) -> Result
 
 fn open_on(host: &Host) -> Result<(UdpSocket, SocketAddr)> {
     let socket = host.udp_socket(0)?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(WAIT_TIMEOUT))?;
     let address = socket.local_addr()?;
     Ok((socket, address))
 }

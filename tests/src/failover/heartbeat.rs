@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use super::Contender;
+use super::HaSystem;
 use super::simple_hosts::{SimpleHosts, TARGET, inside};
 use crate::cluster::{Process, wait_until};
 use crate::netns::{HOST_LINK, Lan};
@@ -17,7 +17,7 @@ use crate::packages;
 use crate::progress::output_of;
 
 const NODES: usize = 2;
-const WHOLE_LIMIT: Duration = Duration::from_mins(1);
+const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 /// heartbeat's tool for handing all resources to the other node.
 const HB_STANDBY: &str = "/usr/share/heartbeat/hb_standby";
 /// Mounts a node's private folders and starts heartbeat. `$1` is the host's folder.
@@ -97,7 +97,7 @@ impl Heartbeat {
             self.hosts.start_responder(node)?;
         }
         if self.daemons(node)?.is_empty() {
-            self.hosts.start_enclosed(node, "heartbeat", OWN)?;
+            self.hosts.start_isolated(node, "heartbeat", OWN)?;
         }
         Ok(())
     }
@@ -131,7 +131,7 @@ impl Heartbeat {
     }
 }
 
-impl Contender for Heartbeat {
+impl HaSystem for Heartbeat {
     fn target(&self) -> SocketAddrV4 {
         TARGET
     }
@@ -140,8 +140,8 @@ impl Contender for Heartbeat {
         &self.hosts.lan
     }
 
-    fn wait_whole(&mut self) -> Result<()> {
-        wait_until("both nodes of heartbeat", WHOLE_LIMIT, || {
+    fn wait_healthy(&mut self) -> Result<()> {
+        wait_until("both nodes of heartbeat", HEALTHY_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(100));
             let sees = |node: usize| {
                 let peer = format!("node{}", 1 - node);
@@ -187,7 +187,7 @@ impl Contender for Heartbeat {
         self.hosts.processes(node)
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_secs(30)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::Contender;
+use super::HaSystem;
 use super::simple_hosts::{SimpleHosts, TARGET};
 use crate::cluster::{Process, wait_until};
 use crate::netns::{HOST_LINK, Lan};
@@ -14,7 +14,7 @@ use crate::packages;
 use crate::progress::tail;
 
 const NODES: u8 = 2;
-const WHOLE_LIMIT: Duration = Duration::from_secs(15);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 const LAST_LINES: usize = 6;
 
 /// A two-node keepalived cluster.
@@ -98,7 +98,7 @@ impl Keepalived {
     }
 
     /// The tail of a node's log, for error messages.
-    fn last_words(&self, node: usize) -> String {
+    fn log_tail(&self, node: usize) -> String {
         tail(&self.hosts.home(node).join("keepalived.log"), LAST_LINES)
     }
 
@@ -113,7 +113,7 @@ impl Keepalived {
     }
 }
 
-impl Contender for Keepalived {
+impl HaSystem for Keepalived {
     fn target(&self) -> SocketAddrV4 {
         TARGET
     }
@@ -122,13 +122,13 @@ impl Contender for Keepalived {
         &self.hosts.lan
     }
 
-    fn wait_whole(&mut self) -> Result<()> {
-        wait_until("a master and a backup", WHOLE_LIMIT, || {
+    fn wait_healthy(&mut self) -> Result<()> {
+        wait_until("a master and a backup", HEALTHY_TIMEOUT, || {
             let mut states = [self.state(0), self.state(1)];
             states.sort();
             Ok(states == ["BACKUP", "MASTER"])
         })
-        .with_context(|| [0, 1].map(|node| self.last_words(node)).join("\n--\n"))
+        .with_context(|| [0, 1].map(|node| self.log_tail(node)).join("\n--\n"))
     }
 
     fn kill_service(&mut self, node: usize) -> Result<()> {
@@ -156,7 +156,7 @@ impl Contender for Keepalived {
         self.hosts.processes(node)
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_secs(10)
     }
 }

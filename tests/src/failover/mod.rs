@@ -1,22 +1,22 @@
 //! Measures failovers of different HA systems with identical networks, faults and a client that probes every 2 ms.
 //!
-//! Reading order: [`log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures), [`weather`]
-//! (delay and reordering without netem), then the systems: [`ours`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`fixed`] (a
+//! Reading order: [`probe_log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures), [`impairment`]
+//! (delay and reordering without netem), then the systems: [`pbx_ha`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`no_ha`] (a
 //! control that cannot fail over).
 //!
 //! Kubernetes is measured separately, by `cargo xtask bench e2e`.
 
 pub mod cost;
-pub mod fixed;
 pub mod heartbeat;
+pub mod impairment;
 pub mod keepalived;
-pub mod log;
-pub mod ours;
+pub mod no_ha;
 pub mod pacemaker;
+pub mod pbx_ha;
 pub mod probe;
+pub mod probe_log;
 pub mod responder;
 mod simple_hosts;
-pub mod weather;
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::time::{Duration, Instant};
@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use pbx_crds::names::HEARTBEAT_PORT;
 
-use self::log::AskLog;
-use self::probe::{AskSettings, Asking};
-use self::weather::{Storm, Weather};
+use self::impairment::{ActiveImpairment, Impairment};
+use self::probe::{VipProbe, VipProbeSettings};
+use self::probe_log::RequestLog;
 use crate::clock::Moment;
 use crate::cluster::freeze::{Freezer, freeze_by, stop};
 use crate::cluster::{Process, wait_until};
@@ -39,7 +39,7 @@ const HEARTBEAT_BYTES: usize = 115;
 const WARM_ANSWERS: usize = 250;
 const WARM_LIMIT: Duration = Duration::from_secs(20);
 /// The duration of a partition or other sustained fault.
-const LASTING: Duration = Duration::from_secs(3);
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// How long probing continues once the fault is over and answers have resumed.
 const AFTERWARDS: Duration = Duration::from_millis(1500);
 const LONGEST: Duration = Duration::from_mins(1);
@@ -47,13 +47,13 @@ const LONGEST: Duration = Duration::from_mins(1);
 const LOSS_PERCENT: u32 = 30;
 
 /// A system that keeps a floating address served. The last two hosts of its switch are clients.
-pub trait Contender {
+pub trait HaSystem {
     /// The address to probe.
     fn target(&self) -> SocketAddrV4;
     /// Nodes, then two clients.
     fn lan(&self) -> &Lan;
     /// Waits until one node serves and the others are ready to take over.
-    fn wait_whole(&mut self) -> Result<()>;
+    fn wait_healthy(&mut self) -> Result<()>;
     /// Kills the service of a node, as a crash of Asterisk.
     fn kill_service(&mut self, node: usize) -> Result<()>;
     /// Kills all processes of a node at once.
@@ -65,7 +65,7 @@ pub trait Contender {
     /// Everything that runs on a node.
     fn processes(&self, node: usize) -> Result<Vec<Process>>;
     /// Longest wait for an answer after a fault.
-    fn patience(&self) -> Duration;
+    fn failover_timeout(&self) -> Duration;
 }
 
 /// A fault injected at the active node.
@@ -92,7 +92,7 @@ pub enum Fault {
     /// Every node loses 30 % of its incoming packets.
     Loss,
     /// Traffic between nodes is delayed, duplicated or reordered.
-    Weather(Weather),
+    Weather(Impairment),
     /// A large rule set is loaded on the node, which holds the nftables lock meanwhile.
     Rules,
     /// A host outside the cluster floods the node's heartbeat port.
@@ -115,9 +115,9 @@ pub struct Run {
 }
 
 /// Applies a fault to the node that serves, and measures what a client sees of it.
-pub fn measure(contender: &mut dyn Contender, fault: Fault) -> Result<Run> {
-    contender.wait_whole()?;
-    let asking = Asking::start(ask_settings(contender.lan(), contender.target()))?;
+pub fn measure(contender: &mut dyn HaSystem, fault: Fault) -> Result<Run> {
+    contender.wait_healthy()?;
+    let asking = VipProbe::start(probe_settings(contender.lan(), contender.target()))?;
     let active = match wait_warm(&asking) {
         Ok(active) => active,
         Err(error) => {
@@ -126,18 +126,18 @@ pub fn measure(contender: &mut dyn Contender, fault: Fault) -> Result<Run> {
         }
     };
     let begun_at = Moment::now();
-    let result = suffer(contender, fault, active, &asking, begun_at);
+    let result = inject(contender, fault, active, &asking, begun_at);
     let log = asking.finish()?;
     contender.restore(active)?;
     result?;
     Ok(run_of(&log, begun_at, active))
 }
 
-fn run_of(log: &AskLog, begun_at: Moment, active: usize) -> Run {
+fn run_of(log: &RequestLog, begun_at: Moment, active: usize) -> Run {
     Run {
         gap_ms: log.longest_gap_ms(begun_at),
         move_ms: log.longest_move_ms(begun_at),
-        by_two: log.by_two(),
+        by_two: log.interleaved_answers(),
         has_moved: log.answerers(begun_at).iter().any(|node| *node != active),
         is_stalled: log.is_stalled(),
     }
@@ -176,21 +176,21 @@ pub fn reach_all(observer: &Host, address: Ipv4Addr) -> Result<()> {
 }
 
 /// Probe settings for a LAN whose last two hosts are clients and whose other hosts are nodes.
-pub(crate) fn ask_settings(lan: &Lan, target: SocketAddrV4) -> AskSettings {
+pub(crate) fn probe_settings(lan: &Lan, target: SocketAddrV4) -> VipProbeSettings {
     let nodes = &lan.hosts()[..lan.hosts().len() - 2];
     let (client, observer) = clients(lan);
-    AskSettings {
+    VipProbeSettings {
         target,
         client: client.path(),
         observer: observer.path(),
         nodes: nodes.iter().map(Host::path).collect(),
-        hardware: nodes.iter().map(Host::hardware).collect(),
+        hardware: nodes.iter().map(Host::mac).collect(),
         limit: LONGEST,
     }
 }
 
 /// Waits for `WARM_ANSWERS` consecutive answers from one node and returns that node.
-pub(crate) fn wait_warm(asking: &Asking) -> Result<usize> {
+pub(crate) fn wait_warm(asking: &VipProbe) -> Result<usize> {
     let mut since = None;
     wait_until("answers before the fault", WARM_LIMIT, || {
         let Some((node, _)) = asking.last() else {
@@ -206,19 +206,19 @@ pub(crate) fn wait_warm(asking: &Asking) -> Result<usize> {
     Ok(node)
 }
 
-fn suffer(
-    contender: &mut dyn Contender,
+fn inject(
+    contender: &mut dyn HaSystem,
     fault: Fault,
     active: usize,
-    asking: &Asking,
+    asking: &VipProbe,
     begun_at: Moment,
 ) -> Result<()> {
     match fault {
-        Fault::None => std::thread::sleep(LASTING),
+        Fault::None => std::thread::sleep(FAULT_DURATION),
         Fault::Kill => contender.kill_service(active)?,
         Fault::Switchover => {
             contender.switch_over(active)?;
-            wait_until("the role to move", contender.patience(), || {
+            wait_until("the role to move", contender.failover_timeout(), || {
                 Ok(asking.last().is_some_and(|(node, _)| node != active))
             })?;
         }
@@ -226,7 +226,7 @@ fn suffer(
         Fault::Partition => {
             let host = contender.lan().hosts()[active].clone();
             host.silence()?;
-            std::thread::sleep(LASTING);
+            std::thread::sleep(FAULT_DURATION);
             host.unsilence()?;
         }
         Fault::Pause(freezer, time) => {
@@ -237,7 +237,7 @@ fn suffer(
         Fault::Stop(time) => {
             let stopped = stop(&contender.processes(active)?)?;
             std::thread::sleep(time);
-            stopped.proceed();
+            stopped.resume();
         }
         Fault::Deaf => during(contender, &[active], "ingress", 100)?,
         Fault::Mute => during(contender, &[active], "egress", 100)?,
@@ -247,8 +247,8 @@ fn suffer(
         }
         Fault::Weather(weather) => {
             let nodes = contender.lan().hosts().len() - 2;
-            let storm = Storm::begin(contender.lan(), nodes, weather)?;
-            std::thread::sleep(LASTING);
+            let storm = ActiveImpairment::begin(contender.lan(), nodes, weather)?;
+            std::thread::sleep(FAULT_DURATION);
             storm.end()?;
         }
         Fault::Rules => {
@@ -256,7 +256,7 @@ fn suffer(
         }
         Fault::Flood => flood(contender.lan(), active)?,
     }
-    wait_answered(asking, begun_at, contender.patience())
+    wait_answered(asking, begun_at, contender.failover_timeout())
 }
 
 /// Floods a node with unauthenticated, heartbeat-sized datagrams.
@@ -266,21 +266,21 @@ fn flood(lan: &Lan, node: usize) -> Result<()> {
     let target = (lan.hosts()[node].address, HEARTBEAT_PORT);
     socket.connect(target).context("name the target")?;
     let (begun, mut sent) = (Instant::now(), 0_u32);
-    while begun.elapsed() < LASTING {
+    while begun.elapsed() < FAULT_DURATION {
         // The datagram is dropped if the queue is full.
         sent += u32::from(socket.send(&[0x55; HEARTBEAT_BYTES]).is_ok());
     }
-    eprintln!("{sent} datagrams of a stranger in {LASTING:?}");
+    eprintln!("{sent} datagrams of a stranger in {FAULT_DURATION:?}");
     Ok(())
 }
 
 /// Loses packets at the links of some nodes for a while.
-fn during(contender: &dyn Contender, nodes: &[usize], hook: &str, percent: u32) -> Result<()> {
+fn during(contender: &dyn HaSystem, nodes: &[usize], hook: &str, percent: u32) -> Result<()> {
     let hosts = contender.lan().hosts();
     for node in nodes {
         hosts[*node].nft(&lossy(hook, percent))?;
     }
-    std::thread::sleep(LASTING);
+    std::thread::sleep(FAULT_DURATION);
     for node in nodes {
         hosts[*node].nft("delete table netdev fault")?;
     }
@@ -301,8 +301,8 @@ fn lossy(hook: &str, percent: u32) -> String {
 }
 
 /// Waits until the client gets steady answers again.
-fn wait_answered(asking: &Asking, begun_at: Moment, patience: Duration) -> Result<()> {
-    let deadline = Instant::now() + patience;
+fn wait_answered(asking: &VipProbe, begun_at: Moment, failover_timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + failover_timeout;
     // Ignore answers that were in flight when the fault began.
     let least = Moment(begun_at.0 + 15_000_000);
     let mut count_at = None;
@@ -319,7 +319,7 @@ fn wait_answered(asking: &Asking, begun_at: Moment, patience: Duration) -> Resul
             }
         }
         if Instant::now() > deadline {
-            bail!("nobody answered within {patience:?}");
+            bail!("nobody answered within {failover_timeout:?}");
         }
         std::thread::sleep(Duration::from_millis(5));
     }

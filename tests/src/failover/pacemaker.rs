@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 
-use super::Contender;
+use super::HaSystem;
 use super::simple_hosts::{SimpleHosts, TARGET, inside};
 use crate::cluster::{Process, wait_until};
 use crate::netns::{HOST_LINK, Lan};
@@ -21,7 +21,7 @@ use crate::progress::output_of;
 /// The node count. The two nodes that may serve come first.
 const NODES: usize = 3;
 const SERVING: usize = 2;
-const WHOLE_LIMIT: Duration = Duration::from_mins(2);
+const HEALTHY_TIMEOUT: Duration = Duration::from_mins(2);
 /// The timeout for Pacemaker's command-line tools.
 const ANSWER_SECONDS: &str = "10";
 /// Mounts a node's private folders and starts Corosync and Pacemaker. `$1` is the host's folder.
@@ -129,7 +129,7 @@ impl Pacemaker {
             self.hosts.start_responder(node)?;
         }
         if !self.runs(node, "pacemakerd")? {
-            self.hosts.start_enclosed(node, "pacemaker", OWN)?;
+            self.hosts.start_isolated(node, "pacemaker", OWN)?;
         }
         Ok(())
     }
@@ -140,31 +140,35 @@ impl Pacemaker {
     }
 
     fn configure(&self) -> Result<()> {
-        wait_until("all nodes of pacemaker", WHOLE_LIMIT, || {
+        wait_until("all nodes of pacemaker", HEALTHY_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(500));
             let told = self.ask(0, &["crm_mon", "-1"]).unwrap_or_default();
             Ok(told.contains("Online: [ node0 node1 node2 ]"))
         })?;
         for (scope, xml) in cib() {
-            wait_until("pacemaker to take its configuration", WHOLE_LIMIT, || {
-                let replaced = self.ask(
-                    0,
-                    &[
-                        "cibadmin",
-                        "--modify",
-                        "--allow-create",
-                        "-o",
-                        scope,
-                        "--xml-text",
-                        &xml,
-                    ],
-                );
-                let is_taken = replaced.is_ok();
-                if !is_taken {
-                    std::thread::sleep(Duration::from_millis(500));
-                }
-                Ok(is_taken)
-            })
+            wait_until(
+                "pacemaker to take its configuration",
+                HEALTHY_TIMEOUT,
+                || {
+                    let replaced = self.ask(
+                        0,
+                        &[
+                            "cibadmin",
+                            "--modify",
+                            "--allow-create",
+                            "-o",
+                            scope,
+                            "--xml-text",
+                            &xml,
+                        ],
+                    );
+                    let is_taken = replaced.is_ok();
+                    if !is_taken {
+                        std::thread::sleep(Duration::from_millis(500));
+                    }
+                    Ok(is_taken)
+                },
+            )
             .with_context(|| format!("configure {scope}"))?;
         }
         Ok(())
@@ -181,7 +185,7 @@ impl Pacemaker {
     }
 }
 
-impl Contender for Pacemaker {
+impl HaSystem for Pacemaker {
     fn target(&self) -> SocketAddrV4 {
         TARGET
     }
@@ -190,8 +194,8 @@ impl Contender for Pacemaker {
         &self.hosts.lan
     }
 
-    fn wait_whole(&mut self) -> Result<()> {
-        wait_until("a whole pacemaker", WHOLE_LIMIT, || {
+    fn wait_healthy(&mut self) -> Result<()> {
+        wait_until("a whole pacemaker", HEALTHY_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(300));
             // Query the third node, which is always up.
             let told = self
@@ -252,7 +256,7 @@ impl Contender for Pacemaker {
         self.hosts.processes(node)
     }
 
-    fn patience(&self) -> Duration {
+    fn failover_timeout(&self) -> Duration {
         Duration::from_mins(1)
     }
 }

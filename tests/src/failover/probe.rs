@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::time::Timespec;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::log::{Answer, AskLog, AskedFrom};
+use super::probe_log::{Answer, RequestLog, RequestOrigin};
 use crate::clock::Moment;
 use crate::netns::run_in;
 use crate::probe::sip::{answered_number, options};
@@ -33,7 +33,7 @@ const BUFFER_BYTES: usize = 4 << 20;
 
 /// The probe's origin and target.
 #[derive(Clone, Debug)]
-pub struct AskSettings {
+pub struct VipProbeSettings {
     /// The floating address.
     pub target: SocketAddrV4,
     /// Namespace of the client.
@@ -50,9 +50,9 @@ pub struct AskSettings {
 
 /// A running probe.
 #[derive(Debug)]
-pub struct Asking {
+pub struct VipProbe {
     shared: Arc<Shared>,
-    worker: JoinHandle<Result<AskLog>>,
+    worker: JoinHandle<Result<RequestLog>>,
 }
 
 #[derive(Debug, Default)]
@@ -64,9 +64,9 @@ struct Shared {
     last: Mutex<Option<(usize, Moment)>>,
 }
 
-impl Asking {
+impl VipProbe {
     /// Starts the probe's thread.
-    pub fn start(settings: AskSettings) -> Result<Self> {
+    pub fn start(settings: VipProbeSettings) -> Result<Self> {
         let shared = Arc::new(Shared::default());
         let for_worker = Arc::clone(&shared);
         let worker = std::thread::Builder::new()
@@ -91,7 +91,7 @@ impl Asking {
     }
 
     /// Stops the probe and returns its log.
-    pub fn finish(self) -> Result<AskLog> {
+    pub fn finish(self) -> Result<RequestLog> {
         self.shared.is_ended.store(true, Ordering::Relaxed);
         self.worker
             .join()
@@ -100,8 +100,8 @@ impl Asking {
 }
 
 /// The sockets of one request origin.
-struct Asker {
-    from: AskedFrom,
+struct OriginSockets {
+    from: RequestOrigin,
     socket: UdpSocket,
     local: SocketAddr,
     /// A packet socket that identifies the answering node; not needed when a node probes itself.
@@ -112,19 +112,19 @@ struct Worker {
     target: SocketAddrV4,
     hardware: Vec<[u8; 6]>,
     shared: Arc<Shared>,
-    askers: Vec<Asker>,
+    askers: Vec<OriginSockets>,
     run: u64,
-    log: AskLog,
+    log: RequestLog,
 }
 
 impl Worker {
-    fn open(settings: &AskSettings, shared: Arc<Shared>) -> Result<Self> {
+    fn open(settings: &VipProbeSettings, shared: Arc<Shared>) -> Result<Self> {
         let mut askers = vec![
-            Asker::open(AskedFrom::Client, &settings.client)?,
-            Asker::open(AskedFrom::Observer, &settings.observer)?,
+            OriginSockets::open(RequestOrigin::Client, &settings.client)?,
+            OriginSockets::open(RequestOrigin::Observer, &settings.observer)?,
         ];
         for (node, namespace) in settings.nodes.iter().enumerate() {
-            askers.push(Asker::open(AskedFrom::Node(node), namespace)?);
+            askers.push(OriginSockets::open(RequestOrigin::Node(node), namespace)?);
         }
         Ok(Self {
             target: settings.target,
@@ -132,11 +132,11 @@ impl Worker {
             shared,
             askers,
             run: Moment::now().0,
-            log: AskLog::default(),
+            log: RequestLog::default(),
         })
     }
 
-    fn run(mut self, limit: Duration) -> Result<AskLog> {
+    fn run(mut self, limit: Duration) -> Result<RequestLog> {
         let started_at = Instant::now();
         let mut due = started_at;
         while !self.shared.is_ended.load(Ordering::Relaxed) && started_at.elapsed() < limit {
@@ -156,7 +156,7 @@ impl Worker {
         self.log.sent.push(Moment::now());
         let to = SocketAddr::V4(self.target);
         for asker in &self.askers {
-            if asker.from == AskedFrom::Client || number.is_multiple_of(OTHERS_EVERY) {
+            if asker.from == RequestOrigin::Client || number.is_multiple_of(OTHERS_EVERY) {
                 let text = options(self.run, number, asker.local, to);
                 asker.socket.send_to(text.as_bytes(), to).ok();
             }
@@ -200,7 +200,7 @@ impl Worker {
                     };
                     self.of_frame(&buffer[..length])
                 }
-                (None, AskedFrom::Node(node)) => {
+                (None, RequestOrigin::Node(node)) => {
                     let Ok(length) = asker.socket.recv(&mut buffer) else {
                         return;
                     };
@@ -214,7 +214,7 @@ impl Worker {
         }
     }
 
-    fn note(&mut self, number: usize, by: usize, from: AskedFrom) {
+    fn note(&mut self, number: usize, by: usize, from: RequestOrigin) {
         let at = Moment::now();
         self.log.answers.push(Answer {
             number,
@@ -222,7 +222,7 @@ impl Worker {
             by,
             from,
         });
-        if from == AskedFrom::Client {
+        if from == RequestOrigin::Client {
             self.shared.answered.fetch_add(1, Ordering::Relaxed);
             *self
                 .shared
@@ -246,16 +246,16 @@ impl Worker {
     }
 }
 
-impl Asker {
-    fn open(from: AskedFrom, namespace: &Path) -> Result<Self> {
+impl OriginSockets {
+    fn open(from: RequestOrigin, namespace: &Path) -> Result<Self> {
         // A node probes itself from loopback, which fails unless it holds the address.
         let address = match from {
-            AskedFrom::Node(_) => Ipv4Addr::LOCALHOST,
-            AskedFrom::Client | AskedFrom::Observer => Ipv4Addr::UNSPECIFIED,
+            RequestOrigin::Node(_) => Ipv4Addr::LOCALHOST,
+            RequestOrigin::Client | RequestOrigin::Observer => Ipv4Addr::UNSPECIFIED,
         };
         let opened = run_in(namespace, || -> Result<_> {
             let socket = UdpSocket::bind((address, 0)).context("open a socket of the probe")?;
-            let wire = (!matches!(from, AskedFrom::Node(_)))
+            let wire = (!matches!(from, RequestOrigin::Node(_)))
                 .then(open_wire)
                 .transpose()?;
             Ok((socket, wire))

@@ -107,7 +107,7 @@ impl SimpleHosts {
     }
 
     /// Starts a daemon in its own namespaces. `script` makes its private mounts and ends in `exec`.
-    pub(super) fn start_enclosed(&mut self, node: usize, name: &str, script: &str) -> Result<()> {
+    pub(super) fn start_isolated(&mut self, node: usize, name: &str, script: &str) -> Result<()> {
         let home = self.home(node).to_string_lossy().into_owned();
         let script = format!("{ENCLOSURE}{script}");
         let of_host = format!("node{node}");

@@ -1,18 +1,18 @@
 //! Injects faults while phones send requests, and measures the outage, whether two nodes served, and whether the status stayed accurate. `cargo xtask bench
 //! faults` tabulates the results.
 //!
-//! [`on_hosts`] does them to bare hosts, [`on_cluster`] to the pods of a Kubernetes; [`truth`] says whether a status was true. What each
+//! [`on_hosts`] does them to bare hosts, [`on_cluster`] to the pods of a Kubernetes; [`status_accuracy`] says whether a status was true. What each
 //! fault is, is for the caller to tell.
 
 use serde::{Deserialize, Serialize};
 
 pub mod on_cluster;
 pub mod on_hosts;
-pub mod truth;
+pub mod status_accuracy;
 
 /// The measurements of one fault, from injection to full recovery.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Suffered {
+pub struct FaultOutcome {
     /// The longest time without an answer to the phones, in milliseconds.
     pub gap_ms: f64,
     /// Answers by two nodes at the same time.
@@ -20,11 +20,13 @@ pub struct Suffered {
     /// How often the role went to another node.
     pub moves: usize,
     /// The longest time that the status named a node other than the one that answered, in milliseconds.
-    pub untrue_ms: f64,
+    #[serde(rename = "untrue_ms")]
+    pub stale_status_ms: f64,
     /// The reasons that the status reported, in order of appearance.
     pub said: Vec<String>,
     /// Whether the status reported a problem at the end of a lasting fault.
-    pub is_told: bool,
+    #[serde(rename = "is_told")]
+    pub is_reported: bool,
     /// The machine was too busy to send probes, so the timings are unreliable.
     pub is_stalled: bool,
 }

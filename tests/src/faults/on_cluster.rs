@@ -7,16 +7,16 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pbx_crds::PbxClusterStatus;
 
-use super::truth::longest_untruth_ms;
-use super::{Suffered, note};
+use super::status_accuracy::longest_mismatch_ms;
+use super::{FaultOutcome, note};
 use crate::clock::Moment;
 use crate::cluster::pods::RunningPod;
-use crate::dual::answers_by_two;
-use crate::office::{Office, is_whole, is_whole_as_asked};
 use crate::probe::{FLOWS, ProbeLog};
 use crate::scenario::nodes::keep_operator_off;
 use crate::scenario::resize::resize;
-use crate::watcher::{Change, Seen, View};
+use crate::split_brain::interleaved_answers;
+use crate::test_cluster::{TestCluster, is_healthy, is_healthy_and_current};
+use crate::watcher::{Change, ObservedChange, View};
 
 /// Number of answers from the traffic's target node that end a run, on both a new and a reused client port.
 const ANSWERS_AFTER: usize = 250;
@@ -24,15 +24,15 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
 /// A machine boots, and its pods after it.
 const COMPLETE_WITHIN: Duration = Duration::from_mins(2);
 /// The conditions that tell of trouble.
-const TOLD_BY: [&str; 2] = ["Available", "Redundant"];
+const REPORTING_CONDITIONS: [&str; 2] = ["Available", "Redundant"];
 /// kube-proxy syncs once a second, so it has applied the last recovery within this time.
 const KUBE_PROXY_IDLE: Duration = Duration::from_millis(1500);
 
 /// The telephone system, and its pods as they were when the fault began.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct FaultContext<'a> {
     /// The system under test.
-    pub office: &'a Office,
+    pub test_cluster: &'a TestCluster,
     /// The pod that served.
     pub active: RunningPod,
     /// The standby pods.
@@ -45,16 +45,16 @@ pub struct Steps {
     /// Whether it takes the active's machine away: the operator, which has one pod, is moved off it before.
     pub takes_machine: bool,
     /// Injects the fault.
-    pub inflict: fn(&Scene) -> Result<()>,
+    pub inject: fn(&FaultContext) -> Result<()>,
     /// The wait between injecting and healing.
     pub lasts: Duration,
-    /// Heals the fault; also called if `inflict` fails.
-    pub heal: fn(&Scene) -> Result<()>,
+    /// Heals the fault; also called if `inject` fails.
+    pub heal: fn(&FaultContext) -> Result<()>,
 }
 
 /// Injects a fault into a healthy cluster of `nodes` nodes, and waits for full recovery.
-pub fn suffer(office: &Office, nodes: usize, steps: &Steps) -> Result<Suffered> {
-    if office.wait_whole()?.status.nodes.len() != nodes {
+pub fn run_fault(office: &TestCluster, nodes: usize, steps: &Steps) -> Result<FaultOutcome> {
+    if office.wait_healthy()?.status.nodes.len() != nodes {
         resize(office, nodes)?;
     }
     if steps.takes_machine {
@@ -63,15 +63,15 @@ pub fn suffer(office: &Office, nodes: usize, steps: &Steps) -> Result<Suffered> 
     let before = wait_complete(office)?;
     let standbys = office.standbys()?;
     let standbys = standbys.iter().map(|name| office.pod(name));
-    let scene = Scene {
-        office,
+    let scene = FaultContext {
+        test_cluster: office,
         active: office.active_pod()?,
         standbys: standbys.collect::<Result<_>>()?,
     };
     let probe = office.probe(office.service()?)?;
     std::thread::sleep(KUBE_PROXY_IDLE);
     let begun_at = Moment::now();
-    let done = carry_out(&scene, steps).and_then(|is_told| {
+    let done = run_steps(&scene, steps).and_then(|is_told| {
         let serving = office.serving_address()?;
         probe.wait_answered_by(serving, ANSWERS_AFTER, ANSWERED_WITHIN)?;
         Ok(is_told)
@@ -84,8 +84,8 @@ pub fn suffer(office: &Office, nodes: usize, steps: &Steps) -> Result<Suffered> 
 }
 
 /// Waits until no node is missing: two of three nodes already count as redundant.
-fn wait_complete(office: &Office) -> Result<View> {
-    let is_complete = |view: &View| is_whole_as_asked(view) && !is_troubled(&view.status);
+fn wait_complete(office: &TestCluster) -> Result<View> {
+    let is_complete = |view: &View| is_healthy_and_current(view) && !is_troubled(&view.status);
     let what = "every node to be ready";
     let watcher = &office.watcher;
     watcher.wait_until(what, COMPLETE_WITHIN, is_complete)
@@ -97,7 +97,7 @@ fn is_troubled(status: &PbxClusterStatus) -> bool {
         .ready
         .as_deref()
         .and_then(|ready| ready.split_once('/'));
-    !is_whole(status) || ready.is_none_or(|(now, wanted)| now != wanted)
+    !is_healthy(status) || ready.is_none_or(|(now, wanted)| now != wanted)
 }
 
 /// Whether a standby could take over, and the status names a way through the network that is blocked all the same.
@@ -108,28 +108,28 @@ fn has_remark(status: &PbxClusterStatus) -> bool {
 }
 
 /// Injects and heals the fault; returns whether the status reported a problem before the healing.
-fn carry_out(scene: &Scene, steps: &Steps) -> Result<bool> {
-    let inflicted = (steps.inflict)(scene);
+fn run_steps(scene: &FaultContext, steps: &Steps) -> Result<bool> {
+    let inflicted = (steps.inject)(scene);
     if inflicted.is_ok() {
         std::thread::sleep(steps.lasts);
     }
-    let status = scene.office.watcher.view().status;
+    let status = scene.test_cluster.watcher.view().status;
     let is_told = is_troubled(&status) || has_remark(&status);
     // After a failure too: the next fault needs a whole system.
     let healed = (steps.heal)(scene);
     inflicted.context("inflict the fault")?;
     healed.context("end the fault")?;
-    wait_complete(scene.office)?;
+    wait_complete(scene.test_cluster)?;
     Ok(is_told)
 }
 
 fn judge(
     before: &View,
-    seen: &[Seen],
+    seen: &[ObservedChange],
     log: &ProbeLog,
     begun_at: Moment,
     is_told: bool,
-) -> Suffered {
+) -> FaultOutcome {
     let statuses: Vec<(Moment, &PbxClusterStatus)> = seen
         .iter()
         .filter_map(|seen| match &seen.change {
@@ -150,19 +150,19 @@ fn judge(
         .collect();
     answers.sort();
     let of_fault = answers.partition_point(|(at, _)| *at < begun_at);
-    let (moves, said) = told(before, statuses.iter().map(|(_, status)| *status));
+    let (moves, said) = moves_and_causes(before, statuses.iter().map(|(_, status)| *status));
     #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]
-    let dual = answers_by_two(answers.iter().copied()) as f64;
-    Suffered {
+    let dual = interleaved_answers(answers.iter().copied()) as f64;
+    FaultOutcome {
         gap_ms: FLOWS
             .map(|flow| log.longest_gap(flow).ms)
             .into_iter()
             .fold(0.0, f64::max),
         dual,
         moves,
-        untrue_ms: longest_untruth_ms(&claims, &answers[of_fault..], log.ended_at),
+        stale_status_ms: longest_mismatch_ms(&claims, &answers[of_fault..], log.ended_at),
         said,
-        is_told,
+        is_reported: is_told,
         is_stalled: log.is_stalled(),
     }
 }
@@ -175,7 +175,7 @@ fn serving_in(status: &PbxClusterStatus) -> Option<Ipv4Addr> {
 }
 
 /// Moves of the role since the fault began; what was wrong, and why the role moved.
-fn told<'a>(
+fn moves_and_causes<'a>(
     before: &View,
     statuses: impl Iterator<Item = &'a PbxClusterStatus>,
 ) -> (usize, Vec<String>) {
@@ -190,8 +190,9 @@ fn told<'a>(
             }
         }
         let conditions = status.conditions.iter();
-        let wrong =
-            conditions.filter(|one| TOLD_BY.contains(&one.type_.as_str()) && one.status != "True");
+        let wrong = conditions.filter(|one| {
+            REPORTING_CONDITIONS.contains(&one.type_.as_str()) && one.status != "True"
+        });
         for condition in wrong {
             note(&mut said, &condition.reason);
         }

@@ -13,30 +13,30 @@ use pbx_crds::names::HTTP_PORT;
 use pbx_crds::report::{Report, ReportedRole};
 use pbx_crds::status::LinkState;
 
-use super::truth::longest_untruth_ms;
-use super::{Suffered, note};
+use super::status_accuracy::longest_mismatch_ms;
+use super::{FaultOutcome, note};
 use crate::bare_hosts::{BareHosts, BareSettings, VIP};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
-use crate::failover::log::{AskLog, AskedFrom};
-use crate::failover::probe::{AskSettings, Asking};
-use crate::failover::{ask_settings, broadcast_neighbour, wait_warm};
+use crate::failover::probe::{VipProbe, VipProbeSettings};
+use crate::failover::probe_log::{RequestLog, RequestOrigin};
+use crate::failover::{broadcast_neighbour, probe_settings, wait_warm};
 use crate::http;
 use crate::images::Profile;
-use crate::office::SIP_PORT;
+use crate::test_cluster::SIP_PORT;
 
 const HOSTS: u8 = 3;
 /// One client probes the floating address; the other reaches all hosts at once.
 const CLIENTS: u8 = 2;
-const WHOLE_LIMIT: Duration = Duration::from_mins(1);
+const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 const ASKED_AT_MOST: Duration = Duration::from_mins(4);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of consecutive answers from one host that end a run.
 const ANSWERS_AFTER: usize = 500;
 
 /// The hosts, and their roles when the fault began.
 #[derive(Debug)]
-pub struct Scene<'a> {
+pub struct FaultContext<'a> {
     /// The hosts, followed by the two clients.
     pub hosts: &'a mut BareHosts,
     /// Index of the active host.
@@ -51,11 +51,11 @@ pub struct Steps {
     /// Custom host settings. Such hosts are not reused for other faults.
     pub prepare: Option<fn(&mut BareSettings)>,
     /// Injects the fault.
-    pub inflict: fn(&mut Scene) -> Result<()>,
+    pub inject: fn(&mut FaultContext) -> Result<()>,
     /// The wait between injecting and healing.
     pub lasts: Duration,
     /// Heals the fault.
-    pub heal: fn(&mut Scene) -> Result<()>,
+    pub heal: fn(&mut FaultContext) -> Result<()>,
 }
 
 /// Starts hosts, set up as a fault needs them. `name`: at most 8 bytes, and the caller's own.
@@ -79,21 +79,21 @@ pub fn start(
 }
 
 /// Injects a fault into healthy hosts, and waits for full recovery.
-pub fn suffer(hosts: &mut BareHosts, steps: &Steps) -> Result<Suffered> {
-    hosts.wait_whole(WHOLE_LIMIT)?;
-    let asking = Asking::start(AskSettings {
+pub fn run_fault(hosts: &mut BareHosts, steps: &Steps) -> Result<FaultOutcome> {
+    hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+    let asking = VipProbe::start(VipProbeSettings {
         limit: ASKED_AT_MOST,
-        ..ask_settings(hosts.lan(), SocketAddrV4::new(VIP, SIP_PORT))
+        ..probe_settings(hosts.lan(), SocketAddrV4::new(VIP, SIP_PORT))
     })?;
     let watch = StatusWatch::start(hosts)?;
     let begun = wait_warm(&asking).map(|active| (active, Moment::now()));
     let done = begun.and_then(|(active, begun_at)| {
-        let scene = Scene {
+        let scene = FaultContext {
             active,
             standby: (active + 1) % hosts.count(),
             hosts,
         };
-        let is_told = carry_out(scene, steps, &asking, &watch)?;
+        let is_told = run_steps(scene, steps, &asking, &watch)?;
         Ok((begun_at, is_told))
     });
     // Stop probing even after a failure.
@@ -103,51 +103,56 @@ pub fn suffer(hosts: &mut BareHosts, steps: &Steps) -> Result<Suffered> {
 }
 
 /// Injects and heals the fault; returns whether the status reported a problem before the healing.
-fn carry_out(
-    mut scene: Scene,
+fn run_steps(
+    mut scene: FaultContext,
     steps: &Steps,
-    asking: &Asking,
+    asking: &VipProbe,
     watch: &StatusWatch,
 ) -> Result<bool> {
-    let inflicted = (steps.inflict)(&mut scene);
+    let inflicted = (steps.inject)(&mut scene);
     if inflicted.is_ok() {
         std::thread::sleep(steps.lasts);
     }
-    let is_told = watch.tells_trouble();
+    let is_told = watch.reports_problem();
     // After a failure too: the next fault needs whole hosts.
     let healed = (steps.heal)(&mut scene);
     inflicted.context("inflict the fault")?;
     healed.context("end the fault")?;
-    scene.hosts.wait_whole(WHOLE_LIMIT)?;
+    scene.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
     let answered = asking.answered();
-    wait_until("answers after the fault", WHOLE_LIMIT, || {
+    wait_until("answers after the fault", HEALTHY_TIMEOUT, || {
         Ok(asking.answered() > answered + ANSWERS_AFTER)
     })?;
     Ok(is_told)
 }
 
-fn judge(log: &AskLog, looks: &[Look], begun_at: Moment, is_told: bool) -> Suffered {
+fn judge(
+    log: &RequestLog,
+    looks: &[StatusSample],
+    begun_at: Moment,
+    is_told: bool,
+) -> FaultOutcome {
     let claims: Vec<_> = looks.iter().map(|look| (look.at, look.serving())).collect();
     let of_client = log.answers.iter();
-    let of_client = of_client.filter(|one| one.from == AskedFrom::Client && one.at >= begun_at);
+    let of_client = of_client.filter(|one| one.from == RequestOrigin::Client && one.at >= begun_at);
     let answers: Vec<_> = of_client.map(|answer| (answer.at, answer.by)).collect();
-    let (moves, said) = told(looks, begun_at);
-    Suffered {
+    let (moves, said) = moves_and_causes(looks, begun_at);
+    FaultOutcome {
         gap_ms: log.longest_gap_ms(begun_at),
         #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]
-        dual: log.by_two() as f64,
+        dual: log.interleaved_answers() as f64,
         moves,
-        untrue_ms: longest_untruth_ms(&claims, &answers, log.ended_at),
+        stale_status_ms: longest_mismatch_ms(&claims, &answers, log.ended_at),
         said,
-        is_told,
+        is_reported: is_told,
         is_stalled: log.is_stalled(),
     }
 }
 
 /// Moves of the role since the fault began, by the histories of all hosts; what was wrong, and why the role moved.
-fn told(looks: &[Look], begun_at: Moment) -> (usize, Vec<String>) {
+fn moves_and_causes(looks: &[StatusSample], begun_at: Moment) -> (usize, Vec<String>) {
     let known = looks.iter().rfind(|look| look.at < begun_at);
-    let epoch = known.map_or(0, Look::epoch);
+    let epoch = known.map_or(0, StatusSample::epoch);
     let (mut moves, mut said) = (Vec::new(), Vec::new());
     for report in looks.iter().flat_map(|look| look.reports.iter().flatten()) {
         for (of, entry) in report.ledger.entries.range(epoch + 1..) {
@@ -165,12 +170,12 @@ fn told(looks: &[Look], begun_at: Moment) -> (usize, Vec<String>) {
 
 /// The reports of all hosts that responded at one moment.
 #[derive(Clone, Debug)]
-struct Look {
+struct StatusSample {
     at: Moment,
     reports: Vec<Option<Report>>,
 }
 
-impl Look {
+impl StatusSample {
     fn serving(&self) -> Option<usize> {
         let serving = self
             .reports
@@ -189,7 +194,7 @@ impl Look {
         reports.map(|report| report.epoch).max().unwrap_or(0)
     }
 
-    fn tells_trouble(&self) -> bool {
+    fn reports_problem(&self) -> bool {
         self.reports.iter().any(|report| {
             report.as_ref().is_none_or(|report| {
                 let is_down = report
@@ -206,7 +211,7 @@ impl Look {
 struct StatusWatch {
     namespaces: Vec<PathBuf>,
     is_over: Arc<AtomicBool>,
-    worker: JoinHandle<Vec<Look>>,
+    worker: JoinHandle<Vec<StatusSample>>,
 }
 
 impl StatusWatch {
@@ -221,7 +226,7 @@ impl StatusWatch {
                 let mut looks = Vec::new();
                 while !ends.load(Ordering::Relaxed) {
                     looks.push(look(&asked));
-                    std::thread::sleep(LOOK_EVERY);
+                    std::thread::sleep(POLL_INTERVAL);
                 }
                 looks
             })
@@ -233,11 +238,11 @@ impl StatusWatch {
         })
     }
 
-    fn tells_trouble(&self) -> bool {
-        look(&self.namespaces).tells_trouble()
+    fn reports_problem(&self) -> bool {
+        look(&self.namespaces).reports_problem()
     }
 
-    fn finish(self) -> Result<Vec<Look>> {
+    fn finish(self) -> Result<Vec<StatusSample>> {
         self.is_over.store(true, Ordering::Relaxed);
         self.worker
             .join()
@@ -245,13 +250,13 @@ impl StatusWatch {
     }
 }
 
-fn look(namespaces: &[PathBuf]) -> Look {
+fn look(namespaces: &[PathBuf]) -> StatusSample {
     let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, HTTP_PORT);
     let report = |namespace: &PathBuf| {
         let text = http::get(namespace, address, "/status").ok()?;
         serde_json::from_str(&text).ok()
     };
-    Look {
+    StatusSample {
         at: Moment::now(),
         reports: namespaces.iter().map(report).collect(),
     }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 
 use super::project::{PACKAGES, TARGET, static_build, target_folder};
 use super::{Profile, build_programs};
-use crate::office::repository;
 use crate::progress::{Step, output_of};
+use crate::test_cluster::repository;
 use crate::tools::{cached, log_path};
 
 /// A version of pbx-ha.

@@ -22,14 +22,14 @@ use crate::clock::Moment;
 use crate::cluster::wait_until;
 use crate::netns::run_in;
 
+use capture::PacketCapture;
+pub(crate) use capture::udp_payload;
 pub use log::{FLOWS, Flow, ProbeLog, Request};
 use sip::{answered_number, options};
-use wire::Wire;
-pub(crate) use wire::udp_payload;
 
+mod capture;
 mod log;
 pub(crate) mod sip;
-mod wire;
 
 /// The interval that the figures are measured with.
 pub const INTERVAL: Duration = Duration::from_millis(2);
@@ -86,7 +86,9 @@ impl Probe {
             .name("sip-probe".into())
             .spawn(move || {
                 let namespace = settings.namespace.clone();
-                run_in(&namespace, || Asking::begin(settings, for_worker)?.run())?
+                run_in(&namespace, || {
+                    ProbeWorker::begin(settings, for_worker)?.run()
+                })?
             })
             .context("start the probe's thread")?;
         let probe = Self { shared, worker };
@@ -143,7 +145,7 @@ impl Shared {
 }
 
 /// The state of the probe's thread.
-struct Asking {
+struct ProbeWorker {
     settings: ProbeSettings,
     shared: Arc<Shared>,
     run: u64,
@@ -151,17 +153,17 @@ struct Asking {
     kept: UdpSocket,
     /// Sockets of new flows by the number of their request, oldest first.
     new: VecDeque<(usize, UdpSocket)>,
-    wire: Wire,
+    wire: PacketCapture,
     requests: Vec<Request>,
 }
 
-impl Asking {
+impl ProbeWorker {
     fn begin(settings: ProbeSettings, shared: Arc<Shared>) -> Result<Self> {
         allow_open_files()?;
         let run = Moment::now().0;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).context("create an epoll")?;
         let kept = open_socket(settings.client)?;
-        let wire = Wire::open(run)?;
+        let wire = PacketCapture::open(run)?;
         watch(&epoll, &kept, KEPT)?;
         watch(&epoll, wire.socket(), WIRE)?;
         Ok(Self {
@@ -264,7 +266,7 @@ impl Asking {
     fn receive(&mut self, source: u64) {
         if source == WIRE {
             while let Some((number, who)) = self.wire.next() {
-                self.note_answerer(number, who);
+                self.record_answerer(number, who);
             }
             return;
         }
@@ -291,7 +293,7 @@ impl Asking {
     }
 
     /// Records each pod once per request, since a packet is captured on every link that it crosses.
-    fn note_answerer(&mut self, number: usize, who: Ipv4Addr) {
+    fn record_answerer(&mut self, number: usize, who: Ipv4Addr) {
         let Some(request) = self.requests.get_mut(number) else {
             return;
         };

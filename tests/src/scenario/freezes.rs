@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use crate::cluster::freeze::{freeze, stop};
-use crate::office::Office;
+use crate::test_cluster::TestCluster;
 use crate::watcher::View;
 
 /// How the processes are held.
@@ -30,8 +30,8 @@ pub struct Freeze {
 }
 
 /// Suspends the active pod for `length` while a SIP client probes the Service, then waits for the PBX to be healthy.
-pub fn freeze_active(office: &Office, hold: Hold, length: Duration) -> Result<Freeze> {
-    let before = office.wait_whole()?;
+pub fn freeze_active(office: &TestCluster, hold: Hold, length: Duration) -> Result<Freeze> {
+    let before = office.wait_healthy()?;
     let old = office.serving_address()?;
     let pod = office.active_pod()?;
     let probe = office.probe(office.service()?)?;
@@ -67,14 +67,14 @@ fn hold_for(processes: &[crate::cluster::Process], hold: Hold, length: Duration)
         Hold::Signal => {
             let stopped = stop(processes)?;
             std::thread::sleep(length);
-            stopped.proceed();
+            stopped.resume();
             Ok(())
         }
     }
 }
 
 /// A freeze longer than deadtime moves the role; a shorter one must not.
-fn settle(office: &Office, before: &View, length: Duration) -> Result<View> {
+fn settle(office: &TestCluster, before: &View, length: Duration) -> Result<View> {
     let patience = Duration::from_secs(30);
     if length > Duration::from_secs(1) {
         office
@@ -86,5 +86,5 @@ fn settle(office: &Office, before: &View, length: Duration) -> Result<View> {
         // No change is expected, so just leave time for stray answers.
         std::thread::sleep(Duration::from_secs(2));
     }
-    office.wait_whole()
+    office.wait_healthy()
 }

@@ -5,17 +5,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::moves::{Move, Steps, observe};
+use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
-use crate::office::{NAME, NAMESPACE, Office};
 use crate::sidecar_log::notices_since;
+use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
 use crate::watcher::Change;
 
 const BACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kills the active's Asterisk: the standby takes over.
-pub fn kill_asterisk(office: &Office) -> Result<Move> {
+pub fn kill_asterisk(office: &TestCluster) -> Result<RoleChange> {
     observe(
         office,
         &Steps {
@@ -26,7 +26,7 @@ pub fn kill_asterisk(office: &Office) -> Result<Move> {
 }
 
 /// Kills the active's Asterisk and returns the time of the kill.
-pub fn signal_asterisk(office: &Office) -> Result<Moment> {
+pub fn signal_asterisk(office: &TestCluster) -> Result<Moment> {
     let asterisk = office.asterisk_of(&office.active_pod()?)?;
     let at = Moment::now();
     asterisk.signal(Signal::KILL)?;
@@ -34,8 +34,8 @@ pub fn signal_asterisk(office: &Office) -> Result<Moment> {
 }
 
 /// Kills the active's sidecar, which must resume its role without restarting Asterisk. Returns the milliseconds until it resumes.
-pub fn kill_sidecar(office: &Office) -> Result<f64> {
-    let before = office.wait_whole()?;
+pub fn kill_sidecar(office: &TestCluster) -> Result<f64> {
+    let before = office.wait_healthy()?;
     let pod = office.active_pod()?;
     let asterisk = office.asterisk_of(&pod)?;
     let sidecar = pod.processes_of("pbx-sidecar")?.remove(0);
@@ -56,7 +56,7 @@ pub fn kill_sidecar(office: &Office) -> Result<f64> {
         successor.pid != sidecar.pid,
         "the killed sidecar goes on: {sidecar:?}"
     );
-    let after = office.wait_whole()?;
+    let after = office.wait_healthy()?;
     let lost = notices
         .iter()
         .find(|notice| matches!(notice.kind.as_str(), "Promoted" | "Demoted"));

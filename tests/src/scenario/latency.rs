@@ -8,20 +8,20 @@ use anyhow::{Context, Result};
 use pbx_crds::names::HTTP_PORT;
 use serde::Deserialize;
 
-use super::moves::{Move, Steps, observe};
+use super::role_change::{RoleChange, Steps, observe};
 use super::{kills, nodes};
 use crate::bare_hosts::replay;
 use crate::clock::Moment;
 use crate::http;
-use crate::office::Office;
+use crate::test_cluster::TestCluster;
 
 /// The latency breakdown of a failover.
 #[derive(Clone, Debug)]
-pub struct Budget {
+pub struct LatencyBreakdown {
     /// Each part's name and milliseconds, in the order in which they happen; each begins where the one before ends.
     pub terms: Vec<(&'static str, f64)>,
     /// From the cause to the first answer of the new node, as the client saw it.
-    pub whole_ms: f64,
+    pub total_ms: f64,
 }
 
 /// One step in the output of `pbx-sidecar replay --json`.
@@ -34,19 +34,19 @@ struct Step {
 }
 
 /// `kill -9` of the active's Asterisk.
-pub fn of_kill(office: &Office) -> Result<Budget> {
+pub fn of_kill(office: &TestCluster) -> Result<LatencyBreakdown> {
     let (found, killed_at) = timed(office, &kills::signal_asterisk, &|_| Ok(()))?;
-    let old = story(office, &found.from, killed_at)?;
-    let new = story(office, &found.to, killed_at)?;
+    let old = replay_steps(office, &found.from, killed_at)?;
+    let new = replay_steps(office, &found.to, killed_at)?;
     let handover = |step: &Step| step.what.contains(": handover under epoch");
     let moments = [
         (
             "the guard sees the end",
-            told(&old, "* the guard saw Asterisk's end")?,
+            time_of_step(&old, "* the guard saw Asterisk's end")?,
         ),
         (
             "the old node decides, and its packet leaves",
-            told(&old, "* the handover to")?,
+            time_of_step(&old, "* the handover to")?,
         ),
         ("the packet arrives", first(&new, "the handover", handover)?),
         (
@@ -55,21 +55,24 @@ pub fn of_kill(office: &Office) -> Result<Budget> {
         ),
         (
             "the write of the EndpointSlice leaves",
-            told(&new, "* the write of the traffic left")?,
+            time_of_step(&new, "* the write of the traffic left")?,
         ),
-        ("it is answered", told(&new, "* the traffic points here")?),
+        (
+            "it is answered",
+            time_of_step(&new, "* the traffic points here")?,
+        ),
     ];
     Ok(budget(&found, killed_at, &moments))
 }
 
 /// Powers off the active's node. Only the survivor's flight recording is available.
-pub fn of_node_off(office: &Office) -> Result<Budget> {
+pub fn of_node_off(office: &TestCluster) -> Result<LatencyBreakdown> {
     let node = office.active_pod()?.node;
     nodes::keep_operator_off(office, node)?;
-    let repair = |office: &Office| nodes::power_on(office, node);
+    let repair = |office: &TestCluster| nodes::power_on(office, node);
     let (found, cut_at) = timed(office, &nodes::power_off_of_active, &repair)?;
-    let story = story(office, &found.to, cut_at)?;
-    let (decided_at, call) = take_of_witness(&story)?;
+    let replay_steps = replay_steps(office, &found.to, cut_at)?;
+    let (decided_at, call) = take_of_witness(&replay_steps)?;
     let moments = [
         (
             "silence, until the survivor's vote is its own again",
@@ -77,33 +80,36 @@ pub fn of_node_off(office: &Office) -> Result<Budget> {
         ),
         (
             "the write of the witness leaves",
-            told(&story, &format!("* {call} left"))?,
+            time_of_step(&replay_steps, &format!("* {call} left"))?,
         ),
         (
             "it is answered",
-            told(&story, &format!("* {call} was answered"))?,
+            time_of_step(&replay_steps, &format!("* {call} was answered"))?,
         ),
         (
             "the heir arms the kernel's deadline: promoted",
-            promoted(&story)?,
+            promoted(&replay_steps)?,
         ),
         (
             "the write of the EndpointSlice leaves",
-            told(&story, "* the write of the traffic left")?,
+            time_of_step(&replay_steps, "* the write of the traffic left")?,
         ),
-        ("it is answered", told(&story, "* the traffic points here")?),
+        (
+            "it is answered",
+            time_of_step(&replay_steps, "* the traffic points here")?,
+        ),
     ];
     Ok(budget(&found, cut_at, &moments))
 }
 
 /// A move, and when its cause began.
 fn timed(
-    office: &Office,
-    cause: &dyn Fn(&Office) -> Result<Moment>,
-    repair: &dyn Fn(&Office) -> Result<()>,
-) -> Result<(Move, Moment)> {
+    office: &TestCluster,
+    cause: &dyn Fn(&TestCluster) -> Result<Moment>,
+    repair: &dyn Fn(&TestCluster) -> Result<()>,
+) -> Result<(RoleChange, Moment)> {
     let began = Cell::new(Moment::default());
-    let cause = |office: &Office| {
+    let cause = |office: &TestCluster| {
         let at = cause(office)?;
         began.set(at);
         Ok(at)
@@ -118,7 +124,11 @@ fn timed(
     Ok((found, began.get()))
 }
 
-fn budget(found: &Move, cause: Moment, moments: &[(&'static str, Moment)]) -> Budget {
+fn budget(
+    found: &RoleChange,
+    cause: Moment,
+    moments: &[(&'static str, Moment)],
+) -> LatencyBreakdown {
     let mut terms = Vec::with_capacity(moments.len() + 1);
     let mut before_ms = 0.0;
     for (name, at) in moments {
@@ -128,22 +138,22 @@ fn budget(found: &Move, cause: Moment, moments: &[(&'static str, Moment)]) -> Bu
     }
     let answered = "kube-proxy follows, and the new node answers";
     terms.push((answered, found.answer_ms - before_ms));
-    Budget {
+    LatencyBreakdown {
         terms,
-        whole_ms: found.answer_ms,
+        total_ms: found.answer_ms,
     }
 }
 
 /// The steps in a node's flight recording from `since` onwards.
-fn story(office: &Office, pod: &str, since: Moment) -> Result<Vec<Step>> {
+fn replay_steps(office: &TestCluster, pod: &str, since: Moment) -> Result<Vec<Step>> {
     let running = office.pod(pod)?;
     let address = SocketAddrV4::new([127, 0, 0, 1].into(), HTTP_PORT);
     let bytes = http::get_bytes(&running.network_namespace(), address, "/debug/flight")?;
     let path = std::env::temp_dir().join(format!("pbxha-{}-{pod}.pbxflight", std::process::id()));
     std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
-    let told = replay(&path, &["--json"]);
+    let replayed = replay(&path, &["--json"]);
     std::fs::remove_file(&path).ok();
-    let (_, text) = told?;
+    let (_, text) = replayed?;
     let steps = text.lines().filter(|line| line.starts_with('{'));
     let steps: Vec<Step> = steps
         .map(|line| serde_json::from_str(line).with_context(|| format!("read {line}")))
@@ -164,7 +174,7 @@ fn take_of_witness(steps: &[Step]) -> Result<(Moment, String)> {
     found.next().context("the survivor never wrote the Lease")
 }
 
-fn told(steps: &[Step], words: &str) -> Result<Moment> {
+fn time_of_step(steps: &[Step], words: &str) -> Result<Moment> {
     first(steps, words, |step| step.what.contains(words))
 }
 

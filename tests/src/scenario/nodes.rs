@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::moves::{Move, Steps, observe};
-use super::pods::{lives, wait_for_other_lives_within};
+use super::pods::{pod_uids, wait_pods_replaced_within};
+use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::{NodeId, NodeState};
-use crate::office::{NAMESPACE, OPERATOR_NAMESPACE, Office};
+use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
 use crate::watcher::View;
 
 const SILENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,10 +16,10 @@ const SILENT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETURN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Powers the active's node off; once the standby serves, the node is powered on again and its pod comes back.
-pub fn power_off(office: &Office) -> Result<Move> {
+pub fn power_off(office: &TestCluster) -> Result<RoleChange> {
     let node = office.active_pod()?.node;
     keep_operator_off(office, node)?;
-    let repair = |office: &Office| power_on(office, node);
+    let repair = |office: &TestCluster| power_on(office, node);
     let found = observe(
         office,
         &Steps {
@@ -35,7 +35,7 @@ pub fn power_off(office: &Office) -> Result<Move> {
 }
 
 /// Powers the active's node off and returns the time of the power cut.
-pub fn power_off_of_active(office: &Office) -> Result<Moment> {
+pub fn power_off_of_active(office: &TestCluster) -> Result<Moment> {
     let node = office.active_pod()?.node;
     let at = Moment::now();
     office.cluster.crash(node)?;
@@ -43,7 +43,7 @@ pub fn power_off_of_active(office: &Office) -> Result<Moment> {
 }
 
 /// Moves the operator off `node`. Losing the operator would affect only the status, but for the minutes that Kubernetes takes to reschedule it.
-pub fn keep_operator_off(office: &Office, node: NodeId) -> Result<()> {
+pub fn keep_operator_off(office: &TestCluster, node: NodeId) -> Result<()> {
     let cluster = &office.cluster;
     let mut pods = cluster.running_pods().into_iter();
     let Some(pod) = pods.find(|pod| pod.namespace == OPERATOR_NAMESPACE && pod.node == node) else {
@@ -61,12 +61,12 @@ pub fn keep_operator_off(office: &Office, node: NodeId) -> Result<()> {
     // Clean up even after a failure.
     cluster.kubectl(&["uncordon", &node.to_string()])?;
     moved.context("move the operator to another node")?;
-    office.wait_whole().map(drop)
+    office.wait_healthy().map(drop)
 }
 
 /// Powers off a standby's node and deletes its pod, as Kubernetes does after five minutes. Once the node is back, the new pod must
 /// get the old pod's seat without manual intervention.
-pub fn return_after_eviction(office: &Office) -> Result<()> {
+pub fn return_after_eviction(office: &TestCluster) -> Result<()> {
     let name = office.standbys()?.pop().context("there is no standby")?;
     let node = office.pod(&name)?.node;
     keep_operator_off(office, node)?;
@@ -99,11 +99,11 @@ pub fn return_after_eviction(office: &Office) -> Result<()> {
 }
 
 /// Powers a node on once the status shows the loss of its pod, so that the next healthy status means it has returned.
-pub fn power_on(office: &Office, node: NodeId) -> Result<()> {
+pub fn power_on(office: &TestCluster, node: NodeId) -> Result<()> {
     office
         .watcher
         .wait_until("the loss in the status", SILENT_TIMEOUT, |view| {
-            !crate::office::is_whole(&view.status)
+            !crate::test_cluster::is_healthy(&view.status)
         })?;
     office.cluster.start(node)?;
     let ready = format!("node/{node}");
@@ -115,8 +115,8 @@ pub fn power_on(office: &Office, node: NodeId) -> Result<()> {
 }
 
 /// Powers off the nodes of all PBX pods and deletes the pods. Once the nodes are back, service must resume without manual intervention.
-pub fn return_of_all_after_eviction(office: &Office) -> Result<()> {
-    let (cluster, old) = (&office.cluster, lives(office));
+pub fn return_of_all_after_eviction(office: &TestCluster) -> Result<()> {
+    let (cluster, old) = (&office.cluster, pod_uids(office));
     let names = office.standbys()?.into_iter().chain([office.active()?]);
     let pods: Vec<_> = names.map(|name| office.pod(&name)).collect::<Result<_>>()?;
     let before = office.watcher.view().status.active_since;
@@ -136,7 +136,7 @@ pub fn return_of_all_after_eviction(office: &Office) -> Result<()> {
     // Restore the nodes even after a failure: the next scenario needs them.
     pods.iter().try_for_each(|pod| cluster.start(pod.node))?;
     deleted?;
-    wait_for_other_lives_within(office, &old, RETURN_TIMEOUT)?;
+    wait_pods_replaced_within(office, &old, RETURN_TIMEOUT)?;
     let is_back = |view: &View| {
         view.status.active.is_some()
             && view.status.active_since != before

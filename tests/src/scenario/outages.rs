@@ -10,17 +10,17 @@ use pbx_crds::switchover::SwitchoverState;
 use serde_json::json;
 
 use super::kills::signal_asterisk;
-use super::moves::{Move, Steps, observe};
+use super::role_change::{RoleChange, Steps, observe};
 use crate::call::Call;
 use crate::clock::Moment;
 use crate::cluster::{NodeId, wait_until};
-use crate::office::{NAME, NAMESPACE, OPERATOR_NAMESPACE, Office, SIP_PORT};
 use crate::sidecar_log::notices_since;
+use crate::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE, SIP_PORT, TestCluster};
 use crate::watcher::View;
 
 const SLICE_TIMEOUT: Duration = Duration::from_secs(30);
 const ALONE_TIMEOUT: Duration = Duration::from_mins(1);
-const HEEDED_TIMEOUT: Duration = Duration::from_secs(15);
+const APPLIED_TIMEOUT: Duration = Duration::from_secs(15);
 /// A watch whose connection is dead is begun again within half a minute.
 const HEARD_AGAIN: Duration = Duration::from_secs(30);
 /// Answers and echoes, in the example's dialplan.
@@ -34,8 +34,8 @@ const AFTER_KILL: Duration = Duration::from_secs(4);
 
 /// Takes the operator away, kills the active's Asterisk, and brings the operator back once the traffic has moved: the status is
 /// complete then, the counts exact. `status_ms` of the move contains the operator's absence.
-pub fn operator_down(office: &Office) -> Result<Move> {
-    office.wait_whole()?;
+pub fn operator_down(office: &TestCluster) -> Result<RoleChange> {
+    office.wait_healthy()?;
     let steps = Steps {
         cause: &fail_over_without_operator,
         repair: &|_| Ok(()),
@@ -46,7 +46,7 @@ pub fn operator_down(office: &Office) -> Result<Move> {
     found
 }
 
-fn fail_over_without_operator(office: &Office) -> Result<Moment> {
+fn fail_over_without_operator(office: &TestCluster) -> Result<Moment> {
     let old = office.watcher.view().traffic;
     let at = signal_asterisk(office)?;
     let has_moved = |view: &View| view.traffic.address.is_some() && view.traffic != old;
@@ -57,7 +57,7 @@ fn fail_over_without_operator(office: &Office) -> Result<Moment> {
     Ok(at)
 }
 
-fn scale_operator(office: &Office, replicas: u8) -> Result<()> {
+fn scale_operator(office: &TestCluster, replicas: u8) -> Result<()> {
     let own = ["--namespace", OPERATOR_NAMESPACE];
     let replicas = format!("--replicas={replicas}");
     let scale = ["scale", "deployment", "--all", &replicas];
@@ -75,7 +75,7 @@ fn scale_operator(office: &Office, replicas: u8) -> Result<()> {
 
 /// Stops the API server for `length` and kills the active's Asterisk during it: it is restarted in place, the role stays, and the
 /// operator's container outlives it. Returns the longest time without an answer, in milliseconds.
-pub fn api_down(office: &Office, length: Duration) -> Result<f64> {
+pub fn api_down(office: &TestCluster, length: Duration) -> Result<f64> {
     let operator_ends = ends_of_operator(office)?;
     let before_kill = BEFORE_KILL.min(length / 2);
     let gap_ms = restarted_in_place(
@@ -91,14 +91,14 @@ pub fn api_down(office: &Office, length: Duration) -> Result<f64> {
         ends_of_operator(office)? == operator_ends,
         "the operator's container ended: kubelet holds the next starts back"
     );
-    changes_are_heeded(office)?;
+    changes_are_applied(office)?;
     Ok(gap_ms)
 }
 
 /// Cuts the API server off from the standby's node and kills the active's Asterisk during it: it is restarted in place, since the
 /// standby could not move the traffic. Returns the longest time without an answer, in milliseconds.
-pub fn api_cut_from_standby(office: &Office) -> Result<f64> {
-    office.wait_whole()?;
+pub fn api_cut_from_standby(office: &TestCluster) -> Result<f64> {
+    office.wait_healthy()?;
     let standby = office.standbys()?.remove(0);
     let node = office.pod(&standby)?.node;
     restarted_in_place(
@@ -114,8 +114,8 @@ pub fn api_cut_from_standby(office: &Office) -> Result<f64> {
 
 /// Cuts the API server off from the active's node, which alone moves nothing, and then kills its Asterisk: the standby takes over and
 /// moves the traffic.
-pub fn api_cut_from_active(office: &Office) -> Result<Move> {
-    office.wait_whole()?;
+pub fn api_cut_from_active(office: &TestCluster) -> Result<RoleChange> {
+    office.wait_healthy()?;
     let node = office.active_pod()?.node;
     let found = observe(
         office,
@@ -129,7 +129,7 @@ pub fn api_cut_from_active(office: &Office) -> Result<Move> {
     found
 }
 
-fn cut_and_kill(office: &Office, node: NodeId) -> Result<Moment> {
+fn cut_and_kill(office: &TestCluster, node: NodeId) -> Result<Moment> {
     office.cluster.cut_api(node)?;
     std::thread::sleep(CUT_NOTICED);
     signal_asterisk(office)
@@ -138,21 +138,21 @@ fn cut_and_kill(office: &Office, node: NodeId) -> Result<Moment> {
 /// Lets the sidecars' connections to the API server die without a word, and changes what their watches would tell of: the EndpointSlice names
 /// the standby again, as a write from before the last failover would, `paused` is set, and a switchover is asked for. Returns how long the
 /// slice was wrong, and how long nobody heeded the resource.
-pub fn watches_die_silently(office: &Office) -> Result<(Duration, Duration)> {
-    let before = office.wait_whole()?;
+pub fn watches_die_silently(office: &TestCluster) -> Result<(Duration, Duration)> {
+    let before = office.wait_healthy()?;
     let active = office.active_pod()?;
     let standby = office.pod(&office.standbys()?[0])?;
     for pod in [&active, &standby] {
         office.cluster.cut_connections(pod)?;
     }
-    let heeded = wait_heeded(office, &before);
+    let heeded = wait_applied(office, &before);
     // After a failure too.
     for pod in [&active, &standby] {
         office.cluster.heal_api(pod.node)?;
     }
     office.patch("pbxcluster", NAME, r#"{"spec":{"paused":false}}"#)?;
     let heeded = heeded?;
-    let after = office.wait_whole()?;
+    let after = office.wait_healthy()?;
     ensure!(
         after.status.epoch == before.status.epoch,
         "the role moved: {:?}",
@@ -161,7 +161,7 @@ pub fn watches_die_silently(office: &Office) -> Result<(Duration, Duration)> {
     Ok(heeded)
 }
 
-fn wait_heeded(office: &Office, before: &View) -> Result<(Duration, Duration)> {
+fn wait_applied(office: &TestCluster, before: &View) -> Result<(Duration, Duration)> {
     let asked = format!("any #{}", Moment::now().0);
     let wish = json!({
         "metadata": { "annotations": { names::SWITCHOVER_ANNOTATION: asked } },
@@ -213,8 +213,8 @@ struct Outage<'a> {
 
 /// Sees to it that the active's Asterisk is restarted once in that outage, that the role stays, and that nobody else answers. Returns
 /// the longest time without an answer, in milliseconds.
-fn restarted_in_place(office: &Office, outage: &Outage) -> Result<f64> {
-    let before = office.wait_whole()?;
+fn restarted_in_place(office: &TestCluster, outage: &Outage) -> Result<f64> {
+    let before = office.wait_healthy()?;
     let restarts = restarts_of_active(&before)?;
     let probe = office.probe(office.service()?)?;
     let killed = kill_during(office, outage);
@@ -240,11 +240,11 @@ fn restarted_in_place(office: &Office, outage: &Outage) -> Result<f64> {
         "others than the active answered: {:?}",
         log.answerers()
     );
-    office.wait_whole()?;
+    office.wait_healthy()?;
     Ok(log.worst_gap().ms)
 }
 
-fn kill_during(office: &Office, outage: &Outage) -> Result<Moment> {
+fn kill_during(office: &TestCluster, outage: &Outage) -> Result<Moment> {
     (outage.begin)()?;
     std::thread::sleep(outage.before_kill);
     let killed_at = signal_asterisk(office)?;
@@ -254,19 +254,19 @@ fn kill_during(office: &Office, outage: &Outage) -> Result<Moment> {
 
 /// Takes the standby's pod away, waits until the active counts on the witness for long, and stops the API server for `length`: the
 /// active goes on with the same Asterisk and the same call. Returns the longest time without an answer of the pod, in milliseconds.
-pub fn api_blip_alone(office: &Office, length: Duration) -> Result<f64> {
-    let before = office.wait_whole()?;
+pub fn api_blip_alone(office: &TestCluster, length: Duration) -> Result<f64> {
+    let before = office.wait_healthy()?;
     cordon_all(office, true)?;
     let gap = blip(office, &before, length);
     // After a failure too.
     office.cluster.start_apiserver()?;
     cordon_all(office, false)?;
-    office.wait_whole()?;
-    changes_are_heeded(office)?;
+    office.wait_healthy()?;
+    changes_are_applied(office)?;
     gap
 }
 
-fn blip(office: &Office, before: &View, length: Duration) -> Result<f64> {
+fn blip(office: &TestCluster, before: &View, length: Duration) -> Result<f64> {
     let standby = office.standbys()?.remove(0);
     office
         .cluster
@@ -300,7 +300,7 @@ fn blip(office: &Office, before: &View, length: Duration) -> Result<f64> {
 }
 
 /// Checks that spec changes take effect: an operator that lost a watch still updates the status, but ignores them.
-fn changes_are_heeded(office: &Office) -> Result<()> {
+fn changes_are_applied(office: &TestCluster) -> Result<()> {
     let annotate = |mark: &str| {
         let annotations = format!(r#"{{"pbxha.dev/test":{mark}}}"#);
         let patch =
@@ -314,16 +314,16 @@ fn changes_are_heeded(office: &Office) -> Result<()> {
             .kubectl(&[&of[..], &["--output=jsonpath={.metadata.annotations}"]].concat())
     };
     annotate(r#""heeded""#)?;
-    let heeded = wait_until("a changed spec to be heeded", HEEDED_TIMEOUT, || {
+    let heeded = wait_until("a changed spec to be heeded", APPLIED_TIMEOUT, || {
         Ok(shown()?.contains("heeded"))
     });
     annotate("null")?;
     heeded?;
-    office.wait_whole().map(drop)
+    office.wait_healthy().map(drop)
 }
 
 /// How often a container of the operator was started again, by pod.
-fn ends_of_operator(office: &Office) -> Result<String> {
+fn ends_of_operator(office: &TestCluster) -> Result<String> {
     let of = ["get", "pods", "--namespace", OPERATOR_NAMESPACE];
     let counts = "jsonpath={range .items[*]}{.metadata.name} {.status.containerStatuses[*].restartCount};{end}";
     office
@@ -332,7 +332,7 @@ fn ends_of_operator(office: &Office) -> Result<String> {
 }
 
 /// A pod that waits is placed on the first machine that takes some again, so the active's is the last.
-fn cordon_all(office: &Office, is_cordoned: bool) -> Result<()> {
+fn cordon_all(office: &TestCluster, is_cordoned: bool) -> Result<()> {
     let verb = if is_cordoned { "cordon" } else { "uncordon" };
     let of = ["get", "pod", &office.active()?, "--namespace", NAMESPACE];
     let machine = office
@@ -346,7 +346,7 @@ fn cordon_all(office: &Office, is_cordoned: bool) -> Result<()> {
     Ok(())
 }
 
-fn role_stayed(office: &Office, before: &View, after: &View, since: Moment) -> Result<()> {
+fn role_stayed(office: &TestCluster, before: &View, after: &View, since: Moment) -> Result<()> {
     let notices = notices_since(&office.cluster, NAMESPACE, NAME, since)?;
     let change = notices
         .iter()

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::moves::{Move, Steps, observe};
+use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
-use crate::office::{NAME, NAMESPACE, Office};
+use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
 
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(90);
 const GONE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Deletes the active's pod.
-pub fn delete_active(office: &Office) -> Result<Move> {
+pub fn delete_active(office: &TestCluster) -> Result<RoleChange> {
     let old = office.active_pod()?;
-    let cause = |office: &Office| {
+    let cause = |office: &TestCluster| {
         let at = Moment::now();
         let delete = [
             "delete",
@@ -29,7 +29,8 @@ pub fn delete_active(office: &Office) -> Result<Move> {
         office.cluster.kubectl(&delete)?;
         Ok(at)
     };
-    let repair = |office: &Office| wait_for_other_lives(office, &BTreeSet::from([old.uid.clone()]));
+    let repair =
+        |office: &TestCluster| wait_pods_replaced(office, &BTreeSet::from([old.uid.clone()]));
     observe(
         office,
         &Steps {
@@ -40,19 +41,19 @@ pub fn delete_active(office: &Office) -> Result<Move> {
 }
 
 /// Changes the template of the pods, so that the operator rolls them all, standby first. `mark` makes the change a new one.
-pub fn roll(office: &Office, mark: &str) -> Result<Move> {
-    let old = lives(office);
+pub fn roll(office: &TestCluster, mark: &str) -> Result<RoleChange> {
+    let old = pod_uids(office);
     // The value must be a valid label value.
     let value = mark.replace(|char: char| !char.is_ascii_alphanumeric(), "");
     let patch = format!(
         r#"{{"spec": {{"asterisk": {{"tolerations": [{{"key": "pbxha.dev/mark", "value": "{value}"}}]}}}}}}"#
     );
-    let cause = |office: &Office| {
+    let cause = |office: &TestCluster| {
         let at = Moment::now();
         office.patch("pbxcluster", NAME, &patch)?;
         Ok(at)
     };
-    let repair = |office: &Office| wait_for_other_lives(office, &old);
+    let repair = |office: &TestCluster| wait_pods_replaced(office, &old);
     observe(
         office,
         &Steps {
@@ -63,10 +64,10 @@ pub fn roll(office: &Office, mark: &str) -> Result<Move> {
 }
 
 /// Drains the active's node with kubectl and uncordons it afterwards.
-pub fn drain(office: &Office) -> Result<Move> {
+pub fn drain(office: &TestCluster) -> Result<RoleChange> {
     let old = office.active_pod()?;
     let node = old.node.to_string();
-    let cause = |office: &Office| {
+    let cause = |office: &TestCluster| {
         let at = Moment::now();
         let drain = [
             "drain",
@@ -78,9 +79,9 @@ pub fn drain(office: &Office) -> Result<Move> {
         office.cluster.kubectl(&drain).context("drain the node")?;
         Ok(at)
     };
-    let repair = |office: &Office| {
+    let repair = |office: &TestCluster| {
         office.cluster.kubectl(&["uncordon", &node])?;
-        wait_for_other_lives(office, &BTreeSet::from([old.uid.clone()]))
+        wait_pods_replaced(office, &BTreeSet::from([old.uid.clone()]))
     };
     let found = observe(
         office,
@@ -95,14 +96,14 @@ pub fn drain(office: &Office) -> Result<Move> {
 }
 
 /// Deletes all pods and keeps new ones from starting until the last is gone, so that no new pod can get state from an old one.
-pub fn delete_all(office: &Office) -> Result<()> {
+pub fn delete_all(office: &TestCluster) -> Result<()> {
     const ALL_NODES: &str = "--selector=kubernetes.io/os=linux";
     let kubectl = |arguments: &[&str]| office.cluster.kubectl(arguments);
     kubectl(&["cordon", ALL_NODES])?;
     let pods = format!("--selector={}={NAME}", pbx_crds::names::CLUSTER_LABEL);
     let deleted = kubectl(&["delete", "pods", &pods, "--namespace", NAMESPACE]);
     let gone = wait_until("all pods to be gone", GONE_TIMEOUT, || {
-        Ok(lives(office).is_empty())
+        Ok(pod_uids(office).is_empty())
     });
     // Restore the nodes even after a failure: the next scenario needs them.
     kubectl(&["uncordon", ALL_NODES])?;
@@ -111,7 +112,7 @@ pub fn delete_all(office: &Office) -> Result<()> {
 }
 
 /// UIDs of all pods of the telephone system that run.
-pub fn lives(office: &Office) -> BTreeSet<String> {
+pub fn pod_uids(office: &TestCluster) -> BTreeSet<String> {
     let pods = office.cluster.running_pods().into_iter();
     pods.filter(|pod| {
         pod.namespace == NAMESPACE && pbx_crds::names::seat_of_pod(NAME, &pod.name).is_some()
@@ -121,19 +122,19 @@ pub fn lives(office: &Office) -> BTreeSet<String> {
 }
 
 /// Waits until none of `old` runs and as many pods run as the telephone system has nodes.
-pub fn wait_for_other_lives(office: &Office, old: &BTreeSet<String>) -> Result<()> {
-    wait_for_other_lives_within(office, old, REPLACED_TIMEOUT)
+pub fn wait_pods_replaced(office: &TestCluster, old: &BTreeSet<String>) -> Result<()> {
+    wait_pods_replaced_within(office, old, REPLACED_TIMEOUT)
 }
 
-/// Like `wait_for_other_lives`, with a custom timeout.
-pub fn wait_for_other_lives_within(
-    office: &Office,
+/// Like `wait_pods_replaced`, with a custom timeout.
+pub fn wait_pods_replaced_within(
+    office: &TestCluster,
     old: &BTreeSet<String>,
     limit: Duration,
 ) -> Result<()> {
     let nodes = office.watcher.view().status.nodes.len();
     wait_until("the pods to be replaced", limit, || {
-        let present = lives(office);
+        let present = pod_uids(office);
         Ok(present.len() == nodes && present.is_disjoint(old))
     })
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::office::{NAME, Office, is_whole_as_asked};
+use crate::test_cluster::{NAME, TestCluster, is_healthy_and_current};
 use crate::watcher::View;
 
 /// The time allowed for added nodes to become ready or removed pods to terminate.
@@ -24,11 +24,11 @@ pub struct Resize {
 }
 
 /// Sets `spec.nodes` and waits until the PBX is healthy at that size.
-pub fn resize(office: &Office, nodes: usize) -> Result<Resize> {
-    let before = office.wait_whole()?;
+pub fn resize(office: &TestCluster, nodes: usize) -> Result<Resize> {
+    let before = office.wait_healthy()?;
     let (from, old) = (office.active()?, office.serving_address()?);
     let probe = office.probe(office.service()?)?;
-    let done = ask_for(office, nodes);
+    let done = set_nodes(office, nodes);
     let log = probe.finish()?;
     done?;
     let (to, new) = (office.active()?, office.serving_address()?);
@@ -45,11 +45,11 @@ fn moves(view: &View) -> u64 {
     view.status.counts.failovers + view.status.counts.switchovers
 }
 
-fn ask_for(office: &Office, nodes: usize) -> Result<()> {
+fn set_nodes(office: &TestCluster, nodes: usize) -> Result<()> {
     let patch = format!(r#"{{"spec": {{"nodes": {nodes}}}}}"#);
     office.patch("pbxcluster", NAME, &patch)?;
     let what = format!("{nodes} nodes, all of them alive");
-    let is_done = |view: &View| view.status.nodes.len() == nodes && is_whole_as_asked(view);
+    let is_done = |view: &View| view.status.nodes.len() == nodes && is_healthy_and_current(view);
     let view = office.watcher.wait_until(&what, RESIZED_TIMEOUT, is_done)?;
     let seats = view
         .status

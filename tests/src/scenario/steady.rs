@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::cluster::{Process, TICKS_PER_SECOND};
-use crate::office::{NAME, Office, RELEASE};
+use crate::test_cluster::{NAME, RELEASE, TestCluster};
 
 const KIB_PER_MIB: f64 = 1024.0;
 /// The settling time after a start or move: a sidecar releases its startup memory after a minute.
@@ -26,10 +26,10 @@ pub struct Steady {
 }
 
 /// Observes a healthy system for `length`.
-pub fn observe(office: &Office, length: Duration) -> Result<Steady> {
-    office.wait_whole()?;
+pub fn observe(office: &TestCluster, length: Duration) -> Result<Steady> {
+    office.wait_healthy()?;
     std::thread::sleep(SETTLED);
-    office.wait_whole()?;
+    office.wait_healthy()?;
     let audit = office.cluster.layout().audit_log();
     let begin = fs::metadata(&audit).context("find the audit log")?.len();
     let sidecars = sidecars(office)?;
@@ -48,7 +48,7 @@ pub fn observe(office: &Office, length: Duration) -> Result<Steady> {
     })
 }
 
-fn sidecars(office: &Office) -> Result<Vec<Process>> {
+fn sidecars(office: &TestCluster) -> Result<Vec<Process>> {
     let mut names = office.standbys()?;
     names.push(office.active()?);
     let mut found = Vec::new();

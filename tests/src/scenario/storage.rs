@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::moves::{Move, Steps, observe};
-use super::pods::{lives, wait_for_other_lives_within};
+use super::pods::{pod_uids, wait_pods_replaced_within};
+use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::Cluster;
-use crate::office::{NAME, NAMESPACE, Office};
 use crate::progress::output_of;
+use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
 
 /// The class of these volumes.
 pub const CLASS: &str = "pbxha-folders";
@@ -25,13 +25,13 @@ const REPLACED_LIMIT: Duration = Duration::from_mins(2);
 /// One volume per node. The volumes, their claims and their data are deleted on drop.
 #[derive(Debug)]
 pub struct Volumes<'a> {
-    office: &'a Office,
+    office: &'a TestCluster,
     folder: PathBuf,
 }
 
 impl<'a> Volumes<'a> {
     /// Creates the volumes with a nominal capacity of 1 GiB.
-    pub fn provide(office: &'a Office) -> Result<Self> {
+    pub fn provide(office: &'a TestCluster) -> Result<Self> {
         let folder = office.cluster.layout().run().join("volumes");
         let volumes = Self { office, folder };
         volumes.remove()?;
@@ -73,12 +73,12 @@ impl<'a> Volumes<'a> {
 impl Drop for Volumes<'_> {
     fn drop(&mut self) {
         let end = || {
-            let old = lives(self.office);
+            let old = pod_uids(self.office);
             if has_storage(self.office)? {
-                ask_for(self.office, &json!(null))?;
-                wait_for_other_lives_within(self.office, &old, REPLACED_LIMIT)?;
+                set_storage(self.office, &json!(null))?;
+                wait_pods_replaced_within(self.office, &old, REPLACED_LIMIT)?;
             }
-            self.office.wait_whole()?;
+            self.office.wait_healthy()?;
             self.remove()
         };
         if let Err(error) = end() {
@@ -158,12 +158,12 @@ fn volume(node: &str, path: &Path) -> Value {
 }
 
 /// Sets `spec.asterisk.storage`.
-pub fn ask_for(office: &Office, storage: &Value) -> Result<()> {
+pub fn set_storage(office: &TestCluster, storage: &Value) -> Result<()> {
     let patch = json!({ "spec": { "asterisk": { "storage": storage } } });
     office.patch("pbxcluster", NAME, &patch.to_string())
 }
 
-fn has_storage(office: &Office) -> Result<bool> {
+fn has_storage(office: &TestCluster) -> Result<bool> {
     let path = "jsonpath={.spec.asterisk.storage}";
     let get = [
         "get",
@@ -178,14 +178,14 @@ fn has_storage(office: &Office) -> Result<bool> {
 }
 
 /// Changes `spec.asterisk.storage` under a SIP probe: all pods are replaced, and the role moves once.
-pub fn change(office: &Office, storage: &Value) -> Result<Move> {
-    let old = lives(office);
-    let cause = |office: &Office| {
+pub fn change(office: &TestCluster, storage: &Value) -> Result<RoleChange> {
+    let old = pod_uids(office);
+    let cause = |office: &TestCluster| {
         let at = Moment::now();
-        ask_for(office, storage)?;
+        set_storage(office, storage)?;
         Ok(at)
     };
-    let repair = |office: &Office| wait_for_other_lives_within(office, &old, REPLACED_LIMIT);
+    let repair = |office: &TestCluster| wait_pods_replaced_within(office, &old, REPLACED_LIMIT);
     observe(
         office,
         &Steps {
@@ -196,7 +196,7 @@ pub fn change(office: &Office, storage: &Value) -> Result<Move> {
 }
 
 /// The host-side path of the absolute `path` in a pod's Asterisk container.
-pub fn folder_of(office: &Office, pod: &str, path: &str) -> Result<PathBuf> {
+pub fn folder_of(office: &TestCluster, pod: &str, path: &str) -> Result<PathBuf> {
     let asterisk = office.asterisk_of(&office.pod(pod)?)?;
     Ok(PathBuf::from(format!("/proc/{}/root{path}", asterisk.pid)))
 }
@@ -215,7 +215,7 @@ pub fn write_file(folder: &Path, name: &str, text: &str) -> Result<()> {
 }
 
 /// Runs an Asterisk CLI command in a pod.
-pub fn console(office: &Office, pod: &str, command: &str) -> Result<String> {
+pub fn console(office: &TestCluster, pod: &str, command: &str) -> Result<String> {
     let asterisk = office.asterisk_of(&office.pod(pod)?)?.pid.to_string();
     let mut console = Command::new("nsenter");
     console.args(["--target", &asterisk, "--mount", "--net", "asterisk"]);

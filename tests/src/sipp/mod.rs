@@ -23,7 +23,7 @@ const CALLER: &str = include_str!("caller.xml");
 const ECHO: &str = include_str!("echo.xml");
 const REGISTER: &str = include_str!("register.xml");
 /// `SIPp` ends by itself a little after its last call: a request without an answer is repeated for half a minute.
-const END_PATIENCE: Duration = Duration::from_mins(1);
+const END_TIMEOUT: Duration = Duration::from_mins(1);
 static NUMBER: AtomicUsize = AtomicUsize::new(0);
 
 /// Calls to place.
@@ -249,7 +249,7 @@ impl Running {
 
     fn wait(&mut self) -> Result<ExitStatus> {
         let mut status = None;
-        let waited = wait_until("SIPp to end", END_PATIENCE, || {
+        let waited = wait_until("SIPp to end", END_TIMEOUT, || {
             status = self.child.try_wait()?;
             Ok(status.is_some())
         });

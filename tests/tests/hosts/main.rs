@@ -13,4 +13,4 @@ mod switchover;
 
 /// The timeout for what takes a second or less on an idle machine. Several tests run at a time, so it is no limit of the product:
 /// those are in the modules `timing`, whose tests run alone.
-const SOON: std::time::Duration = std::time::Duration::from_secs(15);
+const SHORT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);

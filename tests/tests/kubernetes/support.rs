@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
-use pbx_tests::office::Office;
+use pbx_tests::test_cluster::TestCluster;
 
 /// The PBX, once it is healthy. There is only one, and most tests break it: they run one at a time, each in a process of its own,
 /// whose first call undoes what the test before has left.
-pub fn office() -> &'static Office {
-    static OFFICE: OnceLock<Office> = OnceLock::new();
-    let office = OFFICE.get_or_init(|| Office::attach().unwrap());
-    office.wait_whole().unwrap();
-    office
+pub fn test_cluster() -> &'static TestCluster {
+    static TEST_CLUSTER: OnceLock<TestCluster> = OnceLock::new();
+    let test_cluster = TEST_CLUSTER.get_or_init(|| TestCluster::attach().unwrap());
+    test_cluster.wait_healthy().unwrap();
+    test_cluster
 }

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use pbx_tests::office::chart;
 use pbx_tests::progress::output_of;
+use pbx_tests::test_cluster::chart;
 use pbx_tests::tools::{cargo, helm};
 
 use super::tally::Tally;

@@ -10,8 +10,8 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::cluster::{Cluster, Layout};
 use pbx_tests::images::{Profile, Release, build_release};
-use pbx_tests::office::{self, repository};
 use pbx_tests::progress::{Step, output_of};
+use pbx_tests::test_cluster::{self, repository};
 use pbx_tests::tools::cargo;
 use pbx_tests::{asterisk_chroot, config_reader, logs, prerequisites, programs};
 
@@ -170,7 +170,7 @@ impl Run<'_> {
         if self.arguments.has(Stage::Kubernetes) {
             on_kubernetes.push(self.end_to_end_tests("kubernetes", "binary(=kubernetes)"));
         }
-        let (on_hosts, on_kubernetes) = (self.filled(on_hosts)?, self.filled(on_kubernetes)?);
+        let (on_hosts, on_kubernetes) = (self.non_empty(on_hosts)?, self.non_empty(on_kubernetes)?);
         if on_hosts.is_empty() && on_kubernetes.is_empty() {
             return Ok(());
         }
@@ -224,12 +224,12 @@ impl Run<'_> {
 
     /// The only retry of the suite: Kubernetes' own start says nothing about pbx-ha.
     fn install_on_kubernetes(&self, programs: &Path) -> Result<()> {
-        let cluster = Cluster::up(office::NODES).or_else(|error| {
+        let cluster = Cluster::up(test_cluster::NODES).or_else(|error| {
             eprintln!("RETRY: the local Kubernetes did not start: {error:#}");
             self.keep_cluster_logs("cluster-first-start");
-            Cluster::up(office::NODES)
+            Cluster::up(test_cluster::NODES)
         })?;
-        office::ready_on(cluster, programs).map(drop)
+        test_cluster::ready_on(cluster, programs).map(drop)
     }
 
     fn keep_cluster_logs(&self, name: &str) {
@@ -281,14 +281,14 @@ impl Run<'_> {
     }
 
     /// The selections that have any test.
-    fn filled(&self, selections: Vec<Selection>) -> Result<Vec<Selection>> {
-        let mut filled = Vec::new();
+    fn non_empty(&self, selections: Vec<Selection>) -> Result<Vec<Selection>> {
+        let mut non_empty = Vec::new();
         for selection in selections {
             if self.nextest.count(&selection)? > 0 {
-                filled.push(selection);
+                non_empty.push(selection);
             }
         }
-        Ok(filled)
+        Ok(non_empty)
     }
 
     fn skip(&mut self, selection: &Selection, reason: &str) -> Result<()> {

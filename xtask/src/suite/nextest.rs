@@ -125,7 +125,7 @@ fn like_cargo(program: &Path) -> Command {
     for (name, _) in cargo.get_envs().filter(|(_, value)| value.is_none()) {
         command.env_remove(name);
     }
-    command.current_dir(pbx_tests::office::repository());
+    command.current_dir(pbx_tests::test_cluster::repository());
     command.arg("nextest");
     command
 }

@@ -45,8 +45,8 @@ pub(super) fn parser() -> impl TypedValueParser<Value = &'static Topic> {
 mod tests {
     use std::collections::BTreeSet;
 
-    use pbx_tests::office::repository;
     use pbx_tests::progress::output_of;
+    use pbx_tests::test_cluster::repository;
     use pbx_tests::tools::cargo;
 
     use super::*;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Args;
 use pbx_core::Timing;
-use pbx_tests::failover::cost::{cost, least_cost, least_cost_of_beats};
+use pbx_tests::failover::cost::{baseline_cost, baseline_heartbeat_cost, cost};
 use pbx_tests::failover::measure;
 use pbx_tests::images::{Profile, build_programs};
 use pbx_tests::scenario::steady::SETTLED;
@@ -23,7 +23,7 @@ const COST_TIME: Duration = Duration::from_secs(15);
 /// The heartbeat interval of `COST_PEER`.
 const BEAT: Duration = Duration::from_millis(100);
 /// After this many failures, a system is skipped until its next turn.
-const MOST_FAILURES: usize = 3;
+const MAX_FAILURES: usize = 3;
 /// Maximum attempts at a run when the machine is too busy to probe.
 const TRIES: usize = 3;
 
@@ -63,7 +63,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
             if let Err(error) = take_turn(system, &figures, profile, turn, end, &mut measured) {
                 eprintln!("{}: {error:#}", system.name);
                 for figure in &figures {
-                    measured.note_failure(system.name, figure.name, &format!("{error:#}"));
+                    measured.record_failure(system.name, figure.name, &format!("{error:#}"));
                 }
             }
         }
@@ -92,16 +92,16 @@ fn take_turn(
             std::thread::sleep(SETTLED);
         }
         let cost = match system.name {
-            CONTROL => least_cost(COST_TIME, BEAT)?,
+            CONTROL => baseline_cost(COST_TIME, BEAT)?,
             BEATS => {
-                let beat = Timing::default().calm_keepalive();
-                least_cost_of_beats(contender.lan(), COST_TIME, beat)?
+                let beat = Timing::default().relaxed_keepalive();
+                baseline_heartbeat_cost(contender.lan(), COST_TIME, beat)?
             }
             _ => cost(contender.as_mut(), COST_TIME)?,
         };
-        measured.note_cost(system.name, cost);
+        measured.record_cost(system.name, cost);
     }
-    for figure in figures.iter().filter(|figure| system.suffers(figure)) {
+    for figure in figures.iter().filter(|figure| system.applies_to(figure)) {
         if Instant::now() > end {
             return Ok(());
         }
@@ -112,9 +112,9 @@ fn take_turn(
                 Err(error) => {
                     failures += 1;
                     eprintln!("{title}: {error:#}");
-                    measured.note_failure(system.name, figure.name, &format!("{error:#}"));
+                    measured.record_failure(system.name, figure.name, &format!("{error:#}"));
                     ensure!(
-                        failures < MOST_FAILURES,
+                        failures < MAX_FAILURES,
                         "given up after {failures} failed runs"
                     );
                     break;
@@ -122,7 +122,7 @@ fn take_turn(
             };
             eprintln!("{title}: {result:?}");
             let is_stalled = result.is_stalled;
-            measured.note(system.name, figure.name, result);
+            measured.record(system.name, figure.name, result);
             if !is_stalled {
                 break;
             }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use pbx_crds::cluster::FailoverSpec;
 use pbx_tests::cluster::freeze::Freezer;
-use pbx_tests::failover::fixed::Fixed;
 use pbx_tests::failover::heartbeat::{Heartbeat, Timing};
+use pbx_tests::failover::impairment::Impairment;
 use pbx_tests::failover::keepalived::Keepalived;
-use pbx_tests::failover::ours::Ours;
+use pbx_tests::failover::no_ha::NoHa;
 use pbx_tests::failover::pacemaker::Pacemaker;
-use pbx_tests::failover::weather::Weather;
-use pbx_tests::failover::{Contender, Fault};
+use pbx_tests::failover::pbx_ha::PbxHa;
+use pbx_tests::failover::{Fault, HaSystem};
 use pbx_tests::images::Profile;
 
 /// The baseline system for outage goals.
@@ -37,7 +37,7 @@ const HEARTBEAT_TIMING: Timing = Timing {
 pub(super) struct System {
     pub(super) name: &'static str,
     /// Starts the system; pbx-ha is built with the given profile.
-    pub(super) start: fn(Profile) -> Result<Box<dyn Contender>>,
+    pub(super) start: fn(Profile) -> Result<Box<dyn HaSystem>>,
     /// Whether this is pbx-ha. Goals apply only to pbx-ha.
     pub(super) is_ours: bool,
 }
@@ -65,12 +65,12 @@ pub(super) enum Goal {
 pub(super) const SYSTEMS: [System; 9] = [
     System {
         name: CONTROL,
-        start: |_| Ok(Box::new(Fixed::start("foCtl", &responder()?)?)),
+        start: |_| Ok(Box::new(NoHa::start("foCtl", &responder()?)?)),
         is_ours: false,
     },
     System {
         name: BEATS,
-        start: |_| Ok(Box::new(Fixed::start("foBts", &responder()?)?)),
+        start: |_| Ok(Box::new(NoHa::start("foBts", &responder()?)?)),
         is_ours: false,
     },
     System {
@@ -102,7 +102,7 @@ pub(super) const SYSTEMS: [System; 9] = [
     System {
         name: DEFAULTS,
         start: |profile| {
-            Ok(Box::new(Ours::start(
+            Ok(Box::new(PbxHa::start(
                 "foUs",
                 FailoverSpec::default(),
                 profile,
@@ -113,7 +113,7 @@ pub(super) const SYSTEMS: [System; 9] = [
     System {
         name: "pbx-ha-300ms",
         start: |profile| {
-            Ok(Box::new(Ours::start(
+            Ok(Box::new(PbxHa::start(
                 "foUs",
                 timing("50ms", "150ms", "300ms")?,
                 profile,
@@ -124,7 +124,7 @@ pub(super) const SYSTEMS: [System; 9] = [
     System {
         name: SHORTEST,
         start: |profile| {
-            Ok(Box::new(Ours::start(
+            Ok(Box::new(PbxHa::start(
                 "foUs",
                 timing("5ms", "10ms", "30ms")?,
                 profile,
@@ -202,13 +202,13 @@ pub(super) const FIGURES: [Figure; 15] = [
     figure("failover.degraded_loss", Fault::Loss, Goal::None, None),
     figure(
         "failover.degraded_jitter",
-        Fault::Weather(Weather::Jitter),
+        Fault::Weather(Impairment::Jitter),
         Goal::None,
         Some(false),
     ),
     figure(
         "failover.degraded_disorder",
-        Fault::Weather(Weather::Disorder),
+        Fault::Weather(Impairment::Disorder),
         Goal::None,
         Some(false),
     ),
@@ -223,7 +223,7 @@ pub(super) const FIGURES: [Figure; 15] = [
 impl Figure {
     /// Whether the role must move. Either outcome is accepted when the link is slower than the timing rules allow (`LinkTooSlow`),
     /// or when even the short pause exceeds deadtime.
-    pub(super) fn moves_of(&self, system: &str) -> Option<bool> {
+    pub(super) fn expects_failover(&self, system: &str) -> Option<bool> {
         let is_beyond = match self.fault {
             Fault::Weather(_) => true,
             Fault::Pause(_, length) => length == SHORT_PAUSE,
@@ -236,7 +236,7 @@ impl Figure {
 impl System {
     /// Whether the figure's fault applies to this system. The control cannot fail over, three systems are measured only for their
     /// cost, and heartbeat does not monitor its service.
-    pub(super) fn suffers(&self, figure: &Figure) -> bool {
+    pub(super) fn applies_to(&self, figure: &Figure) -> bool {
         match self.name {
             CONTROL | COST_PEER | DEFAULTS => figure.fault == Fault::None,
             BEATS => false,
@@ -260,7 +260,7 @@ fn timing(keepalive: &str, warntime: &str, deadtime: &str) -> Result<FailoverSpe
     serde_yaml::from_str(&text).context("read the timing")
 }
 
-fn keepalived(advertise_every: Duration) -> Result<Box<dyn Contender>> {
+fn keepalived(advertise_every: Duration) -> Result<Box<dyn HaSystem>> {
     let started = Keepalived::start("foKa", &responder()?, advertise_every)?;
     Ok(Box::new(started))
 }

@@ -14,7 +14,7 @@ use super::plan::{COST_PEER, DEFAULTS, Figure, Goal, PEER, SHORTEST, System};
 /// How far the outage may exceed the peer's with the shortest deadtime.
 const ALLOWANCE_MS: f64 = 10.0;
 /// The memory limit per node with default timings. Processor time varies too much between runs to have one.
-const MOST_RSS_MIB: f64 = 16.0;
+const MAX_RSS_MIB: f64 = 16.0;
 
 /// All runs.
 #[derive(Default)]
@@ -56,15 +56,15 @@ pub(super) struct Row {
 }
 
 impl Measured {
-    pub(super) fn note(&mut self, system: &'static str, figure: &'static str, run: Run) {
+    pub(super) fn record(&mut self, system: &'static str, figure: &'static str, run: Run) {
         self.runs.entry((figure, system)).or_default().push(run);
     }
 
-    pub(super) fn note_cost(&mut self, system: &'static str, cost: Cost) {
+    pub(super) fn record_cost(&mut self, system: &'static str, cost: Cost) {
         self.costs.insert(system, cost);
     }
 
-    pub(super) fn note_failure(&mut self, system: &'static str, figure: &'static str, why: &str) {
+    pub(super) fn record_failure(&mut self, system: &'static str, figure: &'static str, why: &str) {
         self.failures
             .entry((figure, system))
             .or_default()
@@ -111,7 +111,7 @@ impl Measured {
         };
         if system.is_ours {
             let goal = limit_ms(figure.goal, system.name, peer);
-            let wanted = figure.moves_of(system.name);
+            let wanted = figure.expects_failover(system.name);
             row.goal = goal_text(figure, goal, wanted);
             let is_moved_right =
                 wanted.is_none_or(|moves| moved == if moves { runs.len() } else { 0 });
@@ -156,7 +156,7 @@ impl Measured {
             peer.map(|peer| peer.rss_mib),
         );
         if is_judged {
-            judge(&mut rss, MOST_RSS_MIB);
+            judge(&mut rss, MAX_RSS_MIB);
         }
         Some([cpu, rss])
     }
@@ -326,8 +326,8 @@ mod tests {
             .find(|figure| figure.name == "failover.kill")
             .unwrap();
         let mut measured = Measured::default();
-        measured.note(PEER, kill.name, run(peer_ms, 0, true));
-        measured.note(ours.name, kill.name, own);
+        measured.record(PEER, kill.name, run(peer_ms, 0, true));
+        measured.record(ours.name, kill.name, own);
         measured.rows(&[ours], &[kill]).remove(0)
     }
 
@@ -343,14 +343,14 @@ mod tests {
         let ours = SYSTEMS.iter().find(|one| one.name == SHORTEST).unwrap();
         let with_goal = |figure: &&Figure| !matches!(figure.goal, Goal::None);
         for figure in FIGURES.iter().filter(with_goal) {
-            let own = || run(1.0, 0, figure.moves_of(ours.name).unwrap_or(true));
+            let own = || run(1.0, 0, figure.expects_failover(ours.name).unwrap_or(true));
             let stalled = Run {
                 is_stalled: true,
                 ..own()
             };
             let mut measured = Measured::default();
-            measured.note(ours.name, figure.name, own());
-            measured.note(PEER, figure.name, stalled);
+            measured.record(ours.name, figure.name, own());
+            measured.record(PEER, figure.name, stalled);
             let rows = measured.rows(&[ours], &[figure]);
             assert!(
                 markdown(&rows).ends_with("| not judged |\n"),
@@ -358,7 +358,7 @@ mod tests {
                 figure.name
             );
             assert!(ensure_met(&rows).is_err());
-            measured.note(PEER, figure.name, run(24.0, 0, true));
+            measured.record(PEER, figure.name, run(24.0, 0, true));
             ensure_met(&measured.rows(&[ours], &[figure])).unwrap();
         }
     }
@@ -391,7 +391,7 @@ mod tests {
         let (ours, rules) = (ours.unwrap(), rules.unwrap());
         let mut measured = Measured::default();
         for (has_moved, met) in [(false, true), (true, false), (false, false)] {
-            measured.note(ours.name, rules.name, run(8.0, 0, has_moved));
+            measured.record(ours.name, rules.name, run(8.0, 0, has_moved));
             assert_eq!(measured.rows(&[ours], &[rules])[0].met, Some(met));
         }
     }
@@ -405,7 +405,7 @@ mod tests {
                 rss_mib,
             };
             let mut measured = Measured::default();
-            measured.note_cost(DEFAULTS, cost);
+            measured.record_cost(DEFAULTS, cost);
             let rows = measured.rows(&[ours], &[]);
             assert_eq!([rows[0].met, rows[1].met], [None, Some(is_met)]);
         }

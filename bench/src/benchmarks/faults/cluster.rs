@@ -7,16 +7,16 @@ use pbx_crds::names;
 use pbx_tests::cluster::freeze::freeze;
 use pbx_tests::cluster::pods::RunningPod;
 use pbx_tests::cluster::{NodeId, NodeState};
-use pbx_tests::faults::on_cluster::{Scene, Steps};
-use pbx_tests::office::{NAME, NAMESPACE};
+use pbx_tests::faults::on_cluster::{FaultContext, Steps};
 use pbx_tests::scenario::nodes::keep_operator_off;
+use pbx_tests::test_cluster::{NAME, NAMESPACE};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::plan::{self, Fault, Goal, NOTHING_MOVES, USUAL};
+use super::plan::{self, Fault, Goal, NO_FAILOVER, USUAL};
 
-const MOMENT: Duration = Duration::from_secs(3);
-const LASTING: Duration = Duration::from_secs(12);
+const BRIEF_FAULT: Duration = Duration::from_secs(3);
+const LONG_FAULT: Duration = Duration::from_secs(12);
 /// An outage of the API server is known to every node by then.
 const KNOWN: Duration = Duration::from_secs(8);
 /// The active has written the long hold into the witness Lease by then.
@@ -34,44 +34,44 @@ pub(super) const FAULTS: [Fault; 16] = [
     fault(
         "asterisk_killed",
         "`kill -9` of the active's Asterisk",
-        steps(kill_asterisk, MOMENT, well),
+        steps(kill_asterisk, BRIEF_FAULT, no_op),
         USUAL,
     ),
     fault(
         "sidecar_killed",
         "`kill -9` of the active's sidecar",
-        steps(kill_sidecar, MOMENT, well),
-        NOTHING_MOVES,
+        steps(kill_sidecar, BRIEF_FAULT, no_op),
+        NO_FAILOVER,
     ),
     fault(
         "host_off",
         "the active's machine loses its power",
         machine(
-            |scene| scene.office.cluster.crash(scene.active.node),
+            |scene| scene.test_cluster.cluster.crash(scene.active.node),
             start_machine,
         ),
-        USUAL.told(),
+        USUAL.must_be_reported(),
     ),
     fault(
         "cable_pulled",
         "the active's machine is cut from the network",
         machine(
-            |scene| scene.office.cluster.cut(scene.active.node),
-            |scene| scene.office.cluster.heal(scene.active.node),
+            |scene| scene.test_cluster.cluster.cut(scene.active.node),
+            |scene| scene.test_cluster.cluster.heal(scene.active.node),
         ),
-        USUAL.told(),
+        USUAL.must_be_reported(),
     ),
     fault(
         "host_frozen",
         "everything in the active's pod stands still for 3 s",
-        steps(freeze_active, MOMENT, well),
+        steps(freeze_active, BRIEF_FAULT, no_op),
         USUAL,
     ),
     fault(
         "beats_cut",
         "heartbeats are dropped both ways (a NetworkPolicy), the API server is reachable",
-        steps(cut_all_beats, LASTING, open_ports),
-        NOTHING_MOVES.told(),
+        steps(cut_all_beats, LONG_FAULT, open_ports),
+        NO_FAILOVER.must_be_reported(),
     ),
     fault(
         "beats_cut_one_way",
@@ -83,10 +83,10 @@ pub(super) const FAULTS: [Fault; 16] = [
                     .iter()
                     .try_for_each(RunningPod::cut_heartbeats)
             },
-            LASTING,
+            LONG_FAULT,
             open_ports,
         ),
-        NOTHING_MOVES.told(),
+        NO_FAILOVER.must_be_reported(),
     ),
     fault(
         "beats_cut_then_off",
@@ -98,7 +98,7 @@ pub(super) const FAULTS: [Fault; 16] = [
         Goal {
             most_ms: LONG_HOLD_MS,
             most_untrue_ms: LONG_HOLD_MS,
-            ..USUAL.told()
+            ..USUAL.must_be_reported()
         },
     ),
     fault(
@@ -112,20 +112,20 @@ pub(super) const FAULTS: [Fault; 16] = [
             UNREACHED,
             open_ports,
         ),
-        USUAL.told(),
+        USUAL.must_be_reported(),
     ),
     fault(
         "api_down",
         "the API server is away for 20 s; 8 s into it the active's Asterisk is killed, and started again in place",
         steps(
             |scene| {
-                scene.office.cluster.stop_apiserver()?;
+                scene.test_cluster.cluster.stop_apiserver()?;
                 std::thread::sleep(KNOWN);
                 kill_asterisk(scene)
             },
-            LASTING,
+            LONG_FAULT,
             |scene| {
-                scene.office.cluster.start_apiserver()?;
+                scene.test_cluster.cluster.start_apiserver()?;
                 std::thread::sleep(PROXIES_BACK);
                 Ok(())
             },
@@ -140,19 +140,19 @@ pub(super) const FAULTS: [Fault; 16] = [
         "the active alone is cut from the API server, then its Asterisk is killed",
         steps(
             |scene| {
-                scene.office.cluster.cut_api(scene.active.node)?;
+                scene.test_cluster.cluster.cut_api(scene.active.node)?;
                 std::thread::sleep(KNOWN);
                 kill_asterisk(scene)
             },
-            LASTING,
-            |scene| scene.office.cluster.heal_api(scene.active.node),
+            LONG_FAULT,
+            |scene| scene.test_cluster.cluster.heal_api(scene.active.node),
         ),
         USUAL,
     ),
     fault(
         "pod_deleted",
         "`kubectl delete pod` of the active",
-        steps(|scene| delete_active(scene, &[]), LASTING, well),
+        steps(|scene| delete_active(scene, &[]), LONG_FAULT, no_op),
         USUAL,
     ),
     fault(
@@ -160,15 +160,15 @@ pub(super) const FAULTS: [Fault; 16] = [
         "`kubectl delete pod --force` of the active",
         steps(
             |scene| delete_active(scene, &["--force", "--grace-period=0"]),
-            LASTING,
-            well,
+            LONG_FAULT,
+            no_op,
         ),
         USUAL,
     ),
     fault(
         "slice_wrong",
         "the EndpointSlice is changed by hand to name a standby",
-        steps(point_to_standby, MOMENT, well),
+        steps(point_to_standby, BRIEF_FAULT, no_op),
         Goal {
             most_moves: 0,
             ..USUAL
@@ -177,16 +177,16 @@ pub(super) const FAULTS: [Fault; 16] = [
     fault(
         "lease_deleted",
         "the witness Lease is deleted",
-        steps(delete_lease, LONG_HOLD, well),
-        NOTHING_MOVES,
+        steps(delete_lease, LONG_HOLD, no_op),
+        NO_FAILOVER,
     ),
     fault(
         "standby_evicted",
         "a standby's machine is off until Kubernetes has deleted the pod, and comes back",
-        steps(lose_standby, LASTING, |scene| {
+        steps(lose_standby, LONG_FAULT, |scene| {
             start(scene, standby(scene)?.node)
         }),
-        NOTHING_MOVES.told(),
+        NO_FAILOVER.must_be_reported(),
     ),
 ];
 
@@ -200,56 +200,59 @@ const fn fault(name: &'static str, what: &'static str, steps: Steps, goal: Goal)
 }
 
 const fn steps(
-    inflict: fn(&Scene) -> Result<()>,
+    inflict: fn(&FaultContext) -> Result<()>,
     lasts: Duration,
-    heal: fn(&Scene) -> Result<()>,
+    heal: fn(&FaultContext) -> Result<()>,
 ) -> Steps {
     Steps {
         takes_machine: false,
-        inflict,
+        inject: inflict,
         lasts,
         heal,
     }
 }
 
 /// The steps of a fault that takes down the active's machine.
-const fn machine(inflict: fn(&Scene) -> Result<()>, heal: fn(&Scene) -> Result<()>) -> Steps {
+const fn machine(
+    inflict: fn(&FaultContext) -> Result<()>,
+    heal: fn(&FaultContext) -> Result<()>,
+) -> Steps {
     Steps {
         takes_machine: true,
-        ..steps(inflict, LASTING, heal)
+        ..steps(inflict, LONG_FAULT, heal)
     }
 }
 
 /// A no-op step, for faults that need no action at that point.
 #[allow(clippy::unnecessary_wraps, reason = "as every other step of a fault")]
-fn well(_: &Scene) -> Result<()> {
+fn no_op(_: &FaultContext) -> Result<()> {
     Ok(())
 }
 
 /// A standby that is not on the client's machine.
-fn standby<'a>(scene: &'a Scene<'a>) -> Result<&'a RunningPod> {
-    let (client, _) = scene.office.client()?;
-    let is_apart = |pod: &&RunningPod| scene.office.cluster.netns_of_node(pod.node) != client;
+fn standby<'a>(scene: &'a FaultContext<'a>) -> Result<&'a RunningPod> {
+    let (client, _) = scene.test_cluster.client()?;
+    let is_apart = |pod: &&RunningPod| scene.test_cluster.cluster.netns_of_node(pod.node) != client;
     let standby = scene.standbys.iter().find(is_apart);
     standby.context("there is no standby but on the client's machine")
 }
 
-fn kill_asterisk(scene: &Scene) -> Result<()> {
-    let asterisk = scene.office.asterisk_of(&scene.active)?;
+fn kill_asterisk(scene: &FaultContext) -> Result<()> {
+    let asterisk = scene.test_cluster.asterisk_of(&scene.active)?;
     asterisk.signal(Signal::KILL)
 }
 
-fn kill_sidecar(scene: &Scene) -> Result<()> {
+fn kill_sidecar(scene: &FaultContext) -> Result<()> {
     let sidecars = scene.active.processes_of("pbx-sidecar")?;
     sidecars.iter().try_for_each(|one| one.signal(Signal::KILL))
 }
 
-fn start_machine(scene: &Scene) -> Result<()> {
+fn start_machine(scene: &FaultContext) -> Result<()> {
     start(scene, scene.active.node)
 }
 
-fn start(scene: &Scene, node: NodeId) -> Result<()> {
-    let cluster = &scene.office.cluster;
+fn start(scene: &FaultContext, node: NodeId) -> Result<()> {
+    let cluster = &scene.test_cluster.cluster;
     if cluster.node_state(node) == NodeState::Off {
         cluster.start(node)?;
     }
@@ -258,71 +261,71 @@ fn start(scene: &Scene, node: NodeId) -> Result<()> {
     cluster.kubectl(&wait).map(drop)
 }
 
-fn freeze_active(scene: &Scene) -> Result<()> {
+fn freeze_active(scene: &FaultContext) -> Result<()> {
     let frozen = freeze(&scene.active.processes())?;
-    std::thread::sleep(MOMENT);
+    std::thread::sleep(BRIEF_FAULT);
     frozen.thaw()
 }
 
-fn all<'a>(scene: &'a Scene<'a>) -> impl Iterator<Item = &'a RunningPod> {
+fn all<'a>(scene: &'a FaultContext<'a>) -> impl Iterator<Item = &'a RunningPod> {
     scene.standbys.iter().chain([&scene.active])
 }
 
-fn cut_all_beats(scene: &Scene) -> Result<()> {
+fn cut_all_beats(scene: &FaultContext) -> Result<()> {
     all(scene).try_for_each(RunningPod::cut_heartbeats)
 }
 
-fn cut_beats_then_power(scene: &Scene) -> Result<()> {
+fn cut_beats_then_power(scene: &FaultContext) -> Result<()> {
     cut_all_beats(scene)?;
     std::thread::sleep(ALONE);
-    scene.office.cluster.crash(scene.active.node)
+    scene.test_cluster.cluster.crash(scene.active.node)
 }
 
-fn drop_reports(scene: &Scene) -> Result<()> {
+fn drop_reports(scene: &FaultContext) -> Result<()> {
     scene.standbys.iter().try_for_each(RunningPod::cut_reports)
 }
 
 /// Unblocks the ports of the pods that still run.
-fn open_ports(scene: &Scene) -> Result<()> {
-    let living = scene.office.cluster.running_pods();
+fn open_ports(scene: &FaultContext) -> Result<()> {
+    let living = scene.test_cluster.cluster.running_pods();
     let mut same = all(scene).filter(|pod| living.iter().any(|one| one.uid == pod.uid));
     same.try_for_each(RunningPod::heal_input)
 }
 
-fn delete_active(scene: &Scene, how: &[&str]) -> Result<()> {
+fn delete_active(scene: &FaultContext, how: &[&str]) -> Result<()> {
     delete_pod(scene, &scene.active.name, how)
 }
 
-fn delete_pod(scene: &Scene, name: &str, how: &[&str]) -> Result<()> {
+fn delete_pod(scene: &FaultContext, name: &str, how: &[&str]) -> Result<()> {
     let own = ["--namespace", NAMESPACE, "--wait=false"];
     let delete = [&["delete", "pod", name], &own[..], how].concat();
-    scene.office.cluster.kubectl(&delete).map(drop)
+    scene.test_cluster.cluster.kubectl(&delete).map(drop)
 }
 
-fn point_to_standby(scene: &Scene) -> Result<()> {
+fn point_to_standby(scene: &FaultContext) -> Result<()> {
     let standby = standby(scene)?;
-    let nodes = scene.office.watcher.view().status.nodes;
+    let nodes = scene.test_cluster.watcher.view().status.nodes;
     let node = nodes.into_iter().find(|node| node.name == standby.name);
     let address = node.and_then(|node| node.address);
     let address = address.context("the status has no address of the standby")?;
     let wrong = json!({ "endpoints": [{ "addresses": [address] }] });
     let slice = names::endpoint_slice(NAME);
     scene
-        .office
+        .test_cluster
         .patch("endpointslice", &slice, &wrong.to_string())
 }
 
-fn delete_lease(scene: &Scene) -> Result<()> {
-    let witness = scene.office.watcher.view().status.witness;
+fn delete_lease(scene: &FaultContext) -> Result<()> {
+    let witness = scene.test_cluster.watcher.view().status.witness;
     let lease = witness.context("the status names no Lease")?.lease;
     let delete = ["delete", "lease", &lease, "--namespace", NAMESPACE];
-    scene.office.cluster.kubectl(&delete).map(drop)
+    scene.test_cluster.cluster.kubectl(&delete).map(drop)
 }
 
-fn lose_standby(scene: &Scene) -> Result<()> {
+fn lose_standby(scene: &FaultContext) -> Result<()> {
     let standby = standby(scene)?;
     // Else the status would stand still, too.
-    keep_operator_off(scene.office, standby.node)?;
-    scene.office.cluster.crash(standby.node)?;
+    keep_operator_off(scene.test_cluster, standby.node)?;
+    scene.test_cluster.cluster.crash(standby.node)?;
     delete_pod(scene, &standby.name, &[])
 }

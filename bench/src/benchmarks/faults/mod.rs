@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, ValueEnum};
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::faults::{Suffered, on_cluster, on_hosts};
+use pbx_tests::faults::{FaultOutcome, on_cluster, on_hosts};
 use pbx_tests::images::{Profile, build_programs};
-use pbx_tests::office::{Office, ready_from};
+use pbx_tests::test_cluster::{TestCluster, ready_from};
 
 use self::plan::{Fault, Steps};
 use self::table::{Row, markdown};
@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     only: Vec<String>,
     /// Only what is done there; without it all
     #[arg(long, value_enum)]
-    at: Option<Place>,
+    at: Option<Environment>,
     /// Runs of each fault, one in each turn of all: the limit hits all alike
     #[arg(long, default_value_t = 3)]
     runs: usize,
@@ -54,7 +54,7 @@ pub(crate) struct Arguments {
 
 /// Where faults are injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Place {
+enum Environment {
     /// To bare hosts with a floating address
     Hosts,
     /// To pods on the local Kubernetes
@@ -62,7 +62,7 @@ enum Place {
 }
 
 /// The state of one benchmark invocation.
-struct Course {
+struct BenchmarkRun {
     rows: Vec<Row>,
     profile: Profile,
     end: Instant,
@@ -71,12 +71,16 @@ struct Course {
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let mut faults = chosen(&arguments.only)?;
-    faults.retain(|fault| arguments.at.is_none_or(|place| place == place_of(fault)));
+    faults.retain(|fault| {
+        arguments
+            .at
+            .is_none_or(|place| place == environment_of(fault))
+    });
     let earlier = earlier(&arguments.with)?;
     let profile = Profile::measured(arguments.release);
     // Compiling is no part of the limit.
     build_programs(profile)?;
-    let mut course = Course {
+    let mut course = BenchmarkRun {
         rows: Vec::new(),
         profile,
         end: Instant::now() + Duration::from_secs(arguments.limit * 60),
@@ -84,7 +88,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     for _ in 0..arguments.runs {
         course.take_turn(&faults);
     }
-    report(arguments, &together(course.rows, earlier))
+    report(arguments, &merge_with_earlier(course.rows, earlier))
 }
 
 /// Every row that there is, in the order of the table.
@@ -92,10 +96,10 @@ fn all() -> impl Iterator<Item = &'static Fault> {
     hosts::FAULTS.iter().chain(&cluster::FAULTS)
 }
 
-fn place_of(fault: &Fault) -> Place {
+fn environment_of(fault: &Fault) -> Environment {
     match fault.steps {
-        Steps::Hosts(_) => Place::Hosts,
-        Steps::Cluster(_) => Place::Cluster,
+        Steps::Hosts(_) => Environment::Hosts,
+        Steps::Cluster(_) => Environment::Cluster,
     }
 }
 
@@ -123,7 +127,7 @@ fn earlier(files: &[PathBuf]) -> Result<Vec<Row>> {
 }
 
 /// Merges rows, preferring new measurements. Sorted by fault, with each fault's places together.
-fn together(now: Vec<Row>, earlier: Vec<Row>) -> Vec<Row> {
+fn merge_with_earlier(now: Vec<Row>, earlier: Vec<Row>) -> Vec<Row> {
     let mut rows = now;
     for row in earlier {
         if !rows.iter().any(|known| known.is_of(&row)) {
@@ -145,7 +149,7 @@ fn report(arguments: &Arguments, rows: &[Row]) -> Result<()> {
     Ok(())
 }
 
-impl Course {
+impl BenchmarkRun {
     /// Every fault once: first on hosts, then on Kubernetes, so that neither disturbs the other.
     fn take_turn(&mut self, faults: &[&Fault]) {
         self.take_turn_on_hosts(faults);
@@ -163,20 +167,24 @@ impl Course {
             Ok(office) => self.take_turn_on_cluster(&office, &on_cluster),
             Err(error) => {
                 for (fault, _) in on_cluster {
-                    self.note(fault, "Kubernetes", Err(anyhow!("{error:#}")));
+                    self.record(fault, "Kubernetes", Err(anyhow!("{error:#}")));
                 }
             }
         }
     }
 
-    fn take_turn_on_cluster(&mut self, office: &Office, faults: &[(&Fault, &on_cluster::Steps)]) {
+    fn take_turn_on_cluster(
+        &mut self,
+        office: &TestCluster,
+        faults: &[(&Fault, &on_cluster::Steps)],
+    ) {
         for nodes in CLUSTER_NODES {
             for (fault, steps) in faults {
                 if self.is_over() {
                     return;
                 }
-                let result = on_cluster::suffer(office, nodes, steps);
-                self.note(fault, &format!("{nodes} pods"), result);
+                let result = on_cluster::run_fault(office, nodes, steps);
+                self.record(fault, &format!("{nodes} pods"), result);
             }
         }
     }
@@ -198,7 +206,7 @@ impl Course {
             if result.is_err() || steps.prepare.is_some() {
                 shared = None;
             }
-            self.note(fault, "3 hosts", result);
+            self.record(fault, "3 hosts", result);
         }
     }
 
@@ -206,19 +214,19 @@ impl Course {
         &self,
         shared: &mut Option<BareHosts>,
         steps: &on_hosts::Steps,
-    ) -> Result<Suffered> {
+    ) -> Result<FaultOutcome> {
         let hosts = match shared {
             Some(hosts) => hosts,
             None => shared.insert(on_hosts::start(HOSTS_NAME, steps.prepare, self.profile)?),
         };
-        on_hosts::suffer(hosts, steps)
+        on_hosts::run_fault(hosts, steps)
     }
 
     fn is_over(&self) -> bool {
         Instant::now() > self.end
     }
 
-    fn note(&mut self, fault: &Fault, place: &str, result: Result<Suffered>) {
+    fn record(&mut self, fault: &Fault, place: &str, result: Result<FaultOutcome>) {
         let fresh = Row::new(fault, place);
         let at = self.rows.iter().position(|row| row.is_of(&fresh));
         let at = at.unwrap_or_else(|| {
@@ -228,11 +236,11 @@ impl Course {
         match result {
             Ok(seen) => {
                 eprintln!("{} ({place}): {seen:?}", fault.name);
-                self.rows[at].note(seen, &fault.goal);
+                self.rows[at].record(seen, &fault.goal);
             }
             Err(error) => {
                 eprintln!("{} ({place}): FAILED: {error:#}", fault.name);
-                self.rows[at].note_failure(&format!("{error:#}"));
+                self.rows[at].record_failure(&format!("{error:#}"));
             }
         }
     }

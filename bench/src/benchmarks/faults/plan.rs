@@ -50,7 +50,7 @@ pub(super) const USUAL: Goal = Goal {
 };
 
 /// Nothing may move, and nobody is to notice more than a lost packet or two.
-pub(super) const NOTHING_MOVES: Goal = Goal {
+pub(super) const NO_FAILOVER: Goal = Goal {
     most_ms: 250.0,
     most_moves: 0,
     ..USUAL
@@ -58,7 +58,7 @@ pub(super) const NOTHING_MOVES: Goal = Goal {
 
 impl Goal {
     /// Requires the status to report the fault.
-    pub(super) const fn told(self) -> Self {
+    pub(super) const fn must_be_reported(self) -> Self {
         Self {
             is_told: true,
             ..self

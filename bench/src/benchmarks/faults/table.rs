@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use pbx_tests::faults::Suffered;
+use pbx_tests::faults::FaultOutcome;
 use pbx_tests::measure::Spread;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub(super) struct Row {
     /// Where, such as `3 hosts`.
     pub(super) place: String,
     /// The result of each run.
-    pub(super) runs: Vec<Suffered>,
+    pub(super) runs: Vec<FaultOutcome>,
     /// The errors of runs that did not end in full recovery.
     pub(super) failed: Vec<String>,
     /// The goal's description.
@@ -36,13 +36,13 @@ impl Row {
             place: place.into(),
             runs: Vec::new(),
             failed: Vec::new(),
-            goal: in_words(&fault.goal),
+            goal: describe(&fault.goal),
             missed: Vec::new(),
         }
     }
 
     /// Adds a run that ended well, and judges it.
-    pub(super) fn note(&mut self, seen: Suffered, goal: &Goal) {
+    pub(super) fn record(&mut self, seen: FaultOutcome, goal: &Goal) {
         for missed in misses(&seen, goal) {
             if !self.missed.contains(&missed) {
                 self.missed.push(missed);
@@ -52,7 +52,7 @@ impl Row {
     }
 
     /// Adds a failed run.
-    pub(super) fn note_failure(&mut self, why: &str) {
+    pub(super) fn record_failure(&mut self, why: &str) {
         self.failed.push(why.into());
         let missed = "not whole again".to_owned();
         if !self.missed.contains(&missed) {
@@ -65,26 +65,26 @@ impl Row {
         (&self.fault, &self.place) == (&other.fault, &other.place)
     }
 
-    fn seconds(&self, of: fn(&Suffered) -> f64) -> Spread {
+    fn seconds(&self, of: fn(&FaultOutcome) -> f64) -> Spread {
         let values: Vec<f64> = self.runs.iter().map(|run| of(run) / 1000.0).collect();
         Spread::of(&values).unwrap_or_default()
     }
 }
 
 /// The goals that a run missed.
-fn misses(seen: &Suffered, goal: &Goal) -> Vec<String> {
+fn misses(seen: &FaultOutcome, goal: &Goal) -> Vec<String> {
     let judged = [
         (seen.dual > 0.0, "two served"),
         (seen.gap_ms > goal.most_ms, "silence"),
         (seen.moves > goal.most_moves, "moves"),
-        (seen.untrue_ms > goal.most_untrue_ms, "status untrue"),
-        (goal.is_told && !seen.is_told, "status tells nothing"),
+        (seen.stale_status_ms > goal.most_untrue_ms, "status untrue"),
+        (goal.is_told && !seen.is_reported, "status tells nothing"),
     ];
     let missed = judged.iter().filter(|(is_missed, _)| *is_missed);
     missed.map(|(_, what)| (*what).to_owned()).collect()
 }
 
-fn in_words(goal: &Goal) -> String {
+fn describe(goal: &Goal) -> String {
     let mut words = format!("≤ {} s", goal.most_ms / 1000.0);
     if goal.most_moves == 0 {
         words.push_str(", no move");
@@ -99,7 +99,7 @@ pub(super) fn markdown(rows: &[Row]) -> String {
         .to_owned();
     for row in rows {
         let Spread { min, median, max } = row.seconds(|run| run.gap_ms);
-        let untrue = row.seconds(|run| run.untrue_ms).max;
+        let untrue = row.seconds(|run| run.stale_status_ms).max;
         let dual = row.runs.iter().fold(0.0, |sum, run| sum + run.dual);
         let moves: usize = row.runs.iter().map(|run| run.moves).sum();
         let met = if row.missed.is_empty() {
@@ -141,29 +141,32 @@ fn said(row: &Row) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::{NOTHING_MOVES, USUAL};
+    use super::super::plan::{NO_FAILOVER, USUAL};
     use super::*;
 
-    fn seen(gap_ms: f64) -> Suffered {
-        Suffered {
+    fn seen(gap_ms: f64) -> FaultOutcome {
+        FaultOutcome {
             gap_ms,
-            ..Suffered::default()
+            ..FaultOutcome::default()
         }
     }
 
     #[test]
-    fn each_wish_that_is_not_fulfilled_is_named() {
+    fn each_missed_goal_is_named() {
         assert!(misses(&seen(100.0), &USUAL).is_empty());
         assert_eq!(misses(&seen(1900.0), &USUAL), ["silence"]);
-        let moved = Suffered {
+        let moved = FaultOutcome {
             moves: 1,
             dual: 3.0,
             ..seen(100.0)
         };
-        assert_eq!(misses(&moved, &NOTHING_MOVES), ["two served", "moves"]);
-        assert_eq!(misses(&seen(0.0), &USUAL.told()), ["status tells nothing"]);
-        let wrong = Suffered {
-            untrue_ms: 9000.0,
+        assert_eq!(misses(&moved, &NO_FAILOVER), ["two served", "moves"]);
+        assert_eq!(
+            misses(&seen(0.0), &USUAL.must_be_reported()),
+            ["status tells nothing"]
+        );
+        let wrong = FaultOutcome {
+            stale_status_ms: 9000.0,
             ..seen(0.0)
         };
         assert_eq!(misses(&wrong, &USUAL), ["status untrue"]);
@@ -173,9 +176,9 @@ mod tests {
     fn a_row_that_fails_is_shown_as_failing() {
         let fault = &super::super::hosts::FAULTS[0];
         let mut row = Row::new(fault, "3 hosts");
-        row.note(seen(80.0), &fault.goal);
+        row.record(seen(80.0), &fault.goal);
         assert!(markdown(&[row.clone()]).ends_with("| yes |\n"));
-        row.note_failure("nobody took over");
+        row.record_failure("nobody took over");
         let table = markdown(&[row]);
         assert!(table.contains("1 (+1 failed)"), "{table}");
         assert!(table.ends_with("**no**: not whole again |\n"), "{table}");

@@ -14,8 +14,8 @@ use pbx_tests::packages::{self, PackageSet};
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::{differing, leave_messages, noise, record, spool};
 
-use super::PATIENCE;
-use super::office::start;
+use super::WAIT_TIMEOUT;
+use super::hosts::start;
 use crate::benchmarks::measured::{Values, count};
 
 const RSYNC: PackageSet = PackageSet {
@@ -35,7 +35,7 @@ pub(super) fn changed() -> Result<Values> {
     }
     rustix::fs::sync();
     (0..hosts.count()).try_for_each(|index| hosts.boot(index))?;
-    let active = hosts.wait_whole(PATIENCE * 3)?;
+    let active = hosts.wait_healthy(WAIT_TIMEOUT * 3)?;
     let standbys: Vec<usize> = (0..hosts.count())
         .filter(|index| *index != active)
         .collect();
@@ -58,7 +58,7 @@ pub(super) fn changed() -> Result<Values> {
             .and_then(|file| file.modified())
             .ok()
     };
-    wait_until("the change on both standbys", PATIENCE, || {
+    wait_until("the change on both standbys", WAIT_TIMEOUT, || {
         let has_all = |index: &usize| {
             new.iter()
                 .chain(&all[..20])
@@ -95,7 +95,7 @@ pub(super) fn after_absence() -> Result<Values> {
     hosts.console(active, TEN_THOUSAND_KEYS)?;
     hosts.boot(standby)?;
     let (booted_at, mut meanwhile) = (Instant::now(), Vec::new());
-    wait_until("the host to be ready", PATIENCE, || {
+    wait_until("the host to be ready", WAIT_TIMEOUT, || {
         meanwhile.push(call_seconds(&hosts, active)?);
         Ok(hosts.report(standby).is_ok_and(|report| report.ready))
     })?;

@@ -9,20 +9,20 @@ use pbx_tests::measure::Goal;
 use super::measured::{Definition, Measured, Values, chosen, figure};
 use super::output::Output;
 
+mod astdb;
 mod files;
-mod keys;
-mod office;
-mod phones;
+mod hosts;
+mod registrations;
 
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 type Group = (&'static str, fn() -> Result<Values>);
 const GROUPS: [Group; 6] = [
-    ("phones", phones::thousand),
-    ("phones_10k", phones::ten_thousand),
-    ("astdb", keys::under_writes),
+    ("phones", registrations::thousand),
+    ("phones_10k", registrations::ten_thousand),
+    ("astdb", astdb::under_writes),
     ("files", files::changed),
     ("return", files::after_absence),
-    ("failover", office::failover),
+    ("failover", hosts::failover),
 ];
 const FIGURES: [Definition; 17] = [
     figure(

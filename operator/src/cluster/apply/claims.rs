@@ -13,17 +13,17 @@ use crate::cluster::quantity::amount;
 
 /// The action for an existing claim.
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum ClaimAction {
     /// The claim is as requested, or larger.
     Nothing,
     /// Expand the claim to this size.
-    Grow(Quantity),
+    Expand(Quantity),
     /// The user has to decide.
-    Tell(Problem),
+    Report(Problem),
 }
 
 /// Compares the live claim with the desired one. If no StorageClass is specified, any matches.
-pub fn step(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> Step {
+pub fn claim_action(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> ClaimAction {
     let class = |claim: &PersistentVolumeClaim| claim.spec.as_ref()?.storage_class_name.clone();
     let has_volume = volume(live).is_some();
     if let Some(wanted) = class(desired)
@@ -31,25 +31,32 @@ pub fn step(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> St
     {
         let kept = class(live).filter(|class| !class.is_empty());
         let kept = kept.unwrap_or_else(|| "(none)".into());
-        let difference = format!("StorageClass {kept}, and {} is asked for", named(&wanted));
-        return Step::Tell(fixed(live, &difference, has_volume));
+        let difference = format!(
+            "StorageClass {kept}, and {} is asked for",
+            class_or_none(&wanted)
+        );
+        return ClaimAction::Report(immutable_field_problem(live, &difference, has_volume));
     }
-    let (Some(wanted), Some(has)) = (size(desired), size(live)) else {
-        return Step::Nothing;
+    let (Some(wanted), Some(current)) = (size(desired), size(live)) else {
+        return ClaimAction::Nothing;
     };
-    if amount(&wanted.0) <= amount(&has.0) {
-        return Step::Nothing;
+    if amount(&wanted.0) <= amount(&current.0) {
+        return ClaimAction::Nothing;
     }
     if !has_volume {
-        let difference = format!("{}, and {} is asked for", has.0, wanted.0);
-        return Step::Tell(fixed(live, &difference, has_volume));
+        let difference = format!("{}, and {} is asked for", current.0, wanted.0);
+        return ClaimAction::Report(immutable_field_problem(live, &difference, has_volume));
     }
-    Step::Grow(wanted)
+    ClaimAction::Expand(wanted)
 }
 
-fn fixed(live: &PersistentVolumeClaim, difference: &str, has_volume: bool) -> Problem {
+fn immutable_field_problem(
+    live: &PersistentVolumeClaim,
+    difference: &str,
+    has_volume: bool,
+) -> Problem {
     let (name, namespace) = (live.name_any(), live.namespace().unwrap_or_default());
-    let what_to_do = if has_volume {
+    let remedy = if has_volume {
         "set spec.asterisk.storage back, or give the node a new claim (manual: Move a node to another volume)".into()
     } else {
         format!(
@@ -59,12 +66,12 @@ fn fixed(live: &PersistentVolumeClaim, difference: &str, has_volume: bool) -> Pr
     Problem {
         reason: "VolumeFixed".into(),
         message: format!(
-            "claim {namespace}/{name} has {difference}, which Kubernetes does not change: {what_to_do}"
+            "claim {namespace}/{name} has {difference}, which Kubernetes does not change: {remedy}"
         ),
     }
 }
 
-fn named(class: &str) -> &str {
+fn class_or_none(class: &str) -> &str {
     if class.is_empty() { "none" } else { class }
 }
 
@@ -87,13 +94,13 @@ pub fn refusal(error: &ApplyError, live: Option<&PersistentVolumeClaim>) -> Opti
     let kube::Error::Api(status) = source else {
         return None;
     };
-    let said = &status.message;
+    let detail = &status.message;
     let kept = live.and_then(size);
     let (reason, message) = match kept {
         Some(size) => (
             "VolumeNotGrown",
             format!(
-                "claim {name} keeps {}: {said}; set spec.asterisk.storage.size back, or give the node a new claim (manual: Move a node to \
+                "claim {name} keeps {}: {detail}; set spec.asterisk.storage.size back, or give the node a new claim (manual: Move a node to \
                  another volume)",
                 size.0
             ),
@@ -101,7 +108,7 @@ pub fn refusal(error: &ApplyError, live: Option<&PersistentVolumeClaim>) -> Opti
         None => (
             "VolumeRefused",
             format!(
-                "Kubernetes refuses the claim {name}: {said}; change what refuses it, or spec.asterisk.storage. Pods that run are left as they are"
+                "Kubernetes refuses the claim {name}: {detail}; change what refuses it, or spec.asterisk.storage. Pods that run are left as they are"
             ),
         ),
     };
@@ -122,9 +129,9 @@ mod tests {
         serde_yaml::from_str(&yaml).unwrap()
     }
 
-    fn told(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> String {
-        match step(desired, live) {
-            Step::Tell(problem) => problem.message,
+    fn reported_message(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> String {
+        match claim_action(desired, live) {
+            ClaimAction::Report(problem) => problem.message,
             other => panic!("{other:?}"),
         }
     }
@@ -133,34 +140,38 @@ mod tests {
     fn a_claim_grows_and_never_shrinks() {
         let live = claim("10Gi", "storageClassName: standard, volumeName: v");
         for same in ["10Gi", "10240Mi", "5Gi"] {
-            assert_eq!(step(&claim(same, ""), &live), Step::Nothing, "{same}");
+            assert_eq!(
+                claim_action(&claim(same, ""), &live),
+                ClaimAction::Nothing,
+                "{same}"
+            );
         }
-        let more = Step::Grow(Quantity("20Gi".into()));
-        assert_eq!(step(&claim("20Gi", ""), &live), more);
+        let more = ClaimAction::Expand(Quantity("20Gi".into()));
+        assert_eq!(claim_action(&claim("20Gi", ""), &live), more);
     }
 
     #[test]
-    fn another_class_is_a_persons_decision() {
+    fn changed_storage_class_is_reported() {
         let desired = claim("10Gi", "storageClassName: fast");
         let live = claim("10Gi", "storageClassName: slow, volumeName: v");
-        let said = told(&desired, &live);
+        let detail = reported_message(&desired, &live);
         assert!(
-            said.contains("StorageClass slow, and fast is asked for"),
-            "{said}"
+            detail.contains("StorageClass slow, and fast is asked for"),
+            "{detail}"
         );
-        assert!(said.contains("or give the node a new claim"), "{said}");
+        assert!(detail.contains("or give the node a new claim"), "{detail}");
     }
 
     #[test]
-    fn a_claim_without_a_volume_may_go() {
+    fn unbound_claim_is_reported_as_safe_to_delete() {
         let live = claim("10Gi", "storageClassName: typo");
         for desired in [
             claim("10Gi", "storageClassName: fast"),
             claim("20Gi", "storageClassName: typo"),
         ] {
-            let said = told(&desired, &live);
+            let detail = reported_message(&desired, &live);
             let command = "kubectl delete pvc asterisk-data-office-0 --namespace default";
-            assert!(said.ends_with(command), "{said}");
+            assert!(detail.ends_with(command), "{detail}");
         }
     }
 }

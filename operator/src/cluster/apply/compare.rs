@@ -25,18 +25,18 @@ pub fn with_hash(mut body: Value) -> Value {
 
 /// Whether `live` is as `body` (made by [`with_hash`]) asks. The hash is an annotation of `body`, so it is compared too.
 pub fn is_applied(body: &Value, live: &Value) -> bool {
-    holds(live, body)
+    is_superset(live, body)
 }
 
 /// Whether `live` contains everything in `wanted`. The API server drops empty values and rewrites quantities ("0.5" becomes "500m").
-fn holds(live: &Value, wanted: &Value) -> bool {
+fn is_superset(live: &Value, wanted: &Value) -> bool {
     match (live, wanted) {
         (_, Value::Null) => true,
         (Value::Object(live), Value::Object(wanted)) => wanted
             .iter()
-            .all(|(name, value)| holds(live.get(name).unwrap_or(&Value::Null), value)),
+            .all(|(name, value)| is_superset(live.get(name).unwrap_or(&Value::Null), value)),
         (Value::Array(live), Value::Array(wanted)) => {
-            live.len() == wanted.len() && live.iter().zip(wanted).all(|(a, b)| holds(a, b))
+            live.len() == wanted.len() && live.iter().zip(wanted).all(|(a, b)| is_superset(a, b))
         }
         (Value::Null, Value::Object(wanted)) => wanted.is_empty(),
         (Value::Null, Value::Array(wanted)) => wanted.is_empty(),

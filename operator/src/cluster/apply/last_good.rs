@@ -11,10 +11,10 @@ use crate::cluster::build::LastGood;
 impl Objects<'_> {
     /// A 403 is only logged: an operator whose image was upgraded without its chart cannot grant this permission. The sidecars then save no
     /// configuration, but otherwise work normally.
-    pub(super) async fn apply_last_good(&self, right: &LastGood) -> Result<(), ApplyError> {
+    pub(super) async fn apply_last_good(&self, rbac: &LastGood) -> Result<(), ApplyError> {
         let applied = async {
-            self.apply(&right.role).await?;
-            self.apply(&right.role_binding).await
+            self.apply(&rbac.role).await?;
+            self.apply(&rbac.role_binding).await
         };
         match applied.await {
             Err(error) if error.code() == Some(403) => {

@@ -1,14 +1,14 @@
 //! Step 4: makes the objects in the API server match the built ones. A steady state makes no write.
 //!
 //! Objects are read, compared ([`compare`]), and only then applied, server-side, under one field manager. Three are
-//! created once and left alone: the heartbeat key ([`key`]), the last good configuration ([`last_good`]) and the witness Lease ([`witness`]).
+//! created once and left alone: the heartbeat key ([`heartbeat_key`]), the last good configuration ([`last_good`]) and the witness Lease ([`witness`]).
 
 mod claims;
 mod compare;
-mod key;
+mod heartbeat_key;
 mod last_good;
-mod pods;
 mod service;
+mod stateful_set;
 mod witness;
 
 use std::fmt::Debug;
@@ -25,12 +25,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::build::{Resources, ports_over};
+use super::build::{Resources, merge_ports};
 use super::context::Context;
 use super::key_attempts::KEY_RETRY;
 use super::validate::{Config, ValidatedCluster};
 use crate::cluster_key::ClusterKey;
-use crate::observe::own_status::StatusError;
+use crate::observe::status_patch::StatusError;
 
 /// A sidecar writes the slice once at a failover.
 const SLICE_TRIES: u32 = 3;
@@ -128,14 +128,14 @@ pub async fn apply(
     resources: Resources,
 ) -> Result<Applied, ApplyError> {
     let objects = Objects { context, cluster };
-    objects.take_lead().await?;
+    objects.claim_ownership().await?;
     objects.apply(&resources.service_account).await?;
     objects.apply(&resources.role).await?;
     objects.apply(&resources.role_binding).await?;
     objects.apply(&resources.sidecar_config).await?;
-    let mut of_service = None;
+    let mut service_problem = None;
     if let Some(traffic) = &resources.traffic {
-        of_service = objects.apply_service(&traffic.service).await?;
+        service_problem = objects.apply_service(&traffic.service).await?;
         objects.apply_slice(&traffic.endpoint_slice).await?;
     }
     objects.apply(&resources.disruption_budget).await?;
@@ -147,14 +147,16 @@ pub async fn apply(
     objects.apply_last_good(&resources.last_good).await?;
     objects.ensure_lease().await?;
     objects.apply(&resources.detour).await?;
-    let mut of_claims = None;
+    let mut claim_problem = None;
     if let Some(pods) = &resources.stateful_set {
-        of_claims = objects.apply_pods(pods, &resources.claims).await?;
+        claim_problem = objects.apply_stateful_set(pods, &resources.claims).await?;
     }
-    let is_refused = of_service.is_some() || of_claims.is_some();
+    let is_refused = service_problem.is_some() || claim_problem.is_some();
     let refused_retry = is_refused.then_some(REFUSED_RETRY);
     Ok(Applied {
-        problem: missing_config_map(cluster).or(of_service).or(of_claims),
+        problem: missing_config_map(cluster)
+            .or(service_problem)
+            .or(claim_problem),
         user_hash: user_hash(cluster),
         retry_after: is_waiting.then_some(KEY_RETRY).or(refused_retry),
     })
@@ -201,19 +203,19 @@ impl Objects<'_> {
     {
         let live = self.get::<K>(&desired.name_any()).await?;
         let body = to_json(desired);
-        self.apply_over(live.as_ref(), desired, body).await
+        self.apply_if_changed(live.as_ref(), desired, body).await
     }
 
     /// A refused Service does not block the other objects: the pods do not need it.
     async fn apply_service(&self, desired: &Service) -> Result<Option<Problem>, ApplyError> {
         let live = self.get::<Service>(&desired.name_any()).await?;
         let mut desired = desired.clone();
-        let fixed = live
+        let immutable_problem = live
             .as_ref()
-            .and_then(|live| service::keep_what_is_fixed(&mut desired, live));
+            .and_then(|live| service::keep_immutable_fields(&mut desired, live));
         let body = to_json(&desired);
-        match self.apply_over(live.as_ref(), &desired, body).await {
-            Ok(()) => Ok(fixed),
+        match self.apply_if_changed(live.as_ref(), &desired, body).await {
+            Ok(()) => Ok(immutable_problem),
             Err(error) => service::refusal(&error).map(Some).ok_or(error),
         }
     }
@@ -236,7 +238,7 @@ impl Objects<'_> {
         }
     }
 
-    async fn apply_over<K: Object>(
+    async fn apply_if_changed<K: Object>(
         &self,
         live: Option<&K>,
         desired: &K,
@@ -310,10 +312,10 @@ impl Objects<'_> {
             }),
             ..DeleteParams::default()
         };
-        self.delete_as(live, &params).await
+        self.delete_with_params(live, &params).await
     }
 
-    async fn delete_as<K: Object>(
+    async fn delete_with_params<K: Object>(
         &self,
         live: &K,
         params: &DeleteParams,
@@ -348,7 +350,7 @@ fn slice_body(desired: &EndpointSlice, live: &EndpointSlice) -> Value {
     let fields = body.as_object_mut().expect("a slice is a JSON object");
     fields.remove("endpoints");
     let mut body = compare::with_hash(body);
-    body["ports"] = to_json(&ports_over(desired, live));
+    body["ports"] = to_json(&merge_ports(desired, live));
     body["metadata"]["resourceVersion"] = to_json(&live.metadata.resource_version);
     body
 }

@@ -12,12 +12,12 @@ use pbx_crds::report::Problem;
 use super::ApplyError;
 
 /// Copies the immutable fields of `live` into `desired`, so that the rest can be applied. Returns a problem if the spec asks for other values.
-pub fn keep_what_is_fixed(desired: &mut Service, live: &Service) -> Option<Problem> {
+pub fn keep_immutable_fields(desired: &mut Service, live: &Service) -> Option<Problem> {
     let name = desired.name_any();
     let namespace = desired.namespace().unwrap_or_default();
-    let (asked, live) = (desired.spec.as_mut()?, live.spec.as_ref()?);
-    let address = keep_address(asked, live);
-    let class = keep_class(asked, live);
+    let (requested, live) = (desired.spec.as_mut()?, live.spec.as_ref()?);
+    let address = keep_cluster_ip(requested, live);
+    let class = keep_load_balancer_class(requested, live);
     let (field, kept, wanted) = address.or(class)?;
     Some(Problem {
         reason: "ServiceFixed".into(),
@@ -30,22 +30,22 @@ pub fn keep_what_is_fixed(desired: &mut Service, live: &Service) -> Option<Probl
 /// Field name, live value, desired value.
 type Difference = (&'static str, String, String);
 
-fn keep_address(asked: &mut ServiceSpec, live: &ServiceSpec) -> Option<Difference> {
-    let wanted = asked.cluster_ip.clone()?;
+fn keep_cluster_ip(requested: &mut ServiceSpec, live: &ServiceSpec) -> Option<Difference> {
+    let wanted = requested.cluster_ip.clone()?;
     let kept = live.cluster_ip.clone().filter(|kept| !kept.is_empty())?;
     let parsed = |text: &str| text.parse::<IpAddr>().ok();
-    asked.cluster_ip = Some(kept.clone());
+    requested.cluster_ip = Some(kept.clone());
     (parsed(&wanted) != parsed(&kept)).then_some(("clusterIP", kept, wanted))
 }
 
 /// A class that the spec does not ask for may come from an admission webhook, so it is kept silently.
-fn keep_class(asked: &mut ServiceSpec, live: &ServiceSpec) -> Option<Difference> {
+fn keep_load_balancer_class(requested: &mut ServiceSpec, live: &ServiceSpec) -> Option<Difference> {
     const TYPE: Option<&str> = Some("LoadBalancer");
-    if asked.type_.as_deref() != TYPE || live.type_.as_deref() != TYPE {
+    if requested.type_.as_deref() != TYPE || live.type_.as_deref() != TYPE {
         return None;
     }
     let kept = live.load_balancer_class.clone();
-    let wanted = std::mem::replace(&mut asked.load_balancer_class, kept.clone())?;
+    let wanted = std::mem::replace(&mut requested.load_balancer_class, kept.clone())?;
     let is_other = kept.as_ref() != Some(&wanted);
     let kept = kept.unwrap_or_else(|| "(none)".into());
     is_other.then_some(("loadBalancerClass", kept, wanted))
@@ -80,38 +80,38 @@ mod tests {
 
     fn kept(desired: &str, live: &str) -> (Service, Option<String>) {
         let mut desired = service(desired);
-        let problem = keep_what_is_fixed(&mut desired, &service(live));
+        let problem = keep_immutable_fields(&mut desired, &service(live));
         (desired, problem.map(|problem| problem.message))
     }
 
     #[test]
-    fn another_address_is_told_and_the_rest_applied() {
+    fn changed_cluster_ip_is_reported_and_the_rest_applied() {
         let live = "{type: ClusterIP, clusterIP: 10.96.0.7}";
-        let (desired, said) = kept("{type: NodePort, clusterIP: 10.96.0.50}", live);
+        let (desired, reported) = kept("{type: NodePort, clusterIP: 10.96.0.50}", live);
         assert_eq!(desired, service("{type: NodePort, clusterIP: 10.96.0.7}"));
-        let said = said.unwrap();
-        assert!(said.contains("has clusterIP 10.96.0.7"), "{said}");
-        assert!(said.contains("to get 10.96.0.50, delete"), "{said}");
+        let reported = reported.unwrap();
+        assert!(reported.contains("has clusterIP 10.96.0.7"), "{reported}");
+        assert!(reported.contains("to get 10.96.0.50, delete"), "{reported}");
         assert_eq!(kept("{clusterIP: 10.96.0.7}", live).1, None);
-        let (desired, said) = kept("{type: ClusterIP}", live);
-        assert_eq!((desired, said), (service("{type: ClusterIP}"), None));
+        let (desired, reported) = kept("{type: ClusterIP}", live);
+        assert_eq!((desired, reported), (service("{type: ClusterIP}"), None));
     }
 
     #[test]
-    fn another_class_of_load_balancer_is_told_only_if_it_was_asked_for() {
+    fn changed_load_balancer_class_is_reported_only_if_the_spec_sets_it() {
         let live = "{type: LoadBalancer, loadBalancerClass: a/b}";
-        for (desired, is_told) in [
+        for (desired, is_reported) in [
             ("{type: LoadBalancer, loadBalancerClass: c/d}", true),
             ("{type: LoadBalancer, loadBalancerClass: a/b}", false),
             ("{type: LoadBalancer}", false),
         ] {
-            let (desired, said) = kept(desired, live);
+            let (desired, reported) = kept(desired, live);
             assert_eq!(desired, service(live));
-            assert_eq!(said.is_some(), is_told, "{said:?}");
+            assert_eq!(reported.is_some(), is_reported, "{reported:?}");
         }
         let to_another_type = "{type: LoadBalancer, loadBalancerClass: c/d}";
-        let (desired, said) = kept(to_another_type, "{type: ClusterIP}");
-        assert_eq!((desired, said), (service(to_another_type), None));
+        let (desired, reported) = kept(to_another_type, "{type: ClusterIP}");
+        assert_eq!((desired, reported), (service(to_another_type), None));
     }
 
     #[test]
@@ -128,8 +128,11 @@ mod tests {
                 source: kube::Error::Api(Box::new(status)),
             }
         };
-        let said = refusal(&error(422)).unwrap().message;
-        assert!(said.contains("30060: provided port is already"), "{said}");
+        let reported = refusal(&error(422)).unwrap().message;
+        assert!(
+            reported.contains("30060: provided port is already"),
+            "{reported}"
+        );
         assert_eq!(refusal(&error(503)), None);
     }
 }

@@ -14,8 +14,8 @@ use pbx_crds::{PbxCluster, names};
 use super::{ApplyError, Objects};
 use crate::cluster::build;
 use crate::cluster_key::ClusterKey;
-use crate::observe::own_status::{OwnStatus, StatusError};
 use crate::observe::seats;
+use crate::observe::status_patch::{StatusError, StatusPatcher};
 
 impl Objects<'_> {
     /// Makes the Lease if there is none.
@@ -24,17 +24,17 @@ impl Objects<'_> {
         if let Some(lease) = self.get::<Lease>(&name).await? {
             return self.check_owner(&lease);
         }
-        let record = self.remembered().await?;
+        let record = self.record_from_status().await?;
         let lease = self.lease(name, &record);
         self.create(&lease).await.map(drop)
     }
 
     /// The record saved in the status; writes an empty seat map there first if it has none. Reads uncached: a stale status would lose the map.
-    async fn remembered(&self) -> Result<QuorumRecord, ApplyError> {
+    async fn record_from_status(&self) -> Result<QuorumRecord, ApplyError> {
         let name = &self.cluster.name;
         let found: Option<PbxCluster> = self.get(name).await?;
         let same = found.filter(|found| found.uid().as_ref() == Some(&self.cluster.uid));
-        let cluster = same.ok_or_else(|| self.unwritten(StatusError::Gone))?;
+        let cluster = same.ok_or_else(|| self.status_error(StatusError::Gone))?;
         let status = cluster.status.clone().unwrap_or_default();
         let epoch = u64::try_from(status.epoch.unwrap_or(0)).unwrap_or(0);
         let Some(witness) = &status.witness else {
@@ -44,7 +44,7 @@ impl Objects<'_> {
         // Use the seat count that the lost Lease had or was about to get: the spec may have changed since.
         let mut record = QuorumRecord::made_again(epoch, witness);
         let last = &self.context.last_seats;
-        last.correct(&self.cluster.uid, &mut record.seats);
+        last.update_occupants(&self.cluster.uid, &mut record.seats);
         self.seat_present_pods(&mut record.seats).await?;
         Ok(record)
     }
@@ -72,12 +72,14 @@ impl Objects<'_> {
             seats: vec![String::new(); usize::from(self.cluster.nodes)],
             ..WitnessStatus::default()
         };
-        let status = OwnStatus::new(self.context.client.clone(), &ClusterKey::of(cluster));
+        let status = StatusPatcher::new(self.context.client.clone(), &ClusterKey::of(cluster));
         let written = status.merge(cluster, seats::status_patch(&witness)).await;
-        written.map(drop).map_err(|source| self.unwritten(source))
+        written
+            .map(drop)
+            .map_err(|source| self.status_error(source))
     }
 
-    fn unwritten(&self, source: StatusError) -> ApplyError {
+    fn status_error(&self, source: StatusError) -> ApplyError {
         ApplyError::Status {
             name: self.cluster.name.clone(),
             source,

@@ -11,7 +11,7 @@ use pbx_crds::sidecar_config::{
 use pbx_crds::switchover::{DrillSpec, FailoverMode, SwitchoverSpec};
 use sha2::{Digest, Sha256};
 
-use super::{ValidatedCluster, doors, files, metadata};
+use super::{ValidatedCluster, interfaces, metadata, user_files};
 use crate::cluster::dereference::short_hex;
 
 /// Entry of the ConfigMap, and name of the file in the pod.
@@ -75,11 +75,11 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         paused: false,
         vote_only: false,
         http: ([0, 0, 0, 0], names::HTTP_PORT).into(),
-        doors: doors::config(&cluster.doors),
+        doors: interfaces::config(&cluster.doors),
         asterisk: AsteriskConfig {
             guard_socket: "/run/pbx-ha/guard.sock".into(),
             defaults_dir: "/run/pbx-ha/defaults".into(),
-            user_dirs: files::all(&cluster.files)
+            user_dirs: user_files::all(&cluster.files)
                 .into_iter()
                 .map(|files| files.root)
                 .collect(),
@@ -90,11 +90,11 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
             copied_folders: cluster.copied_folders.iter().map(Into::into).collect(),
         },
         record_dir: "/run/pbx-ha/record".into(),
-        network: cluster.floating.clone(),
+        network: cluster.vip_config.clone(),
         kubernetes: Some(KubernetesConfig {
             namespace: cluster.namespace.clone(),
             lease: names::lease(&cluster.name),
-            endpoint_slice: cluster.floating.is_none().then(|| EndpointSliceConfig {
+            endpoint_slice: cluster.vip_config.is_none().then(|| EndpointSliceConfig {
                 name: names::endpoint_slice(&cluster.name),
                 ports: with_target_ports(&cluster.service.ports),
             }),

@@ -30,22 +30,24 @@ pub fn build(cluster: &ValidatedCluster) -> EndpointSlice {
 }
 
 /// The ports of `desired`, with the numbers of the `live` slice if a sidecar manages them.
-pub fn ports_over(desired: &EndpointSlice, live: &EndpointSlice) -> Vec<EndpointPort> {
-    let standing = live.ports.as_deref();
-    let standing = standing.filter(|_| is_kept(live)).unwrap_or_default();
+pub fn merge_ports(desired: &EndpointSlice, live: &EndpointSlice) -> Vec<EndpointPort> {
+    let live_ports = live.ports.as_deref();
+    let live_ports = live_ports
+        .filter(|_| are_ports_sidecar_managed(live))
+        .unwrap_or_default();
     let desired = desired.ports.iter().flatten();
     desired
         .map(|port| {
             let is_same = |other: &&EndpointPort| {
                 other.name == port.name && other.protocol == port.protocol && other.port.is_some()
             };
-            standing.iter().find(is_same).unwrap_or(port).clone()
+            live_ports.iter().find(is_same).unwrap_or(port).clone()
         })
         .collect()
 }
 
 /// Whether the sidecar that last wrote the slice manages its ports. Older sidecars write only the epoch annotation.
-fn is_kept(live: &EndpointSlice) -> bool {
+fn are_ports_sidecar_managed(live: &EndpointSlice) -> bool {
     let annotation = |name: &str| live.metadata.annotations.as_ref()?.get(name);
     let written = annotation(names::PORTS_ANNOTATION);
     written.is_some() && written == annotation(names::EPOCH_ANNOTATION)
@@ -88,7 +90,7 @@ mod tests {
         let desired = slice(
             "[{name: sip, port: 5060, targetPort: 5070}, {name: sips, port: 5061, protocol: TCP}]",
         );
-        let ports = ports_over(&desired, &live);
+        let ports = merge_ports(&desired, &live);
         let numbers: Vec<_> = ports.iter().map(|port| port.port).collect();
         assert_eq!(numbers, [Some(5060), Some(5061)]);
     }
@@ -97,7 +99,7 @@ mod tests {
     fn a_port_of_another_protocol_is_another_port() {
         let live = written("[{name: sip, port: 5060}]", "7", Some("7"));
         let desired = slice("[{name: sip, port: 5070, protocol: TCP}]");
-        assert_eq!(Some(ports_over(&desired, &live)), desired.ports);
+        assert_eq!(Some(merge_ports(&desired, &live)), desired.ports);
     }
 
     #[test]
@@ -105,7 +107,7 @@ mod tests {
         let desired = slice("[{name: sip, port: 5070}]");
         for ports_epoch in [None, Some("6")] {
             let live = written("[{name: sip, port: 5060}]", "7", ports_epoch);
-            assert_eq!(Some(ports_over(&desired, &live)), desired.ports);
+            assert_eq!(Some(merge_ports(&desired, &live)), desired.ports);
         }
     }
 }

@@ -5,15 +5,15 @@
 
 mod config_map;
 mod disruption_budget;
-mod doors;
 mod endpoint_slice;
-mod files;
+mod interfaces;
 mod last_good;
 mod pod;
 mod rbac;
 mod service;
 mod stateful_set;
 mod storage;
+mod user_files;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -24,7 +24,7 @@ use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pbx_crds::names;
 
-pub use self::endpoint_slice::ports_over;
+pub use self::endpoint_slice::merge_ports;
 pub use self::last_good::LastGood;
 use super::validate::{Config, ValidatedCluster};
 
@@ -80,7 +80,7 @@ pub fn build(cluster: &ValidatedCluster) -> Resources {
             spec: None,
         },
         sidecar_config: config_map::build(cluster, sidecar_yaml),
-        traffic: cluster.floating.is_none().then(|| Traffic {
+        traffic: cluster.vip_config.is_none().then(|| Traffic {
             service: service::build(cluster),
             endpoint_slice: endpoint_slice::build(cluster),
         }),

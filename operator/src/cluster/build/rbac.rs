@@ -39,7 +39,7 @@ pub fn role(cluster: &ValidatedCluster) -> Role {
         ),
         rule("", "pods", pods.collect(), &["get"]),
     ];
-    if cluster.floating.is_none() {
+    if cluster.vip_config.is_none() {
         rules.push(rule(
             "discovery.k8s.io",
             "endpointslices",

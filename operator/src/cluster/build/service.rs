@@ -8,20 +8,20 @@ use super::{ValidatedCluster, metadata};
 
 /// The Service of `cluster`, named like it.
 pub fn build(cluster: &ValidatedCluster) -> Service {
-    let asked = &cluster.service;
+    let requested = &cluster.service;
     let mut metadata = metadata(cluster, cluster.name.clone());
-    if !asked.annotations.is_empty() {
-        metadata.annotations = Some(asked.annotations.clone());
+    if !requested.annotations.is_empty() {
+        metadata.annotations = Some(requested.annotations.clone());
     }
     Service {
         metadata,
         spec: Some(ServiceSpec {
-            type_: Some(type_name(asked.type_).into()),
-            ports: Some(asked.ports.iter().map(port).collect()),
+            type_: Some(type_name(requested.type_).into()),
+            ports: Some(requested.ports.iter().map(port).collect()),
             external_traffic_policy: external_traffic_policy(cluster),
-            cluster_ip: asked.cluster_ip.clone(),
-            load_balancer_ip: asked.load_balancer_ip.clone(),
-            load_balancer_class: asked.load_balancer_class.clone(),
+            cluster_ip: requested.cluster_ip.clone(),
+            load_balancer_ip: requested.load_balancer_ip.clone(),
+            load_balancer_class: requested.load_balancer_class.clone(),
             ..ServiceSpec::default()
         }),
         ..Service::default()

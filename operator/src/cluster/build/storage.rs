@@ -14,9 +14,9 @@ use super::ValidatedCluster;
 use super::pod::{LIB_DIR, LIB_VOLUME, SEED_DIR, SPOOL_DIR, SPOOL_VOLUME, USER_ID};
 
 /// For each volume that the claim replaces, its subfolder on the claim.
-const PLACES: [(&str, &str); 2] = [(LIB_VOLUME, "lib"), (SPOOL_VOLUME, "spool")];
+const SUB_PATHS: [(&str, &str); 2] = [(LIB_VOLUME, "lib"), (SPOOL_VOLUME, "spool")];
 /// An environment variable of the guard; see its `seed/`.
-const LASTING: &str = "PBXHA_LASTING_VOLUME";
+const PERSISTENT_VOLUME_VARIABLE: &str = "PBXHA_LASTING_VOLUME";
 
 /// The claims of all nodes. They have no owner reference, so deleting the cluster deletes no data.
 pub fn claims(cluster: &ValidatedCluster) -> Vec<PersistentVolumeClaim> {
@@ -76,15 +76,15 @@ fn claim(storage: &StorageSpec) -> PersistentVolumeClaimSpec {
 
 /// Moves the folders of a pod onto its claim, also for the user's containers.
 pub fn use_claim(mut pod: PodSpec) -> PodSpec {
-    let is_moved = |name: &str| PLACES.iter().any(|(volume, _)| *volume == name);
+    let is_moved = |name: &str| SUB_PATHS.iter().any(|(volume, _)| *volume == name);
     if let Some(volumes) = &mut pod.volumes {
         volumes.retain(|volume| !is_moved(&volume.name));
     }
     let before_asterisk = pod.init_containers.iter_mut().flatten();
     for container in before_asterisk.chain(&mut pod.containers) {
         match container.name.as_str() {
-            "seed" => set(container, LASTING, SEED_DIR.into()),
-            "sidecar" => let_copy_files(container),
+            "seed" => set(container, PERSISTENT_VOLUME_VARIABLE, SEED_DIR.into()),
+            "sidecar" => allow_file_replication(container),
             _ => {}
         }
         for mount in container.volume_mounts.iter_mut().flatten() {
@@ -99,7 +99,7 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
 }
 
 /// With floating addresses the sidecar is root without access to Asterisk's files, so it must switch to Asterisk's user to copy them.
-fn let_copy_files(sidecar: &mut Container) {
+fn allow_file_replication(sidecar: &mut Container) {
     let security = sidecar.security_context.as_mut();
     let Some(security) = security.filter(|security| security.run_as_user == Some(0)) else {
         return;
@@ -128,14 +128,16 @@ fn set(container: &mut Container, name: &str, value: String) {
 }
 
 fn move_mount(mount: &mut VolumeMount) {
-    let place = PLACES.iter().find(|(volume, _)| *volume == mount.name);
-    let Some((_, place)) = place else { return };
+    let subfolder = SUB_PATHS.iter().find(|(volume, _)| *volume == mount.name);
+    let Some((_, subfolder)) = subfolder else {
+        return;
+    };
     mount.name = VOLUME.into();
-    let below = |path: &String| format!("{place}/{path}");
+    let below = |path: &String| format!("{subfolder}/{path}");
     match (&mount.sub_path, &mount.sub_path_expr) {
         (_, Some(path)) if !path.is_empty() => mount.sub_path_expr = Some(below(path)),
         (Some(path), _) if !path.is_empty() => mount.sub_path = Some(below(path)),
-        _ => mount.sub_path = Some((*place).into()),
+        _ => mount.sub_path = Some((*subfolder).into()),
     }
 }
 
@@ -182,7 +184,7 @@ asterisk:
     }
 
     #[test]
-    fn a_sidecar_with_floating_addresses_copies_voicemail_as_asterisks_user() {
+    fn sidecar_with_vips_replicates_voicemail_as_asterisks_user() {
         let floating = "network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}]}";
         let set = pods(&format!("{SPEC}{floating}"));
         let pod = set.spec.unwrap().template.spec.unwrap();

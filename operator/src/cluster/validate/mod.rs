@@ -26,9 +26,9 @@ use pbx_crds::{PbxCluster, names, timing};
 use super::dereference::{ConfigFound, Dereferenced, Missing};
 use crate::settings::Settings;
 
-mod pod_parts;
+mod volume_mounts;
 
-pub use pod_parts::PodPartsError;
+pub use volume_mounts::VolumeMountError;
 
 /// A cluster that can be built.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,7 +83,7 @@ pub struct ValidatedCluster {
     /// The Service, in Pod mode.
     pub service: ServiceSpec,
     /// Floating addresses, in Host mode.
-    pub floating: Option<NetworkConfig>,
+    pub vip_config: Option<NetworkConfig>,
     /// Timings.
     pub failover: FailoverSpec,
     /// The handling of calls whose Asterisk has died.
@@ -117,7 +117,7 @@ pub enum ValidateError {
     #[error(
         "the name \"{0}\" begins with a digit, which Kubernetes refuses for the Service of the same name: make a cluster whose name begins with a letter"
     )]
-    NameBegin(String),
+    NameStartsWithDigit(String),
     #[error("spec.nodes is {0}: choose 2 to 5")]
     Nodes(u8),
     #[error("spec.asterisk.config names nothing: set configMap, or list secrets or sources")]
@@ -135,7 +135,7 @@ pub enum ValidateError {
     )]
     Ports(String),
     #[error(transparent)]
-    PodParts(#[from] PodPartsError),
+    PodParts(#[from] VolumeMountError),
     #[error("spec.network.vip: {0}")]
     Vip(String),
     #[error(
@@ -155,7 +155,7 @@ impl ValidateError {
         match self {
             Self::NotStored(_)
             | Self::Name(_)
-            | Self::NameBegin(_)
+            | Self::NameStartsWithDigit(_)
             | Self::Nodes(_)
             | Self::NoConfig
             | Self::Timing { .. }
@@ -180,9 +180,9 @@ pub fn validate(
     check_config(cluster)?;
     check_timing(spec)?;
     check_ports(&spec.network.service)?;
-    pod_parts::check(&spec.asterisk)?;
+    volume_mounts::check(&spec.asterisk)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
-    let floating = floating(&spec.network)?;
+    let vip_config = vip_config(&spec.network)?;
     let asterisk = spec.asterisk.clone();
     Ok(ValidatedCluster {
         owner: cluster
@@ -204,7 +204,7 @@ pub fn validate(
         files: asterisk.config,
         config: match &dereferenced.config {
             ConfigFound::Missing(missing) => Config::Missing(missing.clone()),
-            ConfigFound::NotAsked => Config::Present {
+            ConfigFound::NotSpecified => Config::Present {
                 hash: String::new(),
             },
             ConfigFound::Hash(hash) => Config::Present { hash: hash.clone() },
@@ -226,7 +226,7 @@ pub fn validate(
         volume_mounts: asterisk.volume_mounts,
         containers: asterisk.containers,
         service: spec.network.service.clone(),
-        floating,
+        vip_config,
         failover: spec.failover.clone(),
         calls: spec.calls.clone(),
         doors: spec.doors.clone(),
@@ -239,7 +239,7 @@ fn check_name(name: &str, mode: NetworkMode) -> Result<(), ValidateError> {
     }
     // With floating addresses there is no Service.
     if mode == NetworkMode::Pod && name.starts_with(|first: char| first.is_ascii_digit()) {
-        return Err(ValidateError::NameBegin(name.into()));
+        return Err(ValidateError::NameStartsWithDigit(name.into()));
     }
     Ok(())
 }
@@ -298,7 +298,7 @@ fn check_ports(service: &ServiceSpec) -> Result<(), ValidateError> {
     Ok(())
 }
 
-fn floating(network: &NetworkSpec) -> Result<Option<NetworkConfig>, ValidateError> {
+fn vip_config(network: &NetworkSpec) -> Result<Option<NetworkConfig>, ValidateError> {
     if network.mode == NetworkMode::Pod {
         return Ok(None);
     }
@@ -316,17 +316,17 @@ fn floating(network: &NetworkSpec) -> Result<Option<NetworkConfig>, ValidateErro
 
 fn check_address(text: &str) -> Result<(), ValidateError> {
     let parts = text.split_once('/');
-    let is_sound = parts.is_some_and(|(ip, prefix)| {
-        let longest = match ip.parse::<IpAddr>() {
+    let is_valid = parts.is_some_and(|(ip, prefix)| {
+        let max_prefix = match ip.parse::<IpAddr>() {
             Ok(IpAddr::V4(_)) => 32,
             Ok(IpAddr::V6(_)) => 128,
             Err(_) => 0,
         };
         prefix
             .parse::<u8>()
-            .is_ok_and(|prefix| (1..=longest).contains(&prefix))
+            .is_ok_and(|prefix| (1..=max_prefix).contains(&prefix))
     });
-    if is_sound {
+    if is_valid {
         return Ok(());
     }
     Err(ValidateError::Vip(format!(
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsound_spec_is_refused_with_what_to_change() {
+    fn invalid_spec_is_refused_with_a_remedy() {
         let config = "asterisk: {config: {configMap: a}}";
         for (rest, expected) in [
             ("nodes: 7", "choose 2 to 5"),
@@ -412,8 +412,8 @@ mod tests {
 
     #[test]
     fn a_name_that_no_service_can_have_is_refused_where_there_is_a_service() {
-        let said = check_name("3cx", NetworkMode::Pod).unwrap_err().to_string();
-        assert!(said.contains("begins with a letter"), "{said}");
+        let reported = check_name("3cx", NetworkMode::Pod).unwrap_err().to_string();
+        assert!(reported.contains("begins with a letter"), "{reported}");
         check_name("3cx", NetworkMode::Host).unwrap();
     }
 }

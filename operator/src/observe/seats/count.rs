@@ -15,7 +15,7 @@ use crate::observe::facts::Observed;
 
 /// The seat count for the status: the Lease's, or the count about to be written. If a pod has since taken a seat that was to be removed, the Lease's
 /// count applies: a Lease recreated without that seat would give the pod's vote to the witness as well.
-pub fn remembered(record: &QuorumRecord, old: &WitnessStatus, wanted: u8) -> u8 {
+pub fn count_for_status(record: &QuorumRecord, old: &WitnessStatus, wanted: u8) -> u8 {
     let is_empty = |seat| is_empty(seat, record);
     let was_about_to = old.seats.len() == usize::from(wanted);
     if was_about_to && (wanted..record.seats.count).all(is_empty) {
@@ -36,16 +36,16 @@ pub fn next_step(
     if count == wanted || voters(count) != voters(wanted) {
         return None;
     }
-    let is_over = if wanted > count {
-        record.holder == HolderRecord::Nobody || unchanged_for > longest_count(record.hold_ms)
+    let has_vote_expired = if wanted > count {
+        record.holder == HolderRecord::Nobody || unchanged_for > max_hold(record.hold_ms)
     } else {
-        (wanted..count).all(|seat| is_given_up(seat, record, observed))
+        (wanted..count).all(|seat| is_vacated(seat, record, observed))
     };
-    if !is_over {
+    if !has_vote_expired {
         return None;
     }
     if status.seats.len() != usize::from(wanted) {
-        return Some(SeatStep::Remember(with_count(status, wanted)));
+        return Some(SeatStep::WriteStatus(with_count(status, wanted)));
     }
     Some(SeatStep::Resize(wanted))
 }
@@ -62,7 +62,7 @@ pub fn resize(record: &mut QuorumRecord, count: u8) {
 }
 
 /// A message saying what the resize waits for; `None` if the seat count matches the spec.
-pub fn awaited(observed: &Observed) -> Option<String> {
+pub fn waiting_message(observed: &Observed) -> Option<String> {
     let witness = observed.status.witness.as_ref()?;
     let (count, wanted) = (witness.seats.len(), observed.nodes);
     if count == usize::from(wanted) {
@@ -81,7 +81,7 @@ pub fn awaited(observed: &Observed) -> Option<String> {
     ))
 }
 
-fn is_given_up(seat: u8, record: &QuorumRecord, observed: &Observed) -> bool {
+fn is_vacated(seat: u8, record: &QuorumRecord, observed: &Observed) -> bool {
     let name = names::pod(&observed.name, seat);
     is_empty(seat, record) && !observed.pods.contains_key(&name)
 }
@@ -101,7 +101,7 @@ fn with_count(status: &WitnessStatus, count: u8) -> WitnessStatus {
 }
 
 /// R9: an upper bound on how long the holder relies on the Lease. Its clock may be a little over 1 % slower than ours.
-fn longest_count(hold_ms: u64) -> Duration {
+fn max_hold(hold_ms: u64) -> Duration {
     Duration::from_millis(hold_ms) * 21 / 20
 }
 
@@ -145,18 +145,18 @@ mod tests {
     fn a_pod_that_takes_a_departing_seat_is_not_forgotten() {
         let ahead = status(2);
         let empty = record(HolderRecord::Nobody, &["a", "b", ""]);
-        assert_eq!(remembered(&empty, &ahead, 2), 2);
+        assert_eq!(count_for_status(&empty, &ahead, 2), 2);
         let taken = record(HolderRecord::Nobody, &["a", "b", "c"]);
-        assert_eq!(remembered(&taken, &ahead, 2), 3);
+        assert_eq!(count_for_status(&taken, &ahead, 2), 3);
         assert_eq!(
-            remembered(&taken, &status(4), 4),
+            count_for_status(&taken, &status(4), 4),
             4,
             "seats that come are empty"
         );
     }
 
     #[test]
-    fn a_node_more_waits_for_a_free_lease_and_stands_in_the_status_first() {
+    fn scale_up_waits_for_a_free_lease_and_writes_the_status_first() {
         let held = HolderRecord::Node {
             seat: 0,
             occupant: "a".into(),
@@ -169,7 +169,7 @@ mod tests {
             assert!(next_step(&record, &status(2), &wanting(3), long).is_some());
         }
         let free = record(HolderRecord::Nobody, &["a", "b"]);
-        let Some(SeatStep::Remember(first)) = next_step(&free, &status(2), &wanting(3), SHORT)
+        let Some(SeatStep::WriteStatus(first)) = next_step(&free, &status(2), &wanting(3), SHORT)
         else {
             panic!("the status comes first");
         };
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_less_waits_for_its_seat_and_its_pod() {
+    fn scale_down_waits_for_the_seat_and_the_pod_to_go() {
         let seated = record(HolderRecord::Nobody, &["a", "b", "c"]);
         assert_eq!(next_step(&seated, &status(3), &wanting(2), SHORT), None);
         let empty = record(HolderRecord::Nobody, &["a", "b", ""]);
@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(next_step(&empty, &status(3), &with_pod, SHORT), None);
         assert!(matches!(
             next_step(&empty, &status(3), &wanting(2), SHORT),
-            Some(SeatStep::Remember(_))
+            Some(SeatStep::WriteStatus(_))
         ));
         let step = next_step(&empty, &status(2), &wanting(2), SHORT);
         assert_eq!(step, Some(SeatStep::Resize(2)));
@@ -209,19 +209,23 @@ mod tests {
     #[test]
     fn a_number_that_is_about_to_be_written_stays_in_the_status() {
         let two = record(HolderRecord::Nobody, &["a", "b"]);
-        assert_eq!(remembered(&two, &status(3), 3), 3);
-        assert_eq!(remembered(&two, &status(3), 2), 2);
-        assert_eq!(remembered(&two, &status(2), 3), 2);
+        assert_eq!(count_for_status(&two, &status(3), 3), 3);
+        assert_eq!(count_for_status(&two, &status(3), 2), 2);
+        assert_eq!(count_for_status(&two, &status(2), 3), 2);
     }
 
     #[test]
     fn a_resize_that_waits_says_how_to_go_on() {
         let mut observed = wanting(3);
         observed.status.witness = Some(status(2));
-        assert!(awaited(&observed).unwrap().contains("office-witness"));
+        assert!(
+            waiting_message(&observed)
+                .unwrap()
+                .contains("office-witness")
+        );
         observed.nodes = 2;
-        assert_eq!(awaited(&observed), None);
+        assert_eq!(waiting_message(&observed), None);
         observed.status.witness = Some(status(3));
-        assert!(awaited(&observed).unwrap().contains("office-2"));
+        assert!(waiting_message(&observed).unwrap().contains("office-2"));
     }
 }

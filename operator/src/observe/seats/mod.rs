@@ -21,12 +21,12 @@ use serde_json::json;
 use tokio::time::{Instant, timeout};
 
 use super::facts::Observed;
-use super::own_status::{OwnStatus, StatusError};
+use super::status_patch::{StatusError, StatusPatcher};
 use crate::cluster_key::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often an orphaned seat is looked at. Sidecars need about a second to settle the usual case among themselves.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 pub mod count;
@@ -37,7 +37,7 @@ pub mod reboot;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeatStep {
     /// Write this into the status.
-    Remember(WitnessStatus),
+    WriteStatus(WitnessStatus),
     /// Ask the occupant of this seat to leave: write it into the Lease.
     Request(usize),
     /// Empty this seat.
@@ -49,7 +49,7 @@ pub enum SeatStep {
 }
 
 /// The copy of the map in the status. A request that the Lease does not show yet stays, as long as its occupant does.
-pub fn remembered(
+pub fn witness_status(
     lease: String,
     record: &QuorumRecord,
     old: Option<&WitnessStatus>,
@@ -59,7 +59,7 @@ pub fn remembered(
     let occupants = &record.seats.occupants;
     let uid_of = |seat: usize| occupants.get(seat).cloned().flatten().unwrap_or_default();
     let is_kept = |seat: usize| old.seats.get(seat) == Some(&uid_of(seat));
-    let count = count::remembered(record, &old, observed.nodes);
+    let count = count::count_for_status(record, &old, observed.nodes);
     let seats = 0..usize::from(count);
     let requested = seats.clone().filter(|seat| {
         let in_lease = record.seats.requested.get(*seat).copied().unwrap_or(false);
@@ -97,7 +97,7 @@ pub fn for_dead_occupant(
         let mut asked = status.clone();
         asked.requested.push(number);
         asked.requested.sort_unstable();
-        return SeatStep::Remember(asked);
+        return SeatStep::WriteStatus(asked);
     }
     if record.seats.requested.get(seat) != Some(&true) {
         return SeatStep::Request(seat);
@@ -153,31 +153,31 @@ pub enum SeatError {
 }
 
 /// Keeps the seats of one cluster.
-pub struct SeatKeeper {
+pub struct SeatReconciler {
     client: Client,
     key: ClusterKey,
-    status: OwnStatus,
+    status: StatusPatcher,
     /// By occupant UID: the boot in which the occupant voted, and since when it has been known to be dead.
     dead_since: HashMap<String, (String, Instant)>,
-    machines: reboot::Machines,
+    machines: reboot::BootIdLookups,
     /// The version of the Lease that was seen last, and since when.
     watched: Option<(String, Instant)>,
 }
 
-impl SeatKeeper {
-    pub fn new(client: Client, key: ClusterKey, status: OwnStatus) -> Self {
+impl SeatReconciler {
+    pub fn new(client: Client, key: ClusterKey, status: StatusPatcher) -> Self {
         Self {
             status,
             client,
             key,
             dead_since: HashMap::new(),
-            machines: reboot::Machines::default(),
+            machines: reboot::BootIdLookups::default(),
             watched: None,
         }
     }
 
     /// Runs one turn; returns when the next is due if no event comes first.
-    pub async fn turn(
+    pub async fn sync(
         &mut self,
         cluster: &PbxCluster,
         observed: &Observed,
@@ -185,16 +185,16 @@ impl SeatKeeper {
     ) -> Option<Instant> {
         let lease = lease?;
         let record = record_of(lease)?;
-        match self.try_turn(cluster, observed, lease, &record).await {
-            Ok(is_settled) => (!is_settled).then(|| Instant::now() + LOOK_AGAIN),
+        match self.try_sync(cluster, observed, lease, &record).await {
+            Ok(is_settled) => (!is_settled).then(|| Instant::now() + RECHECK_INTERVAL),
             Err(error) => {
-                tracing::warn!(cluster = %self.key.name, namespace = %self.key.namespace, error = %chain(&error), "seat map not kept");
-                Some(Instant::now() + LOOK_AGAIN)
+                tracing::warn!(cluster = %self.key.name, namespace = %self.key.namespace, error = %chain(&error), "cannot reconcile the seat map");
+                Some(Instant::now() + RECHECK_INTERVAL)
             }
         }
     }
 
-    async fn try_turn(
+    async fn try_sync(
         &mut self,
         cluster: &PbxCluster,
         observed: &Observed,
@@ -202,7 +202,7 @@ impl SeatKeeper {
         record: &QuorumRecord,
     ) -> Result<bool, SeatError> {
         let old = observed.status.witness.as_ref();
-        let mut now = remembered(lease.name_any(), record, old, observed);
+        let mut now = witness_status(lease.name_any(), record, old, observed);
         let mut is_settled = self.find_machines(lease, &mut now, old).await?;
         if old != Some(&now) {
             self.write_status(cluster, &now).await?;
@@ -222,12 +222,12 @@ impl SeatKeeper {
                 let since = self.dead_for(uid, machine.boot_id);
                 let quarantine = cluster.spec.failover.deadtime.get() * 2;
                 let step = for_dead_occupant(seat, record, &now, since, quarantine);
-                self.take(step, cluster, lease, record).await?;
+                self.apply_step(step, cluster, lease, record).await?;
             }
         }
         let unchanged_for = self.watch(lease);
         if let Some(step) = count::next_step(record, &now, observed, unchanged_for) {
-            self.take(step, cluster, lease, record).await?;
+            self.apply_step(step, cluster, lease, record).await?;
         }
         Ok(is_settled && record.seats.count == observed.nodes)
     }
@@ -243,7 +243,7 @@ impl SeatKeeper {
         since.elapsed()
     }
 
-    async fn take(
+    async fn apply_step(
         &self,
         step: SeatStep,
         cluster: &PbxCluster,
@@ -253,7 +253,7 @@ impl SeatKeeper {
         let mut changed = record.clone();
         match step {
             SeatStep::Wait => return Ok(()),
-            SeatStep::Remember(status) => return self.write_status(cluster, &status).await,
+            SeatStep::WriteStatus(status) => return self.write_status(cluster, &status).await,
             SeatStep::Request(seat) => changed.seats.requested[seat] = true,
             SeatStep::Vacate(seat) => {
                 changed.seats.occupants[seat] = None;
@@ -283,7 +283,7 @@ impl SeatKeeper {
             let node_name = now.node_names.get(seat).cloned().unwrap_or_default();
             let is_unknown =
                 machine.boot_id.is_empty() && !boot.is_empty() && !node_name.is_empty();
-            if is_unknown && self.machines.is_worth_a_look(&boot) {
+            if is_unknown && self.machines.should_look_up(&boot) {
                 let node = self.node(&node_name).await?;
                 machine = reboot::machine_in(node.as_ref(), &boot);
                 is_settled &= !machine.boot_id.is_empty();
@@ -313,7 +313,7 @@ impl SeatKeeper {
         machine: &MachineStatus,
     ) -> Result<bool, SeatError> {
         let node = self.node(node).await?;
-        Ok(is_lost(node.as_ref()) || reboot::has_ended(machine, node.as_ref()))
+        Ok(is_lost(node.as_ref()) || reboot::has_rebooted(machine, node.as_ref()))
     }
 
     async fn node(&self, node: &str) -> Result<Option<Node>, SeatError> {

@@ -5,7 +5,7 @@ use pbx_crds::report::Problem;
 use crate::observe::facts::Observed;
 
 /// The decision that a person must make before the pod `name` can take over, with its command.
-pub fn awaited(observed: &Observed, name: &str) -> Option<Problem> {
+pub fn seat_taken_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let waits = observed.connected(name)?.detail == "Quarantined";
     let seat = observed.node_names().position(|known| known == name)?;
     let witness = observed.status.witness.as_ref().filter(|_| waits)?;

@@ -15,21 +15,22 @@ use pbx_crds::status::MachineStatus;
 use tokio::time::Instant;
 
 /// A Node reports a new boot ID within seconds. A Node that shows a different ID for longer than this shares its kernel with others.
-const PATIENCE: Duration = Duration::from_mins(2);
+const BOOT_ID_LOOKUP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// When the lookup of each boot ID's machine began.
 #[derive(Debug, Default)]
-pub struct Machines {
-    asked_since: HashMap<String, Instant>,
+pub struct BootIdLookups {
+    started_at: HashMap<String, Instant>,
 }
 
-impl Machines {
+impl BootIdLookups {
     /// Whether to ask the API server again.
-    pub fn is_worth_a_look(&mut self, boot_id: &str) -> bool {
-        self.asked_since
-            .retain(|known, since| known == boot_id || since.elapsed() < PATIENCE * 2);
-        let since = self.asked_since.entry(boot_id.to_owned());
-        since.or_insert_with(Instant::now).elapsed() < PATIENCE
+    pub fn should_look_up(&mut self, boot_id: &str) -> bool {
+        self.started_at.retain(|known, since| {
+            known == boot_id || since.elapsed() < BOOT_ID_LOOKUP_TIMEOUT * 2
+        });
+        let since = self.started_at.entry(boot_id.to_owned());
+        since.or_insert_with(Instant::now).elapsed() < BOOT_ID_LOOKUP_TIMEOUT
     }
 }
 
@@ -53,7 +54,7 @@ pub fn machine_in(node: Option<&Node>, boot_id: &str) -> MachineStatus {
 }
 
 /// Whether the same machine now has a different boot ID.
-pub fn has_ended(machine: &MachineStatus, node: Option<&Node>) -> bool {
+pub fn has_rebooted(machine: &MachineStatus, node: Option<&Node>) -> bool {
     let shown = node.map(machine_of).unwrap_or_default();
     let is_same = shown.node_uid == machine.node_uid && shown.system_uuid == machine.system_uuid;
     let are_known = !machine.boot_id.is_empty() && !shown.boot_id.is_empty();
@@ -89,12 +90,12 @@ mod tests {
     fn only_another_boot_of_the_same_machine_proves_a_death() {
         let machine = machine_in(Some(&node("u", "s", "one")), "one");
         assert_eq!(machine.boot_id, "one");
-        assert!(!has_ended(&machine, Some(&node("u", "s", "one"))));
-        assert!(has_ended(&machine, Some(&node("u", "s", "two"))));
-        assert!(!has_ended(&machine, Some(&node("u", "other", "two"))));
-        assert!(!has_ended(&machine, Some(&node("other", "s", "two"))));
-        assert!(!has_ended(&machine, None));
-        assert!(!has_ended(
+        assert!(!has_rebooted(&machine, Some(&node("u", "s", "one"))));
+        assert!(has_rebooted(&machine, Some(&node("u", "s", "two"))));
+        assert!(!has_rebooted(&machine, Some(&node("u", "other", "two"))));
+        assert!(!has_rebooted(&machine, Some(&node("other", "s", "two"))));
+        assert!(!has_rebooted(&machine, None));
+        assert!(!has_rebooted(
             &MachineStatus::default(),
             Some(&node("u", "s", "two"))
         ));

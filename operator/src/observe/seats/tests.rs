@@ -20,7 +20,7 @@ fn record(occupants: &[&str], requested: &[bool]) -> QuorumRecord {
 }
 
 fn copy(record: &QuorumRecord, old: Option<&WitnessStatus>) -> WitnessStatus {
-    remembered("office-witness".into(), record, old, &observed())
+    witness_status("office-witness".into(), record, old, &observed())
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn a_dead_occupant_is_asked_in_status_then_in_the_lease_and_then_its_seat_is_emp
     let step = |record: &QuorumRecord, status: &WitnessStatus, dead_for| {
         for_dead_occupant(0, record, status, dead_for, QUARANTINE)
     };
-    let SeatStep::Remember(remembered) = step(&not_asked, &status, QUARANTINE * 9) else {
+    let SeatStep::WriteStatus(remembered) = step(&not_asked, &status, QUARANTINE * 9) else {
         panic!("the status comes first");
     };
     status = remembered;

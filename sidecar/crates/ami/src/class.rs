@@ -28,7 +28,7 @@ const NAMES: [&str; 21] = [
 const OTHER: u32 = 1 << 31;
 
 /// Asterisk's mask of all classes.
-const EVERY: u32 = u32::MAX >> 1;
+const ALL_MASK: u32 = u32::MAX >> 1;
 
 /// A set of permission classes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl Classes {
     pub(crate) fn of_mask(text: &str) -> Option<Self> {
         let text = text.trim();
         if text.bytes().all(|byte| byte.is_ascii_digit()) {
-            let mask = text.parse().ok().filter(|mask| *mask <= EVERY)?;
+            let mask = text.parse().ok().filter(|mask| *mask <= ALL_MASK)?;
             return Some(Self::of_number(mask));
         }
         let is_one_of = |words: [&str; 5]| words.iter().any(|word| text.eq_ignore_ascii_case(word));
@@ -85,7 +85,7 @@ impl Classes {
     /// Converts Asterisk's numeric mask: the bits match ours up to `security`, and `message` is bit 30.
     fn of_number(mask: u32) -> Self {
         const MESSAGE: u32 = 1 << 30;
-        if mask == EVERY {
+        if mask == ALL_MASK {
             return Self::ALL;
         }
         let own = bit_of(b"message").expect("it is among the names");
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_is_heard_with_all_its_classes_and_an_action_is_done_with_one() {
+    fn an_event_needs_all_its_classes_and_an_action_needs_one() {
         let user = Classes::parse("call, reporting").unwrap();
         assert!(user.includes(Classes::of_privilege(b"call,all")));
         assert!(!user.includes(Classes::of_privilege(b"system,call,all")));

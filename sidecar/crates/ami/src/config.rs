@@ -235,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_problem_is_said_with_its_path() {
+    fn every_problem_is_reported_with_its_path() {
         let text = "
 users:
 - {name: a, secret: x, read: telepathy, permit: [ten], eventFilters: ['a(']}

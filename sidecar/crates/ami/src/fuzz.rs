@@ -7,11 +7,11 @@ use crate::wire::{ActionReader, MessageReader};
 pub fn fuzz_one(bytes: &[u8]) {
     let (whole, split) = (collect(&[bytes]), collect(&halves(bytes)));
     assert_eq!(whole, split, "the split changed what was read");
-    crate::queue::actions_in(bytes).ok();
+    crate::queue::parse_actions(bytes).ok();
     let text = String::from_utf8_lossy(bytes);
     crate::filter::fuzz_one(&text);
     crate::class::Classes::of_mask(&text);
-    crate::queue::Wanted::parse("desk", &text).ok();
+    crate::queue::ListFilter::parse("desk", &text).ok();
 }
 
 fn halves(bytes: &[u8]) -> [&[u8]; 2] {

@@ -18,9 +18,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::hub::{Standing, Stranger};
-use crate::queue::{Arrival, Queue, QueueError, Record, State as RecordState, Wanted};
-use crate::user::{Proof, User, Users};
+use crate::hub::{FailedLogin, Readiness};
+use crate::queue::{ListFilter, NewAction, Queue, QueueError, Record, State as RecordState};
+use crate::user::{Credentials, User, Users};
 
 /// The longest wait.
 const WAIT_LIMIT: Duration = Duration::from_mins(1);
@@ -66,26 +66,28 @@ struct Problem<'a> {
 pub fn router(queue: Queue, users: Users) -> Router {
     let shared = Shared { queue, users };
     Router::new()
-        .route("/v1/ami/actions", post(take_in).get(list))
-        .route("/v1/ami/actions/{id}", get(tell))
+        .route("/v1/ami/actions", post(create_action).get(list))
+        .route("/v1/ami/actions/{id}", get(get_action))
         .layer(DefaultBodyLimit::max(BODY_LIMIT_BYTES))
         .with_state(shared)
 }
 
 /// `GET /readyz` of a hub that runs by itself: whether actions reach Asterisk, and why not.
-pub fn readiness(standing: watch::Receiver<Standing>) -> Router {
-    let tell = move || {
-        let standing = standing.borrow().clone();
-        std::future::ready(match standing {
-            Standing::Ready => (StatusCode::OK, "ok\n".to_owned()),
-            Standing::Lacking(problem) => (StatusCode::OK, format!("ok, but {problem}\n")),
-            Standing::Unready(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
+pub fn readiness(state: watch::Receiver<Readiness>) -> Router {
+    let handler = move || {
+        let state = state.borrow().clone();
+        std::future::ready(match state {
+            Readiness::Ready => (StatusCode::OK, "ok\n".to_owned()),
+            Readiness::Degraded(problem) => (StatusCode::OK, format!("ok, but {problem}\n")),
+            Readiness::Unready(problem) => {
+                (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n"))
+            }
         })
     };
-    Router::new().route("/readyz", get(tell))
+    Router::new().route("/readyz", get(handler))
 }
 
-async fn take_in(
+async fn create_action(
     State(shared): State<Shared>,
     peer: Peer,
     headers: HeaderMap,
@@ -96,18 +98,20 @@ async fn take_in(
     };
     let request = match request {
         Ok(Json(request)) => request,
-        Err(rejection) => return bad(rejection.body_text()),
+        Err(rejection) => return bad_action(rejection.body_text()),
     };
     let arrival = match arrival_of(&request, &user, &headers) {
         Ok(arrival) => arrival,
-        Err(message) => return bad(message),
+        Err(message) => return bad_action(message),
     };
-    match shared.queue.arrive_once(arrival).await {
-        Ok(taken) => {
-            let status = taken.known.map_or(StatusCode::ACCEPTED, |_| StatusCode::OK);
+    match shared.queue.enqueue_once(arrival).await {
+        Ok(enqueued) => {
+            let status = enqueued
+                .known
+                .map_or(StatusCode::ACCEPTED, |_| StatusCode::OK);
             let accepted = Accepted {
-                id: taken.ids.first().copied().unwrap_or_default(),
-                state: taken.known.unwrap_or(RecordState::Ready),
+                id: enqueued.ids.first().copied().unwrap_or_default(),
+                state: enqueued.known.unwrap_or(RecordState::Ready),
             };
             (status, Json(accepted)).into_response()
         }
@@ -115,14 +119,14 @@ async fn take_in(
     }
 }
 
-fn arrival_of(request: &Request, user: &User, headers: &HeaderMap) -> Result<Arrival, String> {
-    let arrival = Arrival::new(lines_of(request)?, user.write)?.of(user);
+fn arrival_of(request: &Request, user: &User, headers: &HeaderMap) -> Result<NewAction, String> {
+    let arrival = NewAction::new(lines_of(request)?, user.write)?.with_user(user);
     let mut keys = headers.get_all(KEY_HEADER).iter();
     match (keys.next(), keys.next()) {
         (None, _) => Ok(arrival),
         (Some(key), None) => {
             let key = key.to_str();
-            arrival.under(key.map_err(|_| "Idempotency-Key: write it in ASCII")?)
+            arrival.with_key(key.map_err(|_| "Idempotency-Key: write it in ASCII")?)
         }
         _ => Err("Idempotency-Key: stands there twice: give one".to_owned()),
     }
@@ -132,17 +136,17 @@ async fn list(State(shared): State<Shared>, uri: Uri, peer: Peer, headers: Heade
     let Some(user) = log_in(&shared.users, &headers, peer).await else {
         return unauthorized();
     };
-    let wanted = match Wanted::parse(&user.name, uri.query().unwrap_or_default()) {
-        Ok(wanted) => wanted,
+    let filter = match ListFilter::parse(&user.name, uri.query().unwrap_or_default()) {
+        Ok(filter) => filter,
         Err(message) => return problem(StatusCode::BAD_REQUEST, "BadFilter", message),
     };
-    match shared.queue.list(wanted).await {
+    match shared.queue.list(filter).await {
         Ok(entries) => Json(entries).into_response(),
         Err(error) => refused(&error),
     }
 }
 
-async fn tell(
+async fn get_action(
     State(shared): State<Shared>,
     Path(id): Path<u64>,
     uri: Uri,
@@ -154,7 +158,7 @@ async fn tell(
     };
     let wait = match wait_in(&uri) {
         Ok(wait) => wait,
-        Err(message) => return bad(message),
+        Err(message) => return bad_action(message),
     };
     match look_up(&shared.queue, id, &user, wait).await {
         Ok(Some(record)) => Json(record).into_response(),
@@ -189,7 +193,7 @@ async fn look_up(
 ) -> Result<Option<Record>, QueueError> {
     // Check ownership before waiting, or the delay would reveal when another user's action ends.
     let found = queue.get(id, false).await?;
-    let Some(record) = found.filter(|record| record.is_for(user)) else {
+    let Some(record) = found.filter(|record| record.is_readable_by(user)) else {
         return Ok(None);
     };
     let Some(wait) = wait.filter(|_| !record.state.is_final()) else {
@@ -203,15 +207,15 @@ async fn look_up(
 
 async fn log_in(users: &Users, headers: &HeaderMap, peer: Peer) -> Option<Arc<User>> {
     let peer: Option<IpAddr> = peer.map(|Extension(ConnectInfo(address))| address.ip());
-    let shown = basic(headers);
-    let user = shown.as_ref().and_then(|(name, secret)| {
-        users.authenticate(name, Proof::Secret(secret.as_bytes()), peer)
+    let credentials = basic(headers);
+    let user = credentials.as_ref().and_then(|(name, secret)| {
+        users.authenticate(name, Credentials::Secret(secret.as_bytes()), peer)
     });
     // Without the client's address `permit` cannot be checked, so a user that has it is refused.
     let user = user.filter(|user| peer.is_some() || user.permit.is_empty());
     if user.is_none() {
-        if let (Some((name, _)), Some(_)) = (&shown, peer) {
-            Stranger::named(peer, name).log();
+        if let (Some((name, _)), Some(_)) = (&credentials, peer) {
+            FailedLogin::named(peer, name).log();
         }
         tokio::time::sleep(REFUSAL_DELAY).await;
     }
@@ -251,14 +255,14 @@ fn lines_of(request: &Request) -> Result<Vec<String>, String> {
     Ok(lines)
 }
 
-fn bad(message: String) -> Response {
+fn bad_action(message: String) -> Response {
     problem(StatusCode::BAD_REQUEST, "BadAction", message)
 }
 
 fn refused(error: &QueueError) -> Response {
     let status = match error {
         QueueError::KeyInUse { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-        QueueError::Full | QueueError::OutOfOrder(_) => StatusCode::SERVICE_UNAVAILABLE,
+        QueueError::Full | QueueError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
     problem(status, error.reason(), error.to_string())
 }

@@ -34,7 +34,7 @@ struct Asterisk {
 }
 
 fn main() -> ExitCode {
-    pbx_support::log::as_json();
+    pbx_support::log::init_json();
     match start() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -69,8 +69,8 @@ fn start() -> anyhow::Result<()> {
     let bind =
         |address| TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"));
     let http = file.http.map(bind).transpose()?;
-    let (_route, way) = watch::channel(Some(connector));
-    let handle = shell::start(&settings, way)?;
+    let (_route, route) = watch::channel(Some(connector));
+    let handle = shell::start(&settings, route)?;
     run(&settings, handle, http)
 }
 
@@ -83,7 +83,7 @@ fn run(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let ready = http::readiness(handle.standing.clone());
+    let ready = http::readiness(handle.readiness.clone());
     let router = match &settings.queue_file {
         None => {
             drop(handle);

@@ -16,7 +16,7 @@ const APPLICATIONS: [&str; 8] = [
     "system",
 ];
 /// Restricted dialplan functions in an application's data. Matched as case-sensitive substrings.
-const DATA: [&str; 7] = ["CURL", "DB", "EVAL", "FILE", "ODBC", "REALTIME", "SHELL"];
+const DATA_FUNCTIONS: [&str; 7] = ["CURL", "DB", "EVAL", "FILE", "ODBC", "REALTIME", "SHELL"];
 /// Functions that run programs, access files or evaluate text; restricted in `Variable` and `Variables` headers.
 const FUNCTIONS: [&str; 7] = ["SHELL", "EVAL", "FILE(", "CURL", "STAT(", "ENV(", "ODBC"];
 /// The index of the AGI argument of the `Queue` application.
@@ -30,7 +30,7 @@ pub(crate) fn missing(frame: &Frame<'_>, write: Classes) -> Option<Classes> {
 
 fn needed(frame: &Frame<'_>) -> Option<Classes> {
     if frame.action.eq_ignore_ascii_case(b"Originate") {
-        return of_call(
+        return needed_for_application(
             frame.get("Application")?,
             frame.get("Data").unwrap_or_default(),
         );
@@ -45,7 +45,7 @@ fn needed(frame: &Frame<'_>) -> Option<Classes> {
 }
 
 /// The classes needed to start an application with this data. The first matching rule applies.
-fn of_call(application: &[u8], data: &[u8]) -> Option<Classes> {
+fn needed_for_application(application: &[u8], data: &[u8]) -> Option<Classes> {
     let application = application.to_ascii_lowercase();
     if APPLICATIONS.iter().any(|name| contains(&application, name)) {
         return Some(Classes::SYSTEM);
@@ -55,8 +55,8 @@ fn of_call(application: &[u8], data: &[u8]) -> Option<Classes> {
     if contains(&application, "queue") && has_agi {
         return Some(Classes::SYSTEM_OR_AGI);
     }
-    let is_tricky = DATA.iter().any(|name| contains(data, name));
-    is_tricky.then_some(Classes::SYSTEM)
+    let has_restricted_function = DATA_FUNCTIONS.iter().any(|name| contains(data, name));
+    has_restricted_function.then_some(Classes::SYSTEM)
 }
 
 /// One argument of an application, split as Asterisk does: a comma inside parentheses, brackets or quotes, or after a backslash, is not a separator.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn an_originate_is_judged_by_its_application_and_data_alone() {
+    fn an_originate_is_checked_only_by_its_application_and_data() {
         for (application, data) in [
             ("TrySystem", "x"),
             ("Reload", ""),

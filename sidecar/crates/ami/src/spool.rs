@@ -13,12 +13,12 @@ use std::time::Duration;
 use pbx_support::folder_watch::FolderWatch;
 
 use crate::class::Classes;
-use crate::queue::{Arrival, Lane, Queue, QueueError, Record, State, actions_in};
+use crate::queue::{Lane, NewAction, Queue, QueueError, Record, State, parse_actions};
 
 /// The polling interval while files are in progress, or when inotify is unavailable.
-const PACE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The retry delay after an error of the folder or the queue.
-const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The largest file.
 const FILE_LIMIT_BYTES: u64 = 1 << 20;
 const SUFFIX: &str = ".action";
@@ -53,21 +53,21 @@ impl SpoolError {
 pub fn start(folder: PathBuf, write: Classes, queue: Queue) -> io::Result<()> {
     let serve = move || {
         let watch = FolderWatch::new(&folder).ok();
-        let mut was_sound = true;
+        let mut was_ok = true;
         loop {
             if let Some(watch) = &watch {
                 watch.renew();
             }
-            let looked = look(&folder, write, &queue);
-            if let (Err(error), true) = (&looked, was_sound) {
+            let scanned = scan(&folder, write, &queue);
+            if let (Err(error), true) = (&scanned, was_ok) {
                 let reason = error.reason();
-                tracing::error!(folder = %folder.display(), reason, error = chain(error), "action files are not done at present");
+                tracing::error!(folder = %folder.display(), reason, error = chain(error), "cannot process action files");
             }
-            was_sound = looked.is_ok();
-            match (looked, &watch) {
-                (Ok(0), Some(watch)) => watch.wait(watch.look_again()),
-                (Ok(_), _) => std::thread::sleep(PACE),
-                (Err(_), _) => std::thread::sleep(PAUSE),
+            was_ok = scanned.is_ok();
+            match (scanned, &watch) {
+                (Ok(0), Some(watch)) => watch.wait(watch.rescan_interval()),
+                (Ok(_), _) => std::thread::sleep(POLL_INTERVAL),
+                (Err(_), _) => std::thread::sleep(RETRY_DELAY),
             }
         }
     };
@@ -83,13 +83,13 @@ fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Goes through the files that are there, in the order of their arrival. Returns how many were there.
-pub(crate) fn look(folder: &Path, write: Classes, queue: &Queue) -> Result<usize, SpoolError> {
-    let files = waiting(folder)?;
+pub(crate) fn scan(folder: &Path, write: Classes, queue: &Queue) -> Result<usize, SpoolError> {
+    let files = list_action_files(folder)?;
     for file in &files {
         match queue.lane(&file.lane)? {
             Lane::Open => {}
-            Lane::Ended(records) => file.close(&answer_of(&records))?,
-            Lane::Unknown => file.take_in(write, queue)?,
+            Lane::Ended(records) => file.finish(&answer_of(&records))?,
+            Lane::Unknown => file.enqueue(write, queue)?,
         }
     }
     Ok(files.len())
@@ -104,7 +104,7 @@ struct ActionFile {
     length: u64,
 }
 
-fn waiting(folder: &Path) -> Result<Vec<ActionFile>, SpoolError> {
+fn list_action_files(folder: &Path) -> Result<Vec<ActionFile>, SpoolError> {
     let at = |path: &Path, source| SpoolError::File {
         path: path.into(),
         source,
@@ -136,16 +136,16 @@ fn waiting(folder: &Path) -> Result<Vec<ActionFile>, SpoolError> {
 }
 
 impl ActionFile {
-    fn take_in(&self, write: Classes, queue: &Queue) -> Result<(), SpoolError> {
-        match self.arrivals(write) {
-            Ok(arrivals) => {
-                queue.arrive_blocking(arrivals, Some(self.lane.clone()))?;
+    fn enqueue(&self, write: Classes, queue: &Queue) -> Result<(), SpoolError> {
+        match self.parse_actions(write) {
+            Ok(actions) => {
+                queue.enqueue_blocking(actions, Some(self.lane.clone()))?;
                 Ok(())
             }
             Err(problem) => {
                 let name = self.path.file_name().unwrap_or_default().to_string_lossy();
                 tracing::warn!(file = %name, problem, "an action file is refused");
-                self.close(&format!(
+                self.finish(&format!(
                     "Response: Error\r\nState: failed\r\nMessage: {name}: {problem}: nothing of it was done\r\n\r\n"
                 ))
             }
@@ -153,7 +153,7 @@ impl ActionFile {
     }
 
     /// The actions; the error says what is wrong with the file.
-    fn arrivals(&self, write: Classes) -> Result<Vec<Arrival>, String> {
+    fn parse_actions(&self, write: Classes) -> Result<Vec<NewAction>, String> {
         if self.length > FILE_LIMIT_BYTES {
             return Err(format!("is larger than {FILE_LIMIT_BYTES} bytes: split it"));
         }
@@ -161,27 +161,27 @@ impl ActionFile {
         let file = fs::File::open(&self.path);
         file.and_then(|file| file.take(FILE_LIMIT_BYTES).read_to_end(&mut text))
             .map_err(|error| format!("cannot be read: {error}"))?;
-        let actions = actions_in(&text)?;
+        let actions = parse_actions(&text)?;
         if actions.is_empty() {
             return Err("has no action in it: write Action: Name and an empty line".to_owned());
         }
         actions
             .into_iter()
-            .map(|lines| Arrival::new(lines, write))
+            .map(|lines| NewAction::new(lines, write))
             .collect()
     }
 
     /// Writes the answer file atomically, then removes the action file.
-    fn close(&self, answer: &str) -> Result<(), SpoolError> {
+    fn finish(&self, answer: &str) -> Result<(), SpoolError> {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
         let stem = name.strip_suffix(SUFFIX).unwrap_or(&name);
         let out = self.path.with_file_name(format!("{stem}action.out"));
-        let half = self.path.with_file_name(format!(".{stem}action.out.new"));
+        let temporary = self.path.with_file_name(format!(".{stem}action.out.new"));
         let write = || {
-            let mut file = fs::File::create(&half)?;
+            let mut file = fs::File::create(&temporary)?;
             file.write_all(answer.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&half, &out)?;
+            fs::rename(&temporary, &out)?;
             fs::remove_file(&self.path)
         };
         write().map_err(|source| SpoolError::File {

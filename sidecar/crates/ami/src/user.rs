@@ -114,24 +114,24 @@ impl Users {
     pub fn authenticate(
         &self,
         name: &str,
-        proof: Proof<'_>,
+        credentials: Credentials<'_>,
         peer: Option<IpAddr>,
     ) -> Option<Arc<User>> {
         let user = self.get(name)?;
-        let is_near = match peer {
+        let is_permitted = match peer {
             Some(peer) if !user.permit.is_empty() => {
                 user.permit.iter().any(|network| network.contains(peer))
             }
             _ => true,
         };
-        let is_proven = match proof {
-            Proof::Secret(secret) => is_same(secret, user.secret.text().as_bytes()),
-            Proof::Md5 { challenge, key } => {
+        let is_authentic = match credentials {
+            Credentials::Secret(secret) => constant_time_eq(secret, user.secret.text().as_bytes()),
+            Credentials::Md5 { challenge, key } => {
                 let expected = md5_key(challenge, user.secret.text());
-                is_same(&key.to_ascii_lowercase(), expected.as_bytes())
+                constant_time_eq(&key.to_ascii_lowercase(), expected.as_bytes())
             }
         };
-        (is_near && is_proven).then_some(user)
+        (is_permitted && is_authentic).then_some(user)
     }
 
     /// The user of this name, without authentication.
@@ -147,7 +147,7 @@ fn by_name(users: impl IntoIterator<Item = User>) -> ByName {
 
 /// A client's credentials.
 #[derive(Clone, Copy, Debug)]
-pub enum Proof<'a> {
+pub enum Credentials<'a> {
     /// The secret itself.
     Secret(&'a [u8]),
     /// MD5 of challenge and secret, in hexadecimal.
@@ -173,7 +173,7 @@ pub(crate) fn md5_key(challenge: &str, secret: &str) -> String {
 }
 
 /// Compares in constant time, so that timing does not reveal where the inputs differ.
-fn is_same(found: &[u8], expected: &[u8]) -> bool {
+fn constant_time_eq(found: &[u8], expected: &[u8]) -> bool {
     let difference = found
         .iter()
         .zip(expected)
@@ -201,36 +201,39 @@ mod tests {
     }
 
     #[test]
-    fn both_proofs_and_the_address_are_checked() {
+    fn secret_md5_key_and_address_are_checked() {
         let users = users();
-        let near = Some("10.2.3.4".parse().unwrap());
-        let is = |proof, peer| users.authenticate("desk", proof, peer).is_some();
-        assert!(is(Proof::Secret(b"s3cret"), near));
-        assert!(!is(Proof::Secret(b"s3cre"), near) && !is(Proof::Secret(b""), near));
+        let permitted = Some("10.2.3.4".parse().unwrap());
+        let is = |credentials, peer| users.authenticate("desk", credentials, peer).is_some();
+        assert!(is(Credentials::Secret(b"s3cret"), permitted));
+        assert!(
+            !is(Credentials::Secret(b"s3cre"), permitted)
+                && !is(Credentials::Secret(b""), permitted)
+        );
         // As `printf 42s3cret | md5sum` has it.
         let key = md5_key("42", "s3cret");
         assert_eq!(key, "ab35787319fcffb0ce02b404ba6e7eda");
-        let proof = |challenge| Proof::Md5 {
+        let credentials = |challenge| Credentials::Md5 {
             challenge,
             key: key.as_bytes(),
         };
-        assert!(is(proof("42"), near) && !is(proof("43"), near));
+        assert!(is(credentials("42"), permitted) && !is(credentials("43"), permitted));
         assert!(!is(
-            Proof::Secret(b"s3cret"),
+            Credentials::Secret(b"s3cret"),
             Some("11.0.0.1".parse().unwrap())
         ));
         assert!(is(
-            Proof::Secret(b"s3cret"),
+            Credentials::Secret(b"s3cret"),
             Some("::ffff:10.1.1.1".parse().unwrap())
         ));
         assert!(is(
-            Proof::Secret(b"s3cret"),
+            Credentials::Secret(b"s3cret"),
             Some("fd00::1".parse().unwrap())
         ));
-        assert!(is(Proof::Secret(b"s3cret"), None));
+        assert!(is(Credentials::Secret(b"s3cret"), None));
         assert!(
             users
-                .authenticate("none", Proof::Secret(b""), near)
+                .authenticate("none", Credentials::Secret(b""), permitted)
                 .is_none()
         );
     }

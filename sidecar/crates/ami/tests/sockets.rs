@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use pbx_ami::config::{AmiConfig, Settings, UserConfig};
-use pbx_ami::hub::{Account, Standing};
+use pbx_ami::hub::{Account, Readiness};
 use pbx_ami::queue::Queue;
 use pbx_ami::shell::{self, Connector, TcpConnector};
 use pbx_ami::user::Secret;
 use tokio::sync::watch;
 
 /// Whatever takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A manager on loopback.
 struct Manager {
@@ -128,8 +128,8 @@ fn settings(folder: &Path) -> Settings {
 
 /// A hub in front of that manager, once it is ready.
 fn start(manager: &Manager, settings: &Settings) -> shell::Handle {
-    start_as("hub", manager, settings, |standing| {
-        *standing == Standing::Ready
+    start_as("hub", manager, settings, |readiness| {
+        *readiness == Readiness::Ready
     })
 }
 
@@ -138,7 +138,7 @@ fn start_as(
     user: &str,
     manager: &Manager,
     settings: &Settings,
-    stands_so: impl FnMut(&Standing) -> bool,
+    is_expected: impl FnMut(&Readiness) -> bool,
 ) -> shell::Handle {
     let account = Account {
         user: user.into(),
@@ -146,15 +146,15 @@ fn start_as(
     };
     let address = manager.address;
     let connector: Arc<dyn Connector> = Arc::new(TcpConnector { address, account });
-    let (_way, route) = watch::channel(Some(connector));
+    let (_route_tx, route) = watch::channel(Some(connector));
     let mut handle = shell::start(settings, route).unwrap();
-    let ready = handle.standing.wait_for(stands_so);
+    let ready = handle.readiness.wait_for(is_expected);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
     runtime
-        .block_on(async { tokio::time::timeout(PATIENCE, ready).await.map(drop) })
+        .block_on(async { tokio::time::timeout(TIMEOUT, ready).await.map(drop) })
         .unwrap();
     handle
 }
@@ -162,7 +162,7 @@ fn start_as(
 /// Logs in and sends this.
 fn client(settings: &Settings, text: &str) -> UnixStream {
     let mut stream = UnixStream::connect(settings.socket.as_ref().unwrap()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let login = "Action: Login\r\nUsername: desk\r\nSecret: s3cret\r\nEvents: call\r\n\r\n";
     stream.write_all(login.as_bytes()).unwrap();
     stream.write_all(text.as_bytes()).unwrap();
@@ -171,29 +171,33 @@ fn client(settings: &Settings, text: &str) -> UnixStream {
 
 /// Reads up to this text.
 fn read_to(stream: &mut UnixStream, end: &str) -> String {
-    let mut heard = String::new();
+    let mut received = String::new();
     let mut bytes = [0; 4096];
-    while !heard.contains(end) {
+    while !received.contains(end) {
         let count = stream.read(&mut bytes).unwrap();
-        assert_ne!(count, 0, "closed after {heard}");
-        heard.push_str(std::str::from_utf8(&bytes[..count]).unwrap());
+        assert_ne!(count, 0, "closed after {received}");
+        received.push_str(std::str::from_utf8(&bytes[..count]).unwrap());
     }
-    heard
+    received
 }
 
 #[test]
-fn one_who_closes_its_sending_side_reads_its_answers_to_the_end() {
+fn a_half_closed_client_reads_all_its_answers() {
     let folder = tempfile::tempdir().unwrap();
     let (manager, settings) = (Manager::start(), settings(folder.path()));
     let _hub = start(&manager, &settings);
     let ask = "Action: GetConfig\r\n\r\nAction: Foo\r\n\r\nAction: Ping\r\n\r\n";
     let mut half = client(&settings, ask);
     half.shutdown(Shutdown::Write).unwrap();
-    let mut whole = client(&settings, &format!("{ask}Action: Logoff\r\n\r\n"));
-    for (stream, answers) in [(&mut half, 4), (&mut whole, 5)] {
-        let mut heard = String::new();
-        stream.read_to_string(&mut heard).unwrap();
-        assert_eq!(heard.matches("Response: ").count(), answers, "{heard}");
+    let mut logged_off = client(&settings, &format!("{ask}Action: Logoff\r\n\r\n"));
+    for (stream, answers) in [(&mut half, 4), (&mut logged_off, 5)] {
+        let mut received = String::new();
+        stream.read_to_string(&mut received).unwrap();
+        assert_eq!(
+            received.matches("Response: ").count(),
+            answers,
+            "{received}"
+        );
     }
     manager.end();
 }
@@ -207,8 +211,8 @@ fn a_call_with_a_subroutine_has_a_connection_of_its_own() {
         &settings,
         "Action: Originate\r\nActionID: 5\r\nChannel: a/b\r\nContext: c\r\nExten: e\r\nPriority: 1\r\nPreDialGoSub: s,s,1\r\n\r\n",
     );
-    let heard = read_to(&mut stream, "with subroutine\r\n\r\n");
-    assert!(heard.contains("ActionID: 5\r\n"), "{heard}");
+    let received = read_to(&mut stream, "with subroutine\r\n\r\n");
+    assert!(received.contains("ActionID: 5\r\n"), "{received}");
     manager.end();
 }
 
@@ -220,22 +224,22 @@ fn calls_end_with_their_asterisk() {
     let mut stream = client(&settings, "Action: Ping\r\n\r\n");
     read_to(&mut stream, "Message: Ping");
     manager.end();
-    let heard = read_to(&mut stream, "Event: Hangup\r\n");
-    assert!(!heard.contains("Outcome unknown"), "{heard}");
-    let standing = hub.standing.borrow_and_update().clone();
-    assert!(matches!(standing, Standing::Unready(_)), "{standing:?}");
+    let received = read_to(&mut stream, "Event: Hangup\r\n");
+    assert!(!received.contains("Outcome unknown"), "{received}");
+    let readiness = hub.readiness.borrow_and_update().clone();
+    assert!(matches!(readiness, Readiness::Unready(_)), "{readiness:?}");
 }
 
 #[test]
-fn a_refused_login_is_the_reason_that_is_told() {
+fn a_refused_login_is_reported_as_the_reason() {
     let folder = tempfile::tempdir().unwrap();
     let (manager, settings) = (Manager::start(), settings(folder.path()));
-    let first = Standing::Unready("it has not connected yet".into());
+    let first = Readiness::Unready("it has not connected yet".into());
     let hub = start_as("stranger", &manager, &settings, |now| *now != first);
-    let standing = hub.standing.borrow().clone();
+    let readiness = hub.readiness.borrow().clone();
     assert!(
-        matches!(&standing, Standing::Unready(why) if why.contains("refused the login of stranger")),
-        "{standing:?}"
+        matches!(&readiness, Readiness::Unready(why) if why.contains("refused the login of stranger")),
+        "{readiness:?}"
     );
     manager.end();
 }
@@ -245,7 +249,7 @@ fn http(address: SocketAddr, user: &str, request: &str, body: &str) -> (u16, Str
     let (request, headers) = request.split_once('\n').unwrap_or((request, "X: y"));
     let login = base64::engine::general_purpose::STANDARD.encode(format!("{user}:s3cret"));
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     write!(
         stream,
@@ -301,16 +305,16 @@ fn a_repeated_post_is_the_same_transaction() {
         post("desk", "one", same),
         (200, r#"{"id":0,"state":"done"}"#.to_owned())
     );
-    let (status, told) = post("desk", "one", r#"{"action": "Ping"}"#);
-    assert!(status == 422 && told.contains("record 0"), "{told}");
+    let (status, response) = post("desk", "one", r#"{"action": "Ping"}"#);
+    assert!(status == 422 && response.contains("record 0"), "{response}");
     assert_eq!(post("weak", "one", ping).1, r#"{"id":1,"state":"ready"}"#);
     assert_eq!(post("desk", "two", ping).1, r#"{"id":2,"state":"ready"}"#);
     let long = "x".repeat(256);
     for key in ["", "a\r\nIdempotency-Key: b", "\u{e4}", &long] {
-        let (status, told) = post("desk", key, ping);
+        let (status, response) = post("desk", key, ping);
         assert!(
-            status == 400 && told.contains("Idempotency-Key: "),
-            "{told}"
+            status == 400 && response.contains("Idempotency-Key: "),
+            "{response}"
         );
     }
     manager.end();
@@ -339,10 +343,10 @@ fn a_list_has_ones_own_transactions_and_the_newest_first() {
     assert_eq!(list("weak", ""), [1]);
     assert_eq!(list("desk", "?state=failed"), [2]);
     assert_eq!(list("desk", "?action=ping&limit=1"), [0]);
-    let (status, told) = http(address, "desk", "GET /v1/ami/actions?stat=done", "");
+    let (status, response) = http(address, "desk", "GET /v1/ami/actions?stat=done", "");
     assert!(
-        status == 400 && told.contains("stat: is no filter"),
-        "{told}"
+        status == 400 && response.contains("stat: is no filter"),
+        "{response}"
     );
     manager.end();
 }
@@ -360,7 +364,10 @@ fn a_record_is_for_the_user_who_made_it() {
         status == 200 && record.contains("Message: GetConfig"),
         "{record}"
     );
-    let (status, told) = http(address, "weak", "GET /v1/ami/actions/0?wait=10", "");
-    assert!(status == 404 && !told.contains("GetConfig"), "{told}");
+    let (status, response) = http(address, "weak", "GET /v1/ami/actions/0?wait=10", "");
+    assert!(
+        status == 404 && !response.contains("GetConfig"),
+        "{response}"
+    );
     manager.end();
 }

@@ -1,32 +1,32 @@
-//! A door's whole interface to the sidecar.
+//! A listener's entire interface to the sidecar.
 
 use std::sync::Arc;
 
-use pbx_peer::stream::Channel;
+use pbx_peer::stream::Dialer;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use crate::job::{Action, Job, Refusal, Request};
 use crate::view::View;
 
-/// How many job updates a door may lag behind before it misses some.
-pub const JOBS_KEPT: usize = 64;
+/// How many job updates a listener may lag behind before it misses some.
+pub const JOB_UPDATES_CAPACITY: usize = 64;
 
-/// A door's side of the sidecar. Cheap to clone.
+/// A listener's side of the sidecar. Cheap to clone.
 #[derive(Clone)]
-pub struct Doorway {
+pub struct ApiContext {
     /// The cluster state to show to clients.
     pub view: watch::Receiver<Arc<View>>,
     /// The queue of requested actions.
     pub requests: mpsc::Sender<Request>,
     /// Broadcasts every change of a job.
     pub jobs: broadcast::Sender<Arc<Job>>,
-    /// Opens streams to the other nodes' doors.
-    pub channel: Channel,
+    /// Opens streams to the other nodes' listeners.
+    pub dialer: Dialer,
 }
 
-impl Doorway {
+impl ApiContext {
     /// Requests `action` on behalf of `who`, and returns the number of the job that was started.
-    pub async fn ask(&self, action: Action, who: String) -> Result<u64, Refusal> {
+    pub async fn submit(&self, action: Action, who: String) -> Result<u64, Refusal> {
         let (reply, answer) = oneshot::channel();
         let request = Request { action, who, reply };
         if self.requests.try_send(request).is_err() {

@@ -1,19 +1,19 @@
-//! The callback by which doors report dropped clients.
+//! The callback by which listeners report dropped clients.
 
 use std::sync::Arc;
 
-/// Called with the reason whenever a door drops a client or a client's message. Cheap to clone.
+/// Called with the reason whenever a listener drops a client or a client's message. Cheap to clone.
 #[derive(Clone)]
 pub struct OnDropped(Arc<dyn Fn(&'static str) + Send + Sync>);
 
 impl OnDropped {
-    /// Wraps the callback `told`.
-    pub fn new(told: impl Fn(&'static str) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(told))
+    /// Wraps the callback `callback`.
+    pub fn new(callback: impl Fn(&'static str) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(callback))
     }
 
     /// A client was dropped; `reason` is stable, for metrics.
-    pub fn tell(&self, reason: &'static str) {
+    pub fn report(&self, reason: &'static str) {
         (self.0)(reason);
     }
 }

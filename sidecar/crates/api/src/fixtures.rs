@@ -1,4 +1,4 @@
-//! Views for the tests of all doors.
+//! Views for the tests of all interfaces.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ pub fn two_nodes() -> View {
     }
 }
 
-/// A node that is heard and has told its report.
+/// A node that is up and has sent its report.
 pub fn node(name: &str, role: ReportedRole) -> NodeView {
     NodeView {
         name: name.into(),

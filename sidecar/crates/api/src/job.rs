@@ -1,4 +1,4 @@
-//! The actions that clients request through a door, and their progress as jobs.
+//! The actions that clients request through an interface, and their progress as jobs.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ pub enum Strategy {
 pub struct Request {
     /// The requested action.
     pub action: Action,
-    /// The requester, for the audit log: the door and its details of the client.
+    /// The requester, for the audit log: the interface and its details of the client.
     pub who: String,
     /// The job that was begun, or why none was.
     pub reply: oneshot::Sender<Result<u64, Refusal>>,

@@ -10,7 +10,7 @@ pub mod tls;
 pub mod token;
 pub mod view;
 
-pub use context::{Doorway, JOBS_KEPT};
+pub use context::{ApiContext, JOB_UPDATES_CAPACITY};
 pub use dropped::OnDropped;
 pub use job::{Action, Job, JobState, Refusal, Request, Step, Strategy};
 pub use view::{NodeView, View};

@@ -1,4 +1,4 @@
-//! TLS for the doors' ports. Certificate and key are reloaded when their files change; established connections are not affected.
+//! TLS for the listeners' ports. Certificate and key are reloaded when their files change; established connections are not affected.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 pub use tokio_rustls::server::TlsStream;
 
 /// The handshake timeout.
-const PATIENCE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a client was not accepted.
 #[derive(Debug, Error)]
@@ -21,7 +21,7 @@ pub enum TlsError {
     Handshake(#[source] std::io::Error),
     /// A client's handshake took too long.
     #[error("a client's TLS handshake took too long")]
-    Deadline,
+    Timeout,
 }
 
 impl TlsError {
@@ -29,7 +29,7 @@ impl TlsError {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Handshake(_) => "TlsHandshake",
-            Self::Deadline => "TlsDeadline",
+            Self::Timeout => "TlsDeadline",
         }
     }
 }
@@ -57,9 +57,9 @@ impl Tls {
                 .unwrap_or_else(PoisonError::into_inner)
                 .newest(Instant::now()),
         );
-        let accepted = tokio::time::timeout(PATIENCE, acceptor.accept(socket)).await;
+        let accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(socket)).await;
         accepted
-            .map_err(|_| TlsError::Deadline)?
+            .map_err(|_| TlsError::Timeout)?
             .map_err(TlsError::Handshake)
     }
 }

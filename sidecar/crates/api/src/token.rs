@@ -8,7 +8,7 @@ use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 
 /// A changed file is noticed within this: kubelet takes up to a minute to write one.
-pub(crate) const REREAD: Duration = Duration::from_secs(10);
+pub(crate) const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Shorter tokens could be guessed.
 const MIN_BYTES: usize = 16;
 const MAX_BYTES: u64 = 4096;
@@ -22,12 +22,12 @@ pub struct Token {
 
 impl Token {
     /// Loads the token at `path`, and also returns the task that reloads it. Without a path every token is rejected.
-    pub fn follow(path: Option<PathBuf>) -> (Self, impl Future<Output = ()>) {
+    pub fn load_and_watch(path: Option<PathBuf>) -> (Self, impl Future<Output = ()>) {
         let (known, known_rx) = watch::channel(path.as_deref().and_then(read));
         let task = async move {
             let Some(path) = path else { return };
             while !known.is_closed() {
-                tokio::time::sleep(REREAD).await;
+                tokio::time::sleep(RELOAD_INTERVAL).await;
                 let now = read(&path);
                 known.send_if_modified(|before| std::mem::replace(before, now) != now);
             }
@@ -40,18 +40,18 @@ impl Token {
         self.known.borrow().is_some()
     }
 
-    /// Whether `shown` is the token.
-    pub fn is(&self, shown: &[u8]) -> bool {
-        let shown = digest(&SHA256, shown);
+    /// Whether `presented` is the token.
+    pub fn matches(&self, presented: &[u8]) -> bool {
+        let presented = digest(&SHA256, presented);
         let known = *self.known.borrow();
-        known.is_some_and(|known| known.ct_eq(shown.as_ref()).into())
+        known.is_some_and(|known| known.ct_eq(presented.as_ref()).into())
     }
 
     /// Whether the value of an `Authorization` header is `Bearer` and the token.
     pub fn is_bearer(&self, header: &[u8]) -> bool {
-        let shown = header.split_at_checked(7);
-        shown.is_some_and(|(scheme, token)| {
-            scheme.eq_ignore_ascii_case(b"bearer ") && self.is(token.trim_ascii())
+        let presented = header.split_at_checked(7);
+        presented.is_some_and(|(scheme, token)| {
+            scheme.eq_ignore_ascii_case(b"bearer ") && self.matches(token.trim_ascii())
         })
     }
 }
@@ -94,29 +94,32 @@ mod tests {
     #[test]
     fn only_the_token_itself_is_right() {
         let (_folder, path) = file("0123456789abcdef\n");
-        let (token, _) = Token::follow(Some(path));
-        assert!(token.is(b"0123456789abcdef"));
+        let (token, _) = Token::load_and_watch(Some(path));
+        assert!(token.matches(b"0123456789abcdef"));
         assert!(token.is_bearer(b"bearer 0123456789abcdef"));
         for wrong in ["", "0123456789abcde", "0123456789abcdef0", "Bearer"] {
-            assert!(!token.is(wrong.as_bytes()) && !token.is_bearer(wrong.as_bytes()));
+            assert!(!token.matches(wrong.as_bytes()) && !token.is_bearer(wrong.as_bytes()));
         }
     }
 
     #[test]
     fn without_a_file_or_with_a_short_token_nothing_is_right() {
         let (_folder, path) = file("short");
-        for token in [Token::follow(None).0, Token::follow(Some(path)).0] {
-            assert!(!token.is(b"") && !token.is(b"short") && !token.is_set());
+        for token in [
+            Token::load_and_watch(None).0,
+            Token::load_and_watch(Some(path)).0,
+        ] {
+            assert!(!token.matches(b"") && !token.matches(b"short") && !token.is_set());
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_changed_file_is_read_again() {
         let (_folder, path) = file("0123456789abcdef");
-        let (token, task) = Token::follow(Some(path.clone()));
+        let (token, task) = Token::load_and_watch(Some(path.clone()));
         tokio::spawn(task);
         std::fs::write(&path, "fedcba9876543210").unwrap();
-        tokio::time::sleep(REREAD * 2).await;
-        assert!(token.is(b"fedcba9876543210") && !token.is(b"0123456789abcdef"));
+        tokio::time::sleep(RELOAD_INTERVAL * 2).await;
+        assert!(token.matches(b"fedcba9876543210") && !token.matches(b"0123456789abcdef"));
     }
 }

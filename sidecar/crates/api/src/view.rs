@@ -1,4 +1,4 @@
-//! The state that every door shows: one node's knowledge of the whole cluster, published when it changes, not with every beat.
+//! The state that every interface shows: one node's knowledge of the whole cluster, published when it changes, not with every beat.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -41,9 +41,9 @@ pub struct NodeView {
     pub name: String,
     /// Its address, once known.
     pub address: Option<IpAddr>,
-    /// Heard within warntime; always true for this node.
+    /// Seen within warntime; always true for this node.
     pub is_up: bool,
-    /// Heard at least once; always true for this node.
+    /// Seen at least once; always true for this node.
     pub is_known: bool,
     /// The node's own report: always present for this node, and for a peer once received. A peer's report omits the ledger, which all nodes share.
     pub report: Option<Arc<Report>>,

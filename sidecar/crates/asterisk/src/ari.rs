@@ -13,10 +13,10 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::config::{AMI_USER, AriPlace};
+use super::config::{AMI_USER, AriEndpoint};
 
 /// Ten times what the slowest answer took on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// An answer repeats what was sent.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 
@@ -33,12 +33,12 @@ pub enum AriError {
     },
     /// The connection broke.
     #[error("failed to ask Asterisk's HTTP server")]
-    Ask(#[from] hyper::Error),
+    Request(#[from] hyper::Error),
     /// The response cannot be read.
     #[error("failed to read the answer of Asterisk's HTTP server")]
     Read(#[from] axum::Error),
     /// No answer in time.
-    #[error("Asterisk's HTTP server did not answer within {PATIENCE:?}")]
+    #[error("Asterisk's HTTP server did not answer within {REQUEST_TIMEOUT:?}")]
     TimedOut,
     /// ARI is not loaded, or refuses our user.
     #[error(
@@ -61,12 +61,12 @@ pub struct Ari {
 
 impl Ari {
     /// `secret` is the password of the sidecar's ARI user.
-    pub fn new(place: &AriPlace, secret: &str) -> Self {
+    pub fn new(endpoint: &AriEndpoint, secret: &str) -> Self {
         Self {
-            address: SocketAddr::from(([127, 0, 0, 1], place.port)),
+            address: SocketAddr::from(([127, 0, 0, 1], endpoint.port)),
             path: format!(
                 "{}/ari/asterisk/config/dynamic/res_pjsip/contact/",
-                place.prefix
+                endpoint.prefix
             ),
             key: format!("?api_key={AMI_USER}:{secret}"),
             connection: None,
@@ -84,31 +84,31 @@ impl Ari {
             .map(|(name, value)| serde_json::json!({"attribute": name, "value": value}))
             .collect();
         let body = serde_json::json!({ "fields": fields }).to_string();
-        let (status, answer) = self.ask(Method::PUT, id, body).await?;
+        let (status, answer) = self.send(Method::PUT, id, body).await?;
         match status {
             _ if status.is_success() => Ok(()),
             StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
-            _ => Err(AriError::Refused(shown(&answer))),
+            _ => Err(AriError::Refused(truncated_text(&answer))),
         }
     }
 
     /// Succeeds if the contact does not exist.
     pub async fn remove_contact(&mut self, id: &str) -> Result<(), AriError> {
-        let (status, answer) = self.ask(Method::DELETE, id, String::new()).await?;
+        let (status, answer) = self.send(Method::DELETE, id, String::new()).await?;
         match status {
             _ if status.is_success() || status == StatusCode::NOT_FOUND => Ok(()),
             StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
-            _ => Err(AriError::Refused(shown(&answer))),
+            _ => Err(AriError::Refused(truncated_text(&answer))),
         }
     }
 
-    async fn ask(
+    async fn send(
         &mut self,
         method: Method,
         id: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), AriError> {
-        let uri = format!("{}{}{}", self.path, encoded(id), self.key);
+        let uri = format!("{}{}{}", self.path, percent_encode(id), self.key);
         let request = Request::builder()
             .method(method)
             .uri(uri)
@@ -117,8 +117,8 @@ impl Ari {
             .body(Body::from(body))
             .expect("the request is made of encoded text");
         let connection = self.connection.take();
-        let asked = timeout(PATIENCE, exchange(self.address, connection, request)).await;
-        let (status, answer, connection) = asked.map_err(|_elapsed| AriError::TimedOut)??;
+        let result = timeout(REQUEST_TIMEOUT, exchange(self.address, connection, request)).await;
+        let (status, answer, connection) = result.map_err(|_elapsed| AriError::TimedOut)??;
         self.connection = Some(connection);
         Ok((status, answer))
     }
@@ -147,16 +147,16 @@ async fn exchange(
 }
 
 async fn connect(address: SocketAddr) -> Result<SendRequest<Body>, AriError> {
-    let broken = |source| AriError::Connect { address, source };
-    let socket = TcpStream::connect(address).await.map_err(broken)?;
-    socket.set_nodelay(true).map_err(broken)?;
+    let connect_error = |source| AriError::Connect { address, source };
+    let socket = TcpStream::connect(address).await.map_err(connect_error)?;
+    socket.set_nodelay(true).map_err(connect_error)?;
     let (sender, connection) = http1::handshake(TokioIo::new(socket)).await?;
     tokio::spawn(connection);
     Ok(sender)
 }
 
 /// Every byte but letters, digits and `-._~` as `%XX`.
-fn encoded(id: &str) -> String {
+fn percent_encode(id: &str) -> String {
     let mut text = String::with_capacity(id.len() + 8);
     for byte in super::raw_text::encode(id).iter() {
         match byte {
@@ -171,7 +171,7 @@ fn encoded(id: &str) -> String {
     text
 }
 
-fn shown(answer: &[u8]) -> String {
+fn truncated_text(answer: &[u8]) -> String {
     String::from_utf8_lossy(answer).chars().take(200).collect()
 }
 
@@ -181,6 +181,6 @@ mod tests {
 
     #[test]
     fn a_name_is_one_segment_of_the_path() {
-        assert_eq!(encoded("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
+        assert_eq!(percent_encode("desk 1/a;@5d"), "desk%201%2Fa%3B%405d");
     }
 }

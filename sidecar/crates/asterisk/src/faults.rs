@@ -35,7 +35,7 @@ pub struct Faults {
 impl Faults {
     /// Records that the Asterisk of `node` failed while active.
     pub fn on_fault(&mut self, now: BootTime, node: &str, fault: Fault) {
-        self.tend(now);
+        self.expire(now);
         self.seen.insert(node.to_owned(), (fault, now));
         let same = self.seen.values().filter(|(other, _)| *other == fault);
         if same.count() > 1 {
@@ -44,8 +44,8 @@ impl Faults {
     }
 
     /// Whether the role stays where it is.
-    pub fn is_following(&mut self, now: BootTime) -> bool {
-        self.tend(now);
+    pub fn follows_role(&mut self, now: BootTime) -> bool {
+        self.expire(now);
         self.following.is_some()
     }
 
@@ -75,7 +75,7 @@ impl Faults {
         })
     }
 
-    fn tend(&mut self, now: BootTime) {
+    fn expire(&mut self, now: BootTime) {
         if let Some(following) = self.following {
             let newest = self.newest_of(following);
             if newest.is_some_and(|at| now.since(at) < WINDOW) {
@@ -104,25 +104,25 @@ mod tests {
     fn the_same_fault_on_two_nodes_keeps_the_role_until_it_has_ended() {
         let mut faults = Faults::default();
         faults.on_fault(at(0), "a", Fault::Ended);
-        assert!(!faults.is_following(at(1)));
+        assert!(!faults.follows_role(at(1)));
         faults.on_fault(at(30), "b", Fault::Ended);
-        assert!(faults.is_following(at(31)));
+        assert!(faults.follows_role(at(31)));
         assert!(faults.problem().unwrap().message.contains("on a and b"));
         faults.on_fault(at(85), "a", Fault::Ended);
-        assert!(faults.is_following(at(144)), "it goes on in place");
+        assert!(faults.follows_role(at(144)), "it goes on in place");
         assert_eq!(faults.next_deadline(), Some(at(145)));
-        assert!(!faults.is_following(at(145)));
+        assert!(!faults.follows_role(at(145)));
         assert_eq!(faults.problem(), None);
     }
 
     #[test]
-    fn one_node_or_two_faults_or_two_minutes_follow_nobody() {
+    fn unrelated_faults_do_not_pin_the_role() {
         let mut faults = Faults::default();
         faults.on_fault(at(0), "a", Fault::Ended);
         faults.on_fault(at(1), "a", Fault::Ended);
         faults.on_fault(at(2), "b", Fault::Hung);
-        assert!(!faults.is_following(at(3)));
+        assert!(!faults.follows_role(at(3)));
         faults.on_fault(at(62), "b", Fault::Ended);
-        assert!(!faults.is_following(at(62)));
+        assert!(!faults.follows_role(at(62)));
     }
 }

@@ -1,47 +1,47 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
-//! its lists ([`answers`]) and text ([`raw_text`]), counting and draining calls ([`calls`]), trunk registrations around a planned move
-//! ([`registrations`]), applying changed files ([`files`], [`reload`], [`trial`]), whether it can serve phones ([`addresses`], [`proof`],
-//! [`attendance`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
+//! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
+//! ([`trunk_registration`]), applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`],
+//! [`serving_watchdog`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
 
-pub mod addresses;
 pub mod ami_client;
-pub mod answers;
 pub mod ari;
-pub mod attendance;
-pub mod calls;
+pub mod bind_addresses;
 pub mod config;
+pub mod config_watch;
+pub mod drain;
 pub mod faults;
-pub mod files;
-pub mod proof;
 pub mod raw_text;
-mod registrations;
-pub mod reload;
+pub mod responses;
+pub mod rollout;
+pub mod serving_watchdog;
+pub mod sip_readiness;
 pub mod supervisor;
 pub mod trial;
+mod trunk_registration;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ami_client::{Ami, AmiError, Message, Wanted};
+use ami_client::{Ami, AmiError, EventSubscription, Message};
 use ari::Ari;
-use config::{ChangedFiles, Inputs, Snapshot, Trunks};
+use config::{BuildInputs, ChangedFiles, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use pbx_crds::sidecar_config::AsteriskConfig;
-use proof::Found;
-use reload::ReloadEnd;
+use rollout::ReloadOutcome;
+use sip_readiness::Inventory;
 use tokio::sync::mpsc;
 
 /// AMI accepts connections a little after the process starts.
 const CONNECT_RETRY: Duration = Duration::from_millis(10);
-const AMI_DEADLINE: Duration = Duration::from_secs(2);
+const AMI_TIMEOUT: Duration = Duration::from_secs(2);
 /// A start that takes longer than this is reported; it is waited for all the same.
 pub const SLOW_BOOT: Duration = Duration::from_secs(30);
 /// Thousands of objects take seconds to read again.
-const RELOAD_DEADLINE: Duration = Duration::from_secs(30);
+const RELOAD_ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of a reload, including the wait for another reload to end.
-pub const RELOAD_PATIENCE: Duration = Duration::from_mins(1);
+pub const RELOAD_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The settings from which Asterisk's configuration is built.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct Settings {
 
 /// A built configuration, with what is needed to talk to the Asterisk that reads it.
 #[derive(Clone, Debug)]
-pub struct Configured {
+pub struct BuiltConfig {
     /// The files that Asterisk reads.
     pub snapshot: Snapshot,
     secret: String,
@@ -62,28 +62,28 @@ pub struct Configured {
 
 /// One run of the Asterisk process.
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct AsteriskProcess {
     /// Distinguishes this run from others.
     pub number: u64,
     /// How to connect to it.
-    pub configured: Arc<Configured>,
+    pub configured: Arc<BuiltConfig>,
 }
 
 /// A fully booted Asterisk.
 #[derive(Clone)]
-pub struct Booted {
+pub struct BootedAsterisk {
     /// The shared connection, without events.
     pub ami: Arc<Ami>,
     /// Asterisk's version; `None` if the query failed.
     pub version: Option<String>,
     /// Its transports and running modules; `None` if the query failed.
-    pub found: Option<Found>,
+    pub inventory: Option<Inventory>,
 }
 
 /// Builds the configuration directory. Asterisk reads the standby's copy until it is promoted.
-pub fn configure(settings: &Settings) -> Result<Configured, config::ConfigError> {
+pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError> {
     let asterisk = &settings.asterisk;
-    let inputs = Inputs {
+    let inputs = BuildInputs {
         defaults_dir: asterisk.defaults_dir.clone(),
         user_dirs: asterisk.user_dirs.clone(),
         out_dir: asterisk.config_dir.clone(),
@@ -96,21 +96,21 @@ pub fn configure(settings: &Settings) -> Result<Configured, config::ConfigError>
     };
     std::fs::create_dir_all(&inputs.out_dir).ok();
     let snapshot = config::build_with_sources(&inputs)?;
-    Ok(Configured {
+    Ok(BuiltConfig {
         snapshot,
         secret: config::ami_secret(&inputs.out_dir)?,
     })
 }
 
 /// Writes a configuration received from a peer, on a blocking thread.
-pub async fn received(
+pub async fn unpack_received(
     asterisk: &AsteriskConfig,
-    parcel: Vec<u8>,
-) -> Result<Configured, config::ConfigError> {
+    bundle: Vec<u8>,
+) -> Result<BuiltConfig, config::ConfigError> {
     let out_dir = asterisk.config_dir.clone();
     let written = tokio::task::spawn_blocking(move || {
-        Ok(Configured {
-            snapshot: config::unpack(&parcel, &out_dir)?,
+        Ok(BuiltConfig {
+            snapshot: config::unpack(&bundle, &out_dir)?,
             secret: config::ami_secret(&out_dir)?,
         })
     });
@@ -118,15 +118,18 @@ pub async fn received(
 }
 
 /// The configuration that Asterisk last ran well with, if that is not `built`.
-pub fn other_proven(asterisk: &AsteriskConfig, built: Option<&Configured>) -> Option<Configured> {
+pub fn load_other_verified(
+    asterisk: &AsteriskConfig,
+    built: Option<&BuiltConfig>,
+) -> Option<BuiltConfig> {
     let built = built.map(|built| built.snapshot.hash.as_str());
-    Some(Configured {
-        snapshot: config::other_proven(&asterisk.config_dir, built)?,
+    Some(BuiltConfig {
+        snapshot: config::load_other_verified(&asterisk.config_dir, built)?,
         secret: config::ami_secret(&asterisk.config_dir).ok()?,
     })
 }
 
-impl Configured {
+impl BuiltConfig {
     /// Whether the link that Asterisk reads through exists. A restarted sidecar leaves an existing link unchanged.
     pub fn is_linked(&self) -> bool {
         self.snapshot.config_dir.exists()
@@ -134,13 +137,13 @@ impl Configured {
 
     /// Lets the next start or reload read the active's copy, or the standby's.
     pub fn link(&self, is_active: bool) {
-        if let Err(error) = config::set_trunks(&self.snapshot, is_active) {
+        if let Err(error) = config::activate(&self.snapshot, is_active) {
             tracing::error!(%error, is_active, "the configuration cannot be switched: trunks stay as they are");
         }
     }
 
     /// Waits until the newly started Asterisk is fully booted. Never fails: drop the future when the process is gone.
-    pub async fn boot(self) -> Booted {
+    pub async fn boot(self) -> BootedAsterisk {
         loop {
             if let Ok(booted) = self.try_boot().await {
                 return booted;
@@ -150,7 +153,7 @@ impl Configured {
     }
 
     /// Opens another connection to a fully booted Asterisk, with events turned off. `deadline` is the timeout of each action.
-    pub async fn connect_quietly(&self, deadline: Duration) -> Result<Ami, AmiError> {
+    pub async fn connect_without_events(&self, deadline: Duration) -> Result<Ami, AmiError> {
         let ami = self.connect(deadline, None).await?;
         ami.fully_booted().await?;
         ami.action("Events", &[("EventMask", "off")]).await?;
@@ -158,9 +161,9 @@ impl Configured {
     }
 
     /// A connection of a sensor to an Asterisk that is fully booted. Deadlines are the caller's.
-    pub async fn connect_sensor(&self) -> Result<ami_client::QuietAmi, AmiError> {
+    pub async fn connect_sensor(&self) -> Result<ami_client::SequentialAmi, AmiError> {
         let (address, login) = self.manager();
-        ami_client::QuietAmi::connect(address, login).await
+        ami_client::SequentialAmi::connect(address, login).await
     }
 
     fn manager(&self) -> (SocketAddr, (&str, &str)) {
@@ -177,7 +180,9 @@ impl Configured {
         capacity: usize,
     ) -> Result<(Ami, mpsc::Receiver<Message>), AmiError> {
         let (to, mut queue) = mpsc::channel(capacity);
-        let ami = self.connect(deadline, Some(Wanted { events, to })).await?;
+        let ami = self
+            .connect(deadline, Some(EventSubscription { events, to }))
+            .await?;
         ami.fully_booted().await?;
         ami.filter_events(events).await?;
         // These have not passed the filter.
@@ -185,25 +190,34 @@ impl Configured {
         Ok((ami, queue))
     }
 
-    async fn connect(&self, deadline: Duration, wanted: Option<Wanted>) -> Result<Ami, AmiError> {
+    async fn connect(
+        &self,
+        deadline: Duration,
+        subscription: Option<EventSubscription>,
+    ) -> Result<Ami, AmiError> {
         let (address, login) = self.manager();
-        Ami::connect(address, login, deadline, wanted).await
+        Ami::connect(address, login, deadline, subscription).await
     }
 
     /// The ARI client for adding phone registrations, or the reason why they are not copied.
     pub fn ari(&self) -> Result<Ari, String> {
-        let place = self.snapshot.phones.way.as_ref().map_err(Clone::clone)?;
-        Ok(Ari::new(place, &self.secret))
+        let endpoint = self
+            .snapshot
+            .contacts
+            .ari_endpoint
+            .as_ref()
+            .map_err(Clone::clone)?;
+        Ok(Ari::new(endpoint, &self.secret))
     }
 
-    async fn try_boot(&self) -> Result<Booted, AmiError> {
-        let ami = self.connect_quietly(AMI_DEADLINE).await?;
+    async fn try_boot(&self) -> Result<BootedAsterisk, AmiError> {
+        let ami = self.connect_without_events(AMI_TIMEOUT).await?;
         let version = ami.version().await.ok();
-        let found = found_by(&ami).await;
-        Ok(Booted {
+        let inventory = read_inventory(&ami).await;
+        Ok(BootedAsterisk {
             ami: Arc::new(ami),
             version,
-            found,
+            inventory,
         })
     }
 
@@ -213,18 +227,18 @@ impl Configured {
         if modules.is_empty() {
             return;
         }
-        let mut given = self.reload(&modules).await;
-        while given.as_ref().is_err_and(AmiError::is_reload_under_way) {
+        let mut result = self.reload(&modules).await;
+        while result.as_ref().is_err_and(AmiError::is_reload_under_way) {
             tracing::warn!("trunks wait for the end of another reload of Asterisk");
-            given = self.reload(&modules).await;
+            result = self.reload(&modules).await;
         }
-        match given {
+        match result {
             Ok(()) => tracing::info!(
                 trunks = self.snapshot.trunks.registrations.len(),
-                "trunks given"
+                "trunks enabled"
             ),
             Err(error) => {
-                tracing::error!(reason = error.reason(), %error, "trunks could not be given: reload Asterisk by hand");
+                tracing::error!(reason = error.reason(), %error, "cannot register trunks: reload Asterisk by hand");
             }
         }
     }
@@ -232,34 +246,34 @@ impl Configured {
     /// Reloads `modules`. Uses its own connection: with thousands of objects a reload takes many seconds, which would
     /// exceed the shared connection's timeout and block its other users.
     pub async fn reload(&self, modules: &[&str]) -> Result<(), AmiError> {
-        let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
+        let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
         ami.reload_modules(modules).await
     }
 
     /// Reloads all modules, likewise, and loads those that had declined and whose files differ from `before`.
-    pub async fn reload_all(&self, before: &Self) -> ReloadEnd {
+    pub async fn reload_all(&self, before: &Self) -> ReloadOutcome {
         let (old, new) = (before.snapshot.clone(), self.snapshot.clone());
         let changed = tokio::task::spawn_blocking(move || ChangedFiles::between(&old, &new));
         let changed = match changed.await.expect("comparing snapshots does not panic") {
             Ok(changed) => changed,
-            Err(error) => return ReloadEnd::Refused(chain(&error)),
+            Err(error) => return ReloadOutcome::Refused(chain(&error)),
         };
         let reload = async {
-            let ami = self.connect_quietly(RELOAD_DEADLINE).await?;
+            let ami = self.connect_without_events(RELOAD_ACTION_TIMEOUT).await?;
             ami.reload_all().await?;
-            ami.load_resting_modules(|module| changed.concern(module))
+            ami.load_stopped_modules(|module| changed.concern(module))
                 .await
         };
-        ReloadEnd::of(reload.await)
+        ReloadOutcome::of(reload.await)
     }
 }
 
 /// Queries Asterisk's transports and running modules; `None` if that fails.
-pub async fn found_by(ami: &Ami) -> Option<Found> {
-    let found = Found::read(ami).await;
-    found
+pub async fn read_inventory(ami: &Ami) -> Option<Inventory> {
+    let inventory = Inventory::read(ami).await;
+    inventory
         .inspect_err(|error| {
-            tracing::warn!(error = %chain(error), "Asterisk does not say what it has: it is taken for whole");
+            tracing::warn!(error = %chain(error), "cannot list Asterisk's transports and modules: assuming that it can serve");
         })
         .ok()
 }

@@ -45,7 +45,7 @@ pub fn encode(text: &str) -> Cow<'_, [u8]> {
 }
 
 /// The lossy form, for messages and for comparing with Asterisk's responses: invalid bytes become the replacement character.
-pub fn shown(text: &str) -> String {
+pub fn to_lossy(text: &str) -> String {
     String::from_utf8_lossy(&encode(text)).into_owned()
 }
 
@@ -58,8 +58,8 @@ mod tests {
     fn a_name_in_latin_1_comes_back_and_can_be_shown() {
         let name = decode(b"B\xfcro");
         assert_eq!(*encode(&name), *b"B\xfcro");
-        assert_eq!(shown(&name), "B\u{fffd}ro");
-        assert_eq!(shown("Büro"), "Büro");
+        assert_eq!(to_lossy(&name), "B\u{fffd}ro");
+        assert_eq!(to_lossy("Büro"), "Büro");
     }
 
     proptest! {

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!            traffic read, elsewhere, settled            FullyBooted
-//!   Held ───────────────────────────────────► Starting ─────────────► Booted
+//!   Stopped ────────────────────────────────► Starting ─────────────► Booted
 //!    ▲            (or the core starts it)         │                      │
 //!    └──────────────── exited ────────────────────┴──────────────────────┘
 //! ```
@@ -16,16 +16,16 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 /// kube-proxy syncs at most once a second; a little more covers its work.
-pub const SETTLING: Duration = Duration::from_millis(1_300);
-const LONGEST_DELAY: Duration = Duration::from_secs(30);
+pub const TRAFFIC_SETTLE_TIME: Duration = Duration::from_millis(1_300);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum SupervisorAction {
     /// Read where the traffic points, uncached, and say so by [`Supervisor::on_traffic`].
     ReadTraffic,
     /// Start Asterisk without a deadline.
-    StartSlack,
+    StartStandby,
     /// Connect to it and wait for FullyBooted.
     Boot,
 }
@@ -34,9 +34,9 @@ pub enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// Not running.
-    Held,
+    Stopped,
     /// Not running, a start is ordered.
-    Ordered,
+    StartRequested,
     /// Running, not booted yet.
     Starting,
     /// Fully booted.
@@ -44,7 +44,7 @@ pub enum Phase {
     /// Takes no new calls any more, and ends with its last one.
     Draining,
     /// No longer executing, but the process has not exited yet.
-    Ending,
+    Exiting,
 }
 
 /// Decides when to start a standby's Asterisk.
@@ -68,15 +68,15 @@ pub struct Supervisor {
     is_leaving: bool,
     /// Asterisk served in its last run, so stale flows may still arrive.
     has_served: bool,
-    traffic: Traffic,
+    traffic: TrafficTarget,
     may_start_at: BootTime,
     may_read_at: BootTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Traffic {
+enum TrafficTarget {
     Unknown,
-    Asked,
+    Reading,
     Elsewhere,
     Here,
 }
@@ -87,7 +87,7 @@ impl Supervisor {
         Self {
             is_cold,
             is_halted: false,
-            phase: Phase::Held,
+            phase: Phase::Stopped,
             has_guard: false,
             needs_traffic_read,
             has_config: false,
@@ -95,9 +95,9 @@ impl Supervisor {
             is_leaving: false,
             has_served: false,
             traffic: if needs_traffic_read {
-                Traffic::Unknown
+                TrafficTarget::Unknown
             } else {
-                Traffic::Elsewhere
+                TrafficTarget::Elsewhere
             },
             may_start_at: BootTime(0),
             may_read_at: BootTime(0),
@@ -111,8 +111,9 @@ impl Supervisor {
 
     /// Whether this node could be promoted now.
     pub fn is_ready(&self) -> bool {
-        let may_be_stopped = (self.is_cold && !self.is_active) || self.traffic == Traffic::Here;
-        let is_cold_ready = self.phase == Phase::Held && may_be_stopped && self.has_config;
+        let may_be_stopped =
+            (self.is_cold && !self.is_active) || self.traffic == TrafficTarget::Here;
+        let is_cold_ready = self.phase == Phase::Stopped && may_be_stopped && self.has_config;
         let may_serve = self.has_guard && !self.is_leaving && !self.is_halted;
         may_serve && (self.phase == Phase::Booted || is_cold_ready)
     }
@@ -123,7 +124,7 @@ impl Supervisor {
     }
 
     /// Sets whether an administrator wants the standby's Asterisk to stay stopped.
-    pub fn halt(&mut self, is_halted: bool) {
+    pub fn set_halted(&mut self, is_halted: bool) {
         self.is_halted = is_halted;
     }
 
@@ -133,16 +134,16 @@ impl Supervisor {
     }
 
     /// The guard is connected, or is gone and Asterisk with it.
-    pub fn on_guard(&mut self, is_there: bool) {
-        self.has_guard = is_there;
-        if !is_there {
-            self.phase = Phase::Held;
+    pub fn on_guard(&mut self, is_connected: bool) {
+        self.has_guard = is_connected;
+        if !is_connected {
+            self.phase = Phase::Stopped;
         }
     }
 
     /// The start that was due has to wait.
-    pub fn hold_start(&mut self, until: BootTime) {
-        self.phase = Phase::Held;
+    pub fn delay_start(&mut self, until: BootTime) {
+        self.phase = Phase::Stopped;
         self.may_start_at = until;
     }
 
@@ -163,9 +164,9 @@ impl Supervisor {
     }
 
     /// The guard started Asterisk.
-    pub fn on_started(&mut self) -> Action {
+    pub fn on_started(&mut self) -> SupervisorAction {
         self.phase = Phase::Starting;
-        Action::Boot
+        SupervisorAction::Boot
     }
 
     /// Asterisk is fully booted.
@@ -181,16 +182,16 @@ impl Supervisor {
     }
 
     /// Asterisk does nothing any more; [`Supervisor::on_exited`] follows.
-    pub fn on_ending(&mut self) {
-        self.phase = Phase::Ending;
+    pub fn on_exiting(&mut self) {
+        self.phase = Phase::Exiting;
     }
 
     /// Asterisk exited, or was found not running. `quick_exits` counts consecutive exits shortly after a start.
     pub fn on_exited(&mut self, now: BootTime, quick_exits: u32) {
-        self.phase = Phase::Held;
-        self.may_start_at = now.after(delay(quick_exits));
+        self.phase = Phase::Stopped;
+        self.may_start_at = now.after(restart_delay(quick_exits));
         if self.needs_traffic_read {
-            self.traffic = Traffic::Unknown;
+            self.traffic = TrafficTarget::Unknown;
         }
     }
 
@@ -198,18 +199,18 @@ impl Supervisor {
     pub fn on_traffic(&mut self, now: BootTime, is_here: Option<bool>) {
         match is_here {
             None => {
-                self.traffic = Traffic::Unknown;
+                self.traffic = TrafficTarget::Unknown;
                 self.may_read_at = now.after(RETRY);
             }
             Some(true) => {
                 self.has_served = true;
-                self.traffic = Traffic::Here;
+                self.traffic = TrafficTarget::Here;
                 self.may_read_at = now.after(RETRY);
             }
             Some(false) => {
-                self.traffic = Traffic::Elsewhere;
+                self.traffic = TrafficTarget::Elsewhere;
                 if std::mem::take(&mut self.has_served) {
-                    self.may_start_at = self.may_start_at.max(now.after(SETTLING));
+                    self.may_start_at = self.may_start_at.max(now.after(TRAFFIC_SETTLE_TIME));
                 }
             }
         }
@@ -221,24 +222,24 @@ impl Supervisor {
     }
 
     /// The action that has become due, if any.
-    pub fn on_tick(&mut self, now: BootTime) -> Option<Action> {
+    pub fn on_tick(&mut self, now: BootTime) -> Option<SupervisorAction> {
         if !self.wants_start() || now < self.due_at() {
             return None;
         }
-        if self.traffic == Traffic::Elsewhere {
-            self.phase = Phase::Ordered;
-            return Some(Action::StartSlack);
+        if self.traffic == TrafficTarget::Elsewhere {
+            self.phase = Phase::StartRequested;
+            return Some(SupervisorAction::StartStandby);
         }
         // A node that the traffic points to stays ready while it asks again.
-        if self.traffic == Traffic::Unknown {
-            self.traffic = Traffic::Asked;
+        if self.traffic == TrafficTarget::Unknown {
+            self.traffic = TrafficTarget::Reading;
         }
         self.may_read_at = now.after(RETRY);
-        Some(Action::ReadTraffic)
+        Some(SupervisorAction::ReadTraffic)
     }
 
     fn due_at(&self) -> BootTime {
-        if self.traffic == Traffic::Elsewhere {
+        if self.traffic == TrafficTarget::Elsewhere {
             self.may_start_at
         } else {
             self.may_read_at
@@ -246,25 +247,25 @@ impl Supervisor {
     }
 
     fn wants_start(&self) -> bool {
-        let is_asked = self.traffic == Traffic::Asked;
-        self.phase == Phase::Held
+        let is_reading = self.traffic == TrafficTarget::Reading;
+        self.phase == Phase::Stopped
             && self.has_guard
             && self.has_config
             && !self.is_cold
             && !self.is_halted
             && !self.is_active
             && !self.is_leaving
-            && !is_asked
+            && !is_reading
     }
 }
 
 const RETRY: Duration = Duration::from_millis(250);
 
 /// How long a standby that keeps dying is held back.
-fn delay(quick_exits: u32) -> Duration {
+fn restart_delay(quick_exits: u32) -> Duration {
     match quick_exits {
         0 => Duration::ZERO,
-        more => LONGEST_DELAY.min(Duration::from_millis(500) * (1 << (more - 1).min(6))),
+        more => MAX_RESTART_DELAY.min(Duration::from_millis(500) * (1 << (more - 1).min(6))),
     }
 }
 
@@ -278,7 +279,7 @@ mod tests {
         NOW.after(Duration::from_secs(seconds))
     }
 
-    fn held() -> Supervisor {
+    fn stopped() -> Supervisor {
         let mut supervisor = Supervisor::new(true, false);
         supervisor.on_guard(true);
         supervisor.on_config();
@@ -286,7 +287,7 @@ mod tests {
     }
 
     fn demoted() -> Supervisor {
-        let mut supervisor = held();
+        let mut supervisor = stopped();
         supervisor.on_role(true);
         supervisor.on_role(false);
         supervisor.on_exited(NOW, 0);
@@ -295,13 +296,16 @@ mod tests {
 
     #[test]
     fn a_new_standby_starts_once_the_traffic_is_seen_elsewhere() {
-        let mut supervisor = held();
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::ReadTraffic));
+        let mut supervisor = stopped();
+        assert_eq!(supervisor.on_tick(NOW), Some(SupervisorAction::ReadTraffic));
         assert_eq!(supervisor.on_tick(NOW), None);
         supervisor.on_traffic(NOW, Some(false));
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::StartSlack));
+        assert_eq!(
+            supervisor.on_tick(NOW),
+            Some(SupervisorAction::StartStandby)
+        );
         assert_eq!(supervisor.on_tick(NOW), None, "it is ordered once");
-        assert_eq!(supervisor.on_started(), Action::Boot);
+        assert_eq!(supervisor.on_started(), SupervisorAction::Boot);
         assert!(!supervisor.is_ready());
         supervisor.on_booted();
         assert!(supervisor.is_ready());
@@ -310,12 +314,12 @@ mod tests {
     #[test]
     fn a_demoted_one_settles_first() {
         let mut supervisor = demoted();
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::ReadTraffic));
+        assert_eq!(supervisor.on_tick(NOW), Some(SupervisorAction::ReadTraffic));
         supervisor.on_traffic(NOW, Some(false));
         assert_eq!(supervisor.on_tick(NOW), None);
         assert_eq!(
-            supervisor.on_tick(NOW.after(SETTLING)),
-            Some(Action::StartSlack)
+            supervisor.on_tick(NOW.after(TRAFFIC_SETTLE_TIME)),
+            Some(SupervisorAction::StartStandby)
         );
     }
 
@@ -324,7 +328,10 @@ mod tests {
         let mut supervisor = demoted();
         for second in 0..60 {
             let now = NOW.after(Duration::from_secs(second));
-            assert_ne!(supervisor.on_tick(now), Some(Action::StartSlack));
+            assert_ne!(
+                supervisor.on_tick(now),
+                Some(SupervisorAction::StartStandby)
+            );
             supervisor.on_traffic(now, None);
         }
         assert!(!supervisor.is_ready());
@@ -339,14 +346,14 @@ mod tests {
         assert_eq!(supervisor.on_tick(NOW), None);
         assert_eq!(
             supervisor.on_tick(NOW.after(RETRY)),
-            Some(Action::ReadTraffic)
+            Some(SupervisorAction::ReadTraffic)
         );
         assert!(supervisor.is_ready(), "it stays ready while it asks again");
     }
 
     #[test]
     fn a_leaving_node_starts_nothing() {
-        let mut supervisor = held();
+        let mut supervisor = stopped();
         supervisor.on_leaving();
         assert_eq!(supervisor.on_tick(NOW), None);
         assert!(!supervisor.is_ready());
@@ -369,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_draining_one_is_not_ready_and_settles_when_it_has_ended() {
-        let mut supervisor = held();
+        let mut supervisor = stopped();
         supervisor.on_started();
         supervisor.on_booted();
         supervisor.on_role(true);
@@ -378,7 +385,7 @@ mod tests {
         assert!(!supervisor.is_ready());
         assert_eq!(supervisor.on_tick(NOW), None);
         supervisor.on_exited(NOW, 0);
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::ReadTraffic));
+        assert_eq!(supervisor.on_tick(NOW), Some(SupervisorAction::ReadTraffic));
     }
 
     #[test]
@@ -386,12 +393,15 @@ mod tests {
         let mut supervisor = Supervisor::new(false, false);
         supervisor.on_guard(true);
         supervisor.on_config();
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::StartSlack));
+        assert_eq!(
+            supervisor.on_tick(NOW),
+            Some(SupervisorAction::StartStandby)
+        );
     }
 
     #[test]
     fn without_its_guard_nothing_is_started_and_nobody_is_ready() {
-        let mut supervisor = held();
+        let mut supervisor = stopped();
         supervisor.on_started();
         supervisor.on_booted();
         supervisor.on_guard(false);
@@ -399,7 +409,7 @@ mod tests {
         assert_eq!(supervisor.on_tick(NOW), None);
         supervisor.on_guard(true);
         supervisor.on_exited(NOW, 0);
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::ReadTraffic));
+        assert_eq!(supervisor.on_tick(NOW), Some(SupervisorAction::ReadTraffic));
     }
 
     #[test]
@@ -407,10 +417,16 @@ mod tests {
         let mut supervisor = Supervisor::new(false, false);
         supervisor.on_guard(true);
         supervisor.on_config();
-        assert_eq!(supervisor.on_tick(NOW), Some(Action::StartSlack));
-        supervisor.hold_start(at(1));
+        assert_eq!(
+            supervisor.on_tick(NOW),
+            Some(SupervisorAction::StartStandby)
+        );
+        supervisor.delay_start(at(1));
         assert_eq!(supervisor.on_tick(NOW), None);
         assert_eq!(supervisor.next_deadline(), Some(at(1)));
-        assert_eq!(supervisor.on_tick(at(1)), Some(Action::StartSlack));
+        assert_eq!(
+            supervisor.on_tick(at(1)),
+            Some(SupervisorAction::StartStandby)
+        );
     }
 }

@@ -6,32 +6,32 @@
 use std::collections::BTreeSet;
 
 use super::ami_client::{Ami, AmiError};
-use super::answers::{self, Unread};
-use super::config::Named;
-use super::proof::{Found, listed};
+use super::config::ExpectedObjects;
+use super::responses::{self, QueryError};
+use super::sip_readiness::{Inventory, join_names};
 
 /// A message saying what is wrong with the files, if anything.
 pub async fn fault(
     ami: &Ami,
-    named: &Named,
-    before: Option<&Found>,
-    now: Option<&Found>,
-) -> Result<Option<String>, Unread> {
+    expected: &ExpectedObjects,
+    before: Option<&Inventory>,
+    now: Option<&Inventory>,
+) -> Result<Option<String>, QueryError> {
     if let Some(now) = now {
-        let before = before.filter(|_| named.keeps_modules);
+        let before = before.filter(|_| expected.keeps_modules);
         let lost = before
             .map(|before| before.modules_missing_in(now))
             .filter(|lost| !lost.is_empty());
-        let lost = lost.unwrap_or_else(|| now.declined_of(&named.modules));
+        let lost = lost.unwrap_or_else(|| now.declined_among(&expected.modules));
         if !lost.is_empty() {
             return Ok(Some(format!(
                 "Asterisk does not run {} with it: its log names the file at fault; if that is meant, write noload = {} into modules.conf",
-                listed(&lost),
+                join_names(&lost),
                 lost[0]
             )));
         }
     }
-    for context in &named.contexts {
+    for context in &expected.contexts {
         let query = format!("DIALPLAN_EXISTS({context})");
         // Without func_dialplan the value is empty.
         if ami
@@ -46,24 +46,24 @@ pub async fn fault(
             )));
         }
     }
-    if named.endpoints.is_empty() {
+    if expected.endpoints.is_empty() {
         return Ok(None);
     }
-    let there = endpoints(ami).await?;
-    let missing: Vec<String> = named.endpoints.difference(&there).cloned().collect();
+    let loaded = endpoints(ami).await?;
+    let missing: Vec<String> = expected.endpoints.difference(&loaded).cloned().collect();
     Ok((!missing.is_empty()).then(|| {
         format!(
             "Asterisk refuses the endpoints {} of pjsip.conf: its log names the option at fault",
-            listed(&missing)
+            join_names(&missing)
         )
     }))
 }
 
-async fn endpoints(ami: &Ami) -> Result<BTreeSet<String>, Unread> {
+async fn endpoints(ami: &Ami) -> Result<BTreeSet<String>, QueryError> {
     match ami.action("PJSIPShowEndpoints", &[]).await {
         // Asterisk refuses the action if the list is empty or SIP is not loaded. The transport check catches the latter.
         Err(AmiError::Refused { .. }) => Ok(BTreeSet::new()),
-        answer => Ok(answers::endpoints(&answer?.entries)?),
+        answer => Ok(responses::endpoints(&answer?.entries)?),
     }
 }
 
@@ -74,41 +74,48 @@ mod tests {
     use super::super::ami_client::FakeManager;
     use super::*;
 
-    async fn fault_of(named: &Named, before: &[&str], now: &[&str]) -> Option<String> {
+    async fn fault_of(expected: &ExpectedObjects, before: &[&str], now: &[&str]) -> Option<String> {
         let manager = FakeManager::start(|_| {
             "Response: Success\r\nEventList: start\r\n\r\nEvent: EndpointList\r\nObjectType: endpoint\r\nObjectName: 100\r\n\r\n\
              Event: EndpointListComplete\r\nEventList: Complete\r\nListItems: 1\r\n\r\n"
                 .to_owned()
         });
         let ami = manager.connect(Duration::from_secs(2)).await;
-        let (before, now) = (Found::with_modules(before), Found::with_modules(now));
-        fault(&ami, named, Some(&before), Some(&now)).await.unwrap()
+        let (before, now) = (
+            Inventory::with_modules(before),
+            Inventory::with_modules(now),
+        );
+        fault(&ami, expected, Some(&before), Some(&now))
+            .await
+            .unwrap()
     }
 
-    fn named(endpoints: &[&str]) -> Named {
-        Named {
+    fn expected(endpoints: &[&str]) -> ExpectedObjects {
+        ExpectedObjects {
             endpoints: endpoints.iter().map(|name| (*name).to_owned()).collect(),
             keeps_modules: true,
-            ..Named::default()
+            ..ExpectedObjects::default()
         }
     }
 
     #[tokio::test]
     async fn an_endpoint_that_asterisk_left_out_is_named() {
-        let fault = fault_of(&named(&["100", "200"]), &[], &[]).await.unwrap();
+        let fault = fault_of(&expected(&["100", "200"]), &[], &[])
+            .await
+            .unwrap();
         assert!(fault.contains("endpoints 200 of"), "{fault}");
-        assert_eq!(fault_of(&named(&["100"]), &[], &[]).await, None);
+        assert_eq!(fault_of(&expected(&["100"]), &[], &[]).await, None);
     }
 
     #[tokio::test]
     async fn a_module_that_does_not_run_any_more_is_named_unless_its_owner_wants_that() {
         let (before, now) = (["a.so", "pbx_config.so"], ["a.so"]);
-        let fault = fault_of(&named(&[]), &before, &now).await.unwrap();
+        let fault = fault_of(&expected(&[]), &before, &now).await.unwrap();
         assert!(fault.contains("does not run pbx_config.so"), "{fault}");
-        let meant = Named {
+        let intended = ExpectedObjects {
             keeps_modules: false,
-            ..named(&[])
+            ..expected(&[])
         };
-        assert_eq!(fault_of(&meant, &before, &now).await, None);
+        assert_eq!(fault_of(&intended, &before, &now).await, None);
     }
 }

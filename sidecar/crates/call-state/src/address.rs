@@ -39,7 +39,7 @@ pub fn user(uri: &str) -> Option<&str> {
 }
 
 /// The socket address of a URI whose host is an IP address.
-pub fn place(uri: &str) -> Option<SocketAddr> {
+pub fn socket_address(uri: &str) -> Option<SocketAddr> {
     let (_, rest) = uri.split_once(':')?;
     let end = rest.find(['?', ';']).unwrap_or(rest.len());
     let host = rest[..end].rsplit('@').next()?.trim();
@@ -56,7 +56,7 @@ pub fn entries<'a>(values: impl Iterator<Item = &'a str>) -> impl Iterator<Item 
 
 fn split_at_commas(value: &str) -> Vec<&str> {
     let (mut begin, mut entries) = (0, Vec::new());
-    for at in outside(value, ',') {
+    for at in unquoted_offsets(value, ',') {
         entries.push(value[begin..at].trim());
         begin = at + 1;
     }
@@ -67,7 +67,7 @@ fn split_at_commas(value: &str) -> Vec<&str> {
 
 /// The address with its name, and its parameters.
 fn split(value: &str) -> (&str, &str) {
-    let at = outside(value, ';').next().unwrap_or(value.len());
+    let at = unquoted_offsets(value, ';').next().unwrap_or(value.len());
     (value[..at].trim(), &value[at..])
 }
 
@@ -82,7 +82,7 @@ fn parameters(value: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Byte offsets of `wanted` outside quotes and `<>`.
-fn outside(value: &str, wanted: char) -> impl Iterator<Item = usize> {
+fn unquoted_offsets(value: &str, wanted: char) -> impl Iterator<Item = usize> {
     let (mut is_quoted, mut is_in_address, mut is_escaped) = (false, false, false);
     value.char_indices().filter_map(move |(at, found)| {
         if std::mem::take(&mut is_escaped) {
@@ -101,9 +101,9 @@ fn outside(value: &str, wanted: char) -> impl Iterator<Item = usize> {
 
 /// The address of the first route, or else of the target: a phone may listen on another port than it sends from. An IP address that the phone was not
 /// seen at is not trusted: behind NAT it is unreachable, and it could be forged.
-pub fn next_hop(routes: &[Box<str>], target: &str, seen: SocketAddr) -> Option<SocketAddr> {
+pub fn next_hop(routes: &[Box<str>], target: &str, source: SocketAddr) -> Option<SocketAddr> {
     let next = routes.first().map_or(target, |route| uri(route));
-    place(next).filter(|told| told.ip() == seen.ip())
+    socket_address(next).filter(|advertised| advertised.ip() == source.ip())
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_an_address_with_its_port() {
+    fn uri_with_ip_host_gives_socket_address() {
         for (uri, found) in [
             ("sip:100@192.0.2.1", Some("192.0.2.1:5060")),
             (
@@ -134,7 +134,11 @@ mod tests {
             ("sip:100@example.com", None),
             ("nonsense", None),
         ] {
-            assert_eq!(place(uri), found.map(|text| text.parse().unwrap()), "{uri}");
+            assert_eq!(
+                socket_address(uri),
+                found.map(|text| text.parse().unwrap()),
+                "{uri}"
+            );
         }
     }
 

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{entries, uri, user};
-use crate::book::Book;
+use crate::dialog_tracker::CapturedMessage;
 use crate::leg::Leg;
-use crate::message::{Message, Start};
-use crate::mirror::Heard;
-use crate::relay::is_plain;
-use crate::transfer::encoded;
+use crate::leg_store::LegStore;
+use crate::message::{Message, StartLine};
+use crate::relay::is_dial_safe;
+use crate::transfer::percent_encode;
 
 /// A transport with connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,8 @@ pub struct Connection {
     /// The port of the other end: the PBX's, or the relay's.
     pub port: u16,
     /// The phone has announced `Supported: replaces`.
-    pub takes_replaces: bool,
+    #[serde(rename = "takesReplaces")]
+    pub supports_replaces: bool,
 }
 
 impl Transport {
@@ -71,113 +72,127 @@ impl Transport {
 }
 
 /// Whether a phone's message announces `Replaces`.
-pub(crate) fn takes_replaces(heard: &Heard) -> bool {
-    let mut options = entries(heard.message.all("supported"));
-    !heard.is_udp && !heard.is_out && options.any(|option| option.eq_ignore_ascii_case("replaces"))
+pub(crate) fn supports_replaces(captured: &CapturedMessage) -> bool {
+    let mut options = entries(captured.message.all("supported"));
+    !captured.is_udp
+        && !captured.is_outgoing
+        && options.any(|option| option.eq_ignore_ascii_case("replaces"))
 }
 
-/// The dial string of an INVITE that replaces the leg's dialog at the phone at `place`. The PBX uses its connection to that address if it has one.
-pub(crate) fn replacing(leg: &Leg, place: SocketAddr) -> Option<String> {
+/// The dial string of an INVITE that replaces the leg's dialog at the phone at `address`. The PBX uses its connection to that address if it has one.
+pub(crate) fn replaces_dial_string(leg: &Leg, address: SocketAddr) -> Option<String> {
     let transport = leg
         .connection
-        .filter(|connection| connection.takes_replaces)?
+        .filter(|connection| connection.supports_replaces)?
         .transport
         .parameter();
     let endpoint = leg.endpoint.as_deref()?;
-    let user = user(&leg.target)
+    let user = user(&leg.remote_target)
         .map(|user| format!("{user}@"))
         .unwrap_or_default();
-    let dialog = encoded(&format!(
+    let dialog = percent_encode(&format!(
         "{};to-tag={};from-tag={}",
         leg.call_id, leg.remote_tag, leg.local_tag
     ));
-    (is_plain(endpoint) && is_plain(&user)).then(|| {
-        format!("PJSIP/{endpoint}/sip:{user}{place};transport={transport}?Replaces={dialog}")
+    (is_dial_safe(endpoint) && is_dial_safe(&user)).then(|| {
+        format!("PJSIP/{endpoint}/sip:{user}{address};transport={transport}?Replaces={dialog}")
     })
 }
 
 /// How far the search for a phone has come.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reach {
-    Awaited,
+pub(crate) enum Reachability {
+    Pending,
     /// A REGISTER came from this address, and the PBX has not accepted it yet.
     Registering(SocketAddr),
     /// The relay has a connection to the phone.
     Relayed,
     /// The PBX reaches the phone at this address.
-    At(SocketAddr),
-    Never,
+    Direct(SocketAddr),
+    Unreachable,
 }
 
 /// The search for the phones of lost legs, by the name of the leg.
 #[derive(Debug, Default)]
-pub(crate) struct Search(BTreeMap<Arc<str>, Reach>);
+pub(crate) struct PhoneSearch(BTreeMap<Arc<str>, Reachability>);
 
-impl Search {
+impl PhoneSearch {
     pub(crate) fn begin(&mut self, name: Arc<str>) {
-        self.0.insert(name, Reach::Awaited);
+        self.0.insert(name, Reachability::Pending);
     }
 
     /// `None` for a leg over UDP.
-    pub(crate) fn reach(&self, name: &str) -> Option<&Reach> {
+    pub(crate) fn reachability(&self, name: &str) -> Option<&Reachability> {
         self.0.get(name)
     }
 
-    pub(crate) fn is_open(&self, name: &str) -> bool {
-        self.reach(name).is_some_and(Reach::is_open)
+    pub(crate) fn is_pending(&self, name: &str) -> bool {
+        self.reachability(name)
+            .is_some_and(Reachability::is_pending)
     }
 
-    /// A connection to `place` was accepted, or failed.
-    pub(crate) fn on_probed(&mut self, book: &Book, place: SocketAddr, listens: bool) {
-        for (leg, reach) in self
-            .open(book)
-            .filter(|(leg, _)| leg.listens_at() == Some(place))
+    /// A connection to `address` was accepted, or failed.
+    pub(crate) fn on_probed(&mut self, store: &LegStore, address: SocketAddr, listens: bool) {
+        for (leg, reachability) in self
+            .pending(store)
+            .filter(|(leg, _)| leg.listen_address() == Some(address))
         {
             if listens {
-                *reach = if leg.uses(Transport::Tcp) {
-                    Reach::Relayed
+                *reachability = if leg.uses(Transport::Tcp) {
+                    Reachability::Relayed
                 } else {
-                    Reach::At(place)
+                    Reachability::Direct(address)
                 };
-            } else if replacing(leg, place).is_none() {
-                *reach = Reach::Never;
+            } else if replaces_dial_string(leg, address).is_none() {
+                *reachability = Reachability::Unreachable;
             }
         }
     }
 
     /// A REGISTER or its response. The call goes to the new connection, so the PBX must have accepted it for the leg's own endpoint, and its IP
     /// address, transport and Contact user must be the old ones.
-    pub(crate) fn on_register(&mut self, book: &Book, heard: &Heard) {
-        let named = |header| user(uri(heard.message.get(header)?));
-        let (account, contact, transport) =
-            (named("to"), named("contact"), Transport::of(&heard.message));
-        for (leg, reach) in self.open(book) {
+    pub(crate) fn on_register(&mut self, store: &LegStore, captured: &CapturedMessage) {
+        let named = |header| user(uri(captured.message.get(header)?));
+        let (account, contact, transport) = (
+            named("to"),
+            named("contact"),
+            Transport::of(&captured.message),
+        );
+        for (leg, reachability) in self.pending(store) {
             let is_same = leg.endpoint.as_deref() == account
-                && leg.hop.ip() == heard.other.ip()
+                && leg.next_hop.ip() == captured.remote.ip()
                 && transport.is_some_and(|new| leg.uses(new));
-            if !is_same || replacing(leg, heard.other).is_none() {
+            if !is_same || replaces_dial_string(leg, captured.remote).is_none() {
                 continue;
             }
-            match (&heard.message.start, heard.is_out) {
-                (Start::Request(_), false) if user(&leg.target) == contact => {
-                    *reach = Reach::Registering(heard.other);
+            match (&captured.message.start, captured.is_outgoing) {
+                (StartLine::Request(_), false) if user(&leg.remote_target) == contact => {
+                    *reachability = Reachability::Registering(captured.remote);
                 }
-                (Start::Answer(200), true) if *reach == Reach::Registering(heard.other) => {
-                    *reach = Reach::At(heard.other);
+                (StartLine::Response(200), true)
+                    if *reachability == Reachability::Registering(captured.remote) =>
+                {
+                    *reachability = Reachability::Direct(captured.remote);
                 }
                 _ => {}
             }
         }
     }
 
-    fn open<'a>(&'a mut self, book: &'a Book) -> impl Iterator<Item = (&'a Leg, &'a mut Reach)> {
-        let open = self.0.iter_mut().filter(|(_, reach)| reach.is_open());
-        open.filter_map(|(name, reach)| Some((book.get(name)?, reach)))
+    fn pending<'a>(
+        &'a mut self,
+        store: &'a LegStore,
+    ) -> impl Iterator<Item = (&'a Leg, &'a mut Reachability)> {
+        let pending = self
+            .0
+            .iter_mut()
+            .filter(|(_, reachability)| reachability.is_pending());
+        pending.filter_map(|(name, reachability)| Some((store.get(name)?, reachability)))
     }
 }
 
-impl Reach {
-    fn is_open(&self) -> bool {
-        matches!(self, Self::Awaited | Self::Registering(_))
+impl Reachability {
+    fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending | Self::Registering(_))
     }
 }

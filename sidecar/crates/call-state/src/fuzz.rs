@@ -4,10 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use pbx_core::BootTime;
 
-use crate::hep::{self, Copied};
-use crate::recovery::BRIDGING;
-use crate::station::Station;
-use crate::{Joined, Office, Step, Tracker, Way};
+use crate::application::Application;
+use crate::hep::{self, HepPacket};
+use crate::recovery::BRIDGE_DELAY;
+use crate::{ChannelLocation, ChannelUpdate, RoleState, Step, Tracker};
 
 const PBX: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 50)), 5060);
 const PHONE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 21)), 5060);
@@ -30,7 +30,7 @@ const TRYING: &[u8] =
 pub fn fuzz_one(bytes: &[u8]) {
     hep::decode(bytes).ok();
     assert_ne!(
-        crate::message::first_length(bytes),
+        crate::message::first_message_length(bytes),
         Some(0),
         "a connection's reader would never end"
     );
@@ -57,7 +57,7 @@ fn destinations(
         while let Some(step) = tracker.next_step(now) {
             match step {
                 Step::Send(message) | Step::Replay(message) => sent.push(message.to),
-                Step::Farewell(leg) => sent.push(leg.hop),
+                Step::Teardown(leg) => sent.push(leg.next_hop),
                 Step::Probe(_, to) => {
                     sent.push(to);
                     tracker.on_probed(to, true);
@@ -66,10 +66,10 @@ fn destinations(
             }
         }
     };
-    tracker.set_own([PBX.ip()].into());
-    tracker.on_office(
+    tracker.set_local_ips([PBX.ip()].into());
+    tracker.on_role_change(
         now,
-        Office {
+        RoleState {
             is_active: true,
             epoch: 1,
         },
@@ -79,9 +79,9 @@ fn destinations(
         (PBX, PHONE, TRYING),
         (PBX, PHONE, answer),
     ] {
-        tracker.on_copy(
+        tracker.on_hep_packet(
             now,
-            &Copied {
+            &HepPacket {
                 is_udp,
                 from,
                 to,
@@ -89,13 +89,14 @@ fn destinations(
             },
         );
     }
-    let station = Station::of_step("Echo", "", ("in", "5", 1)).unwrap_or_default();
-    tracker.on_joined(
+    let application =
+        Application::from_dialplan_step("Echo", "", ("in", "5", 1)).unwrap_or_default();
+    tracker.on_channel_update(
         now,
         "1",
-        &Joined {
-            call: "x".into(),
-            way: Way::At("a".into(), Box::new(station)),
+        &ChannelUpdate {
+            linkedid: "x".into(),
+            location: ChannelLocation::InApplication("a".into(), Box::new(application)),
         },
     );
     tracker.on_pbx_ended();
@@ -104,7 +105,7 @@ fn destinations(
         drain(&mut tracker, now);
         tracker.on_datagram(now, from, message);
     }
-    drain(&mut tracker, now.after(BRIDGING));
+    drain(&mut tracker, now.after(BRIDGE_DELAY));
     sent
 }
 

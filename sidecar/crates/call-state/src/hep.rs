@@ -6,18 +6,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use thiserror::Error;
 
-use crate::message::first_length;
+use crate::message::first_message_length;
 
 const MAGIC: &[u8] = b"HEP3";
-const HEAD_BYTES: usize = 6;
+const HEADER_BYTES: usize = 6;
 /// Vendor ID of the generic chunks.
-const COMMON: u16 = 0;
+const GENERIC_VENDOR: u16 = 0;
 const UDP: u8 = 17;
 const SIP: u8 = 1;
 
 /// A message that went to or from the PBX.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copied<'a> {
+pub struct HepPacket<'a> {
     /// Whether the transport is UDP.
     pub is_udp: bool,
     /// Source address.
@@ -28,15 +28,15 @@ pub struct Copied<'a> {
     pub message: &'a [u8],
 }
 
-impl<'a> Copied<'a> {
-    /// The whole messages in the copy. For each message on a connection, Asterisk copies all the bytes that it has read at once.
+impl<'a> HepPacket<'a> {
+    /// The complete messages in the packet. For each message on a connection, Asterisk copies all the bytes that it has read at once.
     pub fn messages(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (mut rest, is_udp) = (self.message, self.is_udp);
         std::iter::from_fn(move || {
             let length = if is_udp {
                 rest.len()
             } else {
-                first_length(rest)?
+                first_message_length(rest)?
             };
             rest.split_off(..length).filter(|first| !first.is_empty())
         })
@@ -51,47 +51,52 @@ pub enum HepError {
     NotHep,
     /// A length that leads beyond the packet's end.
     #[error("a HEP packet that was cut off")]
-    CutOff,
+    Truncated,
     /// An address, a port or the message is missing.
     #[error("a HEP packet without {0}")]
-    Without(&'static str),
+    Missing(&'static str),
 }
 
 /// Decodes a packet; `None` if the payload is not SIP (RTCP, for example).
-pub fn decode(packet: &[u8]) -> Result<Option<Copied<'_>>, HepError> {
+pub fn decode(packet: &[u8]) -> Result<Option<HepPacket<'_>>, HepError> {
     let (head, _) = packet
-        .split_at_checked(HEAD_BYTES)
+        .split_at_checked(HEADER_BYTES)
         .ok_or(HepError::NotHep)?;
     let length = head.strip_prefix(MAGIC).ok_or(HepError::NotHep)?;
-    let length = usize::from(number(length).ok_or(HepError::NotHep)?);
-    let mut rest = packet.get(HEAD_BYTES..length).ok_or(HepError::CutOff)?;
-    let mut found = Found::default();
+    let length = usize::from(read_u16(length).ok_or(HepError::NotHep)?);
+    let mut rest = packet
+        .get(HEADER_BYTES..length)
+        .ok_or(HepError::Truncated)?;
+    let mut chunks = Chunks::default();
     while !rest.is_empty() {
-        let length = rest.get(4..6).and_then(number).ok_or(HepError::CutOff)?;
-        let chunk = rest.get(..usize::from(length)).ok_or(HepError::CutOff)?;
-        let value = chunk.get(HEAD_BYTES..).ok_or(HepError::CutOff)?;
-        if number(&chunk[..2]) == Some(COMMON) {
-            found.take(number(&chunk[2..4]).unwrap_or_default(), value);
+        let length = rest
+            .get(4..6)
+            .and_then(read_u16)
+            .ok_or(HepError::Truncated)?;
+        let chunk = rest.get(..usize::from(length)).ok_or(HepError::Truncated)?;
+        let value = chunk.get(HEADER_BYTES..).ok_or(HepError::Truncated)?;
+        if read_u16(&chunk[..2]) == Some(GENERIC_VENDOR) {
+            chunks.set(read_u16(&chunk[2..4]).unwrap_or_default(), value);
         }
         rest = &rest[chunk.len()..];
     }
-    if found.kind != Some(SIP) {
+    if chunks.kind != Some(SIP) {
         return Ok(None);
     }
     let at = |address: Option<IpAddr>, port: Option<u16>, what| {
-        let both = address.zip(port).ok_or(HepError::Without(what));
+        let both = address.zip(port).ok_or(HepError::Missing(what));
         both.map(|(address, port)| SocketAddr::new(address, port))
     };
-    Ok(Some(Copied {
-        is_udp: found.protocol.is_none_or(|protocol| protocol == UDP),
-        from: at(found.from, found.from_port, "its source")?,
-        to: at(found.to, found.to_port, "its destination")?,
-        message: found.message.ok_or(HepError::Without("a message"))?,
+    Ok(Some(HepPacket {
+        is_udp: chunks.protocol.is_none_or(|protocol| protocol == UDP),
+        from: at(chunks.from, chunks.from_port, "its source")?,
+        to: at(chunks.to, chunks.to_port, "its destination")?,
+        message: chunks.message.ok_or(HepError::Missing("a message"))?,
     }))
 }
 
 #[derive(Default)]
-struct Found<'a> {
+struct Chunks<'a> {
     protocol: Option<u8>,
     from: Option<IpAddr>,
     to: Option<IpAddr>,
@@ -101,14 +106,14 @@ struct Found<'a> {
     message: Option<&'a [u8]>,
 }
 
-impl<'a> Found<'a> {
-    fn take(&mut self, kind: u16, value: &'a [u8]) {
+impl<'a> Chunks<'a> {
+    fn set(&mut self, kind: u16, value: &'a [u8]) {
         match kind {
             2 => self.protocol = value.first().copied(),
             3 | 5 => self.from = address(value),
             4 | 6 => self.to = address(value),
-            7 => self.from_port = number(value),
-            8 => self.to_port = number(value),
+            7 => self.from_port = read_u16(value),
+            8 => self.to_port = read_u16(value),
             11 => self.kind = value.first().copied(),
             15 => self.message = Some(value),
             _ => {}
@@ -116,15 +121,15 @@ impl<'a> Found<'a> {
     }
 }
 
-fn number(bytes: &[u8]) -> Option<u16> {
+fn read_u16(bytes: &[u8]) -> Option<u16> {
     bytes.try_into().ok().map(u16::from_be_bytes)
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let four: Result<[u8; 4], _> = bytes.try_into();
-    let six: Result<[u8; 16], _> = bytes.try_into();
-    let four = four.ok().map(|bytes| Ipv4Addr::from(bytes).into());
-    four.or_else(|| six.ok().map(|bytes| Ipv6Addr::from(bytes).into()))
+    let ipv4: Result<[u8; 4], _> = bytes.try_into();
+    let ipv6: Result<[u8; 16], _> = bytes.try_into();
+    let ipv4 = ipv4.ok().map(|bytes| Ipv4Addr::from(bytes).into());
+    ipv4.or_else(|| ipv6.ok().map(|bytes| Ipv6Addr::from(bytes).into()))
 }
 
 #[cfg(test)]
@@ -163,20 +168,23 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_copy_is_read_with_both_addresses() {
+    fn packet_is_decoded_with_both_addresses() {
         let (from, to) = (
             "192.0.2.1:5060".parse().unwrap(),
             "192.0.2.9:5070".parse().unwrap(),
         );
         let packet = packet(from, to, b"BYE");
-        let expected = Copied {
+        let expected = HepPacket {
             is_udp: true,
             from,
             to,
             message: b"BYE",
         };
         assert_eq!(decode(&packet), Ok(Some(expected)));
-        assert_eq!(decode(&packet[..packet.len() - 1]), Err(HepError::CutOff));
+        assert_eq!(
+            decode(&packet[..packet.len() - 1]),
+            Err(HepError::Truncated)
+        );
         assert_eq!(decode(b"\x02\x10"), Err(HepError::NotHep));
     }
 

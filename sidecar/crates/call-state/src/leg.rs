@@ -5,18 +5,18 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::address::next_hop;
+use crate::application::Application;
 use crate::connection::{Connection, Transport};
 use crate::identity::Identity;
 use crate::message::to_bytes;
-use crate::relay::Passage;
+use crate::relay::RelayDialog;
 use crate::ringing::Ringing;
-use crate::session;
-use crate::station::Station;
+use crate::sdp;
 
 /// Added to the `CSeq` to exceed every request of the dead PBX, including those whose copies were lost.
-pub(crate) const STEP: u32 = 1000;
+pub(crate) const CSEQ_STEP: u32 = 1000;
 /// Limit on the successive PBXs that may have used a dialog without this node learning of it.
-const MAX_UNHEARD: u64 = 100;
+const MAX_MISSED_EPOCHS: u64 = 100;
 /// Limit on a leg's strings in total. No real phone exceeds it; larger legs are dropped.
 pub const MAX_TEXT_BYTES: usize = 4000;
 
@@ -35,18 +35,20 @@ pub struct Leg {
     /// The phone's tag.
     pub remote_tag: Box<str>,
     /// The highest `CSeq` sent to the phone.
-    pub number: u32,
-    /// The epoch in which `number` was recorded; zero if the leg came from a node of another release.
+    #[serde(rename = "number")]
+    pub cseq: u32,
+    /// The epoch in which `cseq` was recorded; zero if the leg came from a node of another release.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub epoch: u64,
     /// The remote target: the phone's Contact.
-    pub target: Box<str>,
+    #[serde(rename = "target")]
+    pub remote_target: Box<str>,
     /// The route set.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Box<str>>,
     /// Whether the transport is UDP. Other transports lose their connection when the PBX dies.
     pub is_udp: bool,
-    /// The connection, if the transport is not UDP. A node of an older release does not tell it.
+    /// The connection, if the transport is not UDP. A node of an older release does not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<Connection>,
     /// The phone began the dialog.
@@ -56,33 +58,40 @@ pub struct Leg {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub answered_at: u64,
     /// Where the next request goes: an address that messages of this dialog went to or came from.
-    pub hop: SocketAddr,
+    #[serde(rename = "hop")]
+    pub next_hop: SocketAddr,
     /// The IP address that the PBX advertised to the phone, with the PBX's source port.
-    pub own: SocketAddr,
+    #[serde(rename = "own")]
+    pub local_address: SocketAddr,
     /// The origin (`o=` line) of the PBX's last SDP.
     #[serde(default, skip_serializing_if = "str::is_empty")]
-    pub origin: Box<str>,
+    #[serde(rename = "origin")]
+    pub sdp_origin: Box<str>,
     /// The media lines of that SDP, without ports.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub media: Vec<Box<str>>,
+    #[serde(rename = "media")]
+    pub sdp_media: Vec<Box<str>>,
     /// The identity that the PBX last sent to the phone. None if the leg came from a node of an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// The Event header of a subscription, such as a busy lamp or message waiting. None for the leg of a call.
+    /// The Event header of a subscription, such as BLF or MWI. None for the leg of a call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<Box<str>>,
     /// Asterisk's linkedid, which the legs of a call share; none before they were joined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub call: Option<Box<str>>,
-    /// Asterisk's endpoint, while the leg talks with just one other or has a station.
+    #[serde(rename = "call")]
+    pub linkedid: Option<Box<str>>,
+    /// Asterisk's endpoint, while the leg talks with just one other or is in an application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Box<str>>,
     /// The application that the phone talks to, if it can be repeated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub station: Option<Box<Station>>,
+    #[serde(rename = "station")]
+    pub application: Option<Box<Application>>,
     /// The new PBX's dialog with the relay, if the leg was recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub passage: Option<Box<Passage>>,
+    #[serde(rename = "passage")]
+    pub relay_dialog: Option<Box<RelayDialog>>,
     /// The leg is not answered yet. It has no dialog then, and no tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ringing: Option<Box<Ringing>>,
@@ -93,31 +102,31 @@ pub struct Leg {
 
 impl Leg {
     /// A leg over UDP without a dialog.
-    pub fn new(call_id: &str, own: SocketAddr, hop: SocketAddr) -> Self {
+    pub fn new(call_id: &str, local_address: SocketAddr, next_hop: SocketAddr) -> Self {
         Self {
             call_id: call_id.into(),
             local: "".into(),
             local_tag: "".into(),
             remote: "".into(),
             remote_tag: "".into(),
-            number: 0,
+            cseq: 0,
             epoch: 0,
-            target: "".into(),
+            remote_target: "".into(),
             routes: Vec::new(),
             is_udp: true,
             connection: None,
             is_caller: false,
             answered_at: 0,
-            hop,
-            own,
-            origin: "".into(),
-            media: Vec::new(),
+            next_hop,
+            local_address,
+            sdp_origin: "".into(),
+            sdp_media: Vec::new(),
             identity: None,
             event: None,
-            call: None,
+            linkedid: None,
             endpoint: None,
-            station: None,
-            passage: None,
+            application: None,
+            relay_dialog: None,
             ringing: None,
             is_lost: false,
         }
@@ -141,18 +150,18 @@ impl Leg {
     }
 
     /// Where the phone may accept a new connection. An IP address that it was not seen at is not trusted.
-    pub fn listens_at(&self) -> Option<SocketAddr> {
+    pub fn listen_address(&self) -> Option<SocketAddr> {
         self.connection
             .filter(|connection| connection.transport != Transport::Websocket)?;
-        next_hop(&self.routes, &self.target, self.hop)
+        next_hop(&self.routes, &self.remote_target, self.next_hop)
     }
 
     /// Where the sidecar's own requests go; `None` if the sidecar cannot reach the phone.
     pub fn destination(&self) -> Option<SocketAddr> {
         if self.is_udp {
-            return Some(self.hop);
+            return Some(self.next_hop);
         }
-        self.listens_at().filter(|_| self.uses(Transport::Tcp))
+        self.listen_address().filter(|_| self.uses(Transport::Tcp))
     }
 
     /// The protocol in the Via of the sidecar's own requests.
@@ -170,39 +179,39 @@ impl Leg {
     }
 
     /// Whether the leg's strings fit into [`MAX_TEXT_BYTES`].
-    pub fn is_sound(&self) -> bool {
+    pub fn is_within_limits(&self) -> bool {
         let fixed = [&self.call_id, &self.local, &self.local_tag, &self.remote];
-        let more = [&self.remote_tag, &self.target, &self.origin].into_iter();
+        let more = [&self.remote_tag, &self.remote_target, &self.sdp_origin].into_iter();
         let identity = self.identity.iter().flat_map(Identity::values);
-        let lists = self.routes.iter().chain(&self.media).chain(identity);
+        let lists = self.routes.iter().chain(&self.sdp_media).chain(identity);
         let ringing = self
             .ringing
             .iter()
-            .flat_map(|one| one.invite.iter().chain([&one.farewell]));
+            .flat_map(|one| one.invite.iter().chain([&one.teardown_message]));
         let all = fixed.into_iter().chain(more).chain(lists).chain(ringing);
         all.map(|text| text.len()).sum::<usize>() <= MAX_TEXT_BYTES
     }
 
     /// Advances `CSeq` and SDP version once for each epoch missed before `epoch`, whose PBX may have sent requests that were never replicated. A phone
     /// rejects a `CSeq` that it has seen, and ignores an SDP whose version it knows.
-    pub fn pass_over_unheard(&mut self, epoch: u64) {
-        let unheard = match self.epoch {
+    pub fn skip_missed_epochs(&mut self, epoch: u64) {
+        let missed = match self.epoch {
             0 => 0,
-            known => epoch.saturating_sub(known + 1).min(MAX_UNHEARD),
+            known => epoch.saturating_sub(known + 1).min(MAX_MISSED_EPOCHS),
         };
-        if let Ok(count @ 1..) = u32::try_from(unheard) {
-            self.number = self.number.saturating_add(STEP * count);
-            if let Some(later) = session::later(&self.origin, unheard) {
-                self.origin = later.into();
+        if let Ok(count @ 1..) = u32::try_from(missed) {
+            self.cseq = self.cseq.saturating_add(CSEQ_STEP * count);
+            if let Some(later) = sdp::bump_version(&self.sdp_origin, missed) {
+                self.sdp_origin = later.into();
             }
         }
     }
 
     /// The message that ends the leg, sent from `source`. Every node builds the same request, so a repeat is a retransmission. A subscriber
     /// resubscribes at once (RFC 6665, 4.1.3).
-    pub fn farewell(&self, source: SocketAddr) -> Vec<u8> {
+    pub fn teardown_message(&self, source: SocketAddr) -> Vec<u8> {
         if let Some(ringing) = &self.ringing {
-            return to_bytes(&ringing.farewell);
+            return to_bytes(&ringing.teardown_message);
         }
         let (method, reason) = match &self.event {
             None => (
@@ -230,9 +239,9 @@ impl Leg {
              CSeq: {number} {method}\r\n\
              {reason}Content-Length: 0\r\n\r\n",
             routes = routes.collect::<String>(),
-            number = self.number.saturating_add(STEP),
+            number = self.cseq.saturating_add(CSEQ_STEP),
             protocol = self.protocol(),
-            target = self.target,
+            target = self.remote_target,
             local = self.local,
             local_tag = self.local_tag,
             remote = self.remote,

@@ -10,13 +10,13 @@ use crate::address::entries;
 
 /// Limit on headers; no real message reaches it.
 const MAX_HEADERS: usize = 256;
-const LENGTH: &str = "content-length";
+const CONTENT_LENGTH: &str = "content-length";
 /// The short names of RFC 3261 and its extensions, as far as a dialog depends on them.
-const SHORT: [(&str, &str); 9] = [
+const COMPACT_NAMES: [(&str, &str); 9] = [
     ("f", "from"),
     ("i", "call-id"),
     ("k", "supported"),
-    ("l", LENGTH),
+    ("l", CONTENT_LENGTH),
     ("m", "contact"),
     ("o", "event"),
     ("r", "refer-to"),
@@ -26,18 +26,18 @@ const SHORT: [(&str, &str); 9] = [
 
 /// The start line of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum StartLine {
     /// A request, by its method.
     Request(Box<str>),
     /// A response, with its status code.
-    Answer(u16),
+    Response(u16),
 }
 
 /// A SIP request or response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// The parsed start line.
-    pub start: Start,
+    pub start: StartLine,
     line: Box<str>,
     headers: Vec<(Box<str>, Box<str>)>,
     /// The message body.
@@ -49,7 +49,7 @@ pub struct Message {
 pub enum MessageError {
     /// Neither `METHOD uri SIP/2.0` nor `SIP/2.0 status reason`.
     #[error("a SIP message without a start line")]
-    NoStart,
+    NoStartLine,
     /// The message exceeds the limit on headers.
     #[error("a SIP message with more than {MAX_HEADERS} headers")]
     TooManyHeaders,
@@ -58,11 +58,11 @@ pub enum MessageError {
 impl Message {
     /// Reads a message.
     pub fn parse(bytes: &[u8]) -> Result<Self, MessageError> {
-        let (head, body) = halves(bytes);
+        let (head, body) = split_head_and_body(bytes);
         let text = to_text(head);
         let mut lines = text.lines();
         let line = lines.next().unwrap_or_default();
-        let start = start(line).ok_or(MessageError::NoStart)?;
+        let start = start(line).ok_or(MessageError::NoStartLine)?;
         let mut headers: Vec<(Box<str>, Box<str>)> = Vec::new();
         for line in lines {
             // Header folding: a line that starts with whitespace continues the previous one.
@@ -72,7 +72,7 @@ impl Message {
                 if headers.len() == MAX_HEADERS {
                     return Err(MessageError::TooManyHeaders);
                 }
-                headers.push((long(name.trim()), value.trim().into()));
+                headers.push((long_name(name.trim()), value.trim().into()));
             }
         }
         Ok(Self {
@@ -91,20 +91,29 @@ impl Message {
     /// The whole message, with a character for each byte.
     pub fn text(&self) -> String {
         let mut text = format!("{}\r\n", self.line);
-        let others = self.headers.iter().filter(|(name, _)| **name != *LENGTH);
+        let others = self
+            .headers
+            .iter()
+            .filter(|(name, _)| **name != *CONTENT_LENGTH);
         for (name, value) in others {
-            text.extend([&*usual(name), ": ", value, "\r\n"]);
+            text.extend([&*canonical_name(name), ": ", value, "\r\n"]);
         }
         let length = self.body.chars().count().to_string();
-        text.extend([&*usual(LENGTH), ": ", &length, "\r\n\r\n", &self.body]);
+        text.extend([
+            &*canonical_name(CONTENT_LENGTH),
+            ": ",
+            &length,
+            "\r\n\r\n",
+            &self.body,
+        ]);
         text
     }
 
     /// A minimal response to this request, such as `481 Call/Transaction Does Not Exist`.
     #[must_use]
-    pub fn answer(&self, status: u16, reason: &str) -> Self {
+    pub fn response(&self, status: u16, reason: &str) -> Self {
         Self {
-            start: Start::Answer(status),
+            start: StartLine::Response(status),
             line: format!("SIP/2.0 {status} {reason}").into(),
             ..self.with_only(&["via", "from", "to", "call-id", "cseq"])
         }
@@ -132,7 +141,7 @@ impl Message {
 
     /// Replaces the start line with a request line.
     pub fn set_request(&mut self, method: &str, uri: &str) {
-        self.start = Start::Request(method.into());
+        self.start = StartLine::Request(method.into());
         self.line = format!("{method} {uri} SIP/2.0").into();
     }
 
@@ -146,7 +155,7 @@ impl Message {
     }
 
     /// Adds a header in front of all others.
-    pub fn put_first(&mut self, name: &str, value: impl Into<Box<str>>) {
+    pub fn prepend(&mut self, name: &str, value: impl Into<Box<str>>) {
         self.headers.insert(0, (name.into(), value.into()));
     }
 
@@ -185,21 +194,21 @@ impl Message {
     }
 
     /// Number and method of its `CSeq`.
-    pub fn sequence(&self) -> Option<(u32, &str)> {
+    pub fn cseq(&self) -> Option<(u32, &str)> {
         let (number, method) = self.get("cseq")?.split_once([' ', '\t'])?;
         Some((number.parse().ok()?, method.trim()))
     }
 }
 
 /// The length of the first message in the bytes of a connection, once its headers are complete (RFC 3261, 18.3). A keepalive counts as a message.
-pub fn first_length(bytes: &[u8]) -> Option<usize> {
+pub fn first_message_length(bytes: &[u8]) -> Option<usize> {
     if bytes.starts_with(b"\r\n") {
         return Some(2);
     }
     let head = bytes.windows(4).position(|four| four == b"\r\n\r\n")? + 4;
     let body = Message::parse(&bytes[..head])
         .ok()
-        .and_then(|message| message.get(LENGTH)?.parse().ok());
+        .and_then(|message| message.get(CONTENT_LENGTH)?.parse().ok());
     Some(head.saturating_add(body.unwrap_or(0)))
 }
 
@@ -220,31 +229,31 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
 }
 
 /// Splits a message into head and body.
-fn halves(bytes: &[u8]) -> (&[u8], &[u8]) {
-    for ending in [&b"\r\n\r\n"[..], b"\n\n"] {
-        let mut places = bytes.windows(ending.len());
-        if let Some(at) = places.position(|found| found == ending) {
-            return (&bytes[..at], &bytes[at + ending.len()..]);
+fn split_head_and_body(bytes: &[u8]) -> (&[u8], &[u8]) {
+    for separator in [&b"\r\n\r\n"[..], b"\n\n"] {
+        let mut windows = bytes.windows(separator.len());
+        if let Some(at) = windows.position(|found| found == separator) {
+            return (&bytes[..at], &bytes[at + separator.len()..]);
         }
     }
     (bytes, &[])
 }
 
-fn start(line: &str) -> Option<Start> {
+fn start(line: &str) -> Option<StartLine> {
     const VERSION: &str = "SIP/2.0";
     if let Some(rest) = line.strip_prefix(VERSION) {
         let status = rest.trim_start().get(..3)?.parse().ok()?;
         return (100..700)
             .contains(&status)
-            .then_some(Start::Answer(status));
+            .then_some(StartLine::Response(status));
     }
     let (method, rest) = line.split_once(' ')?;
     let is_request = rest.trim_end().ends_with(VERSION) && !method.is_empty();
-    is_request.then(|| Start::Request(method.into()))
+    is_request.then(|| StartLine::Request(method.into()))
 }
 
 /// The conventional capitalization of a header name. Names are case-insensitive, but not every phone treats them so.
-fn usual(name: &str) -> String {
+fn canonical_name(name: &str) -> String {
     match name {
         "call-id" => return "Call-ID".into(),
         "cseq" => return "CSeq".into(),
@@ -262,10 +271,10 @@ fn usual(name: &str) -> String {
     letters.collect()
 }
 
-fn long(name: &str) -> Box<str> {
+fn long_name(name: &str) -> Box<str> {
     let name = name.to_ascii_lowercase();
-    let known = SHORT.iter().find(|(short, _)| *short == name);
-    known.map_or_else(|| name.into(), |(_, long)| (*long).into())
+    let known = COMPACT_NAMES.iter().find(|(short, _)| *short == name);
+    known.map_or_else(|| name.into(), |(_, long_name)| (*long_name).into())
 }
 
 #[cfg(test)]
@@ -278,8 +287,8 @@ mod tests {
     fn short_names_folded_lines_and_odd_bytes_are_read() {
         let bytes = b"INVITE sip:1@192.0.2.1 SIP/2.0\r\nf: \"M\xfcller\"\r\n <sip:a>;tag=1\r\nCSeq: 7  INVITE\r\nV: x\r\nVia: y\r\n\r\nf: body";
         let message = Message::parse(bytes).unwrap();
-        assert_eq!(message.start, Start::Request("INVITE".into()));
-        assert_eq!(message.sequence(), Some((7, "INVITE")));
+        assert_eq!(message.start, StartLine::Request("INVITE".into()));
+        assert_eq!(message.cseq(), Some((7, "INVITE")));
         let from = message.get("from").unwrap();
         assert_eq!(to_bytes(from), b"\"M\xfcller\" <sip:a>;tag=1");
         assert_eq!(message.all("via").collect::<Vec<_>>(), ["x", "y"]);
@@ -287,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_written_as_phones_write_it() {
+    fn headers_are_written_in_canonical_form() {
         let text = "BYE a SIP/2.0\r\nVia: x\r\nCall-ID: c\r\nCSeq: 1 BYE\r\nMax-Forwards: 70\r\nContent-Length: 2\r\n\r\nhi";
         let short = text.replace("Via", "v").replace("Call-ID", "i");
         let written = Message::parse(short.as_bytes()).unwrap().bytes();
@@ -302,11 +311,11 @@ mod tests {
             b"HTTP/1.1 200 OK\r\n\r\n",
             b"SIP/2.0 99 x",
         ] {
-            assert_eq!(Message::parse(bytes), Err(MessageError::NoStart));
+            assert_eq!(Message::parse(bytes), Err(MessageError::NoStartLine));
         }
-        let long = format!("BYE a SIP/2.0\n{}", "a: b\n".repeat(MAX_HEADERS + 1));
-        let long = Message::parse(long.as_bytes());
-        assert_eq!(long, Err(MessageError::TooManyHeaders));
+        let long_name = format!("BYE a SIP/2.0\n{}", "a: b\n".repeat(MAX_HEADERS + 1));
+        let long_name = Message::parse(long_name.as_bytes());
+        assert_eq!(long_name, Err(MessageError::TooManyHeaders));
     }
 
     proptest! {

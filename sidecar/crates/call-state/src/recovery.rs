@@ -12,20 +12,22 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use crate::address::{uri, user};
-use crate::book::{Book, Joined, Way};
-use crate::connection::{Reach, Search, replacing};
+use crate::application::Application;
+use crate::connection::{PhoneSearch, Reachability, replaces_dial_string};
+use crate::dialog_tracker::CapturedMessage;
 use crate::leg::Leg;
-use crate::message::{Message, Start};
-use crate::mirror::Heard;
-use crate::relay::{Passage, RELAY_PORT, Relayed, dialled, is_plain, token};
-use crate::station::Station;
+use crate::leg_store::{ChannelLocation, ChannelUpdate, LegStore};
+use crate::message::{Message, StartLine};
+use crate::relay::{
+    RELAY_PORT, RelayDialog, RelayedLeg, is_dial_safe, relay_dial_string, route_token,
+};
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
-const WINDOW: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 /// Time limit for a phone to connect again, and then for both phones of a call to answer.
-pub const PATIENCE: Duration = Duration::from_secs(5);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
-pub const BRIDGING: Duration = Duration::from_millis(500);
+pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
 const MAX_DIAL_STRING: usize = 255;
@@ -42,17 +44,17 @@ pub enum Unrecoverable {
 }
 
 /// Names of legs.
-type Names = Vec<Arc<str>>;
+type LegNames = Vec<Arc<str>>;
 
 /// A call for the new PBX to place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redial {
     /// The first phone's dial string.
-    pub phone: String,
+    pub dial_string: String,
     /// Where that phone is connected once it has answered.
-    pub goal: Goal,
+    pub destination: Destination,
     /// The caller for the first and for the second phone, where a new dialog replaces the old one.
-    pub shown: [Option<Shown>; 2],
+    pub caller_ids: [Option<CallerId>; 2],
     /// The first phone's leg.
     pub leg: Arc<str>,
     /// The phones' endpoints.
@@ -65,7 +67,7 @@ pub struct Redial {
 
 /// The caller in an INVITE with `Replaces`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct CallerId {
     /// The number that the phone has shown so far.
     pub number: Box<str>,
     /// Linphone is busy for the address that it already talks to. A trunk, which is found at its own port, may insist on its domain.
@@ -74,11 +76,11 @@ pub struct Shown {
 
 /// The other end of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum Destination {
     /// The other phone's dial string.
     Partner(String),
     /// An application.
-    Station(Box<Station>),
+    Application(Box<Application>),
 }
 
 /// A recovery action that is due.
@@ -94,11 +96,11 @@ pub enum Due {
 
 #[derive(Debug)]
 struct Attempt {
-    legs: Names,
-    is_back: Vec<bool>,
+    legs: LegNames,
+    is_recovered: Vec<bool>,
     /// For each leg, the Call-ID of the INVITE that replaces it.
-    successors: Vec<Option<Box<str>>>,
-    until: BootTime,
+    replacing_call_ids: Vec<Option<Box<str>>>,
+    deadline: BootTime,
 }
 
 /// The calls that are being taken over.
@@ -107,15 +109,15 @@ pub struct Recovery {
     /// The relay's addresses. Empty disables recovery.
     addresses: Vec<IpAddr>,
     /// The addresses are those that the dead PBX had.
-    are_floating: bool,
-    search: Search,
+    are_vips: bool,
+    search: PhoneSearch,
     /// Calls with a phone that is not found yet.
-    sought: Vec<Names>,
-    sought_until: BootTime,
-    waiting: VecDeque<Names>,
+    searching: Vec<LegNames>,
+    search_deadline: BootTime,
+    waiting: VecDeque<LegNames>,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
-    linked: BTreeSet<Box<str>>,
-    under_way: Vec<Attempt>,
+    used_channel_ids: BTreeSet<Box<str>>,
+    attempts: Vec<Attempt>,
     recovered: u32,
     bridged_at: BootTime,
     /// Legs by the Call-ID that the PBX has with the relay.
@@ -124,127 +126,138 @@ pub struct Recovery {
 
 impl Recovery {
     /// Phones reach the relay at `addresses`.
-    pub fn new(addresses: Vec<IpAddr>, are_floating: bool) -> Self {
+    pub fn new(addresses: Vec<IpAddr>, are_vips: bool) -> Self {
         Self {
             addresses,
-            are_floating,
+            are_vips,
             ..Self::default()
         }
     }
 
     /// Whether an address is the PBX's, as phones know it.
-    pub fn is_own(&self, address: SocketAddr) -> bool {
+    pub fn is_relay_ip(&self, address: SocketAddr) -> bool {
         self.addresses.contains(&address.ip())
     }
 
     /// Where the relay of a leg is: at the address that its phone knows, or at one of the same family.
     pub fn relay_of(&self, leg: &Leg) -> Option<SocketAddr> {
-        self.relay_near(leg.own, leg.hop)
+        self.relay_near(leg.local_address, leg.next_hop)
     }
 
-    /// The relay at the IP address of `own`, or else one in the address family of `other`.
-    pub fn relay_near(&self, own: SocketAddr, other: SocketAddr) -> Option<SocketAddr> {
-        let known = SocketAddr::new(own.ip(), RELAY_PORT);
-        let known = Some(known).filter(|known| self.is_own(*known));
-        known.or_else(|| self.any_relay(other))
+    /// The relay at the IP address of `local_address`, or else one in the address family of `remote`.
+    pub fn relay_near(&self, local: SocketAddr, remote: SocketAddr) -> Option<SocketAddr> {
+        let known = SocketAddr::new(local.ip(), RELAY_PORT);
+        let known = Some(known).filter(|known| self.is_relay_ip(*known));
+        known.or_else(|| self.any_relay(remote))
     }
 
     /// A leg that was taken over, at its relay. Datagrams leave from the PBX's port where the phone knows the address, or NAT and firewalls stop them.
-    pub fn relayed<'a>(&self, leg: &'a Leg) -> Option<Relayed<'a>> {
+    pub fn relayed<'a>(&self, leg: &'a Leg) -> Option<RelayedLeg<'a>> {
         let relay = self.relay_of(leg)?;
-        let port = if self.are_floating && leg.is_udp {
-            leg.own.port()
+        let port = if self.are_vips && leg.is_udp {
+            leg.local_address.port()
         } else {
             RELAY_PORT
         };
-        Some(Relayed {
+        Some(RelayedLeg {
             leg,
-            passage: leg.passage.as_deref()?,
+            relay_dialog: leg.relay_dialog.as_deref()?,
             relay,
             source: SocketAddr::new(relay.ip(), port),
         })
     }
 
-    /// The relay's address in the address family of `other`.
-    pub fn any_relay(&self, other: SocketAddr) -> Option<SocketAddr> {
+    /// The relay's address in the address family of `remote`.
+    pub fn any_relay(&self, remote: SocketAddr) -> Option<SocketAddr> {
         let ip = self
             .addresses
             .iter()
-            .find(|ip| ip.is_ipv4() == other.is_ipv4())?;
+            .find(|ip| ip.is_ipv4() == remote.is_ipv4())?;
         Some(SocketAddr::new(*ip, RELAY_PORT))
     }
 
     /// Queues the lost legs that can be recovered; returns the others.
-    pub fn begin(&mut self, now: BootTime, book: &mut Book, lost: Vec<Arc<str>>) -> Vec<Arc<str>> {
-        book.fix_order_of_queues();
-        self.linked.clear();
-        let (calls, others) = self.group(book, lost);
+    pub fn begin(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        lost: Vec<Arc<str>>,
+    ) -> Vec<Arc<str>> {
+        store.preserve_queue_order();
+        self.used_channel_ids.clear();
+        let (calls, others) = self.group(store, lost);
         for mut legs in calls {
             // Caller first: the PBX has sent more requests to the callee.
-            legs.sort_by_key(|name| book.get(name).map(|leg| leg.number));
+            legs.sort_by_key(|name| store.get(name).map(|leg| leg.cseq));
             for name in &legs {
-                book.claim(name);
-                if book.get(name).is_some_and(|leg| !leg.is_udp) {
+                store.claim(name);
+                if store.get(name).is_some_and(|leg| !leg.is_udp) {
                     self.search.begin(name.clone());
                 }
             }
-            self.sought.push(legs);
+            self.searching.push(legs);
         }
-        self.sought_until = now.after(PATIENCE);
+        self.search_deadline = now.after(RECOVERY_TIMEOUT);
         self.queue_found();
         others
     }
 
     /// A connection to a phone's own port was accepted, or failed.
-    pub fn on_probed(&mut self, book: &Book, place: SocketAddr, listens: bool) {
-        self.search.on_probed(book, place, listens);
+    pub fn on_probed(&mut self, store: &LegStore, address: SocketAddr, listens: bool) {
+        self.search.on_probed(store, address, listens);
         self.queue_found();
     }
 
     /// Follows the registrations of phones that are sought, and the INVITEs that replace their dialogs.
-    pub fn on_heard(&mut self, now: BootTime, book: &mut Book, heard: &Heard) -> Option<()> {
-        if heard.is_udp || self.is_over() {
+    pub fn on_captured(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        captured: &CapturedMessage,
+    ) -> Option<()> {
+        if captured.is_udp || self.is_finished() {
             return None;
         }
-        let message = &heard.message;
+        let message = &captured.message;
         let call_id = message.get("call-id")?;
         let mut legs = self
-            .under_way
+            .attempts
             .iter_mut()
-            .flat_map(|one| one.legs.iter().zip(&mut one.successors));
-        match (&message.start, message.sequence()?.1, heard.is_out) {
+            .flat_map(|attempt| attempt.legs.iter().zip(&mut attempt.replacing_call_ids));
+        match (&message.start, message.cseq()?.1, captured.is_outgoing) {
             (_, "REGISTER", _) => {
-                self.search.on_register(book, heard);
+                self.search.on_register(store, captured);
                 self.queue_found();
             }
-            (Start::Request(_), "INVITE", true) => {
+            (StartLine::Request(_), "INVITE", true) => {
                 let old = message.get("replaces")?.split(';').next();
-                let (name, successor) = legs.find(|(name, _)| name.split(' ').next() == old)?;
-                *successor = Some(call_id.into());
-                // The PBX reports no station for a channel that was taken over.
+                let (name, replacing_call_id) =
+                    legs.find(|(name, _)| name.split(' ').next() == old)?;
+                *replacing_call_id = Some(call_id.into());
+                // The PBX reports no application for a channel that was taken over.
                 let Leg {
-                    call,
+                    linkedid: call,
                     endpoint,
-                    station,
+                    application,
                     ..
-                } = book.get(name)?.clone();
-                book.join(
+                } = store.get(name)?.clone();
+                store.apply_update(
                     call_id,
-                    &Joined {
-                        call: call?,
-                        way: Way::At(endpoint?, station?),
+                    &ChannelUpdate {
+                        linkedid: call?,
+                        location: ChannelLocation::InApplication(endpoint?, application?),
                     },
                 );
             }
-            (Start::Answer(status @ 200..), "INVITE", false) => {
+            (StartLine::Response(status @ 200..), "INVITE", false) => {
                 let name = legs
                     .find(|(_, new)| new.as_deref() == Some(call_id))?
                     .0
                     .clone();
                 if *status < 300 {
-                    book.end(&name);
+                    store.end(&name);
                 }
-                self.on_answered(now, &name, *status);
+                self.on_final_response(now, &name, *status);
             }
             _ => {}
         }
@@ -252,137 +265,141 @@ impl Recovery {
     }
 
     fn queue_found(&mut self) {
-        let is_decided = |legs: &mut Names| !legs.iter().any(|name| self.search.is_open(name));
-        self.waiting.extend(self.sought.extract_if(.., is_decided));
+        let is_decided =
+            |legs: &mut LegNames| !legs.iter().any(|name| self.search.is_pending(name));
+        self.waiting
+            .extend(self.searching.extract_if(.., is_decided));
     }
 
     /// Calls that could be taken over.
-    pub fn movable(&self, book: &Book) -> usize {
-        let calls = self.group(book, book.names()).0.into_iter();
+    pub fn recoverable(&self, store: &LegStore) -> usize {
+        let calls = self.group(store, store.names()).0.into_iter();
         calls
-            .filter(|legs| self.obstacle(book, legs).is_none())
+            .filter(|legs| self.obstacle(store, legs).is_none())
             .count()
     }
 
-    fn obstacle(&self, book: &Book, legs: &[Arc<str>]) -> Option<Unrecoverable> {
-        let mut legs = legs.iter().filter_map(|name| book.get(name));
+    fn obstacle(&self, store: &LegStore, legs: &[Arc<str>]) -> Option<Unrecoverable> {
+        let mut legs = legs.iter().filter_map(|name| store.get(name));
         legs.find_map(|leg| {
             if leg
-                .station
+                .application
                 .as_ref()
-                .is_some_and(|station| station.keeping_mute().is_none())
+                .is_some_and(|application| application.keeping_mute().is_none())
             {
                 return Some(Unrecoverable::MuteUnknown);
             }
-            let is_long = self.dialled(leg)?.len() > MAX_DIAL_STRING;
+            let is_long = self.dial_string(leg)?.len() > MAX_DIAL_STRING;
             is_long.then_some(Unrecoverable::LongUri)
         })
     }
 
     /// The legs of each call that can be taken over, and all other legs. Conversations come first, so that their agents are busy before a queue
     /// looks for one; then the callers at the head of the queues.
-    fn group(&self, book: &Book, legs: Names) -> (Vec<Names>, Names) {
-        let mut joined = BTreeMap::<&str, Names>::new();
+    fn group(&self, store: &LegStore, legs: LegNames) -> (Vec<LegNames>, LegNames) {
+        let mut joined = BTreeMap::<&str, LegNames>::new();
         let (mut single, mut others) = (Vec::new(), Vec::new());
         for name in legs {
-            match book.get(&name).filter(|leg| self.may_recover(leg)) {
+            match store.get(&name).filter(|leg| self.may_recover(leg)) {
                 Some(Leg {
-                    station: Some(station),
+                    application: Some(application),
                     ..
-                }) => single.push((Reverse(station.priority), name)),
+                }) => single.push((Reverse(application.queue_priority), name)),
                 Some(Leg {
-                    call: Some(call), ..
+                    linkedid: Some(call),
+                    ..
                 }) => joined.entry(call).or_default().push(name),
                 _ => others.push(name),
             }
         }
-        let (mut calls, odd): (Vec<Names>, Vec<Names>) =
+        let (mut calls, unpaired): (Vec<LegNames>, Vec<LegNames>) =
             joined.into_values().partition(|legs| legs.len() == 2);
-        others.extend(odd.into_iter().flatten());
+        others.extend(unpaired.into_iter().flatten());
         single.sort();
         calls.extend(single.into_iter().map(|(_, name)| vec![name]));
         (calls, others)
     }
 
-    fn redial(&mut self, book: &Book, legs: &[Arc<str>]) -> Option<Redial> {
-        let first = book.get(legs.first()?)?;
-        let goal = if let Some(partner) = legs.get(1) {
-            Goal::Partner(self.dialled(book.get(partner)?)?)
+    fn redial(&mut self, store: &LegStore, legs: &[Arc<str>]) -> Option<Redial> {
+        let first = store.get(legs.first()?)?;
+        let destination = if let Some(partner) = legs.get(1) {
+            Destination::Partner(self.dial_string(store.get(partner)?)?)
         } else {
-            let station = first
-                .station
+            let application = first
+                .application
                 .as_ref()
-                .filter(|station| station.is_sound())?;
-            Goal::Station(Box::new(station.keeping_mute()?))
+                .filter(|application| application.is_valid())?;
+            Destination::Application(Box::new(application.keeping_mute()?))
         };
-        let withheld = match &goal {
-            Goal::Partner(_) => {
-                [1, 0].map(|at| book.get(&legs[at]).is_none_or(Leg::is_partner_withheld))
+        let withheld = match &destination {
+            Destination::Partner(_) => {
+                [1, 0].map(|at| store.get(&legs[at]).is_none_or(Leg::is_partner_withheld))
             }
-            Goal::Station(station) => [station.is_withheld(), false],
+            Destination::Application(application) => [application.is_withheld(), false],
         };
         let endpoints = legs
             .iter()
-            .filter_map(|name| book.get(name)?.endpoint.clone());
+            .filter_map(|name| store.get(name)?.endpoint.clone());
         Some(Redial {
             leg: legs.first()?.clone(),
             endpoints: endpoints.collect(),
             withheld,
-            phone: self.dialled(first)?,
-            goal,
-            shown: [0, 1].map(|at| self.shown(book.get(legs.get(at)?)?)),
+            dial_string: self.dial_string(first)?,
+            destination,
+            caller_ids: [0, 1].map(|at| self.caller_id(store.get(legs.get(at)?)?)),
             channel_id: first
-                .call
+                .linkedid
                 .clone()
-                .filter(|call| self.linked.insert(call.clone())),
+                .filter(|call| self.used_channel_ids.insert(call.clone())),
         })
     }
 
-    fn dialled(&self, leg: &Leg) -> Option<String> {
-        match self.search.reach(&leg.name()) {
-            None | Some(Reach::Relayed) => dialled(leg, self.relay_of(leg)?),
-            Some(Reach::At(place)) => replacing(leg, *place),
+    fn dial_string(&self, leg: &Leg) -> Option<String> {
+        match self.search.reachability(&leg.name()) {
+            None | Some(Reachability::Relayed) => relay_dial_string(leg, self.relay_of(leg)?),
+            Some(Reachability::Direct(address)) => replaces_dial_string(leg, *address),
             Some(_) => None,
         }
     }
 
-    fn shown(&self, leg: &Leg) -> Option<Shown> {
-        let Reach::At(place) = self.search.reach(&leg.name())? else {
+    fn caller_id(&self, leg: &Leg) -> Option<CallerId> {
+        let Reachability::Direct(address) = self.search.reachability(&leg.name())? else {
             return None;
         };
-        let number = user(uri(&leg.local)).filter(|number| is_plain(number));
-        Some(Shown {
+        let number = user(uri(&leg.local)).filter(|number| is_dial_safe(number));
+        Some(CallerId {
             number: number.unwrap_or("anonymous").into(),
-            has_new_domain: leg.listens_at() != Some(*place),
+            has_new_domain: leg.listen_address() != Some(*address),
         })
     }
 
     fn may_recover(&self, leg: &Leg) -> bool {
         let relayed = leg
             .destination()
-            .and_then(|_| dialled(leg, self.relay_of(leg)?));
-        relayed.is_some() || (!self.addresses.is_empty() && replacing(leg, leg.hop).is_some())
+            .and_then(|_| relay_dial_string(leg, self.relay_of(leg)?));
+        relayed.is_some()
+            || (!self.addresses.is_empty() && replaces_dial_string(leg, leg.next_hop).is_some())
     }
 
     /// Whether a leg is to be taken over, and its phone has not agreed yet.
-    pub fn awaits(&self, name: &str) -> bool {
+    pub fn is_pending(&self, name: &str) -> bool {
         let dialled = self
-            .under_way
+            .attempts
             .iter()
-            .flat_map(|one| one.legs.iter().zip(&one.is_back));
-        let dialled = dialled.filter_map(|(leg, is_back)| (!is_back).then_some(leg));
-        let queued = self.sought.iter().chain(&self.waiting).flatten();
+            .flat_map(|attempt| attempt.legs.iter().zip(&attempt.is_recovered));
+        let dialled = dialled.filter_map(|(leg, is_recovered)| (!is_recovered).then_some(leg));
+        let queued = self.searching.iter().chain(&self.waiting).flatten();
         dialled.chain(queued).any(|leg| **leg == *name)
     }
 
     /// Whether there is nothing left to take over.
-    pub fn is_over(&self) -> bool {
-        self.sought.is_empty() && self.waiting.is_empty() && self.under_way.is_empty()
+    pub fn is_finished(&self) -> bool {
+        self.searching.is_empty() && self.waiting.is_empty() && self.attempts.is_empty()
     }
 
     /// From when on all recovered calls are in their bridges; `None` while calls are being taken over.
     pub fn bridged_at(&self) -> Option<BootTime> {
-        self.is_over().then_some(self.bridged_at)
+        self.is_finished().then_some(self.bridged_at)
     }
 
     /// Returns and resets the number of recovered calls.
@@ -392,84 +409,95 @@ impl Recovery {
 
     /// Abandons all recoveries: the PBX has exited, or another node is active.
     pub fn clear(&mut self) {
-        self.search = Search::default();
-        self.sought.clear();
+        self.search = PhoneSearch::default();
+        self.searching.clear();
         self.waiting.clear();
-        self.under_way.clear();
+        self.attempts.clear();
         self.legs.clear();
     }
 
     /// The next due action, if any.
-    pub fn next(&mut self, now: BootTime, book: &Book) -> Option<Due> {
-        if now >= self.sought_until
-            && let Some(legs) = self.sought.pop()
+    pub fn next(&mut self, now: BootTime, store: &LegStore) -> Option<Due> {
+        if now >= self.search_deadline
+            && let Some(legs) = self.searching.pop()
         {
             return Some(Due::GiveUp(legs));
         }
-        let is_over = |one: &Attempt| {
+        let has_failed = |attempt: &Attempt| {
             // A phone ends the dialog that is being replaced, and stays in the call.
-            let mut legs = one.legs.iter().zip(&one.successors);
-            one.until <= now || legs.any(|(name, new)| new.is_none() && book.get(name).is_none())
+            let mut legs = attempt.legs.iter().zip(&attempt.replacing_call_ids);
+            attempt.deadline <= now
+                || legs.any(|(name, new)| new.is_none() && store.get(name).is_none())
         };
-        if let Some(at) = self.under_way.iter().position(is_over) {
-            let Attempt { legs, is_back, .. } = self.under_way.swap_remove(at);
+        if let Some(at) = self.attempts.iter().position(has_failed) {
+            let Attempt {
+                legs, is_recovered, ..
+            } = self.attempts.swap_remove(at);
             // The PBX itself hangs up legs that were already recovered.
             let missing = legs
                 .into_iter()
-                .zip(is_back)
-                .filter(|(_, is_back)| !is_back);
+                .zip(is_recovered)
+                .filter(|(_, is_recovered)| !is_recovered);
             return Some(Due::GiveUp(missing.map(|(name, _)| name).collect()));
         }
-        if self.under_way.len() == WINDOW {
+        if self.attempts.len() == MAX_CONCURRENT {
             return None;
         }
         let legs = self.waiting.pop_front()?;
-        if let Some(reason) = self.obstacle(book, &legs) {
+        if let Some(reason) = self.obstacle(store, &legs) {
             return Some(Due::Refuse(legs, reason));
         }
-        let Some(redial) = self.redial(book, &legs) else {
+        let Some(redial) = self.redial(store, &legs) else {
             return Some(Due::GiveUp(legs));
         };
-        self.under_way.push(Attempt {
-            is_back: vec![false; legs.len()],
-            successors: vec![None; legs.len()],
+        self.attempts.push(Attempt {
+            is_recovered: vec![false; legs.len()],
+            replacing_call_ids: vec![None; legs.len()],
             legs,
-            until: now.after(PATIENCE),
+            deadline: now.after(RECOVERY_TIMEOUT),
         });
         Some(Due::Dial(Box::new(redial)))
     }
 
     /// When the next action is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let search = self.sought.first().map(|_| self.sought_until);
-        self.under_way
+        let search = self.searching.first().map(|_| self.search_deadline);
+        self.attempts
             .iter()
-            .map(|one| one.until)
+            .map(|attempt| attempt.deadline)
             .chain(search)
             .min()
     }
 
-    /// The leg that a message from the PBX belongs to. The first INVITE creates the leg's passage.
-    pub fn leg_of(&mut self, book: &mut Book, pbx: SocketAddr, message: &Message) -> Option<Leg> {
+    /// The leg that a message from the PBX belongs to. The first INVITE creates the leg's relay dialog.
+    pub fn leg_of(
+        &mut self,
+        store: &mut LegStore,
+        pbx: SocketAddr,
+        message: &Message,
+    ) -> Option<Leg> {
         let call_id = message.get("call-id")?;
         if let Some(name) = self.legs.get(call_id) {
-            let mut leg = book.get(name)?.clone();
-            let passage = leg.passage.as_mut()?;
+            let mut leg = store.get(name)?.clone();
+            let relay_dialog = leg.relay_dialog.as_mut()?;
             // The response has to take the request's connection.
-            if !leg.is_udp && passage.pbx != pbx && matches!(message.start, Start::Request(_)) {
-                passage.pbx = pbx;
-                book.take(leg.clone(), true);
+            if !leg.is_udp
+                && relay_dialog.pbx != pbx
+                && matches!(message.start, StartLine::Request(_))
+            {
+                relay_dialog.pbx = pbx;
+                store.upsert(leg.clone(), true);
             }
             return Some(leg);
         }
-        let ending = format!(" {}", token(message)?);
-        let mut names = self.under_way.iter().flat_map(|one| &one.legs);
-        let name = names.find(|name| name.ends_with(&ending))?.clone();
-        let mut leg = book.get(&name)?.clone();
-        let passage = Passage::begin(&leg, pbx, message)?;
-        self.legs.insert(passage.call_id.clone(), name);
-        leg.passage = Some(Box::new(passage));
-        book.take(leg.clone(), true);
+        let suffix = format!(" {}", route_token(message)?);
+        let mut names = self.attempts.iter().flat_map(|attempt| &attempt.legs);
+        let name = names.find(|name| name.ends_with(&suffix))?.clone();
+        let mut leg = store.get(&name)?.clone();
+        let relay_dialog = RelayDialog::begin(&leg, pbx, message)?;
+        self.legs.insert(relay_dialog.call_id.clone(), name);
+        leg.relay_dialog = Some(Box::new(relay_dialog));
+        store.upsert(leg.clone(), true);
         Some(leg)
     }
 
@@ -479,16 +507,16 @@ impl Recovery {
     }
 
     /// Restores a leg that was taken over before the sidecar restarted.
-    pub fn remember(&mut self, leg: &Leg) {
-        if let Some(passage) = &leg.passage {
+    pub fn restore_leg(&mut self, leg: &Leg) {
+        if let Some(relay_dialog) = &leg.relay_dialog {
             let name = leg.name().into();
-            self.legs.insert(passage.call_id.clone(), name);
+            self.legs.insert(relay_dialog.call_id.clone(), name);
         }
     }
 
     /// A phone has sent a final response to the PBX's INVITE.
-    pub fn on_answered(&mut self, now: BootTime, name: &str, status: u16) {
-        let mut attempts = self.under_way.iter_mut().enumerate();
+    pub fn on_final_response(&mut self, now: BootTime, name: &str, status: u16) {
+        let mut attempts = self.attempts.iter_mut().enumerate();
         let found = attempts.find_map(|(at, one)| {
             let leg = one.legs.iter().position(|known| **known == *name)?;
             Some((at, leg, one))
@@ -496,29 +524,29 @@ impl Recovery {
         let Some((at, leg, attempt)) = found else {
             return;
         };
-        self.bridged_at = now.after(BRIDGING);
+        self.bridged_at = now.after(BRIDGE_DELAY);
         match status {
-            200..300 => attempt.is_back[leg] = true,
+            200..300 => attempt.is_recovered[leg] = true,
             // The PBX retries with credentials.
             401 | 407 => return,
-            _ => attempt.until = now,
+            _ => attempt.deadline = now,
         }
-        if !attempt.is_back.contains(&false) {
-            self.under_way.swap_remove(at);
+        if !attempt.is_recovered.contains(&false) {
+            self.attempts.swap_remove(at);
             self.recovered += 1;
         }
     }
 
     /// Gives up the call of this leg at the next step.
     pub fn abandon(&mut self, now: BootTime, name: &Arc<str>) {
-        let mut attempts = self.under_way.iter_mut();
+        let mut attempts = self.attempts.iter_mut();
         if let Some(attempt) = attempts.find(|one| one.legs.contains(name)) {
-            attempt.until = now;
+            attempt.deadline = now;
         }
     }
 
-    /// Forgets legs that are no longer in `book`.
-    pub fn forget_ended(&mut self, book: &Book) {
-        self.legs.retain(|_, name| book.get(name).is_some());
+    /// Forgets legs that are no longer in `leg_store`.
+    pub fn forget_ended(&mut self, store: &LegStore) {
+        self.legs.retain(|_, name| store.get(name).is_some());
     }
 }

@@ -1,4 +1,4 @@
-//! Counts the input that the tracker cannot use, and limits the relay's responses to strangers.
+//! Counts the input that the tracker cannot use, and limits the relay's responses to unknown senders.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const RESPONSES_PER_SECOND: u32 = 100;
 
 /// Numbers of refused inputs, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Refused {
+pub struct RefusedCounts {
     /// Bytes on the relay's port that are no SIP message.
     pub malformed: u64,
     /// Messages on the relay's port that belong to no recovered call.
@@ -18,21 +18,22 @@ pub struct Refused {
     pub state: u64,
 }
 
-/// The responses that strangers may still get in the present second.
+/// The responses that unknown senders may still get in the present second.
 #[derive(Debug, Default)]
-pub struct Allowance {
-    left: u32,
-    until: BootTime,
+pub struct ResponseLimiter {
+    remaining: u32,
+    window_end: BootTime,
 }
 
-impl Allowance {
+impl ResponseLimiter {
     /// Uses up one response; false if none is left.
-    pub fn take(&mut self, now: BootTime) -> bool {
-        if now >= self.until {
-            (self.left, self.until) = (RESPONSES_PER_SECOND, now.after(Duration::from_secs(1)));
+    pub fn try_acquire(&mut self, now: BootTime) -> bool {
+        if now >= self.window_end {
+            (self.remaining, self.window_end) =
+                (RESPONSES_PER_SECOND, now.after(Duration::from_secs(1)));
         }
-        let had_one = self.left > 0;
-        self.left -= u32::from(had_one);
+        let had_one = self.remaining > 0;
+        self.remaining -= u32::from(had_one);
         had_one
     }
 }

@@ -5,19 +5,19 @@
 //! ```
 //!
 //! RFC 3261 obliges a phone to take a re-INVITE that changes where its media go. It never hears of the new dialog, and the PBX never of the old one.
-//! The new dialog's state is kept in the leg ([`Passage`]), so that a restarted sidecar gets it back with the leg.
+//! The new dialog's state is kept in the leg ([`RelayDialog`]), so that a restarted sidecar gets it back with the leg.
 
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::{entries, place, tag, uri};
+use crate::address::{entries, socket_address, tag, uri};
+use crate::application::Application;
 use crate::identity::Identity;
-use crate::leg::{Leg, STEP};
-use crate::message::{Message, Start};
-use crate::session;
-use crate::station::Station;
-use crate::transfer::encoded;
+use crate::leg::{CSEQ_STEP, Leg};
+use crate::message::{Message, StartLine};
+use crate::sdp;
+use crate::transfer::percent_encode;
 
 /// Where the relay listens, on the address that phones know.
 pub const RELAY_PORT: u16 = 15061;
@@ -25,12 +25,12 @@ pub const RELAY_PORT: u16 = 15061;
 const TO_PHONE: &str = "r";
 const TO_PBX: &str = "p";
 /// Takes the place of [`TO_PBX`] for a request that came to the PBX's port, from which its response has to leave.
-const COPY_TO_PBX: &str = "c";
-const MAGIC: &str = "z9hG4bK";
+const CAPTURED_TO_PBX: &str = "c";
+const MAGIC_COOKIE: &str = "z9hG4bK";
 
 /// An outgoing message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sent {
+pub struct OutgoingMessage {
     /// Source address.
     pub from: SocketAddr,
     /// Destination address.
@@ -44,7 +44,7 @@ pub struct Sent {
 /// The new PBX's dialog with the relay, which stands in for the phone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Passage {
+pub struct RelayDialog {
     /// The PBX's address.
     pub pbx: SocketAddr,
     /// The dialog's Call-ID.
@@ -56,17 +56,20 @@ pub struct Passage {
     /// The PBX's Contact.
     pub contact: Box<str>,
     /// Offset of the old dialog's `CSeq` from the new dialog's.
-    pub ahead: u32,
+    #[serde(rename = "ahead")]
+    pub cseq_offset: u32,
     /// The version that the PBX's next changed SDP will have.
-    pub version: u64,
+    #[serde(rename = "version")]
+    pub sdp_version: u64,
     /// Number of media lines in the PBX's last SDP.
-    pub media: usize,
+    #[serde(rename = "media")]
+    pub media_count: usize,
 }
 
-impl Passage {
-    /// Starts the passage from the PBX's first INVITE.
+impl RelayDialog {
+    /// Starts the dialog from the PBX's first INVITE.
     pub fn begin(leg: &Leg, pbx: SocketAddr, message: &Message) -> Option<Self> {
-        let (number, method) = message.sequence()?;
+        let (number, method) = message.cseq()?;
         let is_first = method == "INVITE" && tag(message.get("to")?).is_none();
         is_first.then_some(())?;
         Some(Self {
@@ -75,54 +78,55 @@ impl Passage {
             from: message.get("from")?.into(),
             to: message.get("to")?.into(),
             contact: uri(message.get("contact")?).into(),
-            ahead: leg.number.saturating_add(STEP).wrapping_sub(number),
-            version: session::version(&message.body).unwrap_or_default(),
-            media: session::media(&message.body),
+            cseq_offset: leg.cseq.saturating_add(CSEQ_STEP).wrapping_sub(number),
+            sdp_version: sdp::version(&message.body).unwrap_or_default(),
+            media_count: sdp::media(&message.body),
         })
     }
 
-    /// Makes the PBX's next retransmission a new request for the phone: `ahead` goes into both its `CSeq` and its branch.
-    pub fn ask_again(&mut self) {
-        self.ahead = self.ahead.wrapping_add(1);
+    /// Makes the PBX's next retransmission a new request for the phone: `cseq_offset` goes into both its `CSeq` and its branch.
+    pub fn bump_cseq(&mut self) {
+        self.cseq_offset = self.cseq_offset.wrapping_add(1);
     }
 
     fn branch_suffix(&self) -> String {
-        format!("{TO_PHONE}{}", self.ahead)
+        format!("{TO_PHONE}{}", self.cseq_offset)
     }
 
     /// Records the version and media count of the PBX's SDP; returns whether `body` is an SDP.
-    pub fn on_described(&mut self, body: &str) -> bool {
-        let version = session::version(body);
+    pub fn on_sdp(&mut self, body: &str) -> bool {
+        let version = sdp::version(body);
         if let Some(version) = version {
-            self.version = version.wrapping_add(1);
-            self.media = session::media(body);
+            self.sdp_version = version.wrapping_add(1);
+            self.media_count = sdp::media(body);
         }
         version.is_some()
     }
 }
 
 /// The token in the first Route of the PBX's INVITE: the tag that the dead PBX had in the old dialog.
-pub fn token(message: &Message) -> Option<&str> {
+pub fn route_token(message: &Message) -> Option<&str> {
     let route = entries(message.all("route")).next().map(uri)?;
     route.split_once(':')?.1.split('@').next()
 }
 
 /// The dial string that routes the PBX's INVITE through the relay. It names the phone's own address, which trunks use in digest authentication. None if a
 /// name or address contains a character that is special to the PBX.
-pub fn dialled(leg: &Leg, relay: SocketAddr) -> Option<String> {
+pub fn relay_dial_string(leg: &Leg, relay: SocketAddr) -> Option<String> {
     let endpoint = leg.endpoint.as_deref()?;
-    let is_sound = is_plain(endpoint) && is_plain(&leg.target) && is_plain(&leg.local_tag);
-    is_sound.then_some(())?;
-    let (token, transport) = (&leg.local_tag, encoded(transport(leg)));
+    let is_safe =
+        is_dial_safe(endpoint) && is_dial_safe(&leg.remote_target) && is_dial_safe(&leg.local_tag);
+    is_safe.then_some(())?;
+    let (route_token, transport) = (&leg.local_tag, percent_encode(transport(leg)));
     let relay = relay.to_string().replace('[', "%5B").replace(']', "%5D");
     Some(format!(
-        "PJSIP/{endpoint}/{}?Route=%3Csip:{token}%40{relay}{transport}%3Blr%3E",
-        leg.target
+        "PJSIP/{endpoint}/{}?Route=%3Csip:{route_token}%40{relay}{transport}%3Blr%3E",
+        leg.remote_target
     ))
 }
 
 /// Whether a text has no character that is special in a dial string.
-pub fn is_plain(text: &str) -> bool {
+pub fn is_dial_safe(text: &str) -> bool {
     text.bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"@:.;=_-+*~[]".contains(&byte))
 }
@@ -134,19 +138,19 @@ fn transport(leg: &Leg) -> &'static str {
 
 /// One leg at its relay.
 #[derive(Debug)]
-pub struct Relayed<'a> {
+pub struct RelayedLeg<'a> {
     /// The old dialog.
     pub leg: &'a Leg,
     /// The new dialog.
-    pub passage: &'a Passage,
+    pub relay_dialog: &'a RelayDialog,
     /// The relay's address, as advertised to both sides.
     pub relay: SocketAddr,
     /// Where requests to the phone come from.
     pub source: SocketAddr,
 }
 
-impl Relayed<'_> {
-    fn own_uri(&self) -> String {
+impl RelayedLeg<'_> {
+    fn relay_uri(&self) -> String {
         format!(
             "sip:{}@{}{}",
             self.leg.local_tag,
@@ -156,16 +160,20 @@ impl Relayed<'_> {
     }
 
     /// Translates a message from the PBX into the phone's dialog.
-    pub fn from_pbx(&self, mut message: Message) -> Option<Sent> {
-        let (from, to) = if let Start::Answer(_) = message.start {
-            let was_copied = branch(&message)?.ends_with(COPY_TO_PBX);
-            let from = if was_copied { self.source } else { self.relay };
-            (from, self.answer_of_pbx(&mut message)?)
+    pub fn from_pbx(&self, mut message: Message) -> Option<OutgoingMessage> {
+        let (from, to) = if let StartLine::Response(_) = message.start {
+            let was_captured = branch(&message)?.ends_with(CAPTURED_TO_PBX);
+            let from = if was_captured {
+                self.source
+            } else {
+                self.relay
+            };
+            (from, self.translate_pbx_response(&mut message)?)
         } else {
-            self.request_of_pbx(&mut message)?;
+            self.translate_pbx_request(&mut message)?;
             (self.source, self.leg.destination()?)
         };
-        Some(Sent {
+        Some(OutgoingMessage {
             from,
             to,
             is_udp: self.leg.is_udp,
@@ -173,25 +181,25 @@ impl Relayed<'_> {
         })
     }
 
-    /// Whether a response belongs to this passage's present attempt, and not to an earlier one or to a dead PBX.
-    pub fn has_asked(&self, response: &Message) -> bool {
-        branch(response).is_some_and(|branch| branch.ends_with(&self.passage.branch_suffix()))
+    /// Whether a response belongs to this dialog's present attempt, and not to an earlier one or to a dead PBX.
+    pub fn is_current_attempt(&self, response: &Message) -> bool {
+        branch(response).is_some_and(|branch| branch.ends_with(&self.relay_dialog.branch_suffix()))
     }
 
     /// The ACK for a final response that the PBX does not get (RFC 3261, 17.1.1.3 and 13.2.2.4).
-    pub fn acknowledge(&self, response: &Message) -> Option<Sent> {
+    pub fn build_ack(&self, response: &Message) -> Option<OutgoingMessage> {
         let mut message = response.with_only(&["from", "to", "call-id"]);
-        message.set_request("ACK", &self.leg.target);
-        message.set("cseq", format!("{} ACK", response.sequence()?.0));
+        message.set_request("ACK", &self.leg.remote_target);
+        message.set("cseq", format!("{} ACK", response.cseq()?.0));
         message.set("max-forwards", "70");
         // The ACK of a success is a transaction of its own.
-        let suffix = if matches!(response.start, Start::Answer(..300)) {
+        let suffix = if matches!(response.start, StartLine::Response(..300)) {
             "a"
         } else {
             ""
         };
         self.route_to_phone(&mut message, &(branch(response)? + suffix));
-        Some(Sent {
+        Some(OutgoingMessage {
             from: self.source,
             to: self.leg.destination()?,
             is_udp: self.leg.is_udp,
@@ -200,27 +208,36 @@ impl Relayed<'_> {
     }
 
     /// Translates a message that the phone has sent to `port` into the PBX's dialog.
-    pub fn from_phone(&self, phone: SocketAddr, port: u16, mut message: Message) -> Option<Sent> {
-        let mut to = self.passage.pbx;
+    pub fn from_phone(
+        &self,
+        phone: SocketAddr,
+        port: u16,
+        mut message: Message,
+    ) -> Option<OutgoingMessage> {
+        let mut to = self.relay_dialog.pbx;
         // An identity that a trunk asserts would replace the presentation that the dialplan had set.
         if self
             .leg
-            .station
+            .application
             .as_deref()
-            .is_some_and(Station::is_withheld)
+            .is_some_and(Application::is_withheld)
         {
             Identity::default().write(&mut message);
         }
-        if let Start::Answer(_) = message.start {
-            self.answer_of_phone(&mut message)?;
+        if let StartLine::Response(_) = message.start {
+            self.translate_phone_response(&mut message)?;
         } else {
-            self.request_of_phone(phone, port, &mut message)?;
+            self.translate_phone_request(phone, port, &mut message)?;
             // The PBX's own connection to the relay is gone after a restart of the sidecar.
             if !self.leg.is_udp {
-                to.set_port(place(&self.passage.contact).unwrap_or(self.leg.own).port());
+                to.set_port(
+                    socket_address(&self.relay_dialog.contact)
+                        .unwrap_or(self.leg.local_address)
+                        .port(),
+                );
             }
         }
-        Some(Sent {
+        Some(OutgoingMessage {
             from: self.relay,
             to,
             is_udp: self.leg.is_udp,
@@ -228,112 +245,118 @@ impl Relayed<'_> {
         })
     }
 
-    fn request_of_pbx(&self, message: &mut Message) -> Option<()> {
-        let (number, method) = message.sequence()?;
-        let number = number.wrapping_add(self.passage.ahead);
+    fn translate_pbx_request(&self, message: &mut Message) -> Option<()> {
+        let (number, method) = message.cseq()?;
+        let number = number.wrapping_add(self.relay_dialog.cseq_offset);
         let method = method.to_owned();
-        let branch = branch(message)? + &self.passage.branch_suffix();
+        let branch = branch(message)? + &self.relay_dialog.branch_suffix();
         let leg = &self.leg;
-        message.set_request(&method, &leg.target);
+        message.set_request(&method, &leg.remote_target);
         message.set("from", format!("{};tag={}", leg.local, leg.local_tag));
         message.set("to", format!("{};tag={}", leg.remote, leg.remote_tag));
         message.set("call-id", leg.call_id.clone());
         message.set("cseq", format!("{number} {method}"));
-        if let Some(acknowledged) = self.provisional(message) {
+        if let Some(acknowledged) = self.translate_rack(message) {
             message.set("rack", acknowledged);
         }
         message.remove("route");
         message.remove("record-route");
         self.route_to_phone(message, &branch);
-        self.show_to_phone(message);
+        self.rewrite_for_phone(message);
         Some(())
     }
 
     fn route_to_phone(&self, message: &mut Message, branch: &str) {
         for route in self.leg.routes.iter().rev() {
-            message.put_first("route", route.clone());
+            message.prepend("route", route.clone());
         }
         let (protocol, source) = (self.leg.protocol(), self.source);
-        let via = format!("{protocol} {source};rport;branch={MAGIC}{branch}");
-        message.put_first("via", via);
+        let via = format!("{protocol} {source};rport;branch={MAGIC_COOKIE}{branch}");
+        message.prepend("via", via);
     }
 
     /// A PRACK's `RAck` header, translated to the old dialog's `CSeq` (RFC 3262, 7.2).
-    fn provisional(&self, message: &Message) -> Option<String> {
+    fn translate_rack(&self, message: &Message) -> Option<String> {
         let mut parts = message.get("rack")?.split_ascii_whitespace();
-        let (answer, number, method) = (parts.next()?, parts.next()?, parts.next()?);
-        let number = number.parse::<u32>().ok()?.wrapping_add(self.passage.ahead);
-        Some(format!("{answer} {number} {method}"))
+        let (rseq, number, method) = (parts.next()?, parts.next()?, parts.next()?);
+        let number = number
+            .parse::<u32>()
+            .ok()?
+            .wrapping_add(self.relay_dialog.cseq_offset);
+        Some(format!("{rseq} {number} {method}"))
     }
 
-    fn answer_of_phone(&self, message: &mut Message) -> Option<()> {
-        let (number, method) = message.sequence()?;
-        let cseq = format!("{} {method}", number.wrapping_sub(self.passage.ahead));
+    fn translate_phone_response(&self, message: &mut Message) -> Option<()> {
+        let (number, method) = message.cseq()?;
+        let cseq = format!(
+            "{} {method}",
+            number.wrapping_sub(self.relay_dialog.cseq_offset)
+        );
         let is_invite = method == "INVITE";
-        let has_tag = !matches!(message.start, Start::Answer(..101));
+        let has_tag = !matches!(message.start, StartLine::Response(..101));
         message.remove_first("via");
         // A response without a second Via was meant for the dead PBX.
         message.get("via")?;
         let to = if has_tag {
-            self.phone_in_new().into()
+            self.phone_in_relay_dialog().into()
         } else {
-            self.passage.to.clone()
+            self.relay_dialog.to.clone()
         };
-        message.set("from", self.passage.from.clone());
+        message.set("from", self.relay_dialog.from.clone());
         message.set("to", to);
-        message.set("call-id", self.passage.call_id.clone());
+        message.set("call-id", self.relay_dialog.call_id.clone());
         message.set("cseq", cseq);
         message.remove("record-route");
         // For the PBX this is a new call: it would follow a redirection, past the relay.
-        if matches!(message.start, Start::Answer(300..400)) {
+        if matches!(message.start, StartLine::Response(300..400)) {
             message.remove("contact");
         }
         if is_invite && message.get("contact").is_some() {
-            let route = format!("<{};lr>", self.own_uri());
-            message.put_first("record-route", route);
+            let route = format!("<{};lr>", self.relay_uri());
+            message.prepend("record-route", route);
         }
         if !message.body.is_empty() {
-            message.body = session::cut(&message.body, self.passage.media).into();
+            message.body = sdp::truncate_media(&message.body, self.relay_dialog.media_count).into();
         }
         Some(())
     }
 
-    fn request_of_phone(
+    fn translate_phone_request(
         &self,
         phone: SocketAddr,
-        came_to: u16,
+        local_port: u16,
         message: &mut Message,
     ) -> Option<()> {
-        let method = message.sequence()?.1.to_owned();
+        let method = message.cseq()?.1.to_owned();
         let branch = branch(message)?
-            + if came_to == RELAY_PORT {
+            + if local_port == RELAY_PORT {
                 TO_PBX
             } else {
-                COPY_TO_PBX
+                CAPTURED_TO_PBX
             };
         let via = entries(message.all("via")).next()?;
-        let is_told = |part: &&str| !part.starts_with("rport") && !part.starts_with("received");
-        let told: Vec<&str> = via.split(';').map(str::trim).filter(is_told).collect();
-        let (via, ip, port) = (told.join(";"), phone.ip(), phone.port());
-        message.set_request(&method, &self.passage.contact);
+        let is_kept = |part: &&str| !part.starts_with("rport") && !part.starts_with("received");
+        let parameters: Vec<&str> = via.split(';').map(str::trim).filter(is_kept).collect();
+        let (via, ip, port) = (parameters.join(";"), phone.ip(), phone.port());
+        message.set_request(&method, &self.relay_dialog.contact);
         message.remove_first("via");
-        message.put_first("via", format!("{via};received={ip};rport={port}"));
+        message.prepend("via", format!("{via};received={ip};rport={port}"));
         let via = format!(
-            "{} {};branch={MAGIC}{branch}",
+            "{} {};branch={MAGIC_COOKIE}{branch}",
             self.leg.protocol(),
             self.relay
         );
-        message.put_first("via", via);
-        message.set("from", self.phone_in_new());
-        message.set("to", self.passage.from.clone());
-        message.set("call-id", self.passage.call_id.clone());
+        message.prepend("via", via);
+        message.set("from", self.phone_in_relay_dialog());
+        message.set("to", self.relay_dialog.from.clone());
+        message.set("call-id", self.relay_dialog.call_id.clone());
         message.remove("route");
         message.remove("record-route");
         Some(())
     }
 
     /// Translates a response from the PBX; returns the request's source address.
-    fn answer_of_pbx(&self, message: &mut Message) -> Option<SocketAddr> {
+    fn translate_pbx_response(&self, message: &mut Message) -> Option<SocketAddr> {
         message.remove_first("via");
         let via = entries(message.all("via")).next()?;
         let value = |name: &str| {
@@ -346,28 +369,30 @@ impl Relayed<'_> {
         message.set("from", format!("{};tag={}", leg.remote, leg.remote_tag));
         message.set("to", format!("{};tag={}", leg.local, leg.local_tag));
         message.set("call-id", leg.call_id.clone());
-        self.show_to_phone(message);
+        self.rewrite_for_phone(message);
         Some(to)
     }
 
     /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines. The partner's identity stays too.
-    fn show_to_phone(&self, message: &mut Message) {
-        let has_identity = matches!(message.sequence(), Some((_, "INVITE" | "UPDATE")));
+    fn rewrite_for_phone(&self, message: &mut Message) {
+        let has_identity = matches!(message.cseq(), Some((_, "INVITE" | "UPDATE")));
         let identity = self.leg.identity.clone().filter(|_| has_identity);
         identity.unwrap_or_default().write(message);
         if message.get("contact").is_some() {
-            let contact = format!("<{}>", self.own_uri());
+            let contact = format!("<{}>", self.relay_uri());
             message.set("contact", contact);
         }
-        let (origin, media) = (&self.leg.origin, &self.leg.media);
-        if let Some(body) = session::go_on(&message.body, origin, media, self.passage.version) {
+        let (origin, media) = (&self.leg.sdp_origin, &self.leg.sdp_media);
+        if let Some(body) =
+            sdp::continue_session(&message.body, origin, media, self.relay_dialog.sdp_version)
+        {
             message.body = body.into();
         }
     }
 
     /// The phone's address and tag in the new dialog.
-    fn phone_in_new(&self) -> String {
-        format!("{};tag={}", self.passage.to, self.leg.local_tag)
+    fn phone_in_relay_dialog(&self) -> String {
+        format!("{};tag={}", self.relay_dialog.to, self.leg.local_tag)
     }
 }
 
@@ -376,5 +401,5 @@ fn branch(message: &Message) -> Option<String> {
     let via = entries(message.all("via")).next()?;
     let mut parts = via.split(';').map(str::trim);
     let branch = parts.find_map(|part| part.strip_prefix("branch="))?;
-    Some(branch.trim_start_matches(MAGIC).to_owned())
+    Some(branch.trim_start_matches(MAGIC_COOKIE).to_owned())
 }

@@ -12,7 +12,7 @@ use crate::leg::MAX_TEXT_BYTES;
 use crate::message::Message;
 
 /// After a longer time the caller may have given up unseen, and a replay would ring a phone for nobody.
-const REPLAYED_WITHIN: Duration = Duration::from_mins(1);
+const MAX_REPLAY_AGE: Duration = Duration::from_mins(1);
 /// Lines of an SDP that carry keys of encrypted media (RFC 4568, 4567, 8866).
 const KEY_LINES: [&str; 3] = ["a=crypto:", "a=key-mgmt:", "k="];
 
@@ -21,7 +21,8 @@ const KEY_LINES: [&str; 3] = ["a=crypto:", "a=key-mgmt:", "k="];
 #[serde(rename_all = "camelCase")]
 pub struct Ringing {
     /// The CANCEL or the 503.
-    pub farewell: Box<str>,
+    #[serde(rename = "farewell")]
+    pub teardown_message: Box<str>,
     /// The caller's INVITE, if it may be replayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invite: Option<Box<str>>,
@@ -31,23 +32,28 @@ pub struct Ringing {
 }
 
 impl Ringing {
-    /// `is_out`: the PBX sent the INVITE. `replays`: a caller's INVITE is kept. `None` if the INVITE is malformed or too large.
-    pub fn of(now: BootTime, invite: &Message, is_out: bool, replays: bool) -> Option<Self> {
-        let farewell = if is_out {
+    /// `is_outgoing`: the PBX sent the INVITE. `replays`: a caller's INVITE is kept. `None` if the INVITE is malformed or too large.
+    pub fn from_invite(
+        now: BootTime,
+        invite: &Message,
+        is_outgoing: bool,
+        replays: bool,
+    ) -> Option<Self> {
+        let teardown_message = if is_outgoing {
             cancel(invite)?
         } else {
-            refusal(invite)?
+            service_unavailable(invite)?
         }
         .text();
         // The rest is room for the leg's Call-ID.
-        let room = (MAX_TEXT_BYTES * 9 / 10).checked_sub(farewell.len())?;
+        let room = (MAX_TEXT_BYTES * 9 / 10).checked_sub(teardown_message.len())?;
         let body = invite.body.to_ascii_lowercase();
         let has_key = body
             .lines()
             .any(|line| KEY_LINES.iter().any(|key| line.starts_with(key)));
-        let text = (replays && !is_out && !has_key).then(|| invite.text());
+        let text = (replays && !is_outgoing && !has_key).then(|| invite.text());
         Some(Self {
-            farewell: farewell.into(),
+            teardown_message: teardown_message.into(),
             invite: text.filter(|text| text.len() <= room).map(Into::into),
             known_since: now,
         })
@@ -57,7 +63,7 @@ impl Ringing {
     pub fn replay(&self, now: BootTime) -> Option<&str> {
         self.invite
             .as_deref()
-            .filter(|_| now.since(self.known_since) < REPLAYED_WITHIN)
+            .filter(|_| now.since(self.known_since) < MAX_REPLAY_AGE)
     }
 }
 
@@ -65,12 +71,12 @@ impl Ringing {
 fn cancel(invite: &Message) -> Option<Message> {
     let mut cancel = invite.with_only(&["via", "from", "to", "call-id", "route", "max-forwards"]);
     cancel.set_request("CANCEL", invite.uri()?);
-    cancel.set("cseq", format!("{} CANCEL", invite.sequence()?.0));
+    cancel.set("cseq", format!("{} CANCEL", invite.cseq()?.0));
     Some(cancel)
 }
 
-fn refusal(invite: &Message) -> Option<Message> {
-    let mut refusal = invite.answer(503, "Service Unavailable");
-    refusal.set("to", format!("{};tag=pbxha", invite.get("to")?));
-    Some(refusal)
+fn service_unavailable(invite: &Message) -> Option<Message> {
+    let mut service_unavailable = invite.response(503, "Service Unavailable");
+    service_unavailable.set("to", format!("{};tag=pbxha", invite.get("to")?));
+    Some(service_unavailable)
 }

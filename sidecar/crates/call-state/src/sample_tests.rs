@@ -2,9 +2,9 @@
 
 use pbx_testkit::samples::assert_round_trip;
 
-use crate::book::Part;
+use crate::leg_store::Batch;
 
 #[test]
 fn replication_messages() {
-    assert_round_trip::<Part>(include_str!("samples/0.1.0/stream.jsonl"));
+    assert_round_trip::<Batch>(include_str!("samples/0.1.0/stream.jsonl"));
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use pbx_asterisk::config::{COPIES_PORT, Snapshot, capture_server};
+use pbx_asterisk::config::{HEP_PORT, Snapshot, capture_server};
 use pbx_call_state::{Tracker, hep};
 use pbx_core::BootTime;
 use pbx_support::clock::unix_time;
@@ -17,14 +17,14 @@ use tokio::net::{UdpSocket, lookup_host};
 const BUFFER_BYTES: usize = 8 << 20;
 const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 /// Datagrams read before yielding to other tasks.
-const TURN: u32 = 64;
+const MAX_READS_PER_TURN: u32 = 64;
 /// This machine's addresses are read again at most this often.
 const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval for resolving the capture server's name.
-const SERVER_RETRY: Duration = Duration::from_secs(30);
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The socket that receives HEP copies.
-pub struct Capture {
+pub struct HepCapture {
     socket: Option<UdpSocket>,
     buffer: Vec<u8>,
     /// The forwarding socket and the capture server's address.
@@ -32,11 +32,11 @@ pub struct Capture {
     addresses_at: Option<BootTime>,
 }
 
-impl Capture {
+impl HepCapture {
     /// If the port cannot be bound, calls are not tracked and everything else still works.
     pub fn open() -> Self {
         let opened = open().inspect_err(|error| {
-            tracing::error!(port = COPIES_PORT, %error, "calls are not known: end what uses this UDP port on loopback, and restart the sidecar");
+            tracing::error!(port = HEP_PORT, %error, "cannot bind the HEP port, so calls are not tracked: free this UDP port on loopback, and restart the sidecar");
         });
         Self {
             socket: opened.ok(),
@@ -76,7 +76,7 @@ impl Capture {
     pub fn read(&mut self, now: BootTime, tracker: &mut Tracker) -> u32 {
         let Some(socket) = &self.socket else { return 0 };
         tracker.set_clock(unix_time().as_secs());
-        for read in 0..TURN {
+        for read in 0..MAX_READS_PER_TURN {
             let Ok(length) = socket.try_recv(&mut self.buffer) else {
                 return read;
             };
@@ -85,41 +85,41 @@ impl Capture {
                 // Like Asterisk, drop a packet that cannot be sent at once.
                 let _ = from.try_send_to(packet, *server);
             }
-            let Ok(Some(copied)) = hep::decode(packet) else {
+            let Ok(Some(decoded)) = hep::decode(packet) else {
                 continue;
             };
             let is_due = |at: BootTime| now.since(at) >= ADDRESSES_INTERVAL;
-            if !tracker.on_copy(now, &copied) && self.addresses_at.is_none_or(is_due) {
+            if !tracker.on_hep_packet(now, &decoded) && self.addresses_at.is_none_or(is_due) {
                 self.addresses_at = Some(now);
-                tracker.set_own(own_addresses());
-                tracker.on_copy(now, &copied);
+                tracker.set_local_ips(local_ips());
+                tracker.on_hep_packet(now, &decoded);
             }
         }
-        TURN
+        MAX_READS_PER_TURN
     }
 }
 
 /// Resolves the user's capture server, retrying until that succeeds; `None` if none is configured.
-pub async fn find_server(snapshot: &Snapshot) -> Option<SocketAddr> {
+pub async fn resolve_server(snapshot: &Snapshot) -> Option<SocketAddr> {
     let named = capture_server(snapshot).ok().flatten()?;
     loop {
         match lookup_host(&named).await {
             Ok(mut found) => return found.next(),
             Err(error) => {
-                tracing::warn!(server = named, %error, "the capture server of hep.conf is not found: it gets no copies yet");
+                tracing::warn!(server = named, %error, "cannot resolve the capture server of hep.conf: HEP packets are not forwarded yet");
             }
         }
-        tokio::time::sleep(SERVER_RETRY).await;
+        tokio::time::sleep(RESOLVE_RETRY_INTERVAL).await;
     }
 }
 
-/// All addresses of this machine, floating ones included.
-pub fn own_addresses() -> BTreeSet<IpAddr> {
+/// All addresses of this machine, VIPs included.
+pub fn local_ips() -> BTreeSet<IpAddr> {
     let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = links.filter_map(|link| {
         let address = link.address?;
-        let four = address.as_sockaddr_in().map(|four| four.ip().into());
-        four.or_else(|| address.as_sockaddr_in6().map(|six| six.ip().into()))
+        let ipv4 = address.as_sockaddr_in().map(|ipv4| ipv4.ip().into());
+        ipv4.or_else(|| address.as_sockaddr_in6().map(|ipv6| ipv6.ip().into()))
     });
     addresses.collect()
 }
@@ -130,21 +130,21 @@ fn open() -> io::Result<UdpSocket> {
     if set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).is_err() {
         socket.set_recv_buffer_size(BUFFER_BYTES)?;
     }
-    socket.attach_filter(&OWN_OPTIONS_LEFT_OUT)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, COPIES_PORT)).into())?;
+    socket.attach_filter(&DROP_OWN_OPTIONS_FILTER)?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, HEP_PORT)).into())?;
     socket.set_nonblocking(true)?;
     UdpSocket::from_std(socket.into())
 }
 
 /// The sidecar's own OPTIONS would wake this thread twice a second. Their Call-IDs begin with `pbxh`. This is the Call-ID's offset, UDP header included, in
 /// a HEP packet for IPv4 without a password.
-const CALL_ID_AT: u32 = 8 + 99;
-const OWN_OPTIONS_LEFT_OUT: [SockFilter; 4] = {
+const CALL_ID_OFFSET: u32 = 8 + 99;
+const DROP_OWN_OPTIONS_FILTER: [SockFilter; 4] = {
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
     [
-        SockFilter::new(LOAD_WORD, 0, 0, CALL_ID_AT),
+        SockFilter::new(LOAD_WORD, 0, 0, CALL_ID_OFFSET),
         SockFilter::new(JUMP_IF_EQUAL, 0, 1, u32::from_be_bytes(*b"pbxh")),
         SockFilter::new(RETURN, 0, 0, 0),
         SockFilter::new(RETURN, 0, 0, u32::MAX),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
-use pbx_call_state::station::Member;
+use pbx_call_state::application::Member;
 use tokio::time::{Instant, sleep_until};
 
 /// The pause between two scans, which also merges the events of a large conference.

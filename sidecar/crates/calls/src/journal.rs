@@ -1,6 +1,6 @@
 //! The active's answered calls in a file beside the record, so that a restarted sidecar knows them even if no peer is left to return them.
 //!
-//! The tracker treats the journal as one more peer. Each line is a part in JSON, as on the stream: first a full list, then the changes. When the
+//! The tracker treats the journal as one more peer. Each line is a batch in JSON, as on the stream: first a full list, then the changes. When the
 //! changes outgrow the list, a new file replaces the old one.
 
 use std::fs::{self, File};
@@ -8,26 +8,26 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use pbx_call_state::book::Part;
+use pbx_call_state::leg_store::Batch;
 use pbx_call_state::{Leg, Tracker};
 use pbx_core::BootTime;
 
 /// The number is that of the format.
-const NAME: &str = "calls-1.jsonl";
+const FILE_NAME: &str = "calls-1.jsonl";
 /// About 3,000 legs.
 const MAX_LIST_BYTES: usize = 3 << 20;
 /// A file is replaced when it is this much longer than twice its list.
 const SLACK_BYTES: usize = 256 << 10;
 /// Room for the longest file, and for votes: a node that cannot write its record cannot serve.
-const WANTED_FREE_BYTES: u64 = 3 * MAX_LIST_BYTES as u64;
+const MIN_FREE_BYTES: u64 = 3 * MAX_LIST_BYTES as u64;
 
-/// The journal's need after a part.
+/// The journal's need after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum JournalNeed {
     /// The next changes.
     Changes,
     /// A full list.
-    List,
+    FullList,
     /// Nothing: the file could not be written, and is gone.
     Nothing,
 }
@@ -35,33 +35,33 @@ pub enum Wanted {
 pub struct Journal {
     path: PathBuf,
     /// Where a list is written until it is complete.
-    draft: PathBuf,
+    temp_path: PathBuf,
     file: Option<File>,
     written_bytes: usize,
     /// `None` while the list is being written.
     list_bytes: Option<usize>,
-    has_complained: bool,
+    has_warned: bool,
 }
 
 impl Journal {
     pub fn new(folder: &Path) -> Self {
-        let path = folder.join(NAME);
+        let path = folder.join(FILE_NAME);
         Self {
-            draft: path.with_extension("new"),
+            temp_path: path.with_extension("new"),
             path,
             file: None,
             written_bytes: 0,
             list_bytes: None,
-            has_complained: false,
+            has_warned: false,
         }
     }
 
     /// The legs in the file, as a peer would return them. A line that a crash cut off is left out.
-    pub fn read(&self, now: BootTime) -> Vec<Part> {
+    pub fn read(&self, now: BootTime) -> Vec<Batch> {
         let (bytes, mut peer) = (fs::read(&self.path).unwrap_or_default(), Tracker::default());
         for line in bytes.split(|byte| *byte == b'\n') {
-            if let Ok(part) = serde_json::from_slice(line) {
-                peer.on_part(now, part);
+            if let Ok(batch) = serde_json::from_slice(line) {
+                peer.on_batch(now, batch);
             }
         }
         peer.greeting()
@@ -71,34 +71,34 @@ impl Journal {
         self.file.is_some()
     }
 
-    pub fn write(&mut self, part: Part) -> Wanted {
-        if let Err(error) = self.append(part) {
+    pub fn write(&mut self, batch: Batch) -> JournalNeed {
+        if let Err(error) = self.append(batch) {
             self.remove();
-            if !std::mem::replace(&mut self.has_complained, true) {
-                tracing::warn!(path = %self.path.display(), %error, "calls are not kept on this node for now: after a restart the sidecar needs a peer to know them");
+            if !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(path = %self.path.display(), %error, "cannot write the call journal: a restarted sidecar will need a peer to restore its calls");
             }
-            return Wanted::Nothing;
+            return JournalNeed::Nothing;
         }
         match self.list_bytes {
-            Some(list) if self.written_bytes > 2 * list + SLACK_BYTES => Wanted::List,
-            _ => Wanted::Changes,
+            Some(list) if self.written_bytes > 2 * list + SLACK_BYTES => JournalNeed::FullList,
+            _ => JournalNeed::Changes,
         }
     }
 
     /// Removes the files, which may not exist.
     pub fn remove(&mut self) {
         self.file = None;
-        for path in [&self.path, &self.draft] {
+        for path in [&self.path, &self.temp_path] {
             let _ = fs::remove_file(path);
         }
     }
 
-    fn append(&mut self, mut part: Part) -> io::Result<()> {
-        if part.begins {
+    fn append(&mut self, mut batch: Batch) -> io::Result<()> {
+        if batch.begins_list {
             (self.file, self.written_bytes, self.list_bytes) = (Some(self.create()?), 0, None);
         }
-        part.legs.retain(Leg::is_answered);
-        let mut line = serde_json::to_vec(&part).expect("a part is JSON");
+        batch.legs.retain(Leg::is_answered);
+        let mut line = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
         line.push(b'\n');
         self.written_bytes += line.len();
         if self.list_bytes.is_none() && self.written_bytes > MAX_LIST_BYTES {
@@ -106,9 +106,9 @@ impl Journal {
         }
         let file = self.file.as_mut().ok_or(io::ErrorKind::NotFound)?;
         file.write_all(&line)?;
-        if self.list_bytes.is_none() && part.is_whole {
+        if self.list_bytes.is_none() && batch.is_complete {
             self.list_bytes = Some(self.written_bytes);
-            fs::rename(&self.draft, &self.path)?;
+            fs::rename(&self.temp_path, &self.path)?;
         }
         Ok(())
     }
@@ -117,9 +117,9 @@ impl Journal {
     fn create(&self) -> io::Result<File> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&self.draft)?;
-        let room = rustix::fs::fstatvfs(&file)?;
-        if room.f_bavail.saturating_mul(room.f_frsize) < WANTED_FREE_BYTES {
+        let file = options.open(&self.temp_path)?;
+        let stats = rustix::fs::fstatvfs(&file)?;
+        if stats.f_bavail.saturating_mul(stats.f_frsize) < MIN_FREE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());
         }
         Ok(file)
@@ -136,18 +136,18 @@ mod tests {
 {"epoch":9,"begins":false,"legs":[],"ended":["a p"],"isWhole":true}
 {"epoch":9,"begins":false,"legs":[],"ended":["b "#;
 
-    fn part(begins: bool, is_whole: bool, call_id: &str) -> Part {
-        let place = "192.0.2.1:5060".parse().unwrap();
-        Part {
-            begins,
-            is_whole,
-            legs: vec![Leg::new(call_id, place, place)],
-            ..Part::default()
+    fn batch(begins_list: bool, is_complete: bool, call_id: &str) -> Batch {
+        let address = "192.0.2.1:5060".parse().unwrap();
+        Batch {
+            begins_list,
+            is_complete,
+            legs: vec![Leg::new(call_id, address, address)],
+            ..Batch::default()
         }
     }
 
     fn call_ids(journal: &Journal) -> Vec<String> {
-        let legs = journal.read(NOW).into_iter().flat_map(|part| part.legs);
+        let legs = journal.read(NOW).into_iter().flat_map(|batch| batch.legs);
         legs.map(|leg| leg.call_id.into()).collect()
     }
 
@@ -161,15 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn a_grown_file_stays_until_its_successor_has_the_whole_list() {
+    fn compaction_keeps_old_file_until_new_list_is_complete() {
         let folder = tempfile::tempdir().unwrap();
         let mut journal = Journal::new(folder.path());
-        journal.write(part(true, true, "a"));
-        let mut wanted = (0..10_000).map(|_| journal.write(part(false, true, "a")));
-        assert!(wanted.any(|wanted| wanted == Wanted::List));
-        journal.write(part(true, false, "b"));
+        journal.write(batch(true, true, "a"));
+        let mut need = (0..10_000).map(|_| journal.write(batch(false, true, "a")));
+        assert!(need.any(|need| need == JournalNeed::FullList));
+        journal.write(batch(true, false, "b"));
         assert_eq!(call_ids(&journal), ["a"]);
-        assert_eq!(journal.write(part(false, true, "c")), Wanted::Changes);
+        assert_eq!(journal.write(batch(false, true, "c")), JournalNeed::Changes);
         assert_eq!(call_ids(&journal), ["b", "c"]);
         assert!(fs::metadata(&journal.path).unwrap().len() < 1000);
     }
@@ -178,9 +178,9 @@ mod tests {
     fn a_list_that_is_too_long_leaves_no_file() {
         let folder = tempfile::tempdir().unwrap();
         let mut journal = Journal::new(folder.path());
-        journal.write(part(true, true, "a"));
-        let long = part(true, true, &"x".repeat(MAX_LIST_BYTES));
-        assert_eq!(journal.write(long), Wanted::Nothing);
+        journal.write(batch(true, true, "a"));
+        let long = batch(true, true, &"x".repeat(MAX_LIST_BYTES));
+        assert_eq!(journal.write(long), JournalNeed::Nothing);
         assert_eq!(fs::read_dir(&folder).unwrap().count(), 0);
     }
 }

@@ -4,81 +4,81 @@
 //!  active's Asterisk ── copies (HEP), channels (AMI) ──► tracker ══ stream ══► tracker of a peer ── BYE ──► phones, after its promotion
 //! ```
 //!
-//! All decisions are made in `pbx-calls`. Around it: [`capture`] (copies of SIP messages), [`channels`] and [`whereabouts`] (which legs are one call,
-//! and where a single caller is), [`conferences`] (who is muted), [`redial`] (how Asterisk
-//! takes a call over), [`stream`] (from
-//! node to node), [`voice`] (what phones are told), [`passage`] and [`connections`] (the relay's UDP and TCP), [`records`] (call detail records),
-//! [`journal`] (the calls in a file), [`figures`] (metrics), [`pace`] (batches), and this file's loop. If any of these fails, everything else is as without them.
+//! All decisions are made in `pbx-calls`. Around it: [`capture`] (copies of SIP messages), [`asterisk_client`] and [`channel_state`] (which legs are one call,
+//! and where a single caller is), [`conferences`] (who is muted), [`originate`] (how Asterisk
+//! takes a call over), [`replication_stream`] (from
+//! node to node), [`sip_sender`] (messages to phones), [`relay_socket`] and [`relay_tcp`] (the relay's UDP and TCP), [`cdr_writer`] (call detail records),
+//! [`journal`] (the calls in a file), [`reporting`] (metrics), [`batching`] (batches), and this file's loop. If any of these fails, everything else is as without them.
 
+mod asterisk_client;
+mod batching;
 mod capture;
-mod channels;
+mod cdr_writer;
+mod channel_state;
 mod conferences;
-mod connections;
-mod figures;
 mod journal;
 pub mod metrics;
-mod pace;
-mod passage;
-mod records;
-mod redial;
+mod originate;
+mod relay_socket;
+mod relay_tcp;
+mod replication_stream;
+mod reporting;
 #[cfg(test)]
 mod sample_tests;
-mod stream;
-mod voice;
-mod whereabouts;
+mod sip_sender;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::Life;
+use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::HTTP_PORT;
-use pbx_call_state::book::{MAX_LEGS, Part};
-use pbx_call_state::record::Record;
-use pbx_call_state::tracker::{Loss, Outlook};
+use pbx_call_state::cdr::Cdr;
+use pbx_call_state::leg_store::{Batch, MAX_LEGS};
+use pbx_call_state::tracker::{CallLoss, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
-use pbx_peer::stream::{Channel, Incoming};
+use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
-use pbx_support::role::Office;
+use pbx_support::role::RoleState;
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
-use self::capture::Capture;
-use self::channels::{Asked, Heard};
-use self::connections::Connections;
-use self::figures::Figures;
-use self::journal::{Journal, Wanted};
-use self::pace::Pace;
-use self::passage::Passage;
-use self::voice::Voice;
+use self::asterisk_client::{AsteriskEvent, AsteriskRequest};
+use self::batching::Batching;
+use self::capture::HepCapture;
+use self::journal::{Journal, JournalNeed};
+use self::relay_socket::RelaySocket;
+use self::relay_tcp::RelayConnections;
+use self::reporting::MetricsReporter;
+use self::sip_sender::SipSender;
 use crate::metrics::CallMetrics;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
-const EVENTS: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 /// Capacity of the request queue to Asterisk; above the number of concurrent recoveries.
-const ASKED: usize = 64;
-const IDLE: Duration = Duration::from_hours(1);
+const REQUEST_QUEUE_CAPACITY: usize = 64;
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Notice of a planned move away from this node.
 #[derive(Debug)]
-pub struct Parting {
+pub struct HandoverNotice {
     /// Whether the calls stay or move.
-    pub kind: tracker::Parting,
+    pub mode: tracker::HandoverMode,
     /// Answered once the peers have all that they need for the move.
-    pub told: oneshot::Sender<Outlook>,
+    pub reply: oneshot::Sender<HandoverForecast>,
 }
 
 /// What call tracking follows, and where it reports.
 pub struct Inputs {
     /// This node's role.
-    pub role: watch::Receiver<Office>,
+    pub active_rx: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// Opens streams to the peers.
-    pub channel: Channel,
+    pub channel: Dialer,
     /// Incoming replication streams.
     pub incoming: mpsc::Receiver<Incoming>,
     /// This node's seat.
@@ -87,8 +87,8 @@ pub struct Inputs {
     pub record_dir: PathBuf,
     /// The other seats.
     pub seats: Vec<usize>,
-    /// The floating addresses.
-    pub floating: Vec<IpAddr>,
+    /// The VIPs.
+    pub vips: Vec<IpAddr>,
     /// This pod's address, in mode Pod.
     pub pod: Option<IpAddr>,
     /// Whether calls are taken over; otherwise they are only ended.
@@ -96,181 +96,189 @@ pub struct Inputs {
     /// Where calls are counted.
     pub metrics: CallMetrics,
     /// Publishes lost calls for the failover history.
-    pub losses: watch::Sender<Option<Loss>>,
+    pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of planned moves.
-    pub partings: mpsc::Receiver<Parting>,
+    pub handovers: mpsc::Receiver<HandoverNotice>,
 }
 
 enum Event {
     /// A peer has connected, and returned the legs that it knows.
-    Opened(usize, Vec<Part>),
-    /// The previous part has been sent to the peer.
-    Told(usize),
+    Opened(usize, Vec<Batch>),
+    /// The previous batch has been sent to the peer.
+    Sent(usize),
     /// The peer's stream has closed.
     Closed(usize),
     /// A peer has opened a stream, and needs this node's legs as the greeting.
-    Greets(oneshot::Sender<Vec<Part>>),
-    /// A part received from a peer.
-    Part(Part),
+    GreetingRequested(oneshot::Sender<Vec<Batch>>),
+    /// A batch received from a peer.
+    Batch(Batch),
     /// A message from the Asterisk process with this number.
-    Heard(u64, Heard),
+    Asterisk(u64, AsteriskEvent),
     /// The user's capture server has been resolved.
-    Server(u64, SocketAddr),
+    ServerResolved(u64, SocketAddr),
     /// A connection has come to the relay's TCP port.
     Accepted(TcpStream, SocketAddr),
     /// Whether the relay's connection to this address was accepted.
     Probed(SocketAddr, bool),
     /// A SIP message on one of the relay's connections.
-    Streamed(SocketAddr, Vec<u8>),
+    TcpMessage(SocketAddr, Vec<u8>),
 }
 
-/// Starts the thread that tracks calls until the sidecar exits. It is not the doors' thread, which must not rest.
+/// Starts the thread that tracks calls until the sidecar exits. It is not the listeners' thread, which must not pause.
 pub fn start(inputs: Inputs) {
     let calls = move || {
-        pbx_guard::schedule::take_short_turns();
-        let pace = Pace::default();
+        pbx_guard::schedule::use_short_time_slices();
+        let batching = Batching::default();
         let mut runtime = Builder::new_current_thread();
-        match runtime.enable_all().on_thread_park(pace.on_idle()).build() {
-            Ok(runtime) => runtime.block_on(run(inputs, pace)),
-            Err(error) => complain(&error),
+        match runtime
+            .enable_all()
+            .on_thread_park(batching.on_idle())
+            .build()
+        {
+            Ok(runtime) => runtime.block_on(run(inputs, batching)),
+            Err(error) => log_start_error(&error),
         }
     };
     if let Err(error) = std::thread::Builder::new()
         .name("calls".into())
         .spawn(calls)
     {
-        complain(&error);
+        log_start_error(&error);
     }
 }
 
-fn complain(error: &std::io::Error) {
+fn log_start_error(error: &std::io::Error) {
     tracing::error!(%error, "calls are not tracked: raise the sidecar's limits on threads and open files, and restart it");
 }
 
-async fn run(mut inputs: Inputs, pace: Pace) {
-    let (events, mut happened) = mpsc::channel(EVENTS);
-    let (is_active, role) = watch::channel(false);
-    tokio::spawn(stream::hear(inputs.incoming, events.clone()));
-    let mut tellers = Vec::new();
+async fn run(mut inputs: Inputs, batching: Batching) {
+    let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let (is_active, active_rx) = watch::channel(false);
+    tokio::spawn(replication_stream::run_receiver(
+        inputs.incoming,
+        events.clone(),
+    ));
+    let mut batch_senders = Vec::new();
     for seat in inputs.seats {
-        let (parts, to_tell) = mpsc::channel(1);
-        let (channel, role, events) = (inputs.channel.clone(), role.clone(), events.clone());
-        tokio::spawn(stream::tell(
+        let (batch_tx, batch_rx) = mpsc::channel(1);
+        let (channel, active_rx, events) =
+            (inputs.channel.clone(), active_rx.clone(), events.clone());
+        tokio::spawn(replication_stream::run_sender(
             channel,
             seat,
             inputs.recovers,
-            role,
-            to_tell,
+            active_rx,
+            batch_rx,
             events,
         ));
-        tellers.push((seat, parts));
+        batch_senders.push((seat, batch_tx));
     }
     let addresses = inputs
-        .floating
+        .vips
         .iter()
         .chain(&inputs.pod)
         .filter(|_| inputs.recovers);
     let addresses: Vec<IpAddr> = addresses.copied().collect();
     let mut tracker = match inputs.pod {
-        Some(own) if inputs.recovers => Tracker::at_own_address(own),
+        Some(pod_ip) if inputs.recovers => Tracker::at_pod_address(pod_ip),
         _ => Tracker::new(addresses.clone()),
     };
     // Websockets come through the sidecar's proxy.
     tracker.add_port(HTTP_PORT);
-    let mut keeper = Keeper {
+    let mut call_task = CallTask {
         tracker,
-        passage: Passage::open(&addresses),
-        connections: Connections::open(&addresses, events.clone()),
+        relay_socket: RelaySocket::open(&addresses),
+        connections: RelayConnections::open(&addresses, events.clone()),
         is_in_pod: inputs.pod.is_some(),
         recovers: inputs.recovers,
-        capture: Capture::open(),
-        voice: Voice::new(inputs.floating),
+        capture: HepCapture::open(),
+        sip_sender: SipSender::new(inputs.vips),
         is_active,
-        tellers,
-        pace,
+        batch_senders,
+        batching,
         journal: Journal::new(&inputs.record_dir),
         own_seat: inputs.own_seat,
-        life: None,
-        records: Vec::new(),
+        connection: None,
+        cdrs: Vec::new(),
         events,
-        figures: Figures::new(inputs.metrics),
+        metrics: MetricsReporter::new(inputs.metrics),
         losses: inputs.losses,
-        settling: None,
-        parting: None,
+        flushing: None,
+        handover: None,
     };
     inputs.asterisk.mark_changed();
-    inputs.role.mark_changed();
+    inputs.active_rx.mark_changed();
     loop {
-        if keeper.pace.take_rested() {
-            // The peers get all changes of the rest at once, in one part. First the other tasks pass on what Asterisk has sent.
+        if call_task.batching.take_paused() {
+            // The peers get all changes of the pause at once, in one batch. First the other tasks pass on what Asterisk has sent.
             tokio::task::yield_now().await;
-            while let Ok(event) = happened.try_recv() {
-                keeper.on_event(event);
+            while let Ok(event) = event_rx.try_recv() {
+                call_task.on_event(event);
             }
-            keeper.read_copies();
-            keeper.tracker.stop_settling();
+            call_task.read_hep_packets();
+            call_task.tracker.flush();
         }
-        let wait = keeper.carry_on();
+        let wait = call_task.drive();
         tokio::select! {
-            event = happened.recv() => match event {
-                Some(event) => keeper.on_event(event),
+            event = event_rx.recv() => match event {
+                Some(event) => call_task.on_event(event),
                 None => return,
             },
-            changed = inputs.role.changed() => {
-                let role = *inputs.role.borrow_and_update();
-                keeper.on_role_change(role);
+            changed = inputs.active_rx.changed() => {
+                let active_rx = *inputs.active_rx.borrow_and_update();
+                call_task.on_role_change(active_rx);
                 if changed.is_err() { return }
             }
             changed = inputs.asterisk.changed() => {
-                let life = inputs.asterisk.borrow_and_update().clone();
-                keeper.on_life(life);
+                let process = inputs.asterisk.borrow_and_update().clone();
+                call_task.on_asterisk_change(process);
                 if changed.is_err() { return }
             }
-            Some(parting) = inputs.partings.recv() => keeper.on_parting(parting),
-            () = keeper.capture.wait() => keeper.read_copies(),
-            () = keeper.passage.wait() => keeper.passage.read(now(), &mut keeper.tracker),
-            () = keeper.voice.wait() => keeper.voice.read(now(), &mut keeper.tracker),
+            Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
+            () = call_task.capture.wait() => call_task.read_hep_packets(),
+            () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
+            () = call_task.sip_sender.wait() => call_task.sip_sender.read(now(), &mut call_task.tracker),
             () = tokio::time::sleep(wait) => {}
         }
     }
 }
 
 /// The tracker, and the connections that carry out its steps.
-struct Keeper {
+struct CallTask {
     tracker: Tracker,
-    capture: Capture,
-    passage: Passage,
-    connections: Connections,
+    capture: HepCapture,
+    relay_socket: RelaySocket,
+    connections: RelayConnections,
     /// A pod has no raw sockets.
     is_in_pod: bool,
     recovers: bool,
-    voice: Voice,
+    sip_sender: SipSender,
     is_active: watch::Sender<bool>,
-    tellers: Vec<(usize, mpsc::Sender<Part>)>,
-    pace: Pace,
+    batch_senders: Vec<(usize, mpsc::Sender<Batch>)>,
+    batching: Batching,
     journal: Journal,
     /// For the tracker, the journal is the peer in this seat.
     own_seat: usize,
-    life: Option<Listening>,
+    connection: Option<AsteriskConnection>,
     /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
-    records: Vec<Record>,
+    cdrs: Vec<Cdr>,
     events: mpsc::Sender<Event>,
-    figures: Figures,
-    losses: watch::Sender<Option<Loss>>,
+    metrics: MetricsReporter,
+    losses: watch::Sender<Option<CallLoss>>,
     /// A planned move that waits for Asterisk's pending events.
-    settling: Option<Parting>,
+    flushing: Option<HandoverNotice>,
     /// A planned move that waits until the peers are up to date.
-    parting: Option<Parting>,
+    handover: Option<HandoverNotice>,
 }
 
 /// The connection to one Asterisk process; closed on drop.
-struct Listening {
-    number: u64,
-    asked: mpsc::Sender<Asked>,
+struct AsteriskConnection {
+    process_number: u64,
+    requests: mpsc::Sender<AsteriskRequest>,
     tasks: [AbortHandle; 3],
 }
 
-impl Drop for Listening {
+impl Drop for AsteriskConnection {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -278,19 +286,19 @@ impl Drop for Listening {
     }
 }
 
-impl Keeper {
-    fn on_role_change(&mut self, role: Office) {
-        let (is_active, epoch) = (role.is_active, role.epoch);
+impl CallTask {
+    fn on_role_change(&mut self, active_rx: RoleState) {
+        let (is_active, epoch) = (active_rx.is_active, active_rx.epoch);
         let was_active = *self.is_active.borrow();
         if is_active && !was_active {
-            self.tracker.set_own(capture::own_addresses());
+            self.tracker.set_local_ips(capture::local_ips());
         }
         if !is_active {
-            self.connections.keep(|_| false);
+            self.connections.retain(|_| false);
         }
         self.tracker.set_clock(unix_time().as_secs());
         self.tracker
-            .on_office(now(), tracker::Office { is_active, epoch });
+            .on_role_change(now(), tracker::RoleState { is_active, epoch });
         if is_active == was_active {
             return;
         }
@@ -304,179 +312,197 @@ impl Keeper {
         }
     }
 
-    fn on_life(&mut self, life: Option<Life>) {
-        let before = self.life.take().map(|life| life.number);
-        let number = life.as_ref().map(|life| life.number);
-        if before.is_some() && before != number {
+    fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
+        let before = self.connection.take().map(|process| process.process_number);
+        let process_number = process.as_ref().map(|process| process.number);
+        if before.is_some() && before != process_number {
             self.tracker.on_pbx_ended();
-            self.connections.keep(|_| false);
+            self.connections.retain(|_| false);
             self.capture.set_server(None);
         }
-        let Some(life) = life else { return };
-        if before != number {
+        let Some(process) = process else { return };
+        if before != process_number {
             self.tracker.set_clock(unix_time().as_secs());
             self.tracker.on_pbx_started(now());
         }
-        let number = life.number;
-        let (heard, mut hearing) = mpsc::channel(1);
-        let (configured, role) = (Arc::clone(&life.configured), self.is_active.subscribe());
-        let (asked, asking) = mpsc::channel(ASKED);
+        let process_number = process.number;
+        let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
+        let (configured, active_rx) = (Arc::clone(&process.configured), self.is_active.subscribe());
+        let (requests, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let recovers = self.recovers;
-        let listening = tokio::spawn(async move {
-            channels::listen(&configured, recovers, role, heard, asking).await;
+        let client_task = tokio::spawn(async move {
+            asterisk_client::listen(&configured, recovers, active_rx, asterisk_event, request_rx)
+                .await;
         });
         let events = self.events.clone();
-        let passing_on = tokio::spawn(async move {
-            while let Some(heard) = hearing.recv().await {
-                let _ = events.send(Event::Heard(number, heard)).await;
+        let forwarder = tokio::spawn(async move {
+            while let Some(asterisk_event) = asterisk_rx.recv().await {
+                let _ = events
+                    .send(Event::Asterisk(process_number, asterisk_event))
+                    .await;
             }
         });
         let events = self.events.clone();
-        let finding = tokio::spawn(async move {
-            if let Some(server) = capture::find_server(&life.configured.snapshot).await {
-                let _ = events.send(Event::Server(number, server)).await;
+        let resolver = tokio::spawn(async move {
+            if let Some(server) = capture::resolve_server(&process.configured.snapshot).await {
+                let _ = events
+                    .send(Event::ServerResolved(process_number, server))
+                    .await;
             }
         });
-        let tasks = [listening, passing_on, finding];
-        self.life = Some(Listening {
-            number,
-            asked,
+        let tasks = [client_task, forwarder, resolver];
+        self.connection = Some(AsteriskConnection {
+            process_number,
+            requests,
             tasks: tasks.map(|task| task.abort_handle()),
         });
     }
 
     fn on_event(&mut self, event: Event) {
-        let is_present = |number| self.life.as_ref().is_some_and(|life| life.number == number);
+        let is_current = |process_number| {
+            self.connection
+                .as_ref()
+                .is_some_and(|connection| connection.process_number == process_number)
+        };
         match event {
             Event::Opened(seat, known) => self.tracker.on_opened(now(), seat, known),
-            Event::Accepted(stream, other) if self.tracker.expects(other.ip()) => {
-                self.connections.adopt(stream, other);
+            Event::Accepted(stream, remote) if self.tracker.accepts_tcp_from(remote.ip()) => {
+                self.connections.adopt(stream, remote);
             }
-            Event::Probed(place, listens) => self.tracker.on_probed(place, listens),
-            Event::Streamed(from, bytes) => self.tracker.on_streamed(now(), from, &bytes),
-            Event::Told(seat) => self.tracker.on_told(seat),
+            Event::Probed(address, listens) => self.tracker.on_probed(address, listens),
+            Event::TcpMessage(from, bytes) => self.tracker.on_tcp_message(now(), from, &bytes),
+            Event::Sent(seat) => self.tracker.on_sent(seat),
             Event::Closed(seat) => self.tracker.on_closed(seat),
             // The requester may have stopped waiting.
-            Event::Greets(answer) => drop(answer.send(self.tracker.greeting())),
-            Event::Part(part) => self.tracker.on_part(now(), part),
-            Event::Heard(number, heard) if is_present(number) => match heard {
-                Heard::Joined {
-                    call_id,
-                    mut joined,
-                } => {
-                    joined.call = redial::original_id(&joined.call).into();
-                    self.tracker.on_joined(now(), &call_id, &joined);
-                }
-                Heard::Living(call_ids) => {
-                    self.tracker.on_living(now(), &call_ids);
-                    self.connections.keep(|other| self.tracker.expects(other));
-                    // A journal that failed gets another try with each list.
-                    if *self.is_active.borrow() && !self.journal.is_open() {
-                        self.tracker.on_opened(now(), self.own_seat, Vec::new());
+            Event::GreetingRequested(reply) => drop(reply.send(self.tracker.greeting())),
+            Event::Batch(batch) => self.tracker.on_batch(now(), batch),
+            Event::Asterisk(process_number, asterisk_event) if is_current(process_number) => {
+                match asterisk_event {
+                    AsteriskEvent::ChannelUpdate {
+                        call_id,
+                        mut update,
+                    } => {
+                        update.linkedid = originate::original_channel_id(&update.linkedid).into();
+                        self.tracker.on_channel_update(now(), &call_id, &update);
                     }
+                    AsteriskEvent::ChannelList(call_ids) => {
+                        self.tracker.on_channel_list(now(), &call_ids);
+                        self.connections
+                            .retain(|remote| self.tracker.accepts_tcp_from(remote));
+                        // A journal that failed gets another try with each list.
+                        if *self.is_active.borrow() && !self.journal.is_open() {
+                            self.tracker.on_opened(now(), self.own_seat, Vec::new());
+                        }
+                    }
+                    AsteriskEvent::Ambiguous(count) => self.metrics.on_ambiguous(count),
+                    AsteriskEvent::Unrecoverable(leg, reason) => {
+                        self.tracker.on_unrecoverable(now(), &leg, reason);
+                    }
+                    AsteriskEvent::Flushed => self.on_flushed(),
                 }
-                Heard::Ambiguous(count) => self.figures.on_ambiguous(count),
-                Heard::Unrecoverable(leg, reason) => {
-                    self.tracker.on_unrecoverable(now(), &leg, reason);
-                }
-                Heard::Settled => self.on_settled(),
-            },
-            Event::Server(number, server) if is_present(number) => {
+            }
+            Event::ServerResolved(process_number, server) if is_current(process_number) => {
                 self.capture.set_server(Some(server));
             }
-            // Messages from an earlier Asterisk process are ignored, and connections of strangers closed.
-            Event::Accepted(..) | Event::Heard(..) | Event::Server(..) => {}
+            // Messages from an earlier Asterisk process are ignored, and connections from unknown addresses closed.
+            Event::Accepted(..) | Event::Asterisk(..) | Event::ServerResolved(..) => {}
         }
     }
 
     /// If calls are to move, Asterisk's events are flushed first, so that every call answered so far is included.
-    fn on_parting(&mut self, parting: Parting) {
-        if parting.kind == tracker::Parting::CallsMove && self.ask(Asked::Settle) {
-            self.settling = Some(parting);
+    fn on_handover(&mut self, handover: HandoverNotice) {
+        if handover.mode == tracker::HandoverMode::Recover
+            && self.send_request(AsteriskRequest::Flush)
+        {
+            self.flushing = Some(handover);
         } else {
-            self.part(parting);
+            self.begin_handover(handover);
         }
     }
 
-    fn on_settled(&mut self) {
-        if let Some(parting) = self.settling.take() {
-            self.read_copies();
-            self.part(parting);
+    fn on_flushed(&mut self) {
+        if let Some(handover) = self.flushing.take() {
+            self.read_hep_packets();
+            self.begin_handover(handover);
         }
     }
 
-    fn read_copies(&mut self) {
-        let copies = self.capture.read(now(), &mut self.tracker);
-        self.pace.on_copies(copies);
+    fn read_hep_packets(&mut self) {
+        let packets = self.capture.read(now(), &mut self.tracker);
+        self.batching.on_packets(packets);
     }
 
-    fn part(&mut self, parting: Parting) {
-        self.tracker.on_parting(now(), parting.kind);
-        self.parting = Some(parting);
+    fn begin_handover(&mut self, handover: HandoverNotice) {
+        self.tracker.on_handover(now(), handover.mode);
+        self.handover = Some(handover);
     }
 
     /// Whether there is an Asterisk to ask.
-    fn ask(&self, asked: Asked) -> bool {
-        let life = self.life.as_ref();
-        life.is_some_and(|life| life.asked.try_send(asked).is_ok())
+    fn send_request(&self, request: AsteriskRequest) -> bool {
+        let connection = self.connection.as_ref();
+        connection.is_some_and(|connection| connection.requests.try_send(request).is_ok())
     }
 
     /// Runs all due steps; returns the time until the next one.
-    fn carry_on(&mut self) -> Duration {
+    fn drive(&mut self) -> Duration {
         while let Some(step) = self.tracker.next_step(now()) {
             match step {
-                Step::Tell(seat, part) if seat == self.own_seat => match self.journal.write(part) {
-                    Wanted::Changes => self.tracker.on_told(seat),
-                    Wanted::List => self.tracker.on_opened(now(), seat, Vec::new()),
-                    Wanted::Nothing => self.tracker.on_closed(seat),
-                },
-                // Only one item is in flight per queue, so the queue has room.
-                Step::Tell(seat, part) => {
-                    let mut tellers = self.tellers.iter();
-                    if let Some((_, parts)) = tellers.find(|(other, _)| *other == seat) {
-                        let _ = parts.try_send(part);
+                Step::Replicate(seat, batch) if seat == self.own_seat => {
+                    match self.journal.write(batch) {
+                        JournalNeed::Changes => self.tracker.on_sent(seat),
+                        JournalNeed::FullList => self.tracker.on_opened(now(), seat, Vec::new()),
+                        JournalNeed::Nothing => self.tracker.on_closed(seat),
                     }
                 }
-                Step::Farewell(leg) => self.voice.say_farewell(&leg),
-                Step::Probe(from, to) => self.connections.reach(from, to),
-                // The phone notices at its next keepalive instead.
-                Step::Reset(leg) => drop(self.voice.reset(&leg)),
-                Step::Record(records) => {
-                    self.records.extend(records);
-                    self.records.truncate(MAX_LEGS);
+                // Only one item is in flight per queue, so the queue has room.
+                Step::Replicate(seat, batch) => {
+                    let mut batch_senders = self.batch_senders.iter();
+                    if let Some((_, batch_tx)) =
+                        batch_senders.find(|(peer_seat, _)| *peer_seat == seat)
+                    {
+                        let _ = batch_tx.try_send(batch);
+                    }
                 }
-                Step::Send(sent) if !sent.is_udp => self.connections.send(&sent),
-                Step::Send(sent) if self.is_in_pod => self.passage.send(&sent),
-                Step::Send(sent) => self.voice.say(&sent),
-                Step::Replay(sent) => self.voice.replay(&sent),
+                Step::Teardown(leg) => self.sip_sender.send_teardown(&leg),
+                Step::Probe(from, to) => self.connections.ensure_connected(from, to),
+                // The phone notices at its next keepalive instead.
+                Step::ResetConnection(leg) => drop(self.sip_sender.reset_connection(&leg)),
+                Step::WriteCdrs(cdrs) => {
+                    self.cdrs.extend(cdrs);
+                    self.cdrs.truncate(MAX_LEGS);
+                }
+                Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
+                Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
+                Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
+                Step::Replay(outgoing) => self.sip_sender.replay(&outgoing),
                 // Without an Asterisk the redial times out.
                 Step::Dial(redial) => {
-                    self.ask(Asked::Dial(redial));
+                    self.send_request(AsteriskRequest::Dial(redial));
                 }
                 Step::Lost(loss) => {
-                    self.figures.on_lost(loss);
+                    self.metrics.on_lost(loss);
                     if loss.is_promotion {
                         self.losses.send_replace(Some(loss));
                     }
                 }
-                Step::Unrecoverable(reason) => self.figures.on_unrecoverable(reason),
-                Step::Ended(ending) => self.figures.on_ended(ending),
+                Step::Unrecoverable(reason) => self.metrics.on_unrecoverable(reason),
+                Step::Ended(outcome) => self.metrics.on_ended(outcome),
             }
         }
-        if self.life.is_some() && !self.records.is_empty() {
-            let records = std::mem::take(&mut self.records);
-            self.ask(Asked::Record(records));
+        if self.connection.is_some() && !self.cdrs.is_empty() {
+            let cdrs = std::mem::take(&mut self.cdrs);
+            self.send_request(AsteriskRequest::WriteCdrs(cdrs));
         }
-        if self.tracker.has_told()
-            && let Some(parting) = self.parting.take()
+        if self.tracker.is_replicated()
+            && let Some(handover) = self.handover.take()
         {
             // The requester may have stopped waiting.
-            let _ = parting.told.send(self.tracker.outlook());
+            let _ = handover.reply.send(self.tracker.forecast());
         }
-        self.figures.update(now(), &mut self.tracker);
-        let may_rest = self.tracker.is_calm() && self.settling.is_none();
-        self.pace.update(now(), may_rest);
+        self.metrics.update(now(), &mut self.tracker);
+        let may_pause = self.tracker.is_idle() && self.flushing.is_none();
+        self.batching.update(now(), may_pause);
         let due = self.tracker.next_deadline();
-        due.map_or(IDLE, |at| at.since(now()))
+        due.map_or(IDLE_TIMEOUT, |at| at.since(now()))
     }
 }

@@ -1,6 +1,6 @@
 //! The metrics of calls and subscriptions.
 
-use pbx_support::metrics::{Reason, registered};
+use pbx_support::metrics::{Reason, register};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,42 +31,50 @@ pub struct CallMetrics {
 
 impl CallMetrics {
     /// Registers the metrics.
-    pub fn new(all: &mut Registry) -> Self {
+    pub fn new(metrics_registry: &mut Registry) -> Self {
         Self {
-            legs: registered(
-                all,
+            legs: register(
+                metrics_registry,
                 "call_legs",
                 "Legs of answered calls that this node knows",
             ),
-            subscriptions: registered(
-                all,
+            subscriptions: register(
+                metrics_registry,
                 "subscriptions",
                 "Subscriptions of phones to lamps, mailboxes and the like that this node knows",
             ),
-            ringing: registered(
-                all,
+            ringing: register(
+                metrics_registry,
                 "ringing_legs",
                 "Unanswered legs over UDP that this node knows",
             ),
-            calls: registered(all, "calls", "Answered calls that this node knows"),
-            lost: registered(all, "calls_lost", "Calls that ended with their Asterisk"),
-            recovered: registered(
-                all,
+            calls: register(
+                metrics_registry,
+                "calls",
+                "Answered calls that this node knows",
+            ),
+            lost: register(
+                metrics_registry,
+                "calls_lost",
+                "Calls that ended with their Asterisk",
+            ),
+            recovered: register(
+                metrics_registry,
                 "calls_recovered",
                 "Calls whose Asterisk died, and that went on through this node's",
             ),
-            ended_legs: registered(
-                all,
+            ended_legs: register(
+                metrics_registry,
                 "calls_ended_legs",
                 "Legs of such calls: whether the phone has answered that it knows",
             ),
-            unrecoverable: registered(
-                all,
+            unrecoverable: register(
+                metrics_registry,
                 "calls_unrecoverable",
                 "Lost calls that were ended because they could not be recovered safely",
             ),
-            refused: registered(
-                all,
+            refused: register(
+                metrics_registry,
                 "calls_refused",
                 "Messages at the relay, legs from other nodes, and events of Asterisk that could not be used",
             ),

@@ -11,7 +11,7 @@ fn journal() {
         include_str!("samples/0.1.0/calls-1.jsonl"),
         tempfile::tempdir().unwrap(),
     );
-    assert_round_trip::<pbx_call_state::book::Part>(sample);
+    assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
     std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
     let batches = Journal::new(folder.path()).read(BootTime(1));
     assert_eq!(batches.iter().flat_map(|batch| &batch.legs).count(), 1);

@@ -1,4 +1,4 @@
-//! Unix sockets that doors listen on.
+//! Unix sockets for the listeners.
 
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Result};

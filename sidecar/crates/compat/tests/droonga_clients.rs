@@ -1,4 +1,4 @@
-//! Droonga's door under what Fluentd, its loggers and Droonga's own clients send, over loopback.
+//! Droonga's interface under what Fluentd, its loggers and Droonga's own clients send, over loopback.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -17,7 +17,7 @@ use rmp::encode::{write_array_len, write_map_len, write_str, write_uint};
 use runtime::on_a_thread;
 use tokio::sync::watch;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// An answer is there by then, or none comes.
 const QUIET: Duration = Duration::from_millis(300);
 /// How a chunk named `c1` is acknowledged.
@@ -61,18 +61,18 @@ fn chunk(tag: &str, record: &[(&str, &str)]) -> Vec<u8> {
 }
 
 /// The bytes that come back over the connection until it is quiet.
-fn said(door: SocketAddr, bytes: &[u8]) -> Vec<u8> {
-    let mut socket = TcpStream::connect(door).unwrap();
+fn received(server: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+    let mut socket = TcpStream::connect(server).unwrap();
     socket.set_read_timeout(Some(QUIET)).unwrap();
     socket.write_all(bytes).unwrap();
-    let (mut said, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut received, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         match socket.read(&mut piece) {
-            Ok(length) if length > 0 => said.extend_from_slice(&piece[..length]),
+            Ok(length) if length > 0 => received.extend_from_slice(&piece[..length]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                return said;
+                return received;
             }
-            ended => panic!("the door closed: {ended:?}"),
+            ended => panic!("the server closed: {ended:?}"),
         }
     }
 }
@@ -80,13 +80,13 @@ fn said(door: SocketAddr, bytes: &[u8]) -> Vec<u8> {
 /// The bytes of one connection to `listener`; empty if none came in time.
 fn delivered(listener: &TcpListener) -> Vec<u8> {
     listener.set_nonblocking(true).unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         if let Ok((mut socket, _)) = listener.accept() {
             socket.set_nonblocking(false).unwrap();
-            let mut said = Vec::new();
-            socket.read_to_end(&mut said).unwrap();
-            return said;
+            let mut received = Vec::new();
+            socket.read_to_end(&mut received).unwrap();
+            return received;
         }
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -99,32 +99,40 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 
 #[test]
 fn a_line_of_a_log_is_acknowledged_and_gets_no_response() {
-    let door = start();
+    let server = start();
     for record in [
         &[("message", "no field of that name")][..],
         &[("type", "access"), ("message", "GET /")],
         &[("type", "order"), ("id", "7")],
     ] {
-        assert_eq!(said(door, &chunk("app.log", record)), ACK, "{record:?}");
+        assert_eq!(
+            received(server, &chunk("app.log", record)),
+            ACK,
+            "{record:?}"
+        );
     }
 }
 
 #[test]
 fn the_acknowledgement_leaves_before_any_response() {
-    let door = start();
+    let server = start();
     for (tag, kind, response) in [
         ("app.log", "system.status", "system.status.result"),
         ("droonga.message", "search", "UnknownType"),
     ] {
-        let said = said(door, &chunk(tag, &[("type", kind), ("id", "7")]));
-        assert!(said.starts_with(ACK), "{}", String::from_utf8_lossy(&said));
-        assert!(contains(&said, response), "{kind}");
+        let received = received(server, &chunk(tag, &[("type", kind), ("id", "7")]));
+        assert!(
+            received.starts_with(ACK),
+            "{}",
+            String::from_utf8_lossy(&received)
+        );
+        assert!(contains(&received, response), "{kind}");
     }
 }
 
 #[test]
 fn a_response_goes_to_the_asking_machine_by_whatever_name_it_has_for_itself() {
-    let door = start();
+    let server = start();
     // The system's resolver reads 127.1 as 127.0.0.1, and an address it is not: a name that needs no name server.
     for (host, listens_at) in [
         ("127.0.0.1", [127, 0, 0, 1]),
@@ -141,7 +149,7 @@ fn a_response_goes_to_the_asking_machine_by_whatever_name_it_has_for_itself() {
             ("replyTo", &reply_to),
         ];
         assert_eq!(
-            said(door, &chunk("droonga.message", &request)),
+            received(server, &chunk("droonga.message", &request)),
             ACK,
             "{host}"
         );

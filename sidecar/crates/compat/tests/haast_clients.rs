@@ -1,4 +1,4 @@
-//! HAAst's door under clients that know nothing of this project: one written from the published description, and `socat`.
+//! HAAst's interface under clients that know nothing of this project: one written from the published description, and `socat`.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -17,7 +17,7 @@ use pbx_api::job::{Action, Refusal, Request};
 use pbx_api::tls::Tls;
 use pbx_api::token::Token;
 use pbx_api::{OnDropped, View, fixtures};
-use pbx_compat::haast::{Door, bind, serve, serve_remote};
+use pbx_compat::haast::{HaastContext, bind, serve, serve_remote};
 use pbx_crds::sidecar_doors::TlsFiles;
 use pbx_testkit::certificate::{SelfSigned, self_signed};
 use pbx_testkit::linux_ha;
@@ -26,7 +26,7 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The token of clients that come over the network.
 const TOKEN: &str = "0123456789abcdef";
 
@@ -38,7 +38,7 @@ struct Node {
     address: SocketAddr,
     /// Why clients were dropped.
     dropped: Arc<Mutex<Vec<&'static str>>>,
-    /// Actions that came as far as the services.
+    /// Actions that came as far as the controller.
     asked: Arc<Mutex<Vec<Action>>>,
 }
 
@@ -56,10 +56,10 @@ fn start() -> Node {
     let view = watch::Sender::new(Arc::new(fixtures::two_nodes()));
     let (dropped, asked) = (Arc::default(), Arc::default());
     let (actions, requests) = mpsc::channel::<Request>(4);
-    let door = Door {
+    let context = HaastContext {
         view: view.subscribe(),
         actions,
-        on_dropped: noting(&dropped),
+        on_dropped: recording(&dropped),
     };
     let path = folder.path().join("haast.sock");
     let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -67,11 +67,11 @@ fn start() -> Node {
     let address = port.local_addr().unwrap();
     let begun = answer(requests, Arc::clone(&asked));
     on_a_thread(async move {
-        tokio::spawn(serve(bind(&path).unwrap(), door.clone()));
-        let (token, _) = Token::follow(Some(token));
+        tokio::spawn(serve(bind(&path).unwrap(), context.clone()));
+        let (token, _) = Token::load_and_watch(Some(token));
         let tls = Tls::read(&files, &[]).unwrap();
         let port = TcpListener::from_std(port).unwrap();
-        tokio::spawn(serve_remote(port, tls, token, door));
+        tokio::spawn(serve_remote(port, tls, token, context));
         tokio::spawn(begun);
     });
     Node {
@@ -84,7 +84,7 @@ fn start() -> Node {
     }
 }
 
-fn noting(dropped: &Arc<Mutex<Vec<&'static str>>>) -> OnDropped {
+fn recording(dropped: &Arc<Mutex<Vec<&'static str>>>) -> OnDropped {
     let dropped = dropped.clone();
     OnDropped::new(move |reason| dropped.lock().unwrap().push(reason))
 }
@@ -169,18 +169,18 @@ fn actions_are_begun_or_refused_with_a_reason() {
 }
 
 #[test]
-fn socat_is_greeted_and_told_the_valid_commands() {
+fn socat_gets_the_banner_and_the_valid_commands() {
     let node = start();
-    let said = node.socat("YYYY\n\n");
+    let output = node.socat("YYYY\n\n");
     assert_eq!(
-        said,
+        output,
         "haast socket interface v1.1\nready>result: error\nreason: BadRequest\n\
          message: invalid command\n\
          valid commands: demote, getstatus, help, promote, restart, start, stop, switchover\n\nready>"
     );
-    let said = node.socat("command:getstatus\n\nid: 2\ncommand: getstatus\n\n");
-    assert_eq!(said.matches("result: ok").count(), 2, "{said}");
-    assert_eq!(said.matches("ready>").count(), 3);
+    let output = node.socat("command:getstatus\n\nid: 2\ncommand: getstatus\n\n");
+    assert_eq!(output.matches("result: ok").count(), 2, "{output}");
+    assert_eq!(output.matches("ready>").count(), 3);
 }
 
 #[test]
@@ -188,15 +188,15 @@ fn a_flood_is_refused_and_closed() {
     let node = start();
     let mut stream = UnixStream::connect(node.socket()).unwrap();
     let mut flood = stream.try_clone().unwrap();
-    // It ends when the door closes, long before all is written.
+    // It ends when the server closes, long before all is written.
     let writer = std::thread::spawn(move || flood.write_all(&vec![b'x'; 10_000_000]).is_err());
-    let mut said = Vec::new();
-    let _ = stream.read_to_end(&mut said);
+    let mut output = Vec::new();
+    let _ = stream.read_to_end(&mut output);
     assert!(writer.join().unwrap(), "10 MB were taken");
-    let said = String::from_utf8(said).unwrap();
+    let output = String::from_utf8(output).unwrap();
     assert!(
-        said.contains("message: a line is longer than 1000 bytes"),
-        "{said}"
+        output.contains("message: a line is longer than 1000 bytes"),
+        "{output}"
     );
 }
 
@@ -230,18 +230,18 @@ fn over_tls_each_command_needs_the_token() {
 fn over_tcp_without_tls_nobody_is_answered() {
     let node = start();
     let mut plain = TcpStream::connect(node.address).unwrap();
-    plain.set_read_timeout(Some(PATIENCE)).unwrap();
+    plain.set_read_timeout(Some(TIMEOUT)).unwrap();
     let asked = format!("token: {TOKEN}\ncommand: promote\n\n");
     plain.write_all(asked.as_bytes()).unwrap();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     // TLS's own alert, or the end of the connection.
-    let _ = plain.read_to_end(&mut said);
+    let _ = plain.read_to_end(&mut output);
     assert!(
-        !said.windows(5).any(|window| window == b"haast"),
-        "{said:?}"
+        !output.windows(5).any(|window| window == b"haast"),
+        "{output:?}"
     );
     let began = Instant::now();
-    while node.dropped.lock().unwrap().is_empty() && began.elapsed() < PATIENCE {
+    while node.dropped.lock().unwrap().is_empty() && began.elapsed() < TIMEOUT {
         std::thread::sleep(Duration::from_millis(5));
     }
     assert_eq!(*node.dropped.lock().unwrap(), ["TlsHandshake"]);

@@ -1,4 +1,4 @@
-//! Heartbeat's door under its unmodified clients: Debian's `cl_status` and `api_test`, and a C program linked with libhbclient.
+//! Heartbeat's interface under its unmodified clients: Debian's `cl_status` and `api_test`, and a C program linked with libhbclient.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -10,10 +10,10 @@ use pbx_api::view::View;
 use pbx_api::{Action, fixtures};
 use pbx_compat::heartbeat::{ApiAuth, Rule, Settings};
 use pbx_crds::status::LinkState;
-use pbx_testkit::linux_ha::{API_TEST, HB_STANDBY, HB_TAKEOVER, IPFAIL, answer_of};
+use pbx_testkit::linux_ha::{API_TEST, HB_STANDBY, HB_TAKEOVER, IPFAIL, exit_code_and_stdout};
 use support::Nodes;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn lose_office_1(view: &mut View) {
     view.nodes[1].is_up = view.own == 1;
@@ -104,8 +104,8 @@ fn api_test_runs_through() {
         rustix::process::Signal::TERM,
     )
     .unwrap();
-    let mut said = String::new();
-    std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut said).unwrap();
+    let mut output = String::new();
+    std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut output).unwrap();
     child.wait().unwrap();
     for expected in [
         "Cluster node: office-0: status: active",
@@ -113,9 +113,9 @@ fn api_test_runs_through() {
         "Current resource status: all",
         "Waiting for messages",
     ] {
-        assert!(said.contains(expected), "no {expected:?} in {said}");
+        assert!(output.contains(expected), "no {expected:?} in {output}");
     }
-    assert!(!said.contains("ERROR"), "{said}");
+    assert!(!output.contains("ERROR"), "{output}");
 }
 
 #[test]
@@ -147,20 +147,20 @@ fn a_program_sees_nodes_links_and_their_changes_at_once() {
         (350..1000).contains(&took.as_millis()),
         "the death was told after {took:?}"
     );
-    client.tell("quit").unwrap();
+    client.send_command("quit").unwrap();
     client.expect("signoff HA_OK").unwrap();
 }
 
 #[test]
-fn a_program_hears_of_a_move_of_the_role() {
+fn a_program_is_notified_of_a_role_change() {
     let nodes = Nodes::start();
     let mut client = nodes.client(1, "-");
     nodes.change(|view| view.active = Some(1));
-    for told in [
+    for expected in [
         "resource office-0 none stable 1",
         "resource office-1 all stable 1",
     ] {
-        assert_eq!(client.expect("resource").unwrap(), told);
+        assert_eq!(client.expect("resource").unwrap(), expected);
     }
 }
 
@@ -178,19 +178,19 @@ fn messages_cross_nodes_in_order_and_reach_their_sender() {
         "client office-1/phones join"
     );
     for number in 0..50 {
-        here.tell(&format!("cluster {number}")).unwrap();
+        here.send_command(&format!("cluster {number}")).unwrap();
     }
     for number in 0..50 {
         let text = format!("text office-0 phones: {number}");
         assert_eq!(here.expect("text").unwrap(), text);
         assert_eq!(there.expect("text").unwrap(), text);
     }
-    there.tell("node office-0 only for you").unwrap();
+    there.send_command("node office-0 only for you").unwrap();
     assert_eq!(
         here.expect("text").unwrap(),
         "text office-1 phones: only for you"
     );
-    there.tell("cluster nested").unwrap();
+    there.send_command("cluster nested").unwrap();
     assert_eq!(
         here.expect("text").unwrap(),
         "text office-1 phones: nested (a=b,c)"
@@ -199,7 +199,7 @@ fn messages_cross_nodes_in_order_and_reach_their_sender() {
         there.expect("text").unwrap(),
         "text office-1 phones: nested (a=b,c)"
     );
-    there.tell("ordered numbered").unwrap();
+    there.send_command("ordered numbered").unwrap();
     assert_eq!(
         here.expect("text").unwrap(),
         "text office-1 phones: numbered"
@@ -222,10 +222,10 @@ fn a_program_learns_whether_another_is_there() {
         ("client office-1 phones", "there online"),
         ("client office-1 nobody", "there offline"),
     ] {
-        asking.tell(question).unwrap();
+        asking.send_command(question).unwrap();
         assert_eq!(asking.expect("there").unwrap(), answer, "{question}");
     }
-    asking.tell("ask phones").unwrap();
+    asking.send_command("ask phones").unwrap();
     assert_eq!(
         asking.expect("client office-0/phones").unwrap(),
         "client office-0/phones offline"
@@ -234,7 +234,7 @@ fn a_program_learns_whether_another_is_there() {
         asking.expect("client office-1/phones").unwrap(),
         "client office-1/phones online"
     );
-    asking.tell("uuid office-1").unwrap();
+    asking.send_command("uuid office-1").unwrap();
     assert_eq!(
         asking.expect("uuid").unwrap(),
         "uuid of office-1 names office-1 HA_OK"
@@ -245,7 +245,7 @@ fn a_program_learns_whether_another_is_there() {
 fn casual_clients_cannot_send_and_names_are_held_once() {
     let nodes = Nodes::start();
     let mut casual = nodes.client(0, "-");
-    casual.tell("cluster hello").unwrap();
+    casual.send_command("cluster hello").unwrap();
     assert_eq!(casual.expect("sent").unwrap(), "sent HA_FAIL");
     let _first = nodes.client(0, "phones");
     let second = nodes.client(0, "phones");
@@ -257,12 +257,12 @@ fn casual_clients_cannot_send_and_names_are_held_once() {
 }
 
 #[test]
-fn without_rules_other_users_look_but_have_no_names() {
+fn without_rules_other_users_are_only_casual_clients() {
     let nodes = Nodes::start();
     let other = (65534, 65534);
-    assert!(is_let_in(&nodes, "-", other), "who only looks");
-    assert!(!is_let_in(&nodes, "phones", other));
-    assert!(is_let_in(&nodes, "phones", (0, 0)));
+    assert!(is_logged_in(&nodes, "-", other), "who only looks");
+    assert!(!is_logged_in(&nodes, "phones", other));
+    assert!(is_logged_in(&nodes, "phones", (0, 0)));
 }
 
 #[test]
@@ -292,11 +292,11 @@ fn rules_say_who_has_which_name() {
         ("-", (1001, 1002), false),
         ("-", (0, 0), true),
     ] {
-        assert_eq!(is_let_in(&nodes, name, of), expected, "{name} as {of:?}");
+        assert_eq!(is_logged_in(&nodes, name, of), expected, "{name} as {of:?}");
     }
 }
 
-fn is_let_in(nodes: &Nodes, name: &str, (uid, gid): (u32, u32)) -> bool {
+fn is_logged_in(nodes: &Nodes, name: &str, (uid, gid): (u32, u32)) -> bool {
     let client = nodes.client_of(0, name, (uid, gid));
     client.seen().last().unwrap() == "ready"
 }
@@ -305,16 +305,16 @@ fn is_let_in(nodes: &Nodes, name: &str, (uid, gid): (u32, u32)) -> bool {
 fn filters_and_signals_do_what_they_say() {
     let nodes = Nodes::start();
     let mut client = nodes.client(0, "-");
-    client.tell("filter 0").unwrap();
+    client.send_command("filter 0").unwrap();
     assert_eq!(client.expect("filter").unwrap(), "filter HA_OK");
-    client.tell("filter 2").unwrap();
+    client.send_command("filter 2").unwrap();
     assert_eq!(client.expect("filter").unwrap(), "filter HA_OK");
     assert_eq!(
         client.expect("node").unwrap(),
         "node office-0 active",
         "a beat that tells nothing new"
     );
-    client.tell("filter 3").unwrap();
+    client.send_command("filter 3").unwrap();
     client.expect("filter HA_OK").unwrap();
     let mut other = nodes.client(0, "-");
     assert_eq!(
@@ -322,10 +322,10 @@ fn filters_and_signals_do_what_they_say() {
         "other hbapi-req",
         "a request of another client"
     );
-    other.tell("signal 9").unwrap();
+    other.send_command("signal 9").unwrap();
     assert_eq!(other.expect("signal").unwrap(), "signal HA_FAIL");
     other
-        .tell(&format!(
+        .send_command(&format!(
             "signal {}",
             rustix::process::Signal::USR1.as_raw()
         ))
@@ -333,12 +333,12 @@ fn filters_and_signals_do_what_they_say() {
     assert_eq!(other.expect("signal").unwrap(), "signal HA_OK");
     nodes.change(lose_office_1);
     other.expect("node office-1 dead").unwrap();
-    other.tell("signals").unwrap();
+    other.send_command("signals").unwrap();
     assert_eq!(other.expect("signals").unwrap(), "signals came");
 }
 
 #[test]
-fn hundreds_of_clients_are_told_and_stalled_ones_hold_nobody_up() {
+fn hundreds_of_clients_are_notified_and_stalled_ones_block_nobody() {
     use std::io::{Read, Write};
     use std::os::unix::net::UnixStream;
     use std::sync::atomic::Ordering;
@@ -396,11 +396,11 @@ fn ipfail_gives_the_role_away_when_another_node_sees_more() {
     // Its log is on its standard error until it waits.
     let mut ipfail = nodes.command(0, &[IPFAIL]).spawn().unwrap();
     let mut other = nodes.client(1, "ipfail");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let asked = loop {
         assert!(Instant::now() < deadline, "ipfail asks for nothing");
-        other.tell("type office-0 you_are_dead").unwrap();
-        if let Ok(asked) = nodes.asked.recv_timeout(Duration::from_secs(1)) {
+        other.send_command("type office-0 you_are_dead").unwrap();
+        if let Ok(asked) = nodes.requested.recv_timeout(Duration::from_secs(1)) {
             break asked;
         }
     };
@@ -422,9 +422,10 @@ fn hb_standby_and_hb_takeover_ask_for_a_move() {
         (1, HB_TAKEOVER, Action::Promote),
     ] {
         let mut command = nodes.command(node, &[script]);
-        let (code, said) = answer_of(command.env("HA_FIFO", "/run/heartbeat/fifo")).unwrap();
-        assert_eq!(code, 0, "{said}");
-        let asked = nodes.asked.recv_timeout(PATIENCE).unwrap();
+        let (code, output) =
+            exit_code_and_stdout(command.env("HA_FIFO", "/run/heartbeat/fifo")).unwrap();
+        assert_eq!(code, 0, "{output}");
+        let asked = nodes.requested.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(asked, (node, action));
     }
 }

@@ -10,19 +10,19 @@ use std::time::Instant;
 use allocation_counter::measure;
 use criterion::Criterion;
 use pbx_core::{Body, Epoch};
-use pbx_model::rig::Rig;
+use pbx_model::node_harness::NodeHarness;
 
 const BATCHES: usize = 500;
 const BEATS_PER_BATCH: u32 = 1_000;
 
-fn beat(rig: &mut Rig) {
+fn beat(rig: &mut NodeHarness) {
     rig.now.0 += 100_000_000;
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
     black_box(&rig.effects);
 }
 
 fn main() {
-    let mut rig = Rig::hot_standby(3);
+    let mut rig = NodeHarness::hot_standby(3);
     let mut criterion = Criterion::default().configure_from_args();
     criterion.bench_function("core.beat", |bencher| bencher.iter(|| beat(&mut rig)));
     criterion.final_summary();
@@ -30,7 +30,7 @@ fn main() {
 }
 
 /// Each figure is the mean of a batch: a single beat is shorter than reading the clock.
-fn print_json(rig: &mut Rig) {
+fn print_json(rig: &mut NodeHarness) {
     let mut nanoseconds = [0.0; BATCHES];
     let counted = measure(|| {
         for batch in &mut nanoseconds {

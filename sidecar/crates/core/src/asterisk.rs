@@ -86,12 +86,18 @@ impl Asterisk {
     pub(crate) fn rebase(
         &mut self,
         rebase: &crate::Rebase<'_>,
-        over: std::time::Duration,
-        patience: std::time::Duration,
+        deadline_horizon: std::time::Duration,
+        restart_horizon: std::time::Duration,
     ) {
-        self.ordered = self.ordered.map(|at| rebase.own(at, over));
-        self.confirmed = self.confirmed.map(|at| rebase.own(at, over));
-        self.restarting = self.restarting.map(|at| rebase.own(at, patience));
+        self.ordered = self
+            .ordered
+            .map(|at| rebase.shift_own(at, deadline_horizon));
+        self.confirmed = self
+            .confirmed
+            .map(|at| rebase.shift_own(at, deadline_horizon));
+        self.restarting = self
+            .restarting
+            .map(|at| rebase.shift_own(at, restart_horizon));
         if let Some(stopping) = &mut self.stopping {
             stopping.cause = Cause::Startup;
             stopping.since = rebase.now;
@@ -140,7 +146,7 @@ impl Node {
     }
 
     /// Stops an armed Asterisk for which this incarnation has no bid.
-    pub(crate) fn stop_stranger(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn stop_orphaned_asterisk(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         self.begin_stop(now, AfterStop::Nothing, Cause::SidecarRestarted, effects);
     }
 
@@ -151,8 +157,8 @@ impl Node {
         reason: Suppression,
         effects: &mut Vec<Effect>,
     ) {
-        let deadline = self.deadline_to_give(now);
-        self.save(effects);
+        let deadline = self.deadline_to_arm(now);
+        self.save_record(effects);
         self.asterisk.order(deadline);
         self.asterisk.restarting = Some(now);
         effects.push(Effect::RestartInPlace { deadline });
@@ -164,7 +170,7 @@ impl Node {
     }
 
     /// Stops Asterisk before the authority expires. If the guard does not confirm the stop, relies on the kernel's timer.
-    pub(crate) fn tend_asterisk(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_asterisk(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(deadline) = self.asterisk.ordered else {
             return;
         };
@@ -177,24 +183,24 @@ impl Node {
             return;
         }
         if self.asterisk.restarting.is_some() && self.asterisk.confirmed.is_some() {
-            self.end_restart(now, effects);
+            self.tick_restart(now, effects);
         }
-        let is_ending = !self.is_worth_serving(now, deadline);
-        let can_extend = self.has_time_to_serve(now) && self.deadline_to_give(now) > deadline;
-        if is_ending && !can_extend && !self.asterisk.is_stopping() {
+        let is_expiring = !self.leaves_time_to_serve(now, deadline);
+        let can_extend = self.has_time_to_serve(now) && self.deadline_to_arm(now) > deadline;
+        if is_expiring && !can_extend && !self.asterisk.is_stopping() {
             self.begin_stop(now, AfterStop::KeepBid, Cause::QuorumLost, effects);
         }
     }
 
     /// Schedules ticks for the orderly stop, the kernel's kill and the restart timeout.
-    pub(crate) fn consider_asterisk(&self, consider: &mut impl FnMut(BootTime)) {
+    pub(crate) fn schedule_asterisk_ticks(&self, schedule: &mut impl FnMut(BootTime)) {
         let timing = &self.settings.timing;
         if let Some(deadline) = self.asterisk.ordered {
-            consider(deadline.before(timing.stop_lead()));
-            consider(deadline.after(timing.kill_margin));
+            schedule(deadline.before(timing.stop_lead()));
+            schedule(deadline.after(timing.kill_margin));
         }
         if let Some(since) = self.asterisk.restarting {
-            consider(since.after(self.restart_patience()));
+            schedule(since.after(self.restart_timeout()));
         }
     }
 
@@ -204,7 +210,7 @@ impl Node {
         };
         self.asterisk.ordered = Some(ordered.max(deadline));
         self.asterisk.confirmed = self.asterisk.confirmed.max(Some(deadline));
-        if !self.asterisk.is_stopping() && self.is_worth_serving(now, deadline) {
+        if !self.asterisk.is_stopping() && self.leaves_time_to_serve(now, deadline) {
             self.promote(now, effects);
         }
     }
@@ -285,7 +291,7 @@ impl Node {
     }
 
     /// Completes a restart once Asterisk is ready. If that takes too long and there is an heir, hands over.
-    fn end_restart(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn tick_restart(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if self.condition.is_ready {
             self.asterisk.restarting = None;
             return;
@@ -293,10 +299,10 @@ impl Node {
         let is_late = self
             .asterisk
             .restarting
-            .is_some_and(|since| now >= since.after(self.restart_patience()));
+            .is_some_and(|since| now >= since.after(self.restart_timeout()));
         if is_late
             && self
-                .choose_heir_for(Cause::AsteriskExited, now, None)
+                .choose_successor_for(Cause::AsteriskExited, now, None)
                 .is_ok()
         {
             self.begin_stop(
@@ -309,7 +315,7 @@ impl Node {
     }
 
     /// Asterisk boots in 0.25 to 0.45 s (measured); a busy machine gets some more.
-    fn restart_patience(&self) -> std::time::Duration {
+    fn restart_timeout(&self) -> std::time::Duration {
         self.settings
             .timing
             .deadtime

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::node::Node;
-use crate::seat_count::voters_of;
+use crate::seat_count::voter_count;
 use crate::{BootTime, Confirmed, Effect, MAX_NODES, OnQuorumLoss, Seat};
 
 impl Node {
@@ -31,9 +31,9 @@ impl Node {
     /// as leaving: it can be struck only once the witness covers the deadline (R13 2a).
     pub(crate) fn authority_without_witness(&self, now: BootTime) -> BootTime {
         let is_of_two = self.node_count() == 2;
-        let goes =
+        let is_leaving =
             |seat: Seat| self.peer(seat).is_leaving || (is_of_two && self.is_requested(seat));
-        self.authority_by(now, BootTime::default(), |seat| !goes(seat))
+        self.authority_by(now, BootTime::default(), |seat| !is_leaving(seat))
     }
 
     /// The authority left after retiring the witness (R13): the votes of all nodes.
@@ -51,7 +51,7 @@ impl Node {
 
     /// When a quorum last confirmed the bid. A vote counts from the send time of the message that it answers (R2).
     pub(crate) fn confirmed(&self, now: BootTime) -> Confirmed {
-        let (counted, everybody) = (self.counted_grant(), |_| true);
+        let (counted, all_seats) = (self.counted_grant(), |_| true);
         let since = |authority: BootTime| authority.before(counted);
         let witness = if self.has_witness() {
             now.after(counted)
@@ -60,7 +60,7 @@ impl Node {
         };
         Confirmed {
             by_nodes_at: since(self.authority_of_nodes(now)),
-            beside_witness_at: since(self.authority_by(now, witness, everybody)),
+            beside_witness_at: since(self.authority_by(now, witness, all_seats)),
         }
     }
 
@@ -73,24 +73,24 @@ impl Node {
     }
 
     /// Whether the votes left out of `authority` can be dropped: the rest cover the deadline, or the node already serves without a quorum.
-    pub(crate) fn may_do_with(&self, now: BootTime, authority: BootTime) -> bool {
+    pub(crate) fn is_authority_sufficient(&self, now: BootTime, authority: BootTime) -> bool {
         self.covers_deadline(authority) || self.is_without_quorum(now)
     }
 
     /// Whether more authority is left than an orderly stop needs.
     pub(crate) fn has_time_to_serve(&self, now: BootTime) -> bool {
-        self.bid.is_some() && self.is_worth_serving(now, self.deadline_to_give(now))
+        self.bid.is_some() && self.leaves_time_to_serve(now, self.deadline_to_arm(now))
     }
 
     /// Whether Asterisk could serve under this deadline before its orderly stop begins.
-    pub(crate) fn is_worth_serving(&self, now: BootTime, deadline: BootTime) -> bool {
+    pub(crate) fn leaves_time_to_serve(&self, now: BootTime, deadline: BootTime) -> bool {
         deadline > now.after(self.settings.timing.stop_lead())
     }
 
     /// R3: the authority less the kill's latency; never more than T ahead (the lone active).
-    pub(crate) fn deadline_to_give(&self, now: BootTime) -> BootTime {
+    pub(crate) fn deadline_to_arm(&self, now: BootTime) -> BootTime {
         let cap = now.after(self.settings.timing.deadtime);
-        let authority = if self.is_going_on_alone(now) {
+        let authority = if self.is_continuing_without_votes(now) {
             now.after(self.counted_grant())
         } else {
             self.authority(now)
@@ -99,7 +99,7 @@ impl Node {
     }
 
     /// `onQuorumLoss: Continue`: whether the active's votes are about to expire, so that it extends the deadline without them.
-    fn is_going_on_alone(&self, now: BootTime) -> bool {
+    fn is_continuing_without_votes(&self, now: BootTime) -> bool {
         let fresh = now
             .after(self.counted_grant())
             .before(self.settings.timing.warntime);
@@ -117,17 +117,17 @@ impl Node {
     }
 
     /// Arms or extends the kernel's deadline when the votes allow it.
-    pub(crate) fn push(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn push_deadline(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if !self.has_time_to_serve(now) || self.asterisk.is_stopping() {
             return;
         }
-        let deadline = self.deadline_to_give(now);
+        let deadline = self.deadline_to_arm(now);
         let is_due = match self.asterisk.latest_deadline() {
             None => self.condition.is_ready && !self.is_leaving(),
-            Some(standing) => self.is_worth_telling(now, standing, deadline),
+            Some(current) => self.should_extend_deadline(now, current, deadline),
         };
         if is_due {
-            self.save(effects);
+            self.save_record(effects);
             self.asterisk.order(deadline);
             effects.push(Effect::Arm { deadline });
         }
@@ -135,13 +135,13 @@ impl Node {
 
     /// While every beat is acknowledged, only every second extension is sent, which halves the guard's work. Once acks are overdue, any
     /// gain is sent at the next beat, so that no authority goes unused.
-    fn is_worth_telling(&self, now: BootTime, standing: BootTime, deadline: BootTime) -> bool {
+    fn should_extend_deadline(&self, now: BootTime, current: BootTime, deadline: BootTime) -> bool {
         let timing = &self.settings.timing;
-        let gain = deadline.since(standing);
+        let gain = deadline.since(current);
         let fresh = now
             .after(self.counted_grant())
             .before(timing.keepalive * 3 / 2);
-        let is_overdue = self.authority(now) < fresh && !self.is_going_on_alone(now);
+        let is_overdue = self.authority(now) < fresh && !self.is_continuing_without_votes(now);
         gain >= timing.keepalive * 7 / 4 || (gain > Duration::ZERO && is_overdue)
     }
 
@@ -174,6 +174,6 @@ impl Node {
 
     /// The configured nodes, and the witness of an even number.
     pub(crate) fn voters(&self) -> usize {
-        usize::from(voters_of(self.node_count()))
+        usize::from(voter_count(self.node_count()))
     }
 }

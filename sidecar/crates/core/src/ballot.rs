@@ -13,7 +13,7 @@ pub struct Ballot {
     /// The vote granted to a peer: seat, epoch and expiry.
     pub grant: Option<(Seat, Epoch, BootTime)>,
     /// The target of a handover, until its first beat arrives.
-    pub heir: Option<(Seat, Epoch)>,
+    pub successor: Option<(Seat, Epoch)>,
     /// The latest deadline that the guard was told.
     pub ordered_deadline: Option<BootTime>,
     /// The latest deadline that the kernel is known to keep.
@@ -64,7 +64,9 @@ impl Node {
             grant: self
                 .grant
                 .map(|grant| (grant.candidate, grant.epoch, grant.expires_at)),
-            heir: self.heir.map(|heir| (heir.seat, heir.epoch)),
+            successor: self
+                .successor
+                .map(|successor| (successor.seat, successor.epoch)),
             ordered_deadline: self.asterisk.latest_deadline(),
             confirmed_deadline: self.asterisk.confirmed_deadline(),
             quorum: self.quorum(),

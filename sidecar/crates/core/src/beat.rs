@@ -9,7 +9,7 @@ use crate::{Body, BootTime, Condition, Effect, Epoch, Message, PeerCondition, Re
 
 impl Node {
     /// Every keepalive, sends each peer a beat if this node has a bid, otherwise a hello or a leave.
-    pub(crate) fn tend_beats(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_beats(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if now < self.next_beat_at {
             return;
         }
@@ -40,23 +40,28 @@ impl Node {
     /// rate, because the takeover order depends on them.
     fn hello_due_at(&self, seat: Seat) -> BootTime {
         let timing = &self.settings.timing;
-        let told_at = self.peer(seat).told_at;
-        let is_since_ack = |grant: Grant| told_at <= grant.given_at(timing);
+        let last_sent_to_at = self.peer(seat).last_sent_to_at;
+        let is_since_ack = |grant: Grant| last_sent_to_at <= grant.granted_at(timing);
         let interval = if self.grant.is_some_and(is_since_ack) {
-            timing.calm_keepalive()
+            timing.relaxed_keepalive()
         } else {
             timing.keepalive
         };
-        told_at.after(interval + timing.keepalive / 2)
+        last_sent_to_at.after(interval + timing.keepalive / 2)
     }
 
     /// Sends hellos that are nearly due together with an ack, which saves a wake-up at both ends.
-    pub(crate) fn greet_others(&mut self, now: BootTime, acked: Seat, effects: &mut Vec<Effect>) {
+    pub(crate) fn send_hellos_with_ack(
+        &mut self,
+        now: BootTime,
+        acked: Seat,
+        effects: &mut Vec<Effect>,
+    ) {
         let timing = self.settings.timing;
-        let calm = timing.calm_keepalive();
-        let soon = calm.saturating_sub(timing.keepalive / 2);
+        let idle_interval = timing.relaxed_keepalive();
+        let soon = idle_interval.saturating_sub(timing.keepalive / 2);
         for seat in self.peer_seats() {
-            let is_due = now >= self.peer(seat).told_at.after(soon);
+            let is_due = now >= self.peer(seat).last_sent_to_at.after(soon);
             if seat != acked && is_due && !self.is_leaving() {
                 self.send(now, seat, self.highest_epoch, Body::Hello, effects);
             }
@@ -65,10 +70,10 @@ impl Node {
 
     /// Postpones the active's next beat once every peer has acknowledged the latest one. A missing ack restores one beat per keepalive, so
     /// a lossy path is probed at the full rate. An ack that arrives after the next beat postpones nothing.
-    pub(crate) fn calm_down(&mut self, beat_sent_at: BootTime) {
+    pub(crate) fn postpone_beat_if_acked(&mut self, beat_sent_at: BootTime) {
         let timing = &self.settings.timing;
         let counts_until = beat_sent_at.after(self.counted_grant());
-        let is_calm = |bid: &Bid| {
+        let is_fully_acked = |bid: &Bid| {
             let mut seats = self.peer_seats();
             bid.promoted_at.is_some()
                 && seats.all(|seat| bid.counted[usize::from(seat.0)] >= counts_until)
@@ -76,8 +81,8 @@ impl Node {
         // No beat has left since, and the next was not postponed yet.
         let is_latest = self.next_beat_at > beat_sent_at
             && self.next_beat_at <= beat_sent_at.after(timing.keepalive);
-        if is_latest && self.is_serving() && self.bid.as_ref().is_some_and(is_calm) {
-            self.next_beat_at = beat_sent_at.after(timing.calm_keepalive());
+        if is_latest && self.is_serving() && self.bid.as_ref().is_some_and(is_fully_acked) {
+            self.next_beat_at = beat_sent_at.after(timing.relaxed_keepalive());
         }
     }
 
@@ -89,7 +94,7 @@ impl Node {
         self.condition = condition;
         self.next_beat_at = self.next_beat_at.min(now);
         for peer in &mut self.peers {
-            peer.told_at = BootTime::default();
+            peer.last_sent_to_at = BootTime::default();
         }
     }
 
@@ -108,18 +113,18 @@ impl Node {
         let is_new = |bid: Bid| now < bid.origin.decided_at.after(timing.warntime);
         if self.bid.is_some_and(is_new) && self.asterisk.is_idle() {
             timing.rank_delay.min(timing.keepalive)
-        } else if self.is_serving() && self.was_calm() {
-            timing.calm_patience()
+        } else if self.is_serving() && self.was_beat_postponed() {
+            timing.relaxed_retry_delay()
         } else {
             timing.keepalive
         }
     }
 
     /// Whether the due beat was postponed. Uses the scheduled time, not the send time, because every timer fires a little late.
-    fn was_calm(&self) -> bool {
+    fn was_beat_postponed(&self) -> bool {
         let keepalive = self.settings.timing.keepalive;
         let mut seats = self.peer_seats();
-        seats.any(|seat| self.next_beat_at > self.peer(seat).told_at.after(keepalive))
+        seats.any(|seat| self.next_beat_at > self.peer(seat).last_sent_to_at.after(keepalive))
     }
 
     /// Whether this node claims to serve, which makes candidates yield (R11).
@@ -152,8 +157,8 @@ impl Node {
         body: Body,
         effects: &mut Vec<Effect>,
     ) {
-        self.save(effects);
-        self.peers[usize::from(to.0)].told_at = now;
+        self.save_record(effects);
+        self.peers[usize::from(to.0)].last_sent_to_at = now;
         self.postpone_hello();
         effects.push(Effect::Send(Message {
             from: self.settings.seat,
@@ -163,13 +168,13 @@ impl Node {
             to_incarnation: self.peer(to).incarnation,
             epoch,
             sent_at: now,
-            condition: self.told_condition(now),
+            condition: self.advertised_condition(now),
             body,
         }));
     }
 
     /// Writes the record if it changed since it was written last.
-    pub(crate) fn save(&mut self, effects: &mut Vec<Effect>) {
+    pub(crate) fn save_record(&mut self, effects: &mut Vec<Effect>) {
         let record = Record {
             occupant: self.settings.occupant,
             incarnation: self.incarnation,
@@ -204,7 +209,7 @@ impl Node {
     }
 
     /// The condition advertised to peers. A node that cannot vote or is leaving reports not ready, so that it is not chosen as heir.
-    fn told_condition(&self, now: BootTime) -> PeerCondition {
+    fn advertised_condition(&self, now: BootTime) -> PeerCondition {
         let is_ready = self.condition.is_ready && !self.is_leaving() && self.can_vote(now);
         PeerCondition {
             is_ready,

@@ -15,7 +15,8 @@ use crate::{
 pub(crate) struct Bid {
     pub(crate) epoch: Epoch,
     /// When the bid began, or last had a quorum.
-    pub(crate) fruitful_at: BootTime,
+    #[serde(rename = "fruitful_at")]
+    pub(crate) last_quorum_at: BootTime,
     /// Until when each peer's vote counts.
     pub(crate) counted: [BootTime; MAX_NODES],
     /// Until when the witness counts.
@@ -48,8 +49,8 @@ pub(crate) struct Vacancy {
 
 impl Bid {
     /// The time at which the bid will have lacked a quorum for T.
-    pub(crate) fn fruitless_at(&self, timing: &Timing) -> BootTime {
-        self.fruitful_at.after(timing.deadtime)
+    pub(crate) fn times_out_at(&self, timing: &Timing) -> BootTime {
+        self.last_quorum_at.after(timing.deadtime)
     }
 }
 
@@ -67,7 +68,7 @@ impl Node {
         if bid.epoch == ack.epoch && beat_sent_at <= now && !is_struck {
             let counted = &mut bid.counted[usize::from(ack.from.0)];
             *counted = counts_until.max(*counted);
-            self.calm_down(beat_sent_at);
+            self.postpone_beat_if_acked(beat_sent_at);
         }
     }
 
@@ -81,8 +82,8 @@ impl Node {
         because: Refusal,
         effects: &mut Vec<Effect>,
     ) {
-        let helps = because == Refusal::EpochTooLow || self.asterisk.is_idle();
-        if helps && !self.asterisk.is_giving_way() {
+        let should_raise = because == Refusal::EpochTooLow || self.asterisk.is_idle();
+        if should_raise && !self.asterisk.is_giving_way() {
             self.on_epoch_seen(now, nack.epoch, effects);
         }
     }
@@ -98,16 +99,16 @@ impl Node {
         if !self.is_serving() {
             return self.on_epoch_seen(now, epoch, effects);
         }
-        self.raise_highest(epoch, None);
-        let patience = self.settings.timing.keepalive * 2;
+        self.raise_highest_epoch(epoch, None);
+        let raise_delay = self.settings.timing.keepalive * 2;
         if let Some(bid) = self.bid.as_mut().filter(|bid| bid.epoch < epoch) {
-            bid.raise_at = bid.raise_at.or(Some(now.after(patience)));
+            bid.raise_at = bid.raise_at.or(Some(now.after(raise_delay)));
         }
     }
 
     /// Records an epoch from any source, and raises this node's bid above it if it is newer (I2).
     pub(crate) fn on_epoch_seen(&mut self, now: BootTime, epoch: Epoch, effects: &mut Vec<Effect>) {
-        self.raise_highest(epoch, None);
+        self.raise_highest_epoch(epoch, None);
         if self.bid.is_some_and(|bid| bid.epoch < epoch) {
             self.raise_epoch(now, effects);
         }
@@ -116,7 +117,7 @@ impl Node {
     /// Raises the bid's epoch above all seen. Votes are kept: they belong to the incarnation, not to the epoch.
     pub(crate) fn raise_epoch(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let epoch = self.next_epoch();
-        self.raise_highest(epoch, Some((self.settings.seat, self.incarnation)));
+        self.raise_highest_epoch(epoch, Some((self.settings.seat, self.incarnation)));
         let bid = self.bid.as_mut().expect("only a bid is raised");
         bid.epoch = epoch;
         bid.raise_at = None;
@@ -133,10 +134,10 @@ impl Node {
 
     /// Begins a bid; the beats leave in the same step.
     pub(crate) fn start_bid(&mut self, now: BootTime, epoch: Epoch, origin: Origin) {
-        self.raise_highest(epoch, Some((self.settings.seat, self.incarnation)));
+        self.raise_highest_epoch(epoch, Some((self.settings.seat, self.incarnation)));
         self.bid = Some(Bid {
             epoch,
-            fruitful_at: now,
+            last_quorum_at: now,
             counted: [BootTime::default(); MAX_NODES],
             witness_until: BootTime::default(),
             origin,
@@ -145,7 +146,7 @@ impl Node {
             has_served: false,
         });
         self.grant = None;
-        self.heir = None;
+        self.successor = None;
         self.known_active = None;
         self.next_beat_at = now;
         self.witness.poll_soon(now);
@@ -178,7 +179,7 @@ impl Node {
     }
 
     /// Starts, keeps or drops a bid, depending on the timers.
-    pub(crate) fn tend_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if self.bid.is_none() {
             if self.may_bid(now) && now >= self.bid_due_at() {
                 self.bid_for_vacancy(now);
@@ -186,7 +187,7 @@ impl Node {
             return;
         }
         if self.authority(now) > now {
-            self.bid.as_mut().expect("checked").fruitful_at = now;
+            self.bid.as_mut().expect("checked").last_quorum_at = now;
         }
         let is_raise_due = |bid: Bid| bid.raise_at.is_some_and(|at| now >= at);
         if self.bid.is_some_and(is_raise_due) && !self.asterisk.is_giving_way() {
@@ -196,20 +197,20 @@ impl Node {
             return;
         }
         if !self.condition.is_ready || self.is_leaving() {
-            return self.tend_unready_bid(now, effects);
+            return self.tick_unready_bid(now, effects);
         }
-        if self.is_fruitless(now) {
-            self.stand_back(now, effects);
+        if self.has_bid_timed_out(now) {
+            self.back_off_bid(now, effects);
         }
     }
 
     /// The number of ready, recently heard peers that rank above this node.
-    pub(crate) fn better_peers(&self) -> u32 {
+    pub(crate) fn better_peer_count(&self) -> u32 {
         let warntime = self.settings.timing.warntime;
         let is_ahead = |seat: &Seat| {
             let peer = self.peer(*seat);
             peer.condition.is_ready
-                && peer.is_heard_within(self.stepped_at, warntime)
+                && peer.is_seen_within(self.stepped_at, warntime)
                 && self.is_better(*seat)
         };
         self.peer_seats().filter(is_ahead).count() as u32
@@ -218,7 +219,7 @@ impl Node {
     /// When this node may bid: it waits one rank delay for each better peer.
     pub(crate) fn bid_due_at(&self) -> BootTime {
         let earliest = self.may_bid_at.max(self.quarantine_until);
-        earliest.after(self.settings.timing.rank_delay * self.better_peers())
+        earliest.after(self.settings.timing.rank_delay * self.better_peer_count())
     }
 
     fn may_bid(&self, now: BootTime) -> bool {
@@ -250,7 +251,7 @@ impl Node {
     }
 
     /// With Asterisk idle and the node not ready or leaving: hands over, restarts in place under the remaining authority, or drops the bid.
-    fn tend_unready_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn tick_unready_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let bid = self.bid.expect("checked by the caller");
         if !bid.has_served {
             return self.drop_bid(now, effects);
@@ -260,26 +261,27 @@ impl Node {
         } else {
             Cause::AsteriskExited
         };
-        match self.choose_heir_for(cause, now, None) {
-            Ok(heir) => self.hand_over(now, heir, bid.origin.cause, now, effects),
+        match self.choose_successor_for(cause, now, None) {
+            Ok(successor) => self.hand_over(now, successor, bid.origin.cause, now, effects),
             Err(_) if self.is_leaving() => self.drop_bid(now, effects),
             Err(reason) if self.has_time_to_serve(now) => {
                 self.restart_in_place(now, reason, effects);
             }
-            Err(_) if self.is_fruitless(now) => self.stand_back(now, effects),
+            Err(_) if self.has_bid_timed_out(now) => self.back_off_bid(now, effects),
             Err(_) => {}
         }
     }
 
     /// Whether the bid has lacked a quorum for T. A ready candidate that reaches the API keeps bidding, since it may get the witness.
-    fn is_fruitless(&self, now: BootTime) -> bool {
+    fn has_bid_timed_out(&self, now: BootTime) -> bool {
         let timing = &self.settings.timing;
-        let is_overdue = self.bid.is_some_and(|bid| now >= bid.fruitless_at(timing));
-        is_overdue && !(self.has_witness() && self.condition.is_ready && self.hears_api(now))
+        let is_overdue = self.bid.is_some_and(|bid| now >= bid.times_out_at(timing));
+        is_overdue
+            && !(self.has_witness() && self.condition.is_ready && self.has_recent_api_answer(now))
     }
 
     /// Drops a failed bid and backs off, which frees its voters for another candidate.
-    fn stand_back(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn back_off_bid(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         self.drop_bid(now, effects);
         let timing = &self.settings.timing;
         // Deterministic jitter per node and bid, so that two candidates do not collide repeatedly.

@@ -101,15 +101,19 @@ pub enum Notice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Suppression {
     /// No peer answered within warntime.
-    NoHeir,
+    #[serde(rename = "NoHeir")]
+    NoSuccessor,
     /// The only heirs are not ready.
-    HeirNotReady,
+    #[serde(rename = "HeirNotReady")]
+    SuccessorNotReady,
     /// The heir could not move the traffic.
-    HeirWithoutApi,
+    #[serde(rename = "HeirWithoutApi")]
+    SuccessorWithoutApi,
     /// This node is not the active, or is already giving the role up.
     NotActive,
     /// The heir is not healthier than this node.
-    HeirSicker,
+    #[serde(rename = "HeirSicker")]
+    SuccessorSicker,
     /// Unplanned moves are held back.
     HeldBack,
 }

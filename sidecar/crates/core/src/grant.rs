@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::bid::Vacancy;
-use crate::handover::Heir;
+use crate::handover::Successor;
 use crate::node::Node;
 use crate::rule::{Rule, holds};
 use crate::{
@@ -22,16 +22,16 @@ pub(crate) struct Grant {
 
 impl Grant {
     /// When the vote was granted or last renewed.
-    pub(crate) fn given_at(&self, timing: &Timing) -> BootTime {
+    pub(crate) fn granted_at(&self, timing: &Timing) -> BootTime {
         self.expires_at.before(timing.deadtime)
     }
 
     /// Whether the grant belongs to the sender's exact incarnation.
-    pub(crate) fn is_of(&self, message: &Message) -> bool {
-        self.is_of_occupant(message) && self.incarnation == message.incarnation
+    pub(crate) fn matches_sender(&self, message: &Message) -> bool {
+        self.matches_occupant(message) && self.incarnation == message.incarnation
     }
 
-    fn is_of_occupant(&self, message: &Message) -> bool {
+    fn matches_occupant(&self, message: &Message) -> bool {
         self.candidate == message.from && self.occupant == message.occupant
     }
 }
@@ -56,29 +56,31 @@ impl Node {
                 since: now,
             };
         }
-        let is_taken_up = |heir: &Heir| heir.seat == beat.from && beat.epoch >= heir.epoch;
-        if let Some(heir) = self.heir.filter(is_taken_up) {
-            self.forget_heir(now, heir);
+        let is_accepted =
+            |successor: &Successor| successor.seat == beat.from && beat.epoch >= successor.epoch;
+        if let Some(successor) = self.successor.filter(is_accepted) {
+            self.forget_successor(now, successor);
         }
-        self.give_vote(now, beat.from, beat.occupant, beat.incarnation, beat.epoch);
+        self.grant_vote(now, beat.from, beat.occupant, beat.incarnation, beat.epoch);
         let body = Body::Ack {
             beat_sent_at: beat.sent_at,
         };
         self.send(now, beat.from, beat.epoch, body, effects);
-        self.greet_others(now, beat.from, effects);
+        self.send_hellos_with_ack(now, beat.from, effects);
     }
 
     /// R6: frees only the grant of exactly the sender's incarnation, at or below that epoch.
     pub(crate) fn on_release(&mut self, now: BootTime, release: &Message) {
-        let is_exact = |grant: Grant| grant.is_of(release) && grant.epoch <= release.epoch;
+        let is_exact = |grant: Grant| grant.matches_sender(release) && grant.epoch <= release.epoch;
         if !self.grant.is_some_and(is_exact) {
             return;
         }
         self.grant = None;
         // A higher epoch means that the heir has served or another node has bid, so the next promotion is a separate move.
-        let is_over = |heir: &Heir| self.highest_epoch.max(release.epoch) > heir.epoch;
-        if let Some(heir) = self.heir.take().filter(is_over) {
-            self.forget_heir(now, heir);
+        let is_superseded =
+            |successor: &Successor| self.highest_epoch.max(release.epoch) > successor.epoch;
+        if let Some(successor) = self.successor.take().filter(is_superseded) {
+            self.forget_successor(now, successor);
         }
         self.may_bid_at = now;
         self.witness.poll_soon(now);
@@ -109,8 +111,8 @@ impl Node {
     pub(crate) fn expire_grant(&mut self, now: BootTime) {
         if self.grant.is_some_and(|grant| now >= grant.expires_at) {
             self.grant = None;
-            if let Some(heir) = self.heir {
-                self.forget_heir(now, heir);
+            if let Some(successor) = self.successor {
+                self.forget_successor(now, successor);
             }
             self.known_active = None;
             self.may_bid_at = self.may_bid_at.max(now);
@@ -118,7 +120,7 @@ impl Node {
     }
 
     /// Gives the vote, or renews it, for T from now.
-    pub(crate) fn give_vote(
+    pub(crate) fn grant_vote(
         &mut self,
         now: BootTime,
         candidate: Seat,
@@ -126,7 +128,7 @@ impl Node {
         incarnation: Incarnation,
         epoch: Epoch,
     ) {
-        self.raise_highest(epoch, Some((candidate, incarnation)));
+        self.raise_highest_epoch(epoch, Some((candidate, incarnation)));
         self.last_granted_at = now;
         let expires_at = now.after(self.settings.timing.deadtime);
         self.grant = Some(Grant {
@@ -139,12 +141,12 @@ impl Node {
     }
 
     /// Remembers an epoch above all seen, and whose it is.
-    pub(crate) fn raise_highest(&mut self, epoch: Epoch, of: Option<(Seat, Incarnation)>) {
+    pub(crate) fn raise_highest_epoch(&mut self, epoch: Epoch, owner: Option<(Seat, Incarnation)>) {
         if epoch > self.highest_epoch {
             self.highest_epoch = epoch;
-            self.highest_epoch_of = of;
+            self.highest_epoch_of = owner;
         } else if epoch == self.highest_epoch && self.highest_epoch_of.is_none() {
-            self.highest_epoch_of = of;
+            self.highest_epoch_of = owner;
         }
     }
 
@@ -184,18 +186,18 @@ impl Node {
 
     fn may_grant(&self, beat: &Message) -> bool {
         let is_free = match &self.grant {
-            Some(grant) => grant.is_of(beat) || !holds(Rule::OneGrant),
+            Some(grant) => grant.matches_sender(beat) || !holds(Rule::OneGrant),
             None => true,
         };
-        is_free && beat.epoch >= self.highest_epoch && !self.is_epoch_of_another(beat)
+        is_free && beat.epoch >= self.highest_epoch && !self.is_epoch_taken(beat)
     }
 
     /// Two candidates may have chosen the same epoch; only the first one seen gets it.
-    fn is_epoch_of_another(&self, beat: &Message) -> bool {
+    fn is_epoch_taken(&self, beat: &Message) -> bool {
         beat.epoch == self.highest_epoch
             && self
                 .highest_epoch_of
-                .is_some_and(|of| of != (beat.from, beat.incarnation))
+                .is_some_and(|owner| owner != (beat.from, beat.incarnation))
     }
 
     /// R10: a refusal grants nothing. It tells the candidate which epoch to exceed, and gives it time to retry.
@@ -207,7 +209,7 @@ impl Node {
         effects: &mut Vec<Effect>,
     ) {
         if self.bid.is_none() && self.grant.is_none() {
-            if self.is_epoch_of_another(beat) {
+            if self.is_epoch_taken(beat) {
                 self.highest_epoch = self.next_epoch();
                 self.highest_epoch_of = None;
             }
@@ -225,7 +227,7 @@ impl Node {
         match (&self.bid, &self.grant) {
             (Some(bid), _) if self.is_serving() => (Refusal::Serving, bid.epoch),
             (Some(_), _) => (Refusal::Committed, highest),
-            (None, Some(grant)) if !grant.is_of_occupant(beat) => (Refusal::Committed, highest),
+            (None, Some(grant)) if !grant.matches_occupant(beat) => (Refusal::Committed, highest),
             // Includes a candidate that raised its incarnation: it still counts the vote granted to the former one.
             (None, _) => (Refusal::EpochTooLow, highest),
         }

@@ -12,7 +12,7 @@ use crate::{Body, BootTime, Cause, Condition, Effect, Epoch, Message, Notice, Se
 
 /// The target of a handover, tracked until its first beat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Heir {
+pub(crate) struct Successor {
     pub(crate) seat: Seat,
     pub(crate) epoch: Epoch,
     pub(crate) next_send_at: BootTime,
@@ -21,9 +21,9 @@ pub(crate) struct Heir {
 }
 
 #[cfg(feature = "model")]
-impl Heir {
+impl Successor {
     pub(crate) fn rebase(&mut self, rebase: &crate::Rebase<'_>) {
-        self.next_send_at = rebase.own(self.next_send_at, Duration::ZERO);
+        self.next_send_at = rebase.shift_own(self.next_send_at, Duration::ZERO);
         self.cause = Cause::Startup;
         self.since = rebase.now;
     }
@@ -43,7 +43,7 @@ impl Node {
             let reason = Suppression::NotActive;
             return effects.push(Effect::Notice(Notice::SwitchoverRefused { reason }));
         }
-        match self.choose_heir_for(cause, now, to) {
+        match self.choose_successor_for(cause, now, to) {
             // A hung Asterisk serves nobody: without an heir it is started again in place.
             Err(reason) if cause != Cause::AsteriskHung => {
                 effects.push(Effect::Notice(Notice::SwitchoverRefused { reason }));
@@ -65,22 +65,26 @@ impl Node {
     }
 
     /// R12: the best peer that acknowledged recently, or the reason why there is none.
-    pub(crate) fn choose_heir(&self, now: BootTime, to: Option<Seat>) -> Result<Seat, Suppression> {
-        let mut best = Err(Suppression::NoHeir);
+    pub(crate) fn choose_successor(
+        &self,
+        now: BootTime,
+        to: Option<Seat>,
+    ) -> Result<Seat, Suppression> {
+        let mut best = Err(Suppression::NoSuccessor);
         for seat in self
             .peer_seats()
             .filter(|seat| to.is_none_or(|to| to == *seat))
         {
-            if self.is_within_reach(now, seat) {
+            if self.is_reachable_successor(now, seat) {
                 best = self.better_of(best, seat);
             }
         }
         best
     }
 
-    /// Like `choose_heir`, restricted by cause: no unplanned move while those are held back, a move for health only to a healthier node,
+    /// Like `choose_successor`, restricted by cause: no unplanned move while those are held back, a move for health only to a healthier node,
     /// and after an Asterisk exit no move to a node of last resort.
-    pub(crate) fn choose_heir_for(
+    pub(crate) fn choose_successor_for(
         &self,
         cause: Cause,
         now: BootTime,
@@ -89,33 +93,33 @@ impl Node {
         if self.condition.is_held_back && !cause.is_planned() {
             return Err(Suppression::HeldBack);
         }
-        let heir = self.choose_heir(now, to)?;
+        let successor = self.choose_successor(now, to)?;
         let is_for_health = matches!(cause, Cause::AsteriskHung | Cause::HealthFailed);
-        let rank = self.peer(heir).condition.rank;
-        let is_in_vain = cause == Cause::AsteriskExited && rank == Condition::LAST_RESORT;
-        if is_in_vain || (is_for_health && rank >= self.condition.rank) {
-            return Err(Suppression::HeirSicker);
+        let rank = self.peer(successor).condition.rank;
+        let is_last_resort = cause == Cause::AsteriskExited && rank == Condition::LAST_RESORT;
+        if is_last_resort || (is_for_health && rank >= self.condition.rank) {
+            return Err(Suppression::SuccessorSicker);
         }
-        Ok(heir)
+        Ok(successor)
     }
 
     /// Gives the vote, and with it the role, to the heir. Asterisk is stopped (R4).
     pub(crate) fn hand_over(
         &mut self,
         now: BootTime,
-        heir: Seat,
+        successor: Seat,
         cause: Cause,
         since: BootTime,
         effects: &mut Vec<Effect>,
     ) {
         let bid = self.bid.take().expect("only a bid is handed over");
-        let epoch = self.highest_epoch.next_of(heir);
-        let peer = *self.peer(heir);
+        let epoch = self.highest_epoch.next_of(successor);
+        let peer = *self.peer(successor);
         let occupant = peer.occupant.expect("an heir was heard");
-        self.give_vote(now, heir, occupant, peer.incarnation, epoch);
+        self.grant_vote(now, successor, occupant, peer.incarnation, epoch);
         let next_send_at = now;
-        self.heir = Some(Heir {
-            seat: heir,
+        self.successor = Some(Successor {
+            seat: successor,
             epoch,
             next_send_at,
             cause,
@@ -127,8 +131,8 @@ impl Node {
             from: Some(self.settings.seat),
             since,
         };
-        self.tend_heir(now, effects);
-        self.send_to_others(now, Some(heir), bid.epoch, Body::Release, effects);
+        self.tick_handover(now, effects);
+        self.send_to_others(now, Some(successor), bid.epoch, Body::Release, effects);
         if bid.promoted_at.is_some() {
             effects.push(Effect::Notice(Notice::Demoted {
                 epoch: bid.epoch,
@@ -146,11 +150,11 @@ impl Node {
         (cause, since): (Cause, BootTime),
         effects: &mut Vec<Effect>,
     ) {
-        let heir = self
-            .choose_heir_for(cause, now, to)
-            .or_else(|_| self.choose_heir_for(cause, now, None));
-        match heir {
-            Ok(heir) => self.hand_over(now, heir, cause, since, effects),
+        let successor = self
+            .choose_successor_for(cause, now, to)
+            .or_else(|_| self.choose_successor_for(cause, now, None));
+        match successor {
+            Ok(successor) => self.hand_over(now, successor, cause, since, effects),
             Err(reason) if !self.is_leaving() && self.has_time_to_serve(now) => {
                 self.restart_in_place(now, reason, effects);
             }
@@ -191,40 +195,45 @@ impl Node {
 
     /// Repeats the handover until the heir beats, declines, falls silent or changes incarnation. A new incarnation does not know of the
     /// handover, and would be refused for as long as the vote is renewed for the old one.
-    pub(crate) fn tend_heir(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        let Some(mut heir) = self.heir else { return };
-        if now < heir.next_send_at {
+    pub(crate) fn tick_handover(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        let Some(mut successor) = self.successor else {
+            return;
+        };
+        if now < successor.next_send_at {
             return;
         }
         let timing = self.settings.timing;
-        let peer = *self.peer(heir.seat);
+        let peer = *self.peer(successor.seat);
         let grant = self.grant.as_mut().expect("an heir holds the vote");
-        let is_same_life = peer.incarnation == grant.incarnation;
-        if !is_same_life || !peer.is_heard_within(now, timing.silence()) {
-            return self.forget_heir(now, heir);
+        let is_same_incarnation = peer.incarnation == grant.incarnation;
+        if !is_same_incarnation || !peer.is_seen_within(now, timing.max_silence()) {
+            return self.forget_successor(now, successor);
         }
         grant.expires_at = now.after(timing.deadtime);
         self.last_granted_at = now;
-        heir.next_send_at = now.after(timing.handover_repeat());
-        self.heir = Some(heir);
-        let detected_after_us = now.since(heir.since).as_micros().min(u128::from(u32::MAX)) as u32;
-        let (echo, cause) = (peer.last_sent_at, heir.cause);
+        successor.next_send_at = now.after(timing.handover_repeat());
+        self.successor = Some(successor);
+        let detected_after_us = now
+            .since(successor.since)
+            .as_micros()
+            .min(u128::from(u32::MAX)) as u32;
+        let (echo, cause) = (peer.last_sent_at, successor.cause);
         let body = Body::Handover {
             echo,
             cause,
             detected_after_us,
         };
-        self.send(now, heir.seat, heir.epoch, body, effects);
+        self.send(now, successor.seat, successor.epoch, body, effects);
     }
 
     /// Stops tracking the handover without revoking the vote. If the heir falls silent later, that is an unplanned move.
-    pub(crate) fn forget_heir(&mut self, now: BootTime, heir: Heir) {
-        self.heir = None;
-        if heir.cause.is_planned() {
+    pub(crate) fn forget_successor(&mut self, now: BootTime, successor: Successor) {
+        self.successor = None;
+        if successor.cause.is_planned() {
             self.vacancy = Vacancy {
                 cause: Cause::NodeSilent,
-                from: Some(heir.seat),
-                since: self.peer(heir.seat).heard_at.unwrap_or(now),
+                from: Some(successor.seat),
+                since: self.peer(successor.seat).last_seen_at.unwrap_or(now),
             };
         }
     }
@@ -241,26 +250,26 @@ impl Node {
         let epoch = handover.epoch;
         if self
             .grant
-            .is_some_and(|grant| grant.is_of(handover) && grant.epoch < epoch)
+            .is_some_and(|grant| grant.matches_sender(handover) && grant.epoch < epoch)
         {
             self.grant = None;
             // The sender may have been this node's heir, whose beats were ignored because it was struck.
-            if let Some(heir) = self.heir {
-                self.forget_heir(now, heir);
+            if let Some(successor) = self.successor {
+                self.forget_successor(now, successor);
             }
         }
         // With a bid this vote may be counted already: a release would free it under a running Asterisk (R4).
         if self.bid.is_none() && (!self.condition.is_ready || self.is_leaving()) {
-            self.raise_highest(epoch, None);
+            self.raise_highest_epoch(epoch, None);
             // Exceeds the handover's epoch if this node has already served under it, which marks the next promotion as a separate move.
             let epoch = self.highest_epoch;
             return self.send(now, handover.from, epoch, Body::Release, effects);
         }
         let counted_from = if holds(Rule::SendTime) { echo } else { now };
         let counts_until = counted_from.after(self.counted_grant());
-        let is_credible = echo <= now && counts_until > now && !self.is_struck(handover.from);
+        let is_valid = echo <= now && counts_until > now && !self.is_struck(handover.from);
         let is_free = self.grant.is_none() && self.bid.is_none() && self.asterisk.is_idle();
-        if is_free && is_credible && epoch > self.highest_epoch {
+        if is_free && is_valid && epoch > self.highest_epoch {
             let from = Some(handover.from);
             self.start_bid(
                 now,
@@ -276,7 +285,7 @@ impl Node {
         if let Some(bid) = self
             .bid
             .as_mut()
-            .filter(|bid| bid.epoch == epoch && is_credible)
+            .filter(|bid| bid.epoch == epoch && is_valid)
         {
             let counted = &mut bid.counted[usize::from(handover.from.0)];
             *counted = counts_until.max(*counted);
@@ -284,7 +293,7 @@ impl Node {
     }
 
     /// Fails back to the preferred node, if one is configured, once it has been ready for long enough.
-    pub(crate) fn tend_preference(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_failback(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(preferred) = self.settings.preferred_seat else {
             return;
         };
@@ -297,10 +306,12 @@ impl Node {
         if preferred == self.settings.seat || self.asterisk.is_stopping() {
             return;
         }
-        let patience = self.settings.timing.deadtime * 10;
-        let is_long_since = |since: BootTime| now >= since.after(patience);
-        let is_proven = self.peer(preferred).ready_since.is_some_and(is_long_since);
-        if is_proven && is_long_since(promoted_at) && self.choose_heir(now, Some(preferred)).is_ok()
+        let failback_delay = self.settings.timing.deadtime * 10;
+        let is_past_delay = |since: BootTime| now >= since.after(failback_delay);
+        let is_stable = self.peer(preferred).ready_since.is_some_and(is_past_delay);
+        if is_stable
+            && is_past_delay(promoted_at)
+            && self.choose_successor(now, Some(preferred)).is_ok()
         {
             self.begin_stop(
                 now,
@@ -312,13 +323,13 @@ impl Node {
     }
 
     /// Whether the peer acknowledged recently and is not leaving the cluster.
-    fn is_within_reach(&self, now: BootTime, seat: Seat) -> bool {
-        let silence = self.settings.timing.silence();
+    fn is_reachable_successor(&self, now: BootTime, seat: Seat) -> bool {
+        let silence = self.settings.timing.max_silence();
         let fresh = now.after(self.counted_grant()).before(silence);
         let peer = self.peer(seat);
         let is_staying = !peer.is_leaving && !self.is_struck(seat) && !self.is_requested(seat);
         is_staying
-            && peer.is_heard_within(now, silence)
+            && peer.is_seen_within(now, silence)
             && self
                 .bid
                 .is_some_and(|bid| bid.counted[usize::from(seat.0)] > fresh)
@@ -329,12 +340,12 @@ impl Node {
         let lacks_api = self.settings.traffic_needs_api && !condition.is_api_reachable;
         match best {
             _ if !condition.is_ready => {
-                best.map_err(|reason| reason.max(Suppression::HeirNotReady))
+                best.map_err(|reason| reason.max(Suppression::SuccessorNotReady))
             }
-            _ if lacks_api => best.map_err(|reason| reason.max(Suppression::HeirWithoutApi)),
+            _ if lacks_api => best.map_err(|reason| reason.max(Suppression::SuccessorWithoutApi)),
             Ok(other)
-                if self.standing(self.peer(other).condition, other)
-                    < self.standing(condition, seat) =>
+                if self.ranking_key(self.peer(other).condition, other)
+                    < self.ranking_key(condition, seat) =>
             {
                 Ok(other)
             }

@@ -44,9 +44,12 @@ impl Node {
                 "R13: who has left votes no more"
             );
         }
-        if let Some(heir) = &self.heir {
+        if let Some(successor) = &self.successor {
             let vote = self.grant.expect("R5: the heir has the vote");
-            assert!(vote.candidate == heir.seat, "R5: the vote is the heir's");
+            assert!(
+                vote.candidate == successor.seat,
+                "R5: the vote is the heir's"
+            );
         }
     }
 

@@ -18,7 +18,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(crate) struct Witness {
     pub(crate) seen: Option<Observation>,
-    pub(crate) call: Option<OpenCall>,
+    pub(crate) call: Option<PendingCall>,
     pub(crate) next_id: CallId,
     pub(crate) next_call_at: BootTime,
     pub(crate) next_poll_at: BootTime,
@@ -38,15 +38,15 @@ pub(crate) struct Witness {
 }
 
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
-pub(crate) struct OpenCall {
+pub(crate) struct PendingCall {
     pub(crate) id: CallId,
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: CallPurpose,
     pub(crate) sent_at: BootTime,
 }
 
 /// The purpose of a call to the API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) enum Purpose {
+pub(crate) enum CallPurpose {
     Read,
     /// Take or renew.
     Take {
@@ -58,12 +58,12 @@ pub(crate) enum Purpose {
     Seat,
 }
 
-const SHORTEST_POLL: Duration = Duration::from_millis(150);
-const LONGEST_POLL: Duration = Duration::from_secs(1);
-const SHORTEST_RETRY: Duration = Duration::from_millis(20);
-const LONGEST_HINT: Duration = Duration::from_secs(2);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(150);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
+const MAX_HINT_INTERVAL: Duration = Duration::from_secs(2);
 /// No answer for longer than two of the longest polls: the API counts as not heard.
-const API_SILENCE: Duration = Duration::from_millis(2500);
+const API_UNREACHABLE_AFTER: Duration = Duration::from_millis(2500);
 
 impl Witness {
     pub(crate) fn new(now: BootTime) -> Self {
@@ -73,7 +73,7 @@ impl Witness {
             next_id: CallId(1),
             next_call_at: now,
             next_poll_at: now,
-            poll_interval: SHORTEST_POLL,
+            poll_interval: MIN_POLL_INTERVAL,
             may_own: false,
             renewed_at: None,
             wanted_since: None,
@@ -81,7 +81,7 @@ impl Witness {
             failures: 0,
             hinted: false,
             next_hint_at: now,
-            hint_interval: SHORTEST_POLL,
+            hint_interval: MIN_POLL_INTERVAL,
         }
     }
 
@@ -92,46 +92,46 @@ impl Witness {
 
     /// Polls now and resets the poll interval to its minimum.
     pub(crate) fn poll_soon(&mut self, now: BootTime) {
-        self.poll_interval = SHORTEST_POLL;
+        self.poll_interval = MIN_POLL_INTERVAL;
         self.next_poll_at = self.next_poll_at.min(now);
     }
 
     /// The seat map seems to have changed.
-    pub(crate) fn hint(&mut self, now: BootTime) {
+    pub(crate) fn request_seat_map_read(&mut self, now: BootTime) {
         self.hinted |= now >= self.next_hint_at;
     }
 
     /// Resets the hint backoff after a real change of the seat map.
-    pub(crate) fn reset_hint(&mut self) {
-        self.hint_interval = SHORTEST_POLL;
+    pub(crate) fn reset_hint_backoff(&mut self) {
+        self.hint_interval = MIN_POLL_INTERVAL;
     }
 
-    pub(crate) fn fresh(&self) -> Option<&Observation> {
+    pub(crate) fn fresh_observation(&self) -> Option<&Observation> {
         self.seen.as_ref().filter(|seen| seen.is_fresh)
     }
 
-    fn note_answer(&mut self, now: BootTime) {
+    fn record_answer(&mut self, now: BootTime) {
         self.answered_at = Some(now);
         self.failures = 0;
         self.next_call_at = now;
     }
 
-    fn back_off(&mut self, now: BootTime, longest: Duration) {
-        let retry = SHORTEST_RETRY * (1 << self.failures.min(6));
+    fn back_off(&mut self, now: BootTime, max_delay: Duration) {
+        let retry = MIN_RETRY_DELAY * (1 << self.failures.min(6));
         self.failures += 1;
-        self.next_call_at = now.after(retry.min(longest));
+        self.next_call_at = now.after(retry.min(max_delay));
         if let Some(seen) = &mut self.seen {
             seen.is_fresh = false;
         }
     }
 
-    fn note_read(&mut self, now: BootTime) {
+    fn record_read(&mut self, now: BootTime) {
         self.next_poll_at = now.after(self.poll_interval);
-        self.poll_interval = (self.poll_interval * 3 / 2).min(LONGEST_POLL);
+        self.poll_interval = (self.poll_interval * 3 / 2).min(MAX_POLL_INTERVAL);
         if self.hinted {
             self.hinted = false;
             self.next_hint_at = now.after(self.hint_interval);
-            self.hint_interval = (self.hint_interval * 2).min(LONGEST_HINT);
+            self.hint_interval = (self.hint_interval * 2).min(MAX_HINT_INTERVAL);
         }
     }
 }
@@ -152,13 +152,13 @@ impl Node {
         match answer {
             ApiAnswer::Lease(lease) => self.on_lease(now, call, lease, effects),
             ApiAnswer::Missing => {
-                self.witness.note_answer(now);
+                self.witness.record_answer(now);
                 self.witness.seen = None;
-                self.witness.note_read(now);
+                self.witness.record_read(now);
                 self.witness.next_call_at = self.witness.next_poll_at;
             }
             ApiAnswer::Conflict => {
-                self.witness.note_answer(now);
+                self.witness.record_answer(now);
                 self.witness.back_off(now, self.conflict_delay());
                 self.witness.failures = 0;
             }
@@ -167,15 +167,15 @@ impl Node {
     }
 
     /// Whether the API has answered lately.
-    pub(crate) fn hears_api(&self, now: BootTime) -> bool {
+    pub(crate) fn has_recent_api_answer(&self, now: BootTime) -> bool {
         self.witness
             .answered_at
-            .is_some_and(|at| now.since(at) < API_SILENCE)
+            .is_some_and(|at| now.since(at) < API_UNREACHABLE_AFTER)
     }
 
     /// Sends the call that is wanted now, if any.
-    pub(crate) fn tend_witness(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        self.note_wanting(now);
+    pub(crate) fn tick_witness(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        self.track_witness_need(now);
         if let Some(call) = self.witness.call {
             if now < call.sent_at.after(self.settings.timing.api_deadline) {
                 return;
@@ -186,7 +186,7 @@ impl Node {
         if now < self.witness.next_call_at || self.settings.fixed_seats.is_some() {
             return;
         }
-        if let Some((purpose, content)) = self.wanted_call(now) {
+        if let Some((purpose, content)) = self.next_call(now) {
             self.send_call(now, purpose, content, effects);
         }
     }
@@ -194,36 +194,36 @@ impl Node {
     fn on_lease(
         &mut self,
         now: BootTime,
-        call: OpenCall,
+        call: PendingCall,
         lease: &LeaseView,
         effects: &mut Vec<Effect>,
     ) {
         let is_stored = self.is_stored(lease);
-        self.witness.note_answer(now);
+        self.witness.record_answer(now);
         self.observe(now, lease);
         match call.purpose {
-            Purpose::Read => self.witness.note_read(now),
-            Purpose::Take { epoch, hold } if is_stored => {
-                self.note_written_holder(lease.content.holder);
+            CallPurpose::Read => self.witness.record_read(now),
+            CallPurpose::Take { epoch, hold } if is_stored => {
+                self.record_written_holder(lease.content.holder);
                 self.count_hold(call.sent_at, epoch, hold);
             }
-            Purpose::Take { .. } => self.on_call_failed(now, call),
-            Purpose::Free | Purpose::Seat => {}
+            CallPurpose::Take { .. } => self.on_call_failed(now, call),
+            CallPurpose::Free | CallPurpose::Seat => {}
         }
         let content = lease.content;
-        self.witness.may_own = self.is_own(&content);
+        self.witness.may_own = self.is_own_lease(&content);
         if let Some(read) = self.witness.content() {
-            self.heed_holder(now, &read, effects);
+            self.on_lease_holder(now, &read, effects);
         }
-        self.follow_epoch(now, &content, effects);
+        self.on_lease_epoch(now, &content, effects);
     }
 
     /// R14: the API server answers a write that changes nothing with success and stores nothing. A peer that watches the Lease then finds
     /// the same version and takes the witness, so such a take counts for nothing.
     fn is_stored(&self, lease: &LeaseView) -> bool {
-        let is_written_on =
+        let is_same_version =
             |seen: &Observation| (seen.lease.uid, seen.lease.version) == (lease.uid, lease.version);
-        !self.witness.seen.as_ref().is_some_and(is_written_on) || !holds(Rule::CountStored)
+        !self.witness.seen.as_ref().is_some_and(is_same_version) || !holds(Rule::CountStored)
     }
 
     /// "Unchanged" counts from the answer of the first read (R9).
@@ -235,7 +235,7 @@ impl Node {
     }
 
     /// R13: the incarnation may have been raised while this node's take was on its way. The holder that the take wrote is no rival.
-    fn note_written_holder(&mut self, holder: Holder) {
+    fn record_written_holder(&mut self, holder: Holder) {
         if let Holder::Node { incarnation, .. } = holder
             && incarnation != self.incarnation
         {
@@ -257,48 +257,48 @@ impl Node {
     }
 
     /// R10: raises the bid above a newer epoch in the Lease. A candidate also exceeds an equal epoch, so that each epoch names one active.
-    fn follow_epoch(&mut self, now: BootTime, content: &LeaseContent, effects: &mut Vec<Effect>) {
+    fn on_lease_epoch(&mut self, now: BootTime, content: &LeaseContent, effects: &mut Vec<Effect>) {
         if self.asterisk.is_giving_way() {
             // This node is dropping its bid, but its next bid must still exceed this epoch.
-            return self.raise_highest(content.epoch, None);
+            return self.raise_highest_epoch(content.epoch, None);
         }
         self.on_epoch_in_api(now, content.epoch, effects);
-        let is_anothers = |epoch: Epoch| epoch == content.epoch && !self.is_own(content);
+        let is_taken = |epoch: Epoch| epoch == content.epoch && !self.is_own_lease(content);
         let is_candidate = |bid: &crate::bid::Bid| bid.promoted_at.is_none();
         if self
             .bid
-            .is_some_and(|bid| is_candidate(&bid) && is_anothers(bid.epoch))
+            .is_some_and(|bid| is_candidate(&bid) && is_taken(bid.epoch))
         {
             self.raise_epoch(now, effects);
         }
     }
 
-    fn on_call_failed(&mut self, now: BootTime, call: OpenCall) {
-        let longest = if self.bid.is_some() {
+    fn on_call_failed(&mut self, now: BootTime, call: PendingCall) {
+        let max_delay = if self.bid.is_some() {
             self.settings.timing.api_deadline
         } else {
-            LONGEST_POLL
+            MAX_POLL_INTERVAL
         };
-        if call.purpose == Purpose::Read {
-            self.witness.note_read(now);
+        if call.purpose == CallPurpose::Read {
+            self.witness.record_read(now);
         }
-        self.witness.back_off(now, longest);
+        self.witness.back_off(now, max_delay);
     }
 
     fn send_call(
         &mut self,
         now: BootTime,
-        purpose: Purpose,
+        purpose: CallPurpose,
         content: Option<LeaseContent>,
         effects: &mut Vec<Effect>,
     ) {
         match purpose {
-            Purpose::Take { .. } => self.witness.may_own = true,
+            CallPurpose::Take { .. } => self.witness.may_own = true,
             // R8: stop counting the witness before the write is sent.
-            Purpose::Free => self.uncount_witness(),
-            Purpose::Read | Purpose::Seat => {}
+            CallPurpose::Free => self.uncount_witness(),
+            CallPurpose::Read | CallPurpose::Seat => {}
         }
-        let call = match (content, self.witness.fresh()) {
+        let call = match (content, self.witness.fresh_observation()) {
             (Some(content), Some(seen)) => ApiCall::Write(LeaseWrite {
                 uid: seen.lease.uid,
                 version: seen.lease.version,
@@ -308,12 +308,12 @@ impl Node {
         };
         let id = self.witness.next_id;
         self.witness.next_id = CallId(id.0 + 1);
-        self.witness.call = Some(OpenCall {
+        self.witness.call = Some(PendingCall {
             id,
             purpose,
             sent_at: now,
         });
-        self.save(effects);
+        self.save_record(effects);
         effects.push(Effect::Call { id, call });
     }
 

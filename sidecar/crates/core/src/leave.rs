@@ -21,7 +21,8 @@ pub(crate) struct Leaving {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 enum Stage {
     /// Hands over and frees the witness, but still votes.
-    Told {
+    #[serde(rename = "Told")]
+    Announced {
         /// The active has said that it needs this vote no longer.
         is_dismissed: bool,
     },
@@ -36,10 +37,10 @@ enum Stage {
 
 #[cfg(feature = "model")]
 impl Leaving {
-    pub(crate) fn rebase(&mut self, rebase: &crate::Rebase<'_>, patience: Duration) {
-        self.since = rebase.own(self.since, patience);
+    pub(crate) fn rebase(&mut self, rebase: &crate::Rebase<'_>, horizon: Duration) {
+        self.since = rebase.shift_own(self.since, horizon);
         if let Stage::Departed { may_vacate_at } = &mut self.stage {
-            *may_vacate_at = rebase.own(*may_vacate_at, patience);
+            *may_vacate_at = rebase.shift_own(*may_vacate_at, horizon);
         }
     }
 }
@@ -53,7 +54,7 @@ impl Node {
         if self.leaving.is_some() {
             return;
         }
-        let stage = Stage::Told {
+        let stage = Stage::Announced {
             is_dismissed: false,
         };
         self.leaving = Some(Leaving { since: now, stage });
@@ -66,7 +67,7 @@ impl Node {
     /// The Lease asks this node to go, or names another occupant in its seat.
     pub(crate) fn leave_seat(&mut self, now: BootTime, read: &Seats, effects: &mut Vec<Effect>) {
         self.on_leave_command(now, effects);
-        if !self.sits_in(read) && self.bid.is_none() {
+        if !self.is_seated_in(read) && self.bid.is_none() {
             self.depart(now);
         }
     }
@@ -75,7 +76,7 @@ impl Node {
     pub(crate) fn resume_leaving(&mut self, now: BootTime) {
         self.leaving = Some(Leaving {
             since: now,
-            stage: Stage::Told { is_dismissed: true },
+            stage: Stage::Announced { is_dismissed: true },
         });
         self.depart(now);
     }
@@ -83,8 +84,8 @@ impl Node {
     /// Marks a peer as leaving. The active dismisses it once other votes cover the deadline.
     pub(crate) fn on_leave(&mut self, now: BootTime, leave: &Message, effects: &mut Vec<Effect>) {
         self.peers[usize::from(leave.from.0)].is_leaving = true;
-        let rests = self.authority_without(now, leave.from);
-        if !self.is_serving() || !self.covers_deadline(rests) {
+        let remaining_authority = self.authority_without(now, leave.from);
+        if !self.is_serving() || !self.covers_deadline(remaining_authority) {
             return;
         }
         let epoch = self.bid.expect("who serves has a bid").epoch;
@@ -93,9 +94,11 @@ impl Node {
 
     /// The active no longer needs this node's vote.
     pub(crate) fn on_dismiss(&mut self, dismiss: &Message) {
-        let is_of_grant = self.grant.is_some_and(|grant| grant.is_of(dismiss));
+        let is_of_grant = self
+            .grant
+            .is_some_and(|grant| grant.matches_sender(dismiss));
         if let Some(Leaving {
-            stage: Stage::Told { is_dismissed },
+            stage: Stage::Announced { is_dismissed },
             ..
         }) = &mut self.leaving
         {
@@ -104,17 +107,18 @@ impl Node {
     }
 
     /// Advances to the next stage when it is due.
-    pub(crate) fn tend_leaving(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_leaving(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(leaving) = self.leaving else { return };
         match leaving.stage {
-            Stage::Told { is_dismissed } => {
-                let is_overdue = now >= self.patience_ends(&leaving);
+            Stage::Announced { is_dismissed } => {
+                let is_overdue = now >= self.leave_deadline(&leaving);
                 let is_needed = self.grant.is_some() && !is_dismissed;
-                let is_busy = self.bid.is_some() || !self.asterisk.is_idle() || self.heir.is_some();
+                let is_busy =
+                    self.bid.is_some() || !self.asterisk.is_idle() || self.successor.is_some();
                 let is_holding = self.witness.may_own && self.has_witness();
                 if !is_busy && (is_overdue || !(is_needed || is_holding)) {
                     self.depart(now);
-                    self.save(effects);
+                    self.save_record(effects);
                 }
             }
             Stage::Departed { may_vacate_at } => {
@@ -128,7 +132,7 @@ impl Node {
                     || self
                         .witness
                         .content()
-                        .is_some_and(|read| !self.sits_in(&read.seats));
+                        .is_some_and(|read| !self.is_seated_in(&read.seats));
                 if self.asterisk.is_idle() && (is_vacated || now >= gives_up_at) {
                     self.set_stage(Stage::Gone);
                     effects.push(Effect::Notice(Notice::Left));
@@ -154,32 +158,32 @@ impl Node {
     /// Never votes again.
     pub(crate) fn has_departed(&self) -> bool {
         self.leaving
-            .is_some_and(|leaving| !matches!(leaving.stage, Stage::Told { .. }))
+            .is_some_and(|leaving| !matches!(leaving.stage, Stage::Announced { .. }))
     }
 
     /// Says and does nothing any more.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn has_left_cluster(&self) -> bool {
         self.leaving
             .is_some_and(|leaving| leaving.stage == Stage::Gone)
     }
 
     /// When a stage of the leaving is due.
-    pub(crate) fn consider_leaving(&self, consider: &mut impl FnMut(BootTime)) {
+    pub(crate) fn schedule_leaving_ticks(&self, schedule: &mut impl FnMut(BootTime)) {
         let Some(leaving) = self.leaving else { return };
-        consider(self.patience_ends(&leaving));
+        schedule(self.leave_deadline(&leaving));
         if let Stage::Departed { may_vacate_at } = leaving.stage {
-            consider(may_vacate_at);
-            consider(may_vacate_at.after(VACATE_TIMEOUT));
+            schedule(may_vacate_at);
+            schedule(may_vacate_at.after(VACATE_TIMEOUT));
         }
     }
 
-    fn patience_ends(&self, leaving: &Leaving) -> BootTime {
+    fn leave_deadline(&self, leaving: &Leaving) -> BootTime {
         leaving.since.after(self.settings.timing.deadtime * 5)
     }
 
     fn depart(&mut self, now: BootTime) {
         self.grant = None;
-        self.heir = None;
+        self.successor = None;
         let last = self.last_granted_at.max(self.booted_at);
         let may_vacate_at = last.after(self.settings.timing.quarantine()).max(now);
         self.set_stage(Stage::Departed { may_vacate_at });

@@ -47,12 +47,12 @@ mod lease_calls;
 mod leave;
 mod message;
 mod node;
+mod node_view;
 mod observation;
 mod peer;
 #[cfg(feature = "model")]
 mod rebase;
 mod record;
-mod report;
 mod rivals;
 #[cfg_attr(
     not(feature = "mutation"),
@@ -78,7 +78,7 @@ pub use lease::{Holder, LeaseContent, LeaseView, LeaseWrite, Seats};
 pub use message::{Body, Message, PeerCondition, Refusal};
 pub use node::Node;
 #[cfg(feature = "model")]
-pub use rebase::{Rebase, moved};
+pub use rebase::{Rebase, shift_back};
 pub use record::Record;
 #[cfg(feature = "mutation")]
 pub use rule::{Rule, drop_rule};

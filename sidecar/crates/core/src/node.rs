@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::asterisk::Asterisk;
 use crate::bid::{Bid, Vacancy};
 use crate::grant::Grant;
-use crate::handover::Heir;
+use crate::handover::Successor;
 use crate::lease_calls::Witness;
 use crate::leave::Leaving;
 use crate::peer::Peer;
@@ -46,7 +46,8 @@ pub struct Node {
     pub(crate) bid: Option<Bid>,
     pub(crate) may_bid_at: BootTime,
     pub(crate) vacancy: Vacancy,
-    pub(crate) heir: Option<Heir>,
+    #[serde(rename = "heir")]
+    pub(crate) successor: Option<Successor>,
     pub(crate) asterisk: Asterisk,
     pub(crate) condition: Condition,
     pub(crate) known_active: Option<(Seat, Epoch)>,
@@ -68,13 +69,13 @@ impl Node {
             (2..=MAX_NODES as u8).contains(&settings.nodes),
             "2 to 5 nodes are configured"
         );
-        let mut node = Self::newborn(&settings, &start);
+        let mut node = Self::initial_state(&settings, &start);
         match start
             .record
             .filter(|record| record.occupant == settings.occupant)
         {
             Some(record) => node.resume(start.now, &record, start.guard, effects),
-            None => node.adopt_stranger(start.now, start.guard, effects),
+            None => node.adopt_orphaned_asterisk(start.now, start.guard, effects),
         }
         node.check_invariants();
         node
@@ -82,38 +83,38 @@ impl Node {
 
     /// Applies one input at `now`.
     pub fn step(&mut self, now: BootTime, input: Input, effects: &mut Vec<Effect>) {
-        if self.is_gone() {
+        if self.has_left_cluster() {
             return;
         }
         let now = now.max(self.stepped_at);
         self.stepped_at = now;
         self.expire_grant(now);
         self.apply(now, &input, effects);
-        self.tend(now, effects);
+        self.run_due_work(now, effects);
         self.check_invariants();
     }
 
     /// When the next tick is due, at the latest; the far future for a node that has left.
     pub fn next_deadline(&self) -> BootTime {
-        if self.is_gone() {
+        if self.has_left_cluster() {
             return BootTime::FAR_FUTURE;
         }
         let mut earliest = BootTime::FAR_FUTURE;
         // Anything due by the last step is either done or waiting for an event.
-        let mut consider = |at: BootTime| {
+        let mut schedule = |at: BootTime| {
             if at > self.stepped_at && at < earliest {
                 earliest = at;
             }
         };
-        consider(self.next_beat_at);
-        self.consider_votes(&mut consider);
-        self.consider_asterisk(&mut consider);
-        self.consider_witness(&mut consider);
-        self.consider_leaving(&mut consider);
+        schedule(self.next_beat_at);
+        self.schedule_vote_ticks(&mut schedule);
+        self.schedule_asterisk_ticks(&mut schedule);
+        self.schedule_witness_ticks(&mut schedule);
+        self.schedule_leaving_ticks(&mut schedule);
         earliest
     }
 
-    fn newborn(settings: &Settings, start: &Start) -> Self {
+    fn initial_state(settings: &Settings, start: &Start) -> Self {
         let now = start.now;
         let mut node = Self {
             settings: *settings,
@@ -133,7 +134,7 @@ impl Node {
                 from: None,
                 since: now,
             },
-            heir: None,
+            successor: None,
             asterisk: Asterisk::default(),
             condition: Condition::default(),
             known_active: None,
@@ -167,11 +168,11 @@ impl Node {
         self.witness.may_own = true;
         if record.has_left {
             self.resume_leaving(now);
-            return self.adopt_stranger(now, guard, effects);
+            return self.adopt_orphaned_asterisk(now, guard, effects);
         }
         self.grant = record.grant.map(|grant| self.resumed_grant(now, grant));
         match (record.bid, guard) {
-            (None, _) => self.adopt_stranger(now, guard, effects),
+            (None, _) => self.adopt_orphaned_asterisk(now, guard, effects),
             (
                 Some(epoch),
                 FoundAtStart::Running {
@@ -192,13 +193,18 @@ impl Node {
     }
 
     /// R4: an armed Asterisk without a bid of ours is stopped; till then there is no vote.
-    fn adopt_stranger(&mut self, now: BootTime, guard: FoundAtStart, effects: &mut Vec<Effect>) {
+    fn adopt_orphaned_asterisk(
+        &mut self,
+        now: BootTime,
+        guard: FoundAtStart,
+        effects: &mut Vec<Effect>,
+    ) {
         if let FoundAtStart::Running {
             deadline: Some(deadline),
         } = guard
         {
             self.asterisk.resume(deadline);
-            self.stop_stranger(now, effects);
+            self.stop_orphaned_asterisk(now, effects);
         }
     }
 
@@ -219,21 +225,21 @@ impl Node {
             Command::Leave => self.on_leave_command(now, effects),
             Command::TrafficFailed { epoch } => self.on_traffic_failed(now, epoch, effects),
             Command::SeenEpoch(epoch) => self.on_epoch_in_api(now, epoch, effects),
-            Command::LookAtSeats => self.on_look_at_seats(),
+            Command::LookAtSeats => self.on_seat_map_differs(),
         }
     }
 
     /// Does all work made due by time or the last input. Idempotent for the same `now`.
-    fn tend(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        self.tend_asterisk(now, effects);
-        self.tend_seats(now, effects);
-        self.tend_leaving(now, effects);
-        self.tend_bid(now, effects);
-        self.tend_heir(now, effects);
-        self.tend_preference(now, effects);
-        self.push(now, effects);
-        self.tend_beats(now, effects);
-        self.tend_witness(now, effects);
+    fn run_due_work(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+        self.tick_asterisk(now, effects);
+        self.tick_seats(now, effects);
+        self.tick_leaving(now, effects);
+        self.tick_bid(now, effects);
+        self.tick_handover(now, effects);
+        self.tick_failback(now, effects);
+        self.push_deadline(now, effects);
+        self.tick_beats(now, effects);
+        self.tick_witness(now, effects);
     }
 
     /// R7, R13, R4: the node is out of quarantine, is seated, and has no Asterisk armed by an unknown incarnation.
@@ -263,20 +269,20 @@ impl Node {
         }
     }
 
-    fn consider_votes(&self, consider: &mut impl FnMut(BootTime)) {
+    fn schedule_vote_ticks(&self, schedule: &mut impl FnMut(BootTime)) {
         let timing = &self.settings.timing;
-        consider(self.quarantine_until);
-        consider(self.bid_due_at());
+        schedule(self.quarantine_until);
+        schedule(self.bid_due_at());
         if let Some(grant) = &self.grant {
-            consider(grant.expires_at);
-            consider(grant.given_at(timing).after(timing.warntime));
+            schedule(grant.expires_at);
+            schedule(grant.granted_at(timing).after(timing.warntime));
         }
-        if let Some(heir) = &self.heir {
-            consider(heir.next_send_at);
+        if let Some(successor) = &self.successor {
+            schedule(successor.next_send_at);
         }
         if let Some(bid) = &self.bid {
-            consider(bid.fruitless_at(timing));
-            consider(bid.raise_at.unwrap_or(BootTime::FAR_FUTURE));
+            schedule(bid.times_out_at(timing));
+            schedule(bid.raise_at.unwrap_or(BootTime::FAR_FUTURE));
         }
     }
 }

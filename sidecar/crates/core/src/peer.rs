@@ -18,9 +18,11 @@ pub(crate) struct Peer {
     pub(crate) incarnation: Incarnation,
     /// The peer's newest timestamp, which a handover echoes (R5).
     pub(crate) last_sent_at: BootTime,
-    pub(crate) heard_at: Option<BootTime>,
+    #[serde(rename = "heard_at")]
+    pub(crate) last_seen_at: Option<BootTime>,
     /// When this node last sent to the peer.
-    pub(crate) told_at: BootTime,
+    #[serde(rename = "told_at")]
+    pub(crate) last_sent_to_at: BootTime,
     pub(crate) condition: PeerCondition,
     /// Since when the peer has continuously reported ready.
     pub(crate) ready_since: Option<BootTime>,
@@ -29,36 +31,36 @@ pub(crate) struct Peer {
 
 impl Peer {
     /// Whether it was heard less than `duration` ago.
-    pub(crate) fn is_heard_within(&self, now: BootTime, duration: Duration) -> bool {
-        self.heard_at
-            .is_some_and(|heard_at| now.since(heard_at) < duration)
+    pub(crate) fn is_seen_within(&self, now: BootTime, duration: Duration) -> bool {
+        self.last_seen_at
+            .is_some_and(|last_seen_at| now.since(last_seen_at) < duration)
     }
 
     /// Orders a message against the newest one from this peer. An older message may describe stale state.
-    fn age_of(&self, message: &Message) -> Ordering {
-        if self.is_same_life(message) {
+    fn compare_to_newest(&self, message: &Message) -> Ordering {
+        if self.is_same_incarnation(message) {
             message.sent_at.cmp(&self.last_sent_at)
         } else {
             Ordering::Greater
         }
     }
 
-    fn is_same_life(&self, message: &Message) -> bool {
+    fn is_same_incarnation(&self, message: &Message) -> bool {
         self.occupant == Some(message.occupant) && self.incarnation == message.incarnation
     }
 
     /// A lower bound on how much longer this message was in transit than the newest earlier one of the same incarnation, allowing for
     /// maximum drift of both clocks.
-    fn delay_of(&self, now: BootTime, message: &Message, clock_drift_ppm: u32) -> Duration {
-        let Some(heard_at) = self.heard_at else {
+    fn extra_delay(&self, now: BootTime, message: &Message, clock_drift_ppm: u32) -> Duration {
+        let Some(last_seen_at) = self.last_seen_at else {
             return Duration::ZERO;
         };
         let sent_after = message.sent_at.since(self.last_sent_at);
         let drift = sent_after * 2 / 1_000_000 * clock_drift_ppm;
-        now.since(heard_at).saturating_sub(sent_after + drift)
+        now.since(last_seen_at).saturating_sub(sent_after + drift)
     }
 
-    fn note(&mut self, now: BootTime, message: &Message) {
+    fn record_message(&mut self, now: BootTime, message: &Message) {
         if self.occupant != Some(message.occupant) || message.incarnation > self.incarnation {
             *self = Self {
                 last_sent_at: message.sent_at,
@@ -67,7 +69,7 @@ impl Peer {
         }
         self.occupant = Some(message.occupant);
         self.incarnation = message.incarnation;
-        self.heard_at = Some(now);
+        self.last_seen_at = Some(now);
         if message.sent_at < self.last_sent_at {
             return;
         }
@@ -91,33 +93,33 @@ impl Node {
             return;
         }
         if message.from.0 >= self.node_count() || !self.is_member(message) {
-            return self.witness.hint(now);
+            return self.witness.request_seat_map_read(now);
         }
-        self.rise_above_former_life(now, message, effects);
+        self.raise_incarnation(now, message, effects);
         let peer = &mut self.peers[usize::from(message.from.0)];
         if peer.occupant == Some(message.occupant) && message.incarnation < peer.incarnation {
             return;
         }
-        let age = peer.age_of(message);
+        let order = peer.compare_to_newest(message);
         let timing = &self.settings.timing;
-        let is_known_life = peer.is_same_life(message);
-        let is_overdue = peer.delay_of(now, message, timing.clock_drift_ppm) > timing.deadtime;
+        let is_known_incarnation = peer.is_same_incarnation(message);
+        let is_overdue = peer.extra_delay(now, message, timing.clock_drift_ppm) > timing.deadtime;
         let claim = Claim {
             serves: false,
             // An incarnation starts with hellos, in quarantine. A claim without them may be a late packet of a dead incarnation.
-            is_newest: is_known_life && age == Ordering::Greater,
-            is_doubtful: !is_known_life || is_overdue,
+            is_newest: is_known_incarnation && order == Ordering::Greater,
+            may_be_stale: !is_known_incarnation || is_overdue,
         };
-        peer.note(now, message);
+        peer.record_message(now, message);
         if message.to_incarnation != self.incarnation {
             // This is how a struck node finds out: its peers consider the seat empty or reassigned.
-            return self.witness.hint(now);
+            return self.witness.request_seat_map_read(now);
         }
         if self.can_vote(now) {
-            if age != Ordering::Less {
-                self.heed(now, message, claim, effects);
+            if order != Ordering::Less {
+                self.check_for_rival(now, message, claim, effects);
             }
-            self.obey(now, message, effects);
+            self.dispatch_message(now, message, effects);
         }
     }
 
@@ -137,11 +139,11 @@ impl Node {
     /// Whether a peer would serve better than this node.
     pub(crate) fn is_better(&self, seat: Seat) -> bool {
         let peer = self.peer(seat).condition;
-        self.standing(peer, seat) < self.standing(self.own_condition(), self.settings.seat)
+        self.ranking_key(peer, seat) < self.ranking_key(self.own_condition(), self.settings.seat)
     }
 
     /// How well a node could serve; less is better.
-    pub(crate) fn standing(
+    pub(crate) fn ranking_key(
         &self,
         condition: PeerCondition,
         seat: Seat,
@@ -158,7 +160,13 @@ impl Node {
     }
 
     /// R15, before any other rule: checks whether the message voids the sender's vote or reveals a rival.
-    fn heed(&mut self, now: BootTime, message: &Message, claim: Claim, effects: &mut Vec<Effect>) {
+    fn check_for_rival(
+        &mut self,
+        now: BootTime,
+        message: &Message,
+        claim: Claim,
+        effects: &mut Vec<Effect>,
+    ) {
         let serves = match message.body {
             Body::Beat { is_active } => is_active,
             Body::Nack { because } if because != Refusal::EpochTooLow => {
@@ -166,10 +174,10 @@ impl Node {
             }
             _ => return,
         };
-        self.heed_rival(now, message, Claim { serves, ..claim }, effects);
+        self.on_rival_claim(now, message, Claim { serves, ..claim }, effects);
     }
 
-    fn obey(&mut self, now: BootTime, message: &Message, effects: &mut Vec<Effect>) {
+    fn dispatch_message(&mut self, now: BootTime, message: &Message, effects: &mut Vec<Effect>) {
         match message.body {
             Body::Beat { is_active } if !self.is_struck(message.from) => {
                 self.on_beat(now, message, is_active, effects);
@@ -194,12 +202,7 @@ impl Node {
     /// R13: raises the incarnation above any that peers address this seat with; otherwise they would ignore this node (the wall clock may
     /// have gone back). No state is lost: grants stay valid and the bid keeps its votes. Voters treat the new incarnation as another
     /// candidate until their grants to the old one expire.
-    fn rise_above_former_life(
-        &mut self,
-        now: BootTime,
-        message: &Message,
-        effects: &mut Vec<Effect>,
-    ) {
+    fn raise_incarnation(&mut self, now: BootTime, message: &Message, effects: &mut Vec<Effect>) {
         if message.to_incarnation <= self.incarnation {
             return;
         }

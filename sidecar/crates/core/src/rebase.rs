@@ -23,17 +23,17 @@ pub struct Rebase<'a> {
 
 impl Rebase<'_> {
     /// Shifts one of the node's own stamps, clamping its age to `horizon`.
-    pub(crate) fn own(&self, at: BootTime, horizon: Duration) -> BootTime {
-        moved(at, self.by).max(self.now.before(horizon))
+    pub(crate) fn shift_own(&self, at: BootTime, horizon: Duration) -> BootTime {
+        shift_back(at, self.by).max(self.now.before(horizon))
     }
 
-    fn due(&self, at: BootTime) -> BootTime {
-        self.own(at, Duration::ZERO)
+    fn shift_due(&self, at: BootTime) -> BootTime {
+        self.shift_own(at, Duration::ZERO)
     }
 }
 
 /// Moves a stamp back by `by`; the far future stays unchanged.
-pub fn moved(at: BootTime, by: Duration) -> BootTime {
+pub fn shift_back(at: BootTime, by: Duration) -> BootTime {
     if at == BootTime::FAR_FUTURE {
         at
     } else {
@@ -42,13 +42,13 @@ pub fn moved(at: BootTime, by: Duration) -> BootTime {
 }
 
 /// How long silence of the API, a restart and an API backoff matter.
-const LONGEST_PATIENCE: Duration = Duration::from_secs(3);
+const MAX_TIMEOUT: Duration = Duration::from_secs(3);
 /// The backoff of calls grows no further.
-const MOST_FAILURES: u32 = 6;
+const MAX_FAILURES: u32 = 6;
 
 impl Node {
     /// The open call to the API, by its number.
-    pub fn open_call(&self) -> Option<CallId> {
+    pub fn pending_call(&self) -> Option<CallId> {
         self.witness.call.map(|call| call.id)
     }
 
@@ -61,12 +61,12 @@ impl Node {
     pub fn rebase(&mut self, rebase: &Rebase<'_>) {
         let timing = self.settings.timing;
         self.stepped_at = rebase.now;
-        self.booted_at = rebase.own(self.booted_at, timing.quarantine());
-        self.last_granted_at = rebase.own(self.last_granted_at, timing.quarantine());
+        self.booted_at = rebase.shift_own(self.booted_at, timing.quarantine());
+        self.last_granted_at = rebase.shift_own(self.last_granted_at, timing.quarantine());
         let deferral = timing.rank_delay * MAX_NODES as u32;
-        self.quarantine_until = rebase.own(self.quarantine_until, deferral);
-        self.may_bid_at = rebase.own(self.may_bid_at, deferral);
-        self.next_beat_at = rebase.due(self.next_beat_at);
+        self.quarantine_until = rebase.shift_own(self.quarantine_until, deferral);
+        self.may_bid_at = rebase.shift_own(self.may_bid_at, deferral);
+        self.next_beat_at = rebase.shift_due(self.next_beat_at);
         self.vacancy.cause = Cause::Startup;
         self.vacancy.from = None;
         self.vacancy.since = rebase.now;
@@ -75,41 +75,41 @@ impl Node {
         self.rebase_peers(rebase, &timing);
         self.rebase_witness(rebase, &timing);
         self.asterisk
-            .rebase(rebase, timing.kill_margin * 2, LONGEST_PATIENCE);
+            .rebase(rebase, timing.kill_margin * 2, MAX_TIMEOUT);
         if let Some(leaving) = &mut self.leaving {
-            leaving.rebase(rebase, timing.deadtime * 5 + LONGEST_PATIENCE);
+            leaving.rebase(rebase, timing.deadtime * 5 + MAX_TIMEOUT);
         }
     }
 
     fn rebase_votes(&mut self, rebase: &Rebase<'_>, timing: &Timing) {
-        let vote = |at: BootTime| rebase.own(at, timing.kill_margin);
+        let vote = |at: BootTime| rebase.shift_own(at, timing.kill_margin);
         if let Some(grant) = &mut self.grant {
             grant.expires_at = vote(grant.expires_at);
         }
-        if let Some(heir) = &mut self.heir {
-            heir.rebase(rebase);
+        if let Some(successor) = &mut self.successor {
+            successor.rebase(rebase);
         }
         if let Some(bid) = &mut self.bid {
-            bid.fruitful_at = rebase.own(bid.fruitful_at, timing.deadtime);
+            bid.last_quorum_at = rebase.shift_own(bid.last_quorum_at, timing.deadtime);
             bid.counted = bid.counted.map(vote);
             bid.witness_until = vote(bid.witness_until);
             bid.origin.cause = Cause::Startup;
             bid.origin.from = None;
             bid.origin.detection = Duration::ZERO;
-            bid.origin.decided_at = rebase.own(bid.origin.decided_at, timing.warntime);
-            bid.raise_at = bid.raise_at.map(|at| rebase.due(at));
+            bid.origin.decided_at = rebase.shift_own(bid.origin.decided_at, timing.warntime);
+            bid.raise_at = bid.raise_at.map(|at| rebase.shift_due(at));
             bid.promoted_at = bid.promoted_at.map(|_| rebase.now);
         }
     }
 
     fn rebase_peers(&mut self, rebase: &Rebase<'_>, timing: &Timing) {
-        let silence = timing.silence().max(timing.keepalive * 3);
+        let silence = timing.max_silence().max(timing.keepalive * 3);
         for (peer, by) in self.peers.iter_mut().zip(rebase.peers_by) {
-            peer.heard_at = peer.heard_at.map(|at| rebase.own(at, silence));
+            peer.last_seen_at = peer.last_seen_at.map(|at| rebase.shift_own(at, silence));
             // Beyond the latest hello.
-            peer.told_at = rebase.own(peer.told_at, timing.keepalive * 4);
+            peer.last_sent_to_at = rebase.shift_own(peer.last_sent_to_at, timing.keepalive * 4);
             peer.last_sent_at =
-                moved(peer.last_sent_at, by).max(rebase.now.before(timing.deadtime));
+                shift_back(peer.last_sent_at, by).max(rebase.now.before(timing.deadtime));
             peer.ready_since = None;
         }
     }
@@ -120,24 +120,26 @@ impl Node {
         witness.next_id = CallId(1);
         if let Some(call) = &mut witness.call {
             call.id = CallId(1);
-            call.sent_at = rebase.own(call.sent_at, timing.deadtime);
+            call.sent_at = rebase.shift_own(call.sent_at, timing.deadtime);
             witness.next_id = CallId(2);
         }
         if let Some(seen) = &mut witness.seen {
-            seen.since = rebase.own(seen.since, longest_hold);
+            seen.since = rebase.shift_own(seen.since, longest_hold);
             seen.lease.version = (rebase.version)(seen.lease.version);
         }
-        witness.next_call_at = rebase.due(witness.next_call_at);
-        witness.next_poll_at = rebase.due(witness.next_poll_at);
-        witness.next_hint_at = rebase.due(witness.next_hint_at);
-        let patience = timing.deadtime * 5;
+        witness.next_call_at = rebase.shift_due(witness.next_call_at);
+        witness.next_poll_at = rebase.shift_due(witness.next_poll_at);
+        witness.next_hint_at = rebase.shift_due(witness.next_hint_at);
+        let alone_after = timing.deadtime * 5;
         witness.renewed_at = witness
             .renewed_at
-            .map(|at| rebase.own(at, timing.witness_hold_alone));
-        witness.wanted_since = witness.wanted_since.map(|at| rebase.own(at, patience));
+            .map(|at| rebase.shift_own(at, timing.witness_hold_alone));
+        witness.wanted_since = witness
+            .wanted_since
+            .map(|at| rebase.shift_own(at, alone_after));
         witness.answered_at = witness
             .answered_at
-            .map(|at| rebase.own(at, LONGEST_PATIENCE));
-        witness.failures = witness.failures.min(MOST_FAILURES);
+            .map(|at| rebase.shift_own(at, MAX_TIMEOUT));
+        witness.failures = witness.failures.min(MAX_FAILURES);
     }
 }

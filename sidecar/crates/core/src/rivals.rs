@@ -27,49 +27,51 @@ pub(crate) struct Claim {
     /// This is the sender's newest message, so any of its acks that still count are older.
     pub(crate) is_newest: bool,
     /// The claim to serve may be stale: the message was delayed for longer than a vote lasts, or is the first of a new incarnation.
-    pub(crate) is_doubtful: bool,
+    pub(crate) may_be_stale: bool,
 }
 
 impl Node {
     /// Handles a peer's latest message if it is a bid, or a refusal because the peer's vote is taken.
-    pub(crate) fn heed_rival(
+    pub(crate) fn on_rival_claim(
         &mut self,
         now: BootTime,
         message: &Message,
         claim: Claim,
         effects: &mut Vec<Effect>,
     ) {
-        if !holds(Rule::HeedRivals) {
+        if !holds(Rule::YieldToRivals) {
             return;
         }
         if claim.is_newest {
             self.void_vote(now, message.from);
         }
-        if !self.is_serving() || self.is_ending(now) {
+        if !self.is_serving() || self.is_deadline_expiring(now) {
             return;
         }
-        let is_outranked =
-            claim.serves && !claim.is_doubtful && self.is_outranked_by(message.from, message.epoch);
+        let is_outranked = claim.serves
+            && !claim.may_be_stale
+            && self.is_outranked_by(message.from, message.epoch);
         if is_outranked || self.has_lost_votes(now) {
-            self.give_way(now, effects);
+            self.stop_for_rival(now, effects);
         }
     }
 
     /// Stops counting the witness if another node has taken the Lease, and gives way if that loses the quorum.
-    pub(crate) fn heed_holder(
+    pub(crate) fn on_lease_holder(
         &mut self,
         now: BootTime,
         content: &LeaseContent,
         effects: &mut Vec<Effect>,
     ) {
-        let is_anothers = matches!(content.holder, Holder::Node { .. }) && !self.is_own(content);
+        let is_held_by_other =
+            matches!(content.holder, Holder::Node { .. }) && !self.is_own_lease(content);
         let counts = self.bid.is_some_and(|bid| bid.witness_until > now);
-        if !is_anothers || !counts || !holds(Rule::HeedRivals) {
+        if !is_held_by_other || !counts || !holds(Rule::YieldToRivals) {
             return;
         }
         self.uncount_witness();
         if self.is_serving() && self.has_lost_votes(now) {
-            self.give_way(now, effects);
+            self.stop_for_rival(now, effects);
         }
     }
 
@@ -82,8 +84,8 @@ impl Node {
             since: now,
         };
         // Wait for the rival's beat before bidding again.
-        let patience = self.settings.timing.keepalive * 2;
-        self.may_bid_at = self.may_bid_at.max(now.after(patience));
+        let rebid_delay = self.settings.timing.keepalive * 2;
+        self.may_bid_at = self.may_bid_at.max(now.after(rebid_delay));
         self.drop_bid(now, effects);
         if bid.promoted_at.is_some() {
             let epoch = bid.epoch;
@@ -92,9 +94,9 @@ impl Node {
     }
 
     /// Messages queued during a process pause arrive after the kernel's kill. That is an expired deadline, not contention.
-    fn is_ending(&self, now: BootTime) -> bool {
+    fn is_deadline_expiring(&self, now: BootTime) -> bool {
         let deadline = self.asterisk.latest_deadline();
-        deadline.is_none_or(|deadline| !self.is_worth_serving(now, deadline))
+        deadline.is_none_or(|deadline| !self.leaves_time_to_serve(now, deadline))
     }
 
     /// Both actives compare the same values, so exactly one is outranked.
@@ -119,7 +121,7 @@ impl Node {
             && !self.covers_deadline(self.authority(now))
     }
 
-    fn give_way(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn stop_for_rival(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         self.begin_stop(now, AfterStop::GiveWay, Cause::Contention, effects);
     }
 }

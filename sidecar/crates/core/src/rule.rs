@@ -24,7 +24,7 @@ pub enum Rule {
     /// R14: a take that the API server did not store counts for nothing.
     CountStored,
     /// R15: an active stops at once on hearing an active with a higher epoch, or that its votes went to another node.
-    HeedRivals,
+    YieldToRivals,
 }
 
 #[cfg(not(feature = "mutation"))]

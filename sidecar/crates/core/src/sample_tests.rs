@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::asterisk::{AfterStop, Stopping};
 use crate::bid::{Bid, Origin, Vacancy};
 use crate::grant::Grant;
-use crate::lease_calls::{OpenCall, Purpose, Witness};
+use crate::lease_calls::{CallPurpose, PendingCall, Witness};
 use crate::observation::Observation;
 use crate::peer::Peer;
 use crate::seats::Membership;
@@ -204,11 +204,11 @@ fn effects() {
         Cause::TrafficFailed,
     ];
     let reasons = [
-        Suppression::NoHeir,
-        Suppression::HeirNotReady,
-        Suppression::HeirWithoutApi,
+        Suppression::NoSuccessor,
+        Suppression::SuccessorNotReady,
+        Suppression::SuccessorWithoutApi,
         Suppression::NotActive,
-        Suppression::HeirSicker,
+        Suppression::SuccessorSicker,
         Suppression::HeldBack,
     ];
     let notices = [
@@ -222,7 +222,7 @@ fn effects() {
         Notice::EpochRaised { epoch: EPOCH },
         Notice::RestartedInPlace {
             epoch: EPOCH,
-            reason: Suppression::NoHeir,
+            reason: Suppression::NoSuccessor,
         },
         Notice::Resumed { epoch: EPOCH },
         Notice::SeatsChanged,
@@ -277,21 +277,25 @@ fn starts() {
 
 #[test]
 fn checkpoints() {
-    let take = Purpose::Take {
+    let take = CallPurpose::Take {
         epoch: EPOCH,
         hold: ms(1),
     };
     // The stage of leaving is a private enum: its number, then its field.
     let nodes = [
-        node(AfterStop::HandOver(Some(SEAT)), Purpose::Read, (0_u8, true)),
+        node(
+            AfterStop::HandOver(Some(SEAT)),
+            CallPurpose::Read,
+            (0_u8, true),
+        ),
         node(AfterStop::KeepBid, take, (1_u8, AT)),
-        node(AfterStop::GiveWay, Purpose::Free, 2_u8),
-        node(AfterStop::Nothing, Purpose::Seat, 2_u8),
+        node(AfterStop::GiveWay, CallPurpose::Free, 2_u8),
+        node(AfterStop::Nothing, CallPurpose::Seat, 2_u8),
     ];
     check(include_str!("samples/0.1.0/checkpoints.hex"), &nodes);
 }
 
-fn node(then: AfterStop, purpose: Purpose, leaving: impl Serialize) -> Node {
+fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node {
     let (at, cause, from) = (BootTime, Cause::Drill, Some(SEAT));
     let stopping = Stopping {
         then,
@@ -306,7 +310,7 @@ fn node(then: AfterStop, purpose: Purpose, leaving: impl Serialize) -> Node {
     };
     let bid = Bid {
         epoch: EPOCH,
-        fruitful_at: at(4),
+        last_quorum_at: at(4),
         counted: [at(5); MAX_NODES],
         witness_until: at(6),
         origin,
@@ -318,8 +322,8 @@ fn node(then: AfterStop, purpose: Purpose, leaving: impl Serialize) -> Node {
         occupant: Some(OCCUPANT),
         incarnation: INCARNATION,
         last_sent_at: at(9),
-        heard_at: Some(at(10)),
-        told_at: at(11),
+        last_seen_at: Some(at(10)),
+        last_sent_to_at: at(11),
         condition: PEER_CONDITION,
         ready_since: Some(at(12)),
         is_leaving: true,
@@ -349,7 +353,7 @@ fn node(then: AfterStop, purpose: Purpose, leaving: impl Serialize) -> Node {
             from,
             since: at(20),
         },
-        heir: Some(from_fields((SEAT, EPOCH, at(21), cause, at(22)))),
+        successor: Some(from_fields((SEAT, EPOCH, at(21), cause, at(22)))),
         asterisk: from_fields((
             Some(at(23)),
             Some(at(24)),
@@ -372,7 +376,7 @@ fn node(then: AfterStop, purpose: Purpose, leaving: impl Serialize) -> Node {
     }
 }
 
-fn witness(purpose: Purpose) -> Witness {
+fn witness(purpose: CallPurpose) -> Witness {
     let at = BootTime;
     Witness {
         seen: Some(Observation {
@@ -380,7 +384,7 @@ fn witness(purpose: Purpose) -> Witness {
             since: at(30),
             is_fresh: true,
         }),
-        call: Some(OpenCall {
+        call: Some(PendingCall {
             id: CallId(31),
             purpose,
             sent_at: at(32),

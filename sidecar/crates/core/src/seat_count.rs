@@ -19,30 +19,35 @@ use crate::{BootTime, Effect, Notice, Seat, Seats};
 
 impl Node {
     /// The shell has seen a seat map that differs from this node's.
-    pub(crate) fn on_look_at_seats(&mut self) {
+    pub(crate) fn on_seat_map_differs(&mut self) {
         self.witness.hinted = true;
     }
 
     /// Adopts the Lease's number of seats once the remaining votes cover the deadline.
-    pub(crate) fn follow_count(&mut self, now: BootTime, read: &Seats, effects: &mut Vec<Effect>) {
+    pub(crate) fn adopt_seat_count(
+        &mut self,
+        now: BootTime,
+        read: &Seats,
+        effects: &mut Vec<Effect>,
+    ) {
         let Some(seats) = self.membership.seats else {
             return;
         };
-        if read.count == seats.count || voters_of(read.count) != voters_of(seats.count) {
+        if read.count == seats.count || voter_count(read.count) != voter_count(seats.count) {
             return;
         }
-        let is_followed = if read.count > seats.count {
+        let is_adopted = if read.count > seats.count {
             self.retire_witness(now)
         } else {
-            self.give_up_seat(now, Seat(seats.count - 1), read)
+            self.remove_last_seat(now, Seat(seats.count - 1), read)
         };
-        if !is_followed {
+        if !is_adopted {
             return;
         }
         if let Some(seats) = &mut self.membership.seats {
             seats.count = read.count;
         }
-        self.witness.reset_hint();
+        self.witness.reset_hint_backoff();
         effects.push(Effect::Notice(Notice::SeatsChanged));
     }
 
@@ -52,16 +57,16 @@ impl Node {
     }
 
     fn retire_witness(&mut self, now: BootTime) -> bool {
-        let is_covered = self.may_do_with(now, self.authority_of_nodes(now));
+        let is_covered = self.is_authority_sufficient(now, self.authority_of_nodes(now));
         if is_covered {
             self.uncount_witness();
         }
         is_covered
     }
 
-    fn give_up_seat(&mut self, now: BootTime, last: Seat, read: &Seats) -> bool {
+    fn remove_last_seat(&mut self, now: BootTime, last: Seat, read: &Seats) -> bool {
         let index = usize::from(last.0);
-        let is_covered = self.may_do_with(now, self.authority_without(now, last));
+        let is_covered = self.is_authority_sufficient(now, self.authority_without(now, last));
         if !is_covered || read.occupants[index].is_some() {
             return false;
         }
@@ -70,12 +75,12 @@ impl Node {
         };
         let old = seats.occupants[index].take();
         seats.requested[index] = false;
-        self.forget(last, old, None);
+        self.forget_occupant(last, old, None);
         true
     }
 }
 
 /// The nodes, and the witness of an even number.
-pub(crate) fn voters_of(count: u8) -> u8 {
+pub(crate) fn voter_count(count: u8) -> u8 {
     count + u8::from(count.is_multiple_of(2))
 }

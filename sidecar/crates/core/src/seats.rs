@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::lease_calls::Purpose;
+use crate::lease_calls::CallPurpose;
 use crate::node::Node;
 use crate::observation::Observation;
 use crate::peer::Peer;
@@ -47,7 +47,7 @@ impl Node {
     pub(crate) fn is_seated(&self) -> bool {
         self.membership
             .seats
-            .is_some_and(|seats| self.sits_in(&seats))
+            .is_some_and(|seats| self.is_seated_in(&seats))
     }
 
     /// A struck peer gets no grants, and its acks do not count.
@@ -63,13 +63,13 @@ impl Node {
     }
 
     /// Whether this node sits in its seat in a map.
-    pub(crate) fn sits_in(&self, seats: &Seats) -> bool {
+    pub(crate) fn is_seated_in(&self, seats: &Seats) -> bool {
         let own = self.settings.seat.0;
         own < seats.count && seats.occupants[usize::from(own)] == Some(self.settings.occupant)
     }
 
     /// Adopts the last map read, as far as the current votes allow.
-    pub(crate) fn tend_seats(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    pub(crate) fn tick_seats(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(content) = self.witness.content() else {
             return;
         };
@@ -79,13 +79,13 @@ impl Node {
         if self.has_departed() {
             return;
         }
-        if !self.sits_in(&content.seats) || content.seats.requested[self.own_index()] {
+        if !self.is_seated_in(&content.seats) || content.seats.requested[self.own_index()] {
             return self.leave_seat(now, &content.seats, effects);
         }
-        self.follow_count(now, &content.seats, effects);
+        self.adopt_seat_count(now, &content.seats, effects);
         let mut seats = self.membership.seats.unwrap_or(seats);
         for seat in self.peer_seats() {
-            self.follow(now, seat, &content.seats, &mut seats, effects);
+            self.adopt_seat_entry(now, seat, &content.seats, &mut seats, effects);
         }
         self.membership.seats = Some(seats);
         for seat in self.peer_seats() {
@@ -98,7 +98,7 @@ impl Node {
         let mut seats = *read;
         for seat in self
             .peer_seats()
-            .filter(|seat| self.is_to_vacate(*seat, read))
+            .filter(|seat| self.should_vacate(*seat, read))
         {
             seats.occupants[usize::from(seat.0)] = None;
             seats.requested[usize::from(seat.0)] = false;
@@ -107,13 +107,13 @@ impl Node {
     }
 
     /// Whether the Lease still names an occupant that this node has struck, or knows as replaced.
-    pub(crate) fn has_to_vacate(&self, read: &Seats) -> bool {
-        self.peer_seats().any(|seat| self.is_to_vacate(seat, read))
+    pub(crate) fn has_seat_to_vacate(&self, read: &Seats) -> bool {
+        self.peer_seats().any(|seat| self.should_vacate(seat, read))
     }
 
     /// Adopts the first map that lists this node. If its seat is already requested, the node leaves at once.
     fn take_seat(&mut self, now: BootTime, content: &LeaseContent, effects: &mut Vec<Effect>) {
-        if !self.sits_in(&content.seats) || self.replaces_unwatched_witness(content) {
+        if !self.is_seated_in(&content.seats) || self.replaces_unwatched_witness(content) {
             return;
         }
         self.membership.seats = Some(content.seats);
@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// Adopts the Lease's entry for one seat.
-    fn follow(
+    fn adopt_seat_entry(
         &mut self,
         now: BootTime,
         seat: Seat,
@@ -141,8 +141,8 @@ impl Node {
             seats.requested[index] = read.requested[index];
             // The strike stands until a read shows the request withdrawn.
             self.membership.struck[index] &= read.requested[index];
-        } else if old.is_none() || self.can_do_without(now, seat) {
-            self.forget(seat, old, new);
+        } else if old.is_none() || self.has_quorum_without(now, seat) {
+            self.forget_occupant(seat, old, new);
             seats.occupants[index] = new;
             seats.requested[index] = read.requested[index];
             effects.push(Effect::Notice(Notice::SeatsChanged));
@@ -152,41 +152,46 @@ impl Node {
     /// R13 2a: the one remaining node of two strikes the other, once its deadline rests on other votes.
     fn strike_if_requested(&mut self, now: BootTime, seat: Seat) {
         let index = usize::from(seat.0);
-        let is_to_strike = self.node_count() == 2
+        let should_strike = self.node_count() == 2
             && self.is_requested(seat)
             && !self.membership.struck[index]
             && holds(Rule::StrikeFirst);
-        if is_to_strike && self.can_do_without(now, seat) {
+        if should_strike && self.has_quorum_without(now, seat) {
             self.membership.struck[index] = true;
-            self.uncount(seat);
+            self.uncount_vote(seat);
         }
     }
 
-    fn can_do_without(&self, now: BootTime, seat: Seat) -> bool {
-        self.may_do_with(now, self.authority_without(now, seat))
+    fn has_quorum_without(&self, now: BootTime, seat: Seat) -> bool {
+        self.is_authority_sufficient(now, self.authority_without(now, seat))
     }
 
     /// A replaced or struck occupant never returns. One that is merely missing may: a Lease recreated from an older map lacks the newest occupant.
-    pub(crate) fn forget(&mut self, seat: Seat, old: Option<Occupant>, new: Option<Occupant>) {
+    pub(crate) fn forget_occupant(
+        &mut self,
+        seat: Seat,
+        old: Option<Occupant>,
+        new: Option<Occupant>,
+    ) {
         let index = usize::from(seat.0);
         if old.is_some() {
             if new.is_some() || self.membership.struck[index] {
                 self.membership.former[index] = old;
             }
-            self.uncount(seat);
+            self.uncount_vote(seat);
         }
         self.membership.struck[index] = false;
         self.peers[index] = Peer::default();
-        self.witness.reset_hint();
+        self.witness.reset_hint_backoff();
     }
 
-    fn uncount(&mut self, seat: Seat) {
+    fn uncount_vote(&mut self, seat: Seat) {
         if let Some(bid) = &mut self.bid {
             bid.counted[usize::from(seat.0)] = BootTime::default();
         }
     }
 
-    fn is_to_vacate(&self, seat: Seat, read: &Seats) -> bool {
+    fn should_vacate(&self, seat: Seat, read: &Seats) -> bool {
         let index = usize::from(seat.0);
         let is_former = read.occupants[index].is_some()
             && read.occupants[index] == self.membership.former[index];
@@ -199,46 +204,49 @@ impl Node {
     }
 
     /// R13: an empty seat is filled, an occupied one requested, by a plain write that keeps the holder.
-    pub(crate) fn admission(
+    pub(crate) fn admission_call(
         &self,
         now: BootTime,
         seen: &Observation,
-    ) -> Option<(Purpose, Option<LeaseContent>)> {
+    ) -> Option<(CallPurpose, Option<LeaseContent>)> {
         let content = &seen.lease.content;
         let own = self.own_index();
         let mut written = *content;
         let is_outside = self.settings.seat.0 >= content.seats.count;
         match content.seats.occupants[own] {
             _ if is_outside || self.is_leaving() || self.membership.seats.is_some() => {}
-            _ if !self.is_witness_over(now, seen) => {}
+            _ if !self.has_witness_hold_expired(now, seen) => {}
             None => {
                 written.seats.occupants[own] = Some(self.settings.occupant);
                 written.seats.requested[own] = false;
-                if content.holder == Holder::Created && self.is_watched(now, seen) {
+                if content.holder == Holder::Created && self.is_hold_expired(now, seen) {
                     // Any hold of the deleted Lease has expired, so the next newcomer need not wait again.
                     written.holder = Holder::Nobody;
                 }
-                return Some((Purpose::Seat, Some(written)));
+                return Some((CallPurpose::Seat, Some(written)));
             }
             Some(other) if other != self.settings.occupant && !content.seats.requested[own] => {
                 written.seats.requested[own] = true;
-                return Some((Purpose::Seat, Some(written)));
+                return Some((CallPurpose::Seat, Some(written)));
             }
-            Some(_) if self.sits_in(&content.seats) && self.replaces_unwatched_witness(content) => {
+            Some(_)
+                if self.is_seated_in(&content.seats)
+                    && self.replaces_unwatched_witness(content) =>
+            {
                 written.holder = Holder::Nobody;
-                return Some((Purpose::Seat, Some(written)));
+                return Some((CallPurpose::Seat, Some(written)));
             }
             Some(_) => {}
         }
-        (now >= self.witness.next_poll_at).then_some((Purpose::Read, None))
+        (now >= self.witness.next_poll_at).then_some((CallPurpose::Read, None))
     }
 
     /// A Lease with an odd number of seats may have been recreated during a change from an even number. A hold of the deleted Lease may
     /// then still count, so no newcomer votes until that hold has expired (R9).
-    fn is_witness_over(&self, now: BootTime, seen: &Observation) -> bool {
+    fn has_witness_hold_expired(&self, now: BootTime, seen: &Observation) -> bool {
         let content = &seen.lease.content;
         let is_even = content.seats.count.is_multiple_of(2);
-        is_even || content.holder != Holder::Created || self.is_watched(now, seen)
+        is_even || content.holder != Holder::Created || self.is_hold_expired(now, seen)
     }
 
     /// The last of an odd number of seats has the vote that the witness had. The operator puts a present pod into that seat of a recreated Lease, but
@@ -251,16 +259,16 @@ impl Node {
     }
 
     /// R13 2b: the leaver empties its own seat.
-    pub(crate) fn vacation(
+    pub(crate) fn vacate_call(
         &self,
         now: BootTime,
         content: &LeaseContent,
-    ) -> Option<(Purpose, Option<LeaseContent>)> {
-        if !self.may_vacate_own_seat(now) || !self.sits_in(&content.seats) {
+    ) -> Option<(CallPurpose, Option<LeaseContent>)> {
+        if !self.may_vacate_own_seat(now) || !self.is_seated_in(&content.seats) {
             return None;
         }
-        let mut written = if self.is_own(content) {
-            self.freed(content)
+        let mut written = if self.is_own_lease(content) {
+            self.freed_content(content)
         } else {
             *content
         };
@@ -268,7 +276,7 @@ impl Node {
         written.epoch = written.epoch.max(self.highest_epoch);
         written.seats.occupants[self.own_index()] = None;
         written.seats.requested[self.own_index()] = false;
-        Some((Purpose::Seat, Some(written)))
+        Some((CallPurpose::Seat, Some(written)))
     }
 
     pub(crate) fn own_index(&self) -> usize {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// All durations of the protocol. Made once, checked by [`Timing::problems`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Timing {
-    /// A beat leaves this often; while all is well, every [`Timing::calm_keepalive`].
+    /// A beat leaves this often; while all is well, every [`Timing::relaxed_keepalive`].
     pub keepalive: Duration,
     /// After this much silence a peer is suspect: the Lease is read, and the peer is not chosen as heir.
     pub warntime: Duration,
@@ -154,11 +154,11 @@ pub enum TimingProblem {
 }
 
 /// Applies to the kill and to the fence, which both round to the safe side. A kernel tick is usually 4 ms, and at most 10 ms.
-const SHORTEST_KILL_MARGIN: Duration = Duration::from_millis(5);
-const LONGEST_KILL_MARGIN: Duration = Duration::from_millis(50);
+const MIN_KILL_MARGIN: Duration = Duration::from_millis(5);
+const MAX_KILL_MARGIN: Duration = Duration::from_millis(50);
 /// The shortest API deadline that a healthy API server keeps (measured: a write takes 4–10 ms, 60 ms when busy).
-const SHORTEST_API_DEADLINE: Duration = Duration::from_millis(100);
-const LONGEST_API_DEADLINE: Duration = Duration::from_secs(5);
+const MIN_API_DEADLINE: Duration = Duration::from_millis(100);
+const MAX_API_DEADLINE: Duration = Duration::from_secs(5);
 
 impl Timing {
     /// All margins, from the three durations that people choose.
@@ -166,7 +166,7 @@ impl Timing {
     /// Sensible from a deadtime of 30 ms (three nodes with floating addresses) to 60 s; an even number of
     /// nodes needs the time of API calls on top, which [`Timing::problems`] says.
     pub fn from_detection(keepalive: Duration, warntime: Duration, deadtime: Duration) -> Self {
-        let kill_margin = (deadtime / 16).clamp(SHORTEST_KILL_MARGIN, LONGEST_KILL_MARGIN);
+        let kill_margin = (deadtime / 16).clamp(MIN_KILL_MARGIN, MAX_KILL_MARGIN);
         let mut timing = Self {
             keepalive,
             warntime,
@@ -179,7 +179,7 @@ impl Timing {
             ..Self::default()
         };
         let longest = timing.time_to_take().min(timing.time_to_renew()) / 2;
-        timing.api_deadline = longest.clamp(SHORTEST_API_DEADLINE, LONGEST_API_DEADLINE);
+        timing.api_deadline = longest.clamp(MIN_API_DEADLINE, MAX_API_DEADLINE);
         timing
     }
 
@@ -195,17 +195,17 @@ impl Timing {
 
     /// `Tc`: how long a candidate counts on a grant, from the send time of its beat (R1).
     pub fn counted_grant(&self) -> Duration {
-        shrink(self.deadtime, self.clock_drift_ppm)
+        shorten_for_drift(self.deadtime, self.clock_drift_ppm)
     }
 
     /// `Tq`: how long a voter that booted without its record stays in quarantine (R1, R7).
     pub fn quarantine(&self) -> Duration {
-        stretch(self.deadtime, self.clock_drift_ppm)
+        lengthen_for_drift(self.deadtime, self.clock_drift_ppm)
     }
 
     /// How long others observe a hold of the witness before they take it (R1, R9).
     pub fn observed_hold(&self, hold: Duration) -> Duration {
-        stretch(hold, self.clock_drift_ppm)
+        lengthen_for_drift(hold, self.clock_drift_ppm)
     }
 
     /// The lead of the orderly stop before the kernel's deadline.
@@ -214,29 +214,29 @@ impl Timing {
     }
 
     /// The active's beat interval while every peer acknowledges each beat in time; most of a beat's cost is the wake-up. A lost beat is
-    /// repeated after [`Timing::calm_patience`], which is still before warntime.
+    /// repeated after [`Timing::relaxed_retry_delay`], which is still before warntime.
     ///
     /// Authority counts from the last beat, so a longer interval leaves less room for a pause. With a deadtime below eight keepalives the
     /// interval stays at keepalive.
-    pub fn calm_keepalive(&self) -> Duration {
+    pub fn relaxed_keepalive(&self) -> Duration {
         if self.keepalive * 8 > self.deadtime {
             return self.keepalive;
         }
-        let repeat_arrives_after = self.calm_patience() + self.keepalive / 5;
+        let repeat_arrives_after = self.relaxed_retry_delay() + self.keepalive / 5;
         self.warntime
             .saturating_sub(repeat_arrives_after)
             .clamp(self.keepalive, self.keepalive * 10 / 3)
     }
 
-    /// The retry delay for an unacknowledged calm beat. It is short, because the peers have already waited longer than usual.
-    pub(crate) fn calm_patience(&self) -> Duration {
+    /// The retry delay for an unacknowledged beat at the relaxed rate. It is short, because the peers have already waited longer than usual.
+    pub(crate) fn relaxed_retry_delay(&self) -> Duration {
         self.keepalive / 2
     }
 
-    /// How long a peer may be silent and still be chosen as heir: warntime, plus the extra delay of calm beats, plus half a keepalive. At
+    /// How long a peer may be silent and still be chosen as heir: warntime, plus the extra delay of the relaxed rate, plus half a keepalive. At
     /// the lower beat rate, neither a late ack nor one lost hello (hellos are not retried) may make a peer look absent.
-    pub fn silence(&self) -> Duration {
-        let later = self.calm_keepalive().saturating_sub(self.keepalive);
+    pub fn max_silence(&self) -> Duration {
+        let later = self.relaxed_keepalive().saturating_sub(self.keepalive);
         if later.is_zero() {
             return self.warntime;
         }
@@ -295,7 +295,10 @@ impl Timing {
             problems.push(TimingProblem::NothingLeftToServe {
                 deadtime: self.deadtime,
                 stop,
-                fix: round_up(stretch(stop + self.keepalive * 2, self.clock_drift_ppm)),
+                fix: round_up(lengthen_for_drift(
+                    stop + self.keepalive * 2,
+                    self.clock_drift_ppm,
+                )),
             });
         }
         problems
@@ -317,7 +320,7 @@ impl Timing {
                 deadtime,
                 left: self.time_to_take(),
                 api,
-                fix: round_up(stretch(needed, self.clock_drift_ppm)),
+                fix: round_up(lengthen_for_drift(needed, self.clock_drift_ppm)),
             });
         }
         if self.time_to_renew() < api * 2 {
@@ -333,13 +336,13 @@ impl Timing {
 }
 
 /// `duration / r`, rounded down and a nanosecond less.
-fn shrink(duration: Duration, drift_ppm: u32) -> Duration {
+fn shorten_for_drift(duration: Duration, drift_ppm: u32) -> Duration {
     let (slow, fast) = clock_rates(drift_ppm);
     Duration::from_nanos((scaled(duration, slow, fast)).saturating_sub(1))
 }
 
 /// `duration * r`, rounded up and a nanosecond more.
-fn stretch(duration: Duration, drift_ppm: u32) -> Duration {
+fn lengthen_for_drift(duration: Duration, drift_ppm: u32) -> Duration {
     let (slow, fast) = clock_rates(drift_ppm);
     Duration::from_nanos((scaled(duration, fast, slow)).saturating_add(2))
 }

@@ -35,10 +35,7 @@ pub enum Role {
 }
 
 /// A node at one moment.
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each is a fact of its own, told as it is"
-)]
+#[allow(clippy::struct_excessive_bools, reason = "independent flags")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
     /// The node's role.
@@ -95,7 +92,7 @@ impl Confirmed {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerView {
     /// When the peer's last message arrived.
-    pub heard_at: Option<BootTime>,
+    pub last_seen_at: Option<BootTime>,
     /// The peer's advertised condition.
     pub condition: PeerCondition,
     /// The peer's incarnation; zero when unknown.

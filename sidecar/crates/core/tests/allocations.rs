@@ -2,7 +2,7 @@
 
 use allocation_counter::measure;
 use pbx_core::{Body, Epoch, GuardEvent, Input, Seat};
-use pbx_model::rig::Rig;
+use pbx_model::node_harness::NodeHarness;
 
 const BEATS: u64 = 10_000;
 
@@ -17,11 +17,11 @@ fn counter_counts() {
 
 #[test]
 fn a_standby_grants_beats_without_allocating() {
-    let mut rig = Rig::hot_standby(3);
+    let mut rig = NodeHarness::hot_standby(3);
     let allocated = allocations_of(|| {
         for _ in 0..BEATS {
             rig.now.0 += 100_000_000;
-            rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+            rig.receive(1, Epoch(5), Body::Beat { is_active: true });
             assert_eq!(
                 rig.sent().filter(|sent| sent.to == Seat(1)).count(),
                 1,
@@ -34,7 +34,7 @@ fn a_standby_grants_beats_without_allocating() {
 
 #[test]
 fn an_active_beats_counts_acks_and_moves_its_deadline_without_allocating() {
-    let mut rig = Rig::active();
+    let mut rig = NodeHarness::active();
     let epoch = rig.view().epoch.expect("serves");
     let allocated = allocations_of(|| {
         for _ in 0..BEATS {
@@ -42,7 +42,7 @@ fn an_active_beats_counts_acks_and_moves_its_deadline_without_allocating() {
             rig.input(Input::Tick);
             let beat_sent_at = rig.now;
             for peer in [1, 2] {
-                rig.hear(peer, epoch, Body::Ack { beat_sent_at });
+                rig.receive(peer, epoch, Body::Ack { beat_sent_at });
                 if let Some(deadline) = rig.armed() {
                     rig.input(Input::Guard(GuardEvent::Armed { deadline }));
                 }

@@ -26,11 +26,11 @@ fn i2_each_promotion_has_a_higher_epoch_than_any_that_its_node_remembers() {
                 continue;
             };
             let (before, lower) = last[*pod];
-            let has_forgotten = world
-                .forgotten
+            let has_lost_record = world
+                .lost_records
                 .iter()
                 .any(|(when, who)| who == pod && (before..=*at).contains(when));
-            assert!(has_forgotten || *epoch > lower, "seed {seed} at {at}");
+            assert!(has_lost_record || *epoch > lower, "seed {seed} at {at}");
             last[*pod] = (*at, *epoch);
         }
     }
@@ -76,7 +76,7 @@ fn a_lone_active_outlives_ten_seconds_without_api() {
     world.crash(1 - active);
     world.run_for(12_000);
     let (since, _) = world.serving_since;
-    world.inflict(Fault::ApiDown { for_ns: 9 * SECOND });
+    world.inject(Fault::ApiDown { for_ns: 9 * SECOND });
     world.run_for(15_000);
     assert_eq!(world.serving_since, (since, Some(active)));
 }
@@ -86,7 +86,7 @@ fn a_fresh_cluster_serves_within_three_seconds() {
     for nodes in [2, 3, 4, 5] {
         for seed in 1..=10 {
             let mut world = World::new(nodes, seed);
-            let took = world.run_until_that(3_000, |world| world.active().is_some());
+            let took = world.run_until_condition(3_000, |world| world.active().is_some());
             assert!(took.is_some(), "nodes {nodes} seed {seed}");
         }
     }
@@ -100,7 +100,7 @@ fn a_dead_node_is_replaced_within_deadtime_and_a_call() {
             world.run_for(40_000);
             let active = world.active().unwrap();
             world.crash(active);
-            let took = world.run_until_that(3_000, |world| world.active().is_some());
+            let took = world.run_until_condition(3_000, |world| world.active().is_some());
             let took = took.expect("taken over").as_nanos() as u64;
             assert!(took < 950 * MS, "nodes {nodes} seed {seed}: {took} ns");
         }

@@ -8,23 +8,23 @@ use std::time::Duration;
 
 use pbx_core::{OnQuorumLoss, Rule, Timing, drop_rule};
 use pbx_model::world::event::Event;
-use pbx_model::world::faults::{FAULTS_END, Fault, pair_of, random_world};
+use pbx_model::world::faults::{FAULTS_END, Fault, random_world, same_quorum_size};
 use pbx_model::world::{MS, SECOND, World};
 
 /// A link that comes back for moments, just when a renewal of the long hold is lost: what freeing the witness
 /// too early needs, since its deadline then rests on the witness for longer than the last ack carries.
-fn flickering_world(seed: u64) -> World {
+fn flapping_link_world(seed: u64) -> World {
     let hold = Duration::from_secs(2);
     let timing = Timing {
         witness_hold_alone: hold,
         ..Timing::default()
     };
     let mut world = World::with_timing(2, seed, timing);
-    world.weather.api_us = (4_000, 10_000);
+    world.network.api_us = (4_000, 10_000);
     let mut at = 3 * SECOND;
     while at < FAULTS_END - 3 * SECOND {
         let for_ns = world.random.between(5 * SECOND, 6 * SECOND);
-        world.at(
+        world.schedule(
             at,
             Event::Fault(Fault::CutBoth {
                 one: 0,
@@ -40,7 +40,7 @@ fn flickering_world(seed: u64) -> World {
                 seat,
                 for_ns: lead + tail,
             };
-            world.at(at - lead, Event::Fault(fault));
+            world.schedule(at - lead, Event::Fault(fault));
         }
         at += world.random.between(20 * MS, 150 * MS);
         // It must not take the witness back in time.
@@ -49,12 +49,12 @@ fn flickering_world(seed: u64) -> World {
             seat,
             for_ns: 2 * SECOND,
         };
-        world.at(at + 100 * MS, Event::Fault(fault));
+        world.schedule(at + 100 * MS, Event::Fault(fault));
     }
     world
 }
 
-/// A pod is deleted by force, and its old life goes on, without the API, to the end.
+/// A pod is deleted by force, and the old pod keeps running, without the API, to the end.
 fn replacing_world(seed: u64) -> World {
     let mut world = random_world(2, seed);
     let at = world.random.between(3 * SECOND, 15 * SECOND);
@@ -63,7 +63,7 @@ fn replacing_world(seed: u64) -> World {
         keeps_api: false,
         for_ns: 60 * SECOND,
     };
-    world.at(at, Event::Fault(fault));
+    world.schedule(at, Event::Fault(fault));
     world
 }
 
@@ -73,9 +73,9 @@ fn resizing_world(nodes: u8, seed: u64) -> World {
     world.on_quorum_loss = OnQuorumLoss::Demote;
     let mut wanted = nodes;
     for second in [5, 11, 17] {
-        wanted = pair_of(wanted);
+        wanted = same_quorum_size(wanted);
         let at = second * SECOND + world.random.between(0, 5 * SECOND);
-        world.at(at, Event::Fault(Fault::Resize { nodes: wanted }));
+        world.schedule(at, Event::Fault(Fault::Resize { nodes: wanted }));
     }
     world
 }
@@ -126,7 +126,7 @@ fn r7_without_quarantine_two_serve() {
 
 #[test]
 fn r8_without_covered_free_two_serve() {
-    check(Rule::FreeCovered, flickering_world);
+    check(Rule::FreeCovered, flapping_link_world);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn renewing_world(seed: u64) -> World {
         other: 1,
         for_ns: 12 * SECOND,
     };
-    world.at(at, Event::Fault(fault));
+    world.schedule(at, Event::Fault(fault));
     world
 }
 
@@ -158,7 +158,7 @@ fn r14_with_renewals_that_change_nothing_two_serve() {
 
 /// A renewal that was not stored counts for nothing, so even a sidecar that wrote no time would only lose its role.
 #[test]
-fn r14_a_renewal_that_changes_nothing_is_harmless_where_it_does_not_count() {
+fn r14_no_op_renewal_is_safe_when_not_counted() {
     let found = first_overlap(None, 500, |seed| {
         let mut world = renewing_world(seed);
         world.on_quorum_loss = OnQuorumLoss::Demote;
@@ -187,7 +187,7 @@ fn r13_with_the_number_changed_before_the_vote_is_over_two_serve() {
 }
 
 /// The Lease is lost before the operator has copied the map; later one pod is replaced by force while both old ones are cut from the API.
-fn forgetting_world(seed: u64) -> World {
+fn lost_lease_world(seed: u64) -> World {
     let mut world = World::new(2, seed);
     let lost_at = world.random.between(300 * MS, 500 * MS);
     let faults = [
@@ -208,16 +208,16 @@ fn forgetting_world(seed: u64) -> World {
         ),
     ];
     for (at, fault) in faults {
-        world.at(at, Event::Fault(fault));
+        world.schedule(at, Event::Fault(fault));
     }
     world
 }
 
 #[test]
-fn r13_with_present_pods_missing_in_a_lease_made_again_two_serve() {
+fn r13_with_existing_pods_missing_from_a_recreated_lease_two_serve() {
     let found = |forgets| {
         first_overlap(None, 50, |seed| {
-            let mut world = forgetting_world(seed);
+            let mut world = lost_lease_world(seed);
             world.forgets_present_pods = forgets;
             world
         })
@@ -235,9 +235,9 @@ fn evicting_world(nodes: u8, seed: u64) -> World {
         let fault = Fault::Evict {
             seat: world.random.between(0, nodes.into()) as u8,
             for_ns: world.random.between(100 * MS, 2 * SECOND),
-            is_haunted: true,
+            old_pod_returns: true,
         };
-        world.at(at, Event::Fault(fault));
+        world.schedule(at, Event::Fault(fault));
     }
     world
 }
@@ -262,7 +262,7 @@ fn with_all_rules_a_machine_that_brings_its_old_pod_back_is_harmless() {
 }
 
 #[test]
-fn with_all_rules_the_changing_number_is_harmless() {
+fn with_all_rules_resizing_is_safe() {
     for nodes in [2, 3, 4, 5] {
         let found = first_overlap(None, 100, |seed| resizing_world(nodes, seed));
         assert_eq!(found, None, "from {nodes}");
@@ -271,9 +271,9 @@ fn with_all_rules_the_changing_number_is_harmless() {
 
 /// The worlds above are not at fault: with all rules they never show two.
 #[test]
-fn with_all_rules_the_flickering_link_is_harmless() {
+fn with_all_rules_a_flapping_link_is_safe() {
     for seed in 1..=200 {
-        let mut world = flickering_world(seed);
+        let mut world = flapping_link_world(seed);
         world.run_until(FAULTS_END);
         assert!(world.overlap.is_none(), "seed {seed}: {:?}", world.overlap);
     }

@@ -7,7 +7,7 @@ use pbx_core::{
     GuardEvent, Holder, Incarnation, Input, LeaseContent, LeaseView, Notice, Occupant, Refusal,
     Role, Seat, Suppression, Timing,
 };
-use pbx_model::rig::{Rig, record, seats};
+use pbx_model::node_harness::{NodeHarness, record, seats};
 use pbx_model::world::faults::Fault;
 use pbx_model::world::{SECOND, World};
 
@@ -55,11 +55,11 @@ fn r1_a_candidate_counts_less_than_a_voter_keeps_and_a_newcomer_waits_longer() {
 
 #[test]
 fn r2_votes_count_from_the_send_time_of_the_beat() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     let sent_at = rig.now;
-    rig.pass(50);
-    rig.hear(
+    rig.advance_ms(50);
+    rig.receive(
         1,
         epoch,
         Body::Ack {
@@ -72,12 +72,12 @@ fn r2_votes_count_from_the_send_time_of_the_beat() {
 
 #[test]
 fn r2_a_quorum_confirms_from_the_send_time_of_what_it_answers() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     assert_eq!(rig.view().confirmed.by_nodes_at, BootTime::default());
     let beat_sent_at = rig.now;
-    rig.pass(50);
-    rig.hear(1, epoch, Body::Ack { beat_sent_at });
+    rig.advance_ms(50);
+    rig.receive(1, epoch, Body::Ack { beat_sent_at });
     let confirmed = rig.view().confirmed;
     assert_eq!(confirmed.by_nodes_at, beat_sent_at);
     let later = beat_sent_at.after(Duration::from_millis(1));
@@ -88,8 +88,8 @@ fn r2_a_quorum_confirms_from_the_send_time_of_what_it_answers() {
 
 #[test]
 fn r9_a_lone_node_is_confirmed_by_a_new_read_of_the_lease_alone() {
-    let mut rig = Rig::bidding(2);
-    rig.pass(500);
+    let mut rig = NodeHarness::bidding(2);
+    rig.advance_ms(500);
     let (confirmed, now) = (rig.view().confirmed, rig.now);
     assert!(!confirmed.is_since(now, None));
     assert!(!confirmed.is_since(now, Some(now.before(Duration::from_millis(1)))));
@@ -98,10 +98,10 @@ fn r9_a_lone_node_is_confirmed_by_a_new_read_of_the_lease_alone() {
 
 #[test]
 fn r2_an_echo_from_the_future_counts_nothing() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     let future = rig.now.after(Duration::from_millis(1));
-    rig.hear(
+    rig.receive(
         1,
         epoch,
         Body::Ack {
@@ -113,10 +113,10 @@ fn r2_an_echo_from_the_future_counts_nothing() {
 
 #[test]
 fn r3_the_deadline_is_the_authority_less_the_kill_and_serving_waits_for_its_confirmation() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     let sent_at = rig.now;
-    rig.hear(
+    rig.receive(
         1,
         epoch,
         Body::Ack {
@@ -137,10 +137,10 @@ fn r3_the_deadline_is_the_authority_less_the_kill_and_serving_waits_for_its_conf
 
 #[test]
 fn r3_a_confirmation_that_comes_too_late_promotes_nobody() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     let sent_at = rig.now;
-    rig.hear(
+    rig.receive(
         1,
         epoch,
         Body::Ack {
@@ -148,19 +148,19 @@ fn r3_a_confirmation_that_comes_too_late_promotes_nobody() {
         },
     );
     let deadline = rig.armed().unwrap();
-    rig.pass(720);
+    rig.advance_ms(720);
     rig.input(Input::Guard(GuardEvent::Armed { deadline }));
     assert_ne!(rig.view().role, Role::Active);
 }
 
 #[test]
 fn r4_nothing_is_given_up_before_the_stop_is_confirmed() {
-    let mut rig = Rig::active();
+    let mut rig = NodeHarness::active();
     rig.input(switchover());
     assert_eq!(rig.effects, vec![Effect::Stop]);
     assert_eq!(rig.view().role, Role::Stopping);
     rig.effects.clear();
-    rig.pass(100);
+    rig.advance_ms(100);
     let gives_up = |body: &Body| matches!(body, Body::Handover { .. } | Body::Release);
     assert!(!rig.sent().any(|sent| gives_up(&sent.body)));
     rig.input(Input::Guard(GuardEvent::Stopped));
@@ -170,46 +170,46 @@ fn r4_nothing_is_given_up_before_the_stop_is_confirmed() {
 
 #[test]
 fn r4_the_passed_deadline_of_the_kernel_confirms_a_stop_that_the_guard_does_not() {
-    let mut rig = Rig::active();
+    let mut rig = NodeHarness::active();
     let deadline = rig.view().deadline.unwrap();
     rig.input(switchover());
     let killed_by = deadline.after(Timing::default().kill_margin);
-    rig.pass((killed_by.since(rig.now).as_millis()) as u64);
+    rig.advance_ms((killed_by.since(rig.now).as_millis()) as u64);
     assert_eq!(rig.view().role, Role::Stopping);
-    rig.pass(1);
+    rig.advance_ms(1);
     assert_ne!(rig.view().role, Role::Stopping);
 }
 
 #[test]
 fn r4_a_sidecar_without_its_record_stops_what_it_finds_armed() {
     let deadline = Some(BootTime(1_000_500_000_000));
-    let rig = Rig::started(2, None, FoundAtStart::Running { deadline });
+    let rig = NodeHarness::started(2, None, FoundAtStart::Running { deadline });
     assert_eq!(rig.effects, vec![Effect::Stop]);
 }
 
 #[test]
-fn r5_a_handover_is_above_all_epochs_and_echoes_the_heirs_last_stamp() {
-    let mut rig = Rig::active();
+fn r5_a_handover_is_above_all_epochs_and_echoes_the_successors_last_stamp() {
+    let mut rig = NodeHarness::active();
     let served = rig.view().epoch.unwrap();
-    rig.pass(3);
-    rig.hear(1, Epoch(0), Body::Hello);
-    let heard = rig.now;
-    rig.pass(2);
+    rig.advance_ms(3);
+    rig.receive(1, Epoch(0), Body::Hello);
+    let received_at = rig.now;
+    rig.advance_ms(2);
     rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
     let sent = rig.sent().find(|sent| sent.to == Seat(1)).unwrap();
     assert!(sent.epoch > served);
     assert!(
-        matches!(sent.body, Body::Handover { echo, cause: Cause::AsteriskExited, .. } if echo == heard)
+        matches!(sent.body, Body::Handover { echo, cause: Cause::AsteriskExited, .. } if echo == received_at)
     );
 }
 
 #[test]
-fn r5_an_heir_counts_the_vote_from_its_own_echoed_stamp() {
-    let mut rig = Rig::hot_standby(3);
+fn r5_a_successor_counts_the_vote_from_its_own_echoed_stamp() {
+    let mut rig = NodeHarness::hot_standby(3);
     let (cause, detected_after_us) = (Cause::Switchover, 0);
     let echo = rig.now;
-    rig.pass(5);
-    rig.hear(
+    rig.advance_ms(5);
+    rig.receive(
         1,
         Epoch(9),
         Body::Handover {
@@ -228,10 +228,10 @@ fn r5_an_heir_counts_the_vote_from_its_own_echoed_stamp() {
 
 #[test]
 fn r6_an_ack_of_another_epoch_counts_nothing() {
-    let mut rig = Rig::bidding(3);
+    let mut rig = NodeHarness::bidding(3);
     let epoch = rig.view().epoch.unwrap();
     let sent_at = rig.now;
-    rig.hear(
+    rig.receive(
         1,
         epoch.next_of(Seat(1)),
         Body::Ack {
@@ -242,42 +242,45 @@ fn r6_an_ack_of_another_epoch_counts_nothing() {
 }
 
 #[test]
-fn r6_a_release_frees_only_the_very_life_that_it_was_granted_to() {
-    let mut rig = Rig::standby(3);
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+fn r6_release_frees_only_the_grant_of_the_same_incarnation() {
+    let mut rig = NodeHarness::standby(3);
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
     assert!(rig.view().peers[1].is_granted);
     let mut release = rig.message(1, Epoch(5), Body::Release);
     release.incarnation = Incarnation(2);
     rig.input(Input::Message(release));
-    assert!(rig.view().peers[1].is_granted, "another life's release");
-    rig.hear(2, Epoch(5), Body::Release);
+    assert!(
+        rig.view().peers[1].is_granted,
+        "another incarnation's release"
+    );
+    rig.receive(2, Epoch(5), Body::Release);
     assert!(rig.view().peers[1].is_granted, "another node's release");
 }
 
 #[test]
 fn r6_a_live_grant_is_not_given_up_for_a_higher_epoch() {
-    let mut rig = Rig::standby(3);
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
-    rig.hear(2, Epoch(8), Body::Beat { is_active: true });
+    let mut rig = NodeHarness::standby(3);
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
+    rig.receive(2, Epoch(8), Body::Beat { is_active: true });
     assert_eq!(rig.sent_to(2), vec![refusal(Refusal::Committed)]);
-    rig.pass(801);
-    rig.hear(2, Epoch(8), Body::Beat { is_active: true });
+    rig.advance_ms(801);
+    rig.receive(2, Epoch(8), Body::Beat { is_active: true });
     assert!(rig.view().peers[2].is_granted || rig.view().epoch.is_some());
 }
 
 #[test]
-fn r7_quarantine_grants_nothing_and_says_nothing() {
-    let mut rig = Rig::started(3, None, FoundAtStart::Nothing);
-    rig.pass(1);
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+fn r7_quarantined_node_neither_grants_nor_answers() {
+    let mut rig = NodeHarness::started(3, None, FoundAtStart::Nothing);
+    rig.advance_ms(1);
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
     assert_eq!(rig.sent().count(), 0);
     assert_eq!(rig.view().role, Role::Quarantined);
 }
 
 #[test]
 fn r7_the_record_is_written_before_the_grant_leaves() {
-    let mut rig = Rig::standby(3);
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+    let mut rig = NodeHarness::standby(3);
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
     let Effect::Record(written) = rig.effects[0] else {
         panic!("{:?}", rig.effects)
     };
@@ -289,13 +292,13 @@ fn r7_the_record_is_written_before_the_grant_leaves() {
 fn r7_a_resumed_grant_keeps_its_vote_for_a_whole_deadtime() {
     let grant = Some((Seat(1), Occupant(1), Incarnation(1), Epoch(5)));
     let found = record(3);
-    let mut rig = Rig::started(
+    let mut rig = NodeHarness::started(
         3,
         Some(pbx_core::Record { grant, ..found }),
         FoundAtStart::Nothing,
     );
-    rig.pass(799);
-    rig.hear(2, Epoch(9), Body::Beat { is_active: true });
+    rig.advance_ms(799);
+    rig.receive(2, Epoch(9), Body::Beat { is_active: true });
     assert_eq!(rig.sent_to(2), vec![refusal(Refusal::Committed)]);
 }
 
@@ -304,7 +307,7 @@ fn r8_the_witness_is_freed_only_when_the_deadline_rests_on_the_nodes() {
     for seed in 1..=20 {
         let mut world = World::new(2, seed);
         world.run_for(40_000);
-        world.inflict(Fault::CutBoth {
+        world.inject(Fault::CutBoth {
             one: 0,
             other: 1,
             for_ns: 2 * SECOND,
@@ -318,15 +321,15 @@ fn r8_the_witness_is_freed_only_when_the_deadline_rests_on_the_nodes() {
 }
 
 #[test]
-fn r9_anothers_hold_is_watched_for_longer_than_it_counts() {
-    let mut rig = Rig::bidding(2);
+fn r9_foreign_hold_is_observed_for_longer_than_it_counts() {
+    let mut rig = NodeHarness::bidding(2);
     let hold = Duration::from_millis(800);
     let answer = ApiAnswer::Lease(lease(7, peer_holds(), hold));
     let mut writes_after = None;
     let started = rig.now;
     for _ in 0..1_000 {
         rig.effects.clear();
-        rig.pass(1);
+        rig.advance_ms(1);
         let open = rig.effects.iter().find_map(|effect| match effect {
             Effect::Call { id, call } => Some((*id, *call)),
             _ => None,
@@ -349,9 +352,9 @@ fn r9_anothers_hold_is_watched_for_longer_than_it_counts() {
 
 #[test]
 fn r10_a_refusal_raises_the_own_epoch_and_keeps_the_votes() {
-    let mut rig = Rig::active();
+    let mut rig = NodeHarness::active();
     let authority = rig.view().authority_until;
-    rig.hear(1, Epoch(40), refusal(Refusal::EpochTooLow));
+    rig.receive(1, Epoch(40), refusal(Refusal::EpochTooLow));
     assert_eq!(rig.view().epoch, Some(Epoch(45)));
     assert_eq!(rig.view().authority_until, authority);
     assert_eq!(
@@ -363,46 +366,46 @@ fn r10_a_refusal_raises_the_own_epoch_and_keeps_the_votes() {
 
 #[test]
 fn r11_a_candidate_yields_to_an_active_but_not_to_a_lesser_candidate() {
-    let mut rig = Rig::bidding(3);
-    rig.hear(1, Epoch(6), Body::Beat { is_active: false });
+    let mut rig = NodeHarness::bidding(3);
+    rig.receive(1, Epoch(6), Body::Beat { is_active: false });
     assert!(rig.view().epoch.is_some(), "seat 1 is the lesser candidate");
-    rig.hear(1, Epoch(6), Body::Beat { is_active: true });
+    rig.receive(1, Epoch(6), Body::Beat { is_active: true });
     assert_eq!(rig.view().epoch, None);
     assert!(rig.view().peers[1].is_granted);
 }
 
 #[test]
-fn r12_an_unready_heir_declines_with_a_release() {
-    let mut rig = Rig::standby(3);
+fn r12_an_unready_successor_declines_with_a_release() {
+    let mut rig = NodeHarness::standby(3);
     let body = Body::Handover {
         echo: rig.now,
         cause: Cause::Switchover,
         detected_after_us: 0,
     };
-    rig.hear(1, Epoch(9), body);
+    rig.receive(1, Epoch(9), body);
     assert_eq!(rig.sent_to(1), vec![Body::Release]);
     assert_eq!(rig.view().epoch, None);
 }
 
 #[test]
-fn r12_a_silent_peer_is_no_heir_and_asterisk_starts_again_in_place() {
-    let mut rig = Rig::active();
-    rig.pass(685);
+fn r12_a_silent_peer_is_no_successor_and_asterisk_starts_again_in_place() {
+    let mut rig = NodeHarness::active();
+    rig.advance_ms(685);
     rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
     let is_restart = |effect: &Effect| matches!(effect, Effect::RestartInPlace { .. });
     assert!(rig.effects.iter().any(is_restart));
-    let reason = Suppression::NoHeir;
+    let reason = Suppression::NoSuccessor;
     assert!(
-        matches!(rig.notices()[..], [Notice::RestartedInPlace { reason: said, .. }] if said == reason)
+        matches!(rig.notices()[..], [Notice::RestartedInPlace { reason: reported, .. }] if reported == reason)
     );
     assert_eq!(rig.view().role, Role::Active);
 }
 
-/// Calm beats are 330 ms apart: an answer that takes 200 ms is late, and no silence.
+/// Relaxed beats are 330 ms apart: an answer that takes 200 ms is late, and no silence.
 #[test]
-fn r12_a_late_answer_to_a_calm_beat_does_not_cost_the_heir() {
-    let mut rig = Rig::active();
-    rig.pass(500);
+fn r12_late_ack_at_the_relaxed_beat_rate_keeps_the_successor_eligible() {
+    let mut rig = NodeHarness::active();
+    rig.advance_ms(500);
     rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
     let is_handover = |body: &Body| matches!(body, Body::Handover { .. });
     assert!(rig.sent_to(1).iter().any(is_handover));
@@ -411,7 +414,7 @@ fn r12_a_late_answer_to_a_calm_beat_does_not_cost_the_heir() {
 
 #[test]
 fn r12_a_handover_received_while_serving_is_never_declined() {
-    let mut rig = Rig::active();
+    let mut rig = NodeHarness::active();
     let epoch = rig.view().epoch.unwrap();
     rig.input(Input::Condition(Condition::default()));
     let body = Body::Handover {
@@ -419,7 +422,7 @@ fn r12_a_handover_received_while_serving_is_never_declined() {
         cause: Cause::Switchover,
         detected_after_us: 0,
     };
-    rig.hear(1, epoch, body);
+    rig.receive(1, epoch, body);
     assert!(
         rig.sent_to(1).is_empty(),
         "a release would free a vote that counts"
@@ -428,15 +431,15 @@ fn r12_a_handover_received_while_serving_is_never_declined() {
 
 #[test]
 fn r14_one_call_at_a_time_and_a_late_answer_is_discarded() {
-    let mut rig = Rig::bidding(2);
+    let mut rig = NodeHarness::bidding(2);
     let open = rig.call.unwrap();
     rig.effects.clear();
-    rig.pass(130);
+    rig.advance_ms(130);
     assert!(
         rig.calls().is_empty(),
         "no second call before the first has ended"
     );
-    rig.pass(40);
+    rig.advance_ms(40);
     assert_ne!(rig.call, Some(open), "given up, and asked again");
     let late = ApiAnswer::Lease(lease(7, Holder::Nobody, Duration::from_millis(800)));
     rig.input(Input::Api {
@@ -447,17 +450,17 @@ fn r14_one_call_at_a_time_and_a_late_answer_is_discarded() {
 }
 
 #[test]
-fn a_switchover_without_an_heir_is_refused_and_the_active_goes_on() {
-    let mut rig = Rig::active();
-    rig.pass(685);
+fn a_switchover_without_a_successor_is_refused_and_the_active_goes_on() {
+    let mut rig = NodeHarness::active();
+    rig.advance_ms(685);
     rig.input(switchover());
-    let reason = Suppression::NoHeir;
+    let reason = Suppression::NoSuccessor;
     assert_eq!(rig.notices(), vec![Notice::SwitchoverRefused { reason }]);
     assert_eq!(rig.view().role, Role::Active);
 }
 
 #[test]
-fn the_preferred_node_takes_the_role_back_when_it_is_proven() {
+fn fails_back_to_the_preferred_node_once_it_is_stable() {
     let mut world = World::new(2, 4);
     world.preferred_seat = Some(Seat(1));
     world.run_for(5_000);
@@ -489,10 +492,10 @@ fn a_sidecar_that_comes_back_with_its_record_goes_on_serving() {
     );
 }
 
-/// Found by the simulator: the new life was refused for ever, as the vote was renewed for the former one.
+/// Found by the simulator: the new incarnation was refused for ever, as the vote was renewed for the former one.
 #[test]
-fn r5_an_heir_that_begins_another_life_is_given_up() {
-    let mut rig = Rig::active();
+fn r5_handover_is_abandoned_when_the_successor_changes_incarnation() {
+    let mut rig = NodeHarness::active();
     rig.input(switchover());
     rig.input(Input::Guard(GuardEvent::Stopped));
     assert!(matches!(rig.sent_to(1)[0], Body::Handover { .. }));
@@ -500,7 +503,7 @@ fn r5_an_heir_that_begins_another_life_is_given_up() {
     hello.incarnation = Incarnation(2);
     rig.input(Input::Message(hello));
     rig.effects.clear();
-    rig.pass(200);
+    rig.advance_ms(200);
     let sent = rig.sent_to(1);
     let is_handover = |body: &Body| matches!(body, Body::Handover { .. });
     assert!(!sent.iter().any(is_handover), "{sent:?}");
@@ -508,8 +511,8 @@ fn r5_an_heir_that_begins_another_life_is_given_up() {
 
 /// Found by the simulator: after a reboot with a wall clock that had gone back, no peer ever listened again.
 #[test]
-fn r13_a_life_rises_above_a_former_one_after_its_quarantine_too() {
-    let mut rig = Rig::active();
+fn r13_incarnation_is_raised_above_a_former_one_after_quarantine_too() {
+    let mut rig = NodeHarness::active();
     let epoch = rig.view().epoch.expect("serves");
     let mut hello = rig.message(1, Epoch(0), Body::Hello);
     hello.to_incarnation = Incarnation(5_000);
@@ -518,6 +521,6 @@ fn r13_a_life_rises_above_a_former_one_after_its_quarantine_too() {
     assert_eq!(rig.view().role, Role::Active, "it keeps what it counts");
     assert!(
         rig.view().epoch > Some(epoch),
-        "under an epoch of the new name"
+        "under an epoch of the new incarnation"
     );
 }

@@ -6,7 +6,7 @@ use pbx_core::{
     ApiAnswer, ApiCall, Body, Epoch, FoundAtStart, Holder, Incarnation, Input, LeaseContent,
     LeaseView, Occupant,
 };
-use pbx_model::rig::{OWN, Rig, seats};
+use pbx_model::node_harness::{NodeHarness, OWN_INCARNATION, seats};
 use pbx_model::world::faults::Fault;
 use pbx_model::world::{MS, SECOND, World};
 
@@ -69,7 +69,7 @@ fn r13_a_pod_deleted_by_force_is_struck_and_its_seat_filled_though_it_goes_on() 
     for seed in 1..=10 {
         let mut world = World::new(2, seed);
         world.run_for(40_000);
-        world.inflict(Fault::ForceReplace {
+        world.inject(Fault::ForceReplace {
             seat: 1,
             keeps_api: false,
             for_ns: 60 * SECOND,
@@ -88,8 +88,8 @@ fn r13_a_pod_deleted_by_force_is_struck_and_its_seat_filled_though_it_goes_on() 
 }
 
 #[test]
-fn r13_a_message_of_a_stranger_counts_nothing_and_has_the_map_read() {
-    let mut rig = Rig::standby(2);
+fn r13_message_of_an_unknown_occupant_is_ignored_and_triggers_a_lease_read() {
+    let mut rig = NodeHarness::standby(2);
     rig.answer(ApiAnswer::Lease(free_lease()));
     let mut beat = rig.message(1, Epoch(5), Body::Beat { is_active: true });
     beat.occupant = Occupant(77);
@@ -100,18 +100,18 @@ fn r13_a_message_of_a_stranger_counts_nothing_and_has_the_map_read() {
 }
 
 #[test]
-fn r13_who_is_named_by_its_seats_former_life_goes_above_it() {
-    let mut rig = Rig::started(2, None, FoundAtStart::Nothing);
+fn r13_node_addressed_with_a_higher_incarnation_raises_its_own() {
+    let mut rig = NodeHarness::started(2, None, FoundAtStart::Nothing);
     let mut hello = rig.message(1, Epoch(0), Body::Hello);
-    hello.to_incarnation = Incarnation(OWN.0 + 50);
+    hello.to_incarnation = Incarnation(OWN_INCARNATION.0 + 50);
     rig.input(Input::Message(hello));
-    assert_eq!(rig.view().incarnation, Incarnation(OWN.0 + 51));
+    assert_eq!(rig.view().incarnation, Incarnation(OWN_INCARNATION.0 + 51));
 }
 
 #[test]
 fn a_leaver_is_dismissed_as_soon_as_the_active_rests_on_other_votes() {
-    let mut rig = Rig::active();
-    rig.hear(1, Epoch(0), Body::Leave);
+    let mut rig = NodeHarness::active();
+    rig.receive(1, Epoch(0), Body::Leave);
     assert_eq!(rig.sent_to(1), vec![Body::Dismiss], "seat 2 suffices");
 }
 
@@ -152,8 +152,8 @@ fn lease_with(version: u64, seats: pbx_core::Seats) -> ApiAnswer {
 }
 
 #[test]
-fn r13_a_stranger_from_a_seat_that_does_not_exist_yet_has_the_map_read() {
-    let mut rig = Rig::standby(2);
+fn r13_message_from_an_unknown_seat_triggers_a_lease_read() {
+    let mut rig = NodeHarness::standby(2);
     rig.answer(ApiAnswer::Lease(free_lease()));
     let mut hello = rig.message(2, Epoch(0), Body::Hello);
     hello.occupant = Occupant(2);
@@ -161,14 +161,14 @@ fn r13_a_stranger_from_a_seat_that_does_not_exist_yet_has_the_map_read() {
     assert_eq!(rig.calls(), vec![ApiCall::Read]);
     rig.answer(lease_with(8, seats(3)));
     assert_eq!(rig.view().seats, Some(seats(3)));
-    rig.pass(5);
-    rig.hear(2, Epoch(3), Body::Beat { is_active: true });
+    rig.advance_ms(5);
+    rig.receive(2, Epoch(3), Body::Beat { is_active: true });
     assert!(rig.view().peers[2].is_granted, "it votes for the newcomer");
 }
 
 #[test]
 fn r13_the_last_seat_is_given_up_when_it_is_empty_and_not_before() {
-    let mut rig = Rig::standby(3);
+    let mut rig = NodeHarness::standby(3);
     rig.input(Input::Command(pbx_core::Command::LookAtSeats));
     let mut early = seats(3);
     early.count = 2;
@@ -180,8 +180,8 @@ fn r13_the_last_seat_is_given_up_when_it_is_empty_and_not_before() {
 }
 
 #[test]
-fn r13_a_number_with_another_quorum_is_not_followed() {
-    let mut rig = Rig::standby(2);
+fn r13_seat_count_with_a_different_quorum_is_not_adopted() {
+    let mut rig = NodeHarness::standby(2);
     rig.answer(lease_with(7, seats(4)));
     assert_eq!(rig.view().seats, Some(seats(2)));
     assert!(rig.view().is_count_mismatched);
@@ -193,7 +193,7 @@ fn resized(from: u8, to: u8, seed: u64) -> World {
     world.run_for(20_000);
     world.longest_gap = 0;
     world.notices.clear();
-    world.inflict(Fault::Resize { nodes: to });
+    world.inject(Fault::Resize { nodes: to });
     world.run_for(25_000);
     let seats = world.api.lease.expect("it stands").content.seats;
     assert_eq!(seats.count, to, "{from} to {to}, seed {seed}");
@@ -202,28 +202,33 @@ fn resized(from: u8, to: u8, seed: u64) -> World {
     world
 }
 
-fn moves(world: &World) -> usize {
-    let is_move = |notice: &pbx_core::Notice| matches!(notice, pbx_core::Notice::Promoted { .. });
+fn promotion_count(world: &World) -> usize {
+    let is_promotion =
+        |notice: &pbx_core::Notice| matches!(notice, pbx_core::Notice::Promoted { .. });
     let notices = world.notices.iter();
-    notices.filter(|(.., notice)| is_move(notice)).count()
+    notices.filter(|(.., notice)| is_promotion(notice)).count()
 }
 
 #[test]
-fn r13_a_third_and_a_fifth_node_cost_no_move() {
+fn r13_adding_a_third_or_fifth_node_causes_no_switchover() {
     for (from, to) in [(2, 3), (4, 5)] {
         for seed in 1..=5 {
             let world = resized(from, to, seed);
-            assert_eq!((moves(&world), world.longest_gap), (0, 0), "{from} {seed}");
+            assert_eq!(
+                (promotion_count(&world), world.longest_gap),
+                (0, 0),
+                "{from} {seed}"
+            );
         }
     }
 }
 
 #[test]
-fn r13_the_last_node_goes_by_a_planned_move_at_most() {
+fn r13_removing_the_last_node_causes_at_most_one_switchover() {
     for (from, to) in [(3, 2), (5, 4)] {
         for seed in 1..=5 {
             let world = resized(from, to, seed);
-            assert!(moves(&world) <= 1 && world.longest_gap < 20 * MS);
+            assert!(promotion_count(&world) <= 1 && world.longest_gap < 20 * MS);
         }
     }
 }
@@ -233,7 +238,7 @@ fn r13_a_standby_that_dies_right_after_three_became_two_ends_no_service() {
     for seed in 1..=5 {
         let mut world = World::new(3, seed);
         world.run_for(20_000);
-        world.inflict(Fault::Resize { nodes: 2 });
+        world.inject(Fault::Resize { nodes: 2 });
         while world.api.lease.expect("it stands").content.seats.count != 2 {
             world.run_for(1);
         }
@@ -256,7 +261,7 @@ fn r13_after_two_became_three_either_standby_may_die_with_the_api_down() {
     for seed in 1..=5 {
         let mut world = resized(2, 3, seed);
         let active = world.active().unwrap();
-        world.inflict(Fault::ApiDown {
+        world.inject(Fault::ApiDown {
             for_ns: 60 * SECOND,
         });
         world.crash((active + 1) % 3);
@@ -266,12 +271,12 @@ fn r13_after_two_became_three_either_standby_may_die_with_the_api_down() {
 }
 
 #[test]
-fn r13_a_lease_made_anew_in_the_midst_of_growing_lets_nobody_new_vote_at_once() {
+fn r13_lease_recreated_during_scale_up_delays_the_new_voter() {
     let mut world = World::new(2, 5);
     world.run_for(20_000);
-    world.inflict(Fault::Resize { nodes: 3 });
+    world.inject(Fault::Resize { nodes: 3 });
     world
-        .run_until_that(5_000, |world| world.status.count == 3)
+        .run_until_condition(5_000, |world| world.status.count == 3)
         .expect("remembered first");
     world.api.lease = None;
     world.new_lease();
@@ -283,13 +288,13 @@ fn r13_a_lease_made_anew_in_the_midst_of_growing_lets_nobody_new_vote_at_once() 
 }
 
 #[test]
-fn i2_who_empties_its_seat_leaves_the_epochs_behind_that_it_voted_for() {
-    let mut rig = Rig::standby(3);
-    rig.hear(1, Epoch(5), Body::Beat { is_active: true });
+fn i2_vacating_node_writes_its_highest_epoch_to_the_lease() {
+    let mut rig = NodeHarness::standby(3);
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
     rig.input(Input::Command(pbx_core::Command::Leave));
-    rig.hear(1, Epoch(5), Body::Dismiss);
+    rig.receive(1, Epoch(5), Body::Dismiss);
     for _ in 0..40 {
-        rig.pass(50);
+        rig.advance_ms(50);
         match rig.calls().first() {
             Some(ApiCall::Write(write)) => {
                 assert_eq!(write.content.seats.occupants[0], None, "its own seat");

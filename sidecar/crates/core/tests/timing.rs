@@ -39,8 +39,8 @@ fn timings_derived_from_detection_hold() {
     }
 }
 
-/// Sound timings with one broken rule each, and what is said of it.
-fn broken() -> Vec<(Timing, &'static str)> {
+/// Timings with one broken rule each, and what is said of it.
+fn invalid_timings() -> Vec<(Timing, &'static str)> {
     let good = Timing::default();
     let with = |change: fn(&mut Timing)| {
         let mut timing = good;
@@ -93,11 +93,11 @@ fn broken() -> Vec<(Timing, &'static str)> {
 
 #[test]
 fn each_broken_rule_says_what_to_change() {
-    for (timing, fix) in broken() {
-        let said: Vec<String> = timing.problems(2).iter().map(ToString::to_string).collect();
+    for (timing, fix) in invalid_timings() {
+        let messages: Vec<String> = timing.problems(2).iter().map(ToString::to_string).collect();
         assert!(
-            said.iter().any(|problem| problem.contains(fix)),
-            "{fix}: {said:?}"
+            messages.iter().any(|problem| problem.contains(fix)),
+            "{fix}: {messages:?}"
         );
     }
 }

@@ -10,10 +10,10 @@ use pbx_core::{BootTime, FoundAtStart, GuardEvent};
 use pbx_guard::protocol::{Command, Event, ExitKind, RunId, StartRefusal};
 
 /// A run shorter than this counts towards a crash loop.
-const QUICK_LIFE: Duration = Duration::from_secs(10);
+const QUICK_EXIT_THRESHOLD: Duration = Duration::from_secs(10);
 /// A deadline is confirmed at least this often. Extensions in between are reported only if refused, or when the run ends.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-const LONGEST_DELAY: Duration = Duration::from_secs(10);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 
 /// The driver's orders, to be carried out in sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum GuardNote {
     /// Asterisk is gone.
     Exited {
         /// The exit was requested.
-        asked: bool,
+        requested: bool,
         /// How it ended.
         status: ExitKind,
         /// Consecutive runs shorter than ten seconds.
@@ -55,7 +55,7 @@ pub enum GuardNote {
 
 /// The state that the guard has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Known {
+enum RunState {
     /// Not connected, or waiting for the guard's state.
     Unknown,
     /// Nothing runs.
@@ -75,7 +75,7 @@ enum Known {
 /// The driver's state machine.
 #[derive(Debug)]
 pub struct Driver {
-    known: Known,
+    state: RunState,
     /// The deadline the core wants, in force or still to be ordered.
     wanted: Option<BootTime>,
     /// The core wants Asterisk gone, and was not yet told that it is.
@@ -90,7 +90,7 @@ pub struct Driver {
 impl Default for Driver {
     fn default() -> Self {
         Self {
-            known: Known::Unknown,
+            state: RunState::Unknown,
             wanted: None,
             is_stop_wanted: false,
             started_at: BootTime(0),
@@ -102,7 +102,7 @@ impl Default for Driver {
 }
 
 /// Converts the guard's first event into the core's startup input.
-pub fn found(event: &Event) -> FoundAtStart {
+pub fn found_at_start(event: &Event) -> FoundAtStart {
     match event {
         Event::State {
             run: Some(_),
@@ -120,18 +120,20 @@ impl Driver {
     pub fn arm(&mut self, now: BootTime, deadline: BootTime, orders: &mut Vec<Order>) {
         self.wanted = Some(
             self.wanted
-                .map_or(deadline, |standing| standing.max(deadline)),
+                .map_or(deadline, |current| current.max(deadline)),
         );
-        match self.known {
-            Known::Running(run) => orders.push(Order::Send(self.later(now, run, deadline))),
-            Known::Idle => self.start_if_due(now, orders),
+        match self.state {
+            RunState::Running(run) => {
+                orders.push(Order::Send(self.renewal_command(now, run, deadline)));
+            }
+            RunState::Idle => self.start_if_due(now, orders),
             // A node that must serve again does not wait for the drain.
-            Known::Draining(run) => orders.push(Order::Send(Command::Stop { run })),
-            Known::Closing(..) | Known::Starting | Known::Ending | Known::Unknown => {}
+            RunState::Draining(run) => orders.push(Order::Send(Command::Stop { run })),
+            RunState::Closing(..) | RunState::Starting | RunState::Ending | RunState::Unknown => {}
         }
     }
 
-    fn later(&self, now: BootTime, run: RunId, deadline: BootTime) -> Command {
+    fn renewal_command(&self, now: BootTime, run: RunId, deadline: BootTime) -> Command {
         let deadline_ns = deadline.0;
         let is_confirmed = self
             .confirmed
@@ -146,25 +148,25 @@ impl Driver {
     /// The core wants Asterisk gone.
     pub fn stop(&mut self, orders: &mut Vec<Order>) {
         self.wanted = None;
-        match self.known {
-            Known::Idle | Known::Ending | Known::Draining(_) => {
+        match self.state {
+            RunState::Idle | RunState::Ending | RunState::Draining(_) => {
                 orders.push(Order::Core(GuardEvent::Stopped));
             }
-            Known::Running(run) | Known::Closing(run, _) => {
-                self.known = Known::Running(run);
+            RunState::Running(run) | RunState::Closing(run, _) => {
+                self.state = RunState::Running(run);
                 self.is_stop_wanted = true;
                 orders.push(Order::Send(Command::Stop { run }));
             }
-            Known::Starting | Known::Unknown => self.is_stop_wanted = true,
+            RunState::Starting | RunState::Unknown => self.is_stop_wanted = true,
         }
     }
 
     /// Stops Asterisk by draining its calls until `until`. Returns true if a running Asterisk must be closed to new calls; report the
     /// result to [`Driver::on_closed`]. Otherwise this is a plain stop.
     pub fn drain(&mut self, until: BootTime, orders: &mut Vec<Order>) -> bool {
-        if let Known::Running(run) = self.known {
+        if let RunState::Running(run) = self.state {
             self.wanted = None;
-            self.known = Known::Closing(run, until);
+            self.state = RunState::Closing(run, until);
             return true;
         }
         self.stop(orders);
@@ -174,27 +176,27 @@ impl Driver {
     /// Reports whether Asterisk was closed to new calls; if not, it is killed. A closed Asterisk counts as stopped (R4) once the kernel has
     /// the drain's deadline.
     pub fn on_closed(&mut self, is_closed: bool, orders: &mut Vec<Order>) {
-        match self.known {
-            Known::Closing(run, until) if is_closed => orders.push(Order::Send(Command::Arm {
+        match self.state {
+            RunState::Closing(run, until) if is_closed => orders.push(Order::Send(Command::Arm {
                 run,
                 deadline_ns: until.0,
             })),
-            Known::Closing(..) => self.stop(orders),
+            RunState::Closing(..) => self.stop(orders),
             _ => {}
         }
     }
 
     /// Stops a standby's Asterisk, for example a hung one; it is restarted as usual. Only the core stops an armed Asterisk.
-    pub fn stop_slack(&mut self, orders: &mut Vec<Order>) {
-        if let (Known::Running(run), None) = (self.known, self.wanted) {
+    pub fn stop_unarmed(&mut self, orders: &mut Vec<Order>) {
+        if let (RunState::Running(run), None) = (self.state, self.wanted) {
             orders.push(Order::Send(Command::Stop { run }));
         }
     }
 
     /// A standby's Asterisk is to run, without a deadline.
-    pub fn start_slack(&mut self, orders: &mut Vec<Order>) {
-        if self.known == Known::Idle {
-            self.known = Known::Starting;
+    pub fn start_unarmed(&mut self, orders: &mut Vec<Order>) {
+        if self.state == RunState::Idle {
+            self.state = RunState::Starting;
             orders.push(Order::Send(Command::Start { deadline_ns: None }));
         }
     }
@@ -205,27 +207,27 @@ impl Driver {
     }
 
     /// The connection is gone: nothing is known, nothing is assumed.
-    pub fn on_lost(&mut self) {
-        self.known = Known::Unknown;
+    pub fn on_disconnected(&mut self) {
+        self.state = RunState::Unknown;
         self.confirmed = None;
     }
 
     /// The start just ordered was withheld, because the host lacks something that Asterisk needs. An armed start is retried at `until`.
     pub fn hold_start(&mut self, until: BootTime) {
-        if self.known == Known::Starting {
-            self.known = Known::Idle;
+        if self.state == RunState::Starting {
+            self.state = RunState::Idle;
             self.not_before = until;
         }
     }
 
     /// When [`Driver::on_tick`] has something to do.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        (self.known == Known::Idle && self.wanted.is_some()).then_some(self.not_before)
+        (self.state == RunState::Idle && self.wanted.is_some()).then_some(self.not_before)
     }
 
     /// A delayed start is due.
     pub fn on_tick(&mut self, now: BootTime, orders: &mut Vec<Order>) {
-        if self.known == Known::Idle {
+        if self.state == RunState::Idle {
             self.start_if_due(now, orders);
         }
     }
@@ -244,15 +246,19 @@ impl Driver {
             Event::StartRefused { reason } => self.on_start_refused(reason, orders),
             // Either Exited follows, or the core has already sent a later deadline.
             Event::ArmRefused { .. } => {}
-            Event::Doomed { run, at_ns, asked } => {
-                self.on_doomed(run, BootTime(at_ns), asked, orders);
+            Event::Dying {
+                run,
+                at_ns,
+                requested,
+            } => {
+                self.on_dying(run, BootTime(at_ns), requested, orders);
             }
             Event::Exited {
                 status,
                 at_ns,
-                asked,
+                requested,
                 ..
-            } => self.on_exited(now, status, BootTime(at_ns), asked, orders),
+            } => self.on_exited(now, status, BootTime(at_ns), requested, orders),
             Event::Terminating { grace_ends_ns, .. } => {
                 orders.push(Order::Note(GuardNote::Terminating {
                     grace_ends: BootTime(grace_ends_ns),
@@ -264,10 +270,10 @@ impl Driver {
     fn on_state(&mut self, run: Option<RunId>, deadline_ns: u64, orders: &mut Vec<Order>) {
         let Some(run) = run else {
             // A stale answer to a stop, sent before the pending start. Trusting it would give the role away while Asterisk starts.
-            if self.known == Known::Starting {
+            if self.state == RunState::Starting {
                 return;
             }
-            self.known = Known::Idle;
+            self.state = RunState::Idle;
             self.is_stop_wanted = false;
             // The core is told that nothing runs, so its later orders apply to the next run.
             self.wanted = None;
@@ -275,22 +281,22 @@ impl Driver {
             orders.push(Order::Note(GuardNote::Idle));
             return;
         };
-        self.known = Known::Running(run);
+        self.state = RunState::Running(run);
         let deadline = (deadline_ns > 0).then_some(BootTime(deadline_ns));
         orders.push(Order::Core(GuardEvent::Adopted { deadline }));
         orders.push(Order::Note(GuardNote::Started));
-        self.settle(run, deadline, orders);
+        self.send_deferred(run, deadline, orders);
     }
 
     fn on_started(&mut self, now: BootTime, run: RunId, orders: &mut Vec<Order>) {
-        self.known = Known::Running(run);
+        self.state = RunState::Running(run);
         self.started_at = now;
         orders.push(Order::Note(GuardNote::Started));
-        self.settle(run, None, orders);
+        self.send_deferred(run, None, orders);
     }
 
     /// Sends the orders deferred while the run was unknown.
-    fn settle(&mut self, run: RunId, deadline: Option<BootTime>, orders: &mut Vec<Order>) {
+    fn send_deferred(&mut self, run: RunId, deadline: Option<BootTime>, orders: &mut Vec<Order>) {
         if self.is_stop_wanted {
             orders.push(Order::Send(Command::Stop { run }));
         } else if let Some(wanted) = self.wanted.filter(|wanted| Some(*wanted) != deadline) {
@@ -302,13 +308,13 @@ impl Driver {
     }
 
     fn on_armed(&mut self, run: RunId, deadline: BootTime, orders: &mut Vec<Order>) {
-        match self.known {
-            Known::Closing(known, until) if known == run && until == deadline => {
-                self.known = Known::Draining(run);
+        match self.state {
+            RunState::Closing(current, until) if current == run && until == deadline => {
+                self.state = RunState::Draining(run);
                 orders.push(Order::Core(GuardEvent::Stopped));
                 orders.push(Order::Note(GuardNote::Draining));
             }
-            Known::Running(known) | Known::Closing(known, _) if known == run => {
+            RunState::Running(current) | RunState::Closing(current, _) if current == run => {
                 orders.push(Order::Core(GuardEvent::Armed { deadline }));
             }
             // The core was told of this run's end.
@@ -317,7 +323,7 @@ impl Driver {
     }
 
     fn on_start_refused(&mut self, reason: StartRefusal, orders: &mut Vec<Order>) {
-        self.known = Known::Unknown;
+        self.state = RunState::Unknown;
         if reason == StartRefusal::DeadlinePassed {
             self.wanted = None;
         }
@@ -325,23 +331,23 @@ impl Driver {
         orders.push(Order::Send(Command::Hello));
     }
 
-    fn on_doomed(&mut self, run: RunId, at: BootTime, asked: bool, orders: &mut Vec<Order>) {
-        let is_told = match self.known {
-            Known::Running(known) | Known::Closing(known, _) if known == run => false,
-            Known::Draining(known) if known == run => true,
+    fn on_dying(&mut self, run: RunId, at: BootTime, requested: bool, orders: &mut Vec<Order>) {
+        let is_reported = match self.state {
+            RunState::Running(current) | RunState::Closing(current, _) if current == run => false,
+            RunState::Draining(current) if current == run => true,
             _ => return,
         };
-        self.known = Known::Ending;
-        if !is_told {
-            self.tell_end(at, asked, orders);
+        self.state = RunState::Ending;
+        if !is_reported {
+            self.report_exit(at, requested, orders);
         }
         orders.push(Order::Note(GuardNote::Ending));
     }
 
     /// Reports the run's end to the core. Its later orders apply to the next run.
-    fn tell_end(&mut self, at: BootTime, asked: bool, orders: &mut Vec<Order>) {
+    fn report_exit(&mut self, at: BootTime, requested: bool, orders: &mut Vec<Order>) {
         self.wanted = None;
-        let is_stop = std::mem::take(&mut self.is_stop_wanted) || asked;
+        let is_stop = std::mem::take(&mut self.is_stop_wanted) || requested;
         orders.push(Order::Core(if is_stop {
             GuardEvent::Stopped
         } else {
@@ -354,19 +360,20 @@ impl Driver {
         now: BootTime,
         status: ExitKind,
         at: BootTime,
-        asked: bool,
+        requested: bool,
         orders: &mut Vec<Order>,
     ) {
-        let is_drained = matches!(self.known, Known::Draining(_));
-        let was_quick = !asked && !is_drained && now.since(self.started_at) < QUICK_LIFE;
+        let is_drained = matches!(self.state, RunState::Draining(_));
+        let was_quick =
+            !requested && !is_drained && now.since(self.started_at) < QUICK_EXIT_THRESHOLD;
         self.quick_exits = if was_quick { self.quick_exits + 1 } else { 0 };
-        self.not_before = now.after(delay(self.quick_exits));
-        if self.known != Known::Ending && !is_drained {
-            self.tell_end(at, asked, orders);
+        self.not_before = now.after(restart_delay(self.quick_exits));
+        if self.state != RunState::Ending && !is_drained {
+            self.report_exit(at, requested, orders);
         }
-        self.known = Known::Idle;
+        self.state = RunState::Idle;
         orders.push(Order::Note(GuardNote::Exited {
-            asked,
+            requested,
             status,
             quick_exits: self.quick_exits,
         }));
@@ -377,7 +384,7 @@ impl Driver {
         let Some(deadline) = self.wanted.filter(|_| now >= self.not_before) else {
             return;
         };
-        self.known = Known::Starting;
+        self.state = RunState::Starting;
         orders.push(Order::Send(Command::Start {
             deadline_ns: Some(deadline.0),
         }));
@@ -385,10 +392,10 @@ impl Driver {
 }
 
 /// The first start after a crash is immediate: 0.4 s of outage instead of a failover. A crash loop is held back.
-fn delay(quick_exits: u32) -> Duration {
+fn restart_delay(quick_exits: u32) -> Duration {
     match quick_exits {
         0 | 1 => Duration::ZERO,
-        more => LONGEST_DELAY.min(Duration::from_millis(250) * (1 << (more - 2).min(6))),
+        more => MAX_RESTART_DELAY.min(Duration::from_millis(250) * (1 << (more - 2).min(6))),
     }
 }
 

@@ -19,12 +19,12 @@ fn state(run: Option<RunId>, deadline_ns: u64) -> Event {
     }
 }
 
-fn exited(asked: bool) -> Event {
+fn exited(requested: bool) -> Event {
     Event::Exited {
         run: RUN,
         status: ExitKind::Signal(9),
         at_ns: NOW.0,
-        asked,
+        requested,
     }
 }
 
@@ -36,7 +36,7 @@ fn idle() -> Driver {
 
 fn running() -> Driver {
     let mut driver = idle();
-    driver.start_slack(&mut Vec::new());
+    driver.start_unarmed(&mut Vec::new());
     driver.on_event(NOW, Event::Started { run: RUN, pid: 1 }, &mut Vec::new());
     driver
 }
@@ -75,7 +75,7 @@ fn a_stopped_one_is_started_with_its_deadline() {
 #[test]
 fn an_order_given_during_a_start_follows_the_start() {
     let mut driver = idle();
-    driver.start_slack(&mut Vec::new());
+    driver.start_unarmed(&mut Vec::new());
     assert_eq!(orders(|out| driver.arm(NOW, in_ms(700), out)), []);
     let got = orders(|out| driver.on_event(NOW, Event::Started { run: RUN, pid: 1 }, out));
     assert!(
@@ -103,14 +103,14 @@ fn a_stop_is_confirmed_by_the_exit_alone() {
 }
 
 #[test]
-fn a_doomed_run_is_told_at_once_and_the_next_starts_when_it_is_gone() {
+fn a_dying_run_is_reported_at_once_and_the_next_starts_after_its_exit() {
     let mut driver = running();
-    let doomed = Event::Doomed {
+    let dying = Event::Dying {
         run: RUN,
         at_ns: NOW.0,
-        asked: false,
+        requested: false,
     };
-    let got = orders(|out| driver.on_event(NOW, doomed, out));
+    let got = orders(|out| driver.on_event(NOW, dying, out));
     assert_eq!(
         got,
         [
@@ -124,7 +124,10 @@ fn a_doomed_run_is_told_at_once_and_the_next_starts_when_it_is_gone() {
         matches!(
             got[..],
             [
-                Order::Note(GuardNote::Exited { asked: false, .. }),
+                Order::Note(GuardNote::Exited {
+                    requested: false,
+                    ..
+                }),
                 Order::Send(Command::Start {
                     deadline_ns: Some(_)
                 })
@@ -135,15 +138,15 @@ fn a_doomed_run_is_told_at_once_and_the_next_starts_when_it_is_gone() {
 }
 
 #[test]
-fn a_stop_is_confirmed_by_doom() {
+fn a_stop_is_confirmed_by_the_dying_event() {
     let mut driver = running();
     driver.stop(&mut Vec::new());
-    let doomed = Event::Doomed {
+    let dying = Event::Dying {
         run: RUN,
         at_ns: NOW.0,
-        asked: true,
+        requested: true,
     };
-    let got = orders(|out| driver.on_event(NOW, doomed, out));
+    let got = orders(|out| driver.on_event(NOW, dying, out));
     assert_eq!(got[0], Order::Core(GuardEvent::Stopped));
     assert_eq!(
         orders(|out| driver.stop(out)),
@@ -154,7 +157,7 @@ fn a_stop_is_confirmed_by_doom() {
 #[test]
 fn a_lost_connection_proves_nothing() {
     let mut driver = running();
-    driver.on_lost();
+    driver.on_disconnected();
     assert_eq!(orders(|out| driver.stop(out)), []);
     let got = orders(|out| driver.on_event(NOW, state(Some(RUN), 0), out));
     assert!(
@@ -165,7 +168,7 @@ fn a_lost_connection_proves_nothing() {
 }
 
 #[test]
-fn a_stop_that_found_its_run_gone_takes_nothing_back_from_the_start_that_followed() {
+fn a_late_answer_to_a_stop_does_not_cancel_the_next_start() {
     let mut driver = running();
     driver.arm(NOW, in_ms(700), &mut Vec::new());
     driver.stop(&mut Vec::new());
@@ -181,7 +184,7 @@ fn a_stop_that_found_its_run_gone_takes_nothing_back_from_the_start_that_followe
 fn an_old_order_starts_nothing_at_a_guard_that_runs_nothing() {
     let mut driver = running();
     driver.arm(NOW, in_ms(700), &mut Vec::new());
-    driver.on_lost();
+    driver.on_disconnected();
     let got = orders(|out| driver.on_event(NOW, state(None, 0), out));
     assert_eq!(got[0], Order::Core(GuardEvent::Stopped));
     assert_eq!(driver.next_deadline(), None);
@@ -189,14 +192,14 @@ fn an_old_order_starts_nothing_at_a_guard_that_runs_nothing() {
 }
 
 #[test]
-fn a_deadline_of_a_run_that_was_told_to_have_ended_is_nobodys() {
+fn a_confirmation_after_the_reported_exit_is_ignored() {
     let mut driver = running();
-    let doomed = Event::Doomed {
+    let dying = Event::Dying {
         run: RUN,
         at_ns: NOW.0,
-        asked: false,
+        requested: false,
     };
-    driver.on_event(NOW, doomed, &mut Vec::new());
+    driver.on_event(NOW, dying, &mut Vec::new());
     let late = Event::Armed {
         run: RUN,
         deadline_ns: in_ms(700).0,
@@ -205,14 +208,14 @@ fn a_deadline_of_a_run_that_was_told_to_have_ended_is_nobodys() {
 }
 
 #[test]
-fn a_guard_that_runs_nothing_is_told_from_one_that_does() {
-    assert_eq!(found(&state(None, 0)), FoundAtStart::Nothing);
+fn the_first_state_says_whether_asterisk_runs() {
+    assert_eq!(found_at_start(&state(None, 0)), FoundAtStart::Nothing);
     assert_eq!(
-        found(&state(Some(RUN), 0)),
+        found_at_start(&state(Some(RUN), 0)),
         FoundAtStart::Running { deadline: None }
     );
     assert_eq!(
-        found(&state(Some(RUN), 9)),
+        found_at_start(&state(Some(RUN), 9)),
         FoundAtStart::Running {
             deadline: Some(BootTime(9))
         }
@@ -317,12 +320,12 @@ fn a_node_that_is_to_serve_again_ends_its_drain_and_starts_armed() {
 fn only_a_standby_is_restarted_for_its_health() {
     let mut standby = running();
     assert_eq!(
-        orders(|out| standby.stop_slack(out)),
+        orders(|out| standby.stop_unarmed(out)),
         [Order::Send(Command::Stop { run: RUN })]
     );
     let mut active = running();
     active.arm(NOW, in_ms(700), &mut Vec::new());
-    assert_eq!(orders(|out| active.stop_slack(out)), []);
+    assert_eq!(orders(|out| active.stop_unarmed(out)), []);
 }
 
 #[test]

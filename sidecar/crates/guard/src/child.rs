@@ -35,7 +35,7 @@ pub enum Reaped {
     unsafe_code,
     reason = "only code between fork and exec can set what exec keeps"
 )]
-pub fn spawn_tied(command: &[OsString]) -> io::Result<Pid> {
+pub fn spawn_with_pdeathsig(command: &[OsString]) -> io::Result<Pid> {
     let (program, arguments) = command.split_first().ok_or(Errno::NOENT)?;
     let parent = getpid();
     let mut spawn = Command::new(program);
@@ -57,7 +57,7 @@ pub fn spawn_tied(command: &[OsString]) -> io::Result<Pid> {
 }
 
 /// Lowers all threads of a process to a tenth of the normal CPU share under contention.
-pub fn yield_to_others(pid: Pid) {
+pub fn lower_priority(pid: Pid) {
     const NICE: i32 = 10;
     let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()));
     let ids = threads.into_iter().flatten().filter_map(|thread| {

@@ -51,7 +51,7 @@ pub(crate) struct Connection {
     received: Vec<u8>,
     unsent: Vec<u8>,
     /// Whether the sidecar has sent Hello. It gets no events before that.
-    is_greeted: bool,
+    has_hello: bool,
 }
 
 impl Connection {
@@ -61,7 +61,7 @@ impl Connection {
             stream,
             received: Vec::new(),
             unsent: Vec::new(),
-            is_greeted: false,
+            has_hello: false,
         })
     }
 
@@ -89,13 +89,13 @@ impl Connection {
     }
 
     /// Enables sending events to the sidecar.
-    pub(crate) fn greet(&mut self) {
-        self.is_greeted = true;
+    pub(crate) fn enable_events(&mut self) {
+        self.has_hello = true;
     }
 
     /// Sends an event, buffering any bytes that the socket does not accept yet.
     pub(crate) fn send(&mut self, event: Event) -> Result<(), ConnectionError> {
-        if !self.is_greeted {
+        if !self.has_hello {
             return Ok(());
         }
         event.encode(&mut self.unsent);
@@ -156,10 +156,10 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn a_sidecar_that_never_reads_is_given_up() {
+    fn a_sidecar_that_never_reads_is_disconnected() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let mut connection = Connection::new(ours).unwrap();
-        connection.greet();
+        connection.enable_events();
         let event = Event::Terminating {
             at_ns: 1,
             grace_ends_ns: 2,
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_in_pieces_is_put_together() {
+    fn a_fragmented_command_is_reassembled() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut connection = Connection::new(ours).unwrap();
         let mut bytes = Vec::new();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_before_the_greeting_is_not_sent() {
+    fn an_event_before_hello_is_not_sent() {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let mut connection = Connection::new(ours).unwrap();
         connection

@@ -13,10 +13,10 @@ pub const BACKUP_KILL_DELAY: Duration = Duration::from_millis(50);
 /// before kubelet kills everything.
 pub const STOP_BEFORE_GRACE_ENDS: Duration = Duration::from_secs(2);
 
-/// The deadline of one life of Asterisk. It only ever moves to later moments.
+/// The deadline of one run of Asterisk. It only ever moves to later moments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deadline {
-    /// 0: slack, no deadline was ever given.
+    /// 0: unarmed, no deadline was ever given.
     at_ns: u64,
 }
 
@@ -33,27 +33,27 @@ pub enum Verdict {
 
 impl Deadline {
     /// No deadline: a standby.
-    pub const SLACK: Self = Self { at_ns: 0 };
+    pub const UNARMED: Self = Self { at_ns: 0 };
 
-    /// A deadline; 0 is [`Deadline::SLACK`].
+    /// A deadline; 0 is [`Deadline::UNARMED`].
     pub fn at(at_ns: u64) -> Self {
         Self { at_ns }
     }
 
-    /// The moment; 0 while slack.
+    /// The moment; 0 while unarmed.
     pub fn as_ns(self) -> u64 {
         self.at_ns
     }
 
     /// Whether no deadline was given yet.
-    pub fn is_slack(self) -> bool {
+    pub fn is_unarmed(self) -> bool {
         self.at_ns == 0
     }
 
     /// Judges a requested deadline. Once the current one has passed, all are refused: the authority has expired and the kernel is killing Asterisk.
-    pub fn judge(self, requested_ns: u64, now_ns: u64) -> Verdict {
-        let is_over = !self.is_slack() && self.at_ns <= now_ns;
-        if is_over || requested_ns <= now_ns {
+    pub fn check(self, requested_ns: u64, now_ns: u64) -> Verdict {
+        let is_expired = !self.is_unarmed() && self.at_ns <= now_ns;
+        if is_expired || requested_ns <= now_ns {
             Verdict::Passed
         } else if requested_ns <= self.at_ns {
             Verdict::Covered
@@ -67,9 +67,9 @@ impl Deadline {
         self.at_ns = self.at_ns.max(at_ns);
     }
 
-    /// When the guard kills by itself; `None` while slack.
+    /// When the guard kills by itself; `None` while unarmed.
     pub fn backup_kill_at_ns(self) -> Option<u64> {
-        (!self.is_slack()).then(|| self.at_ns.saturating_add(nanoseconds(BACKUP_KILL_DELAY)))
+        (!self.is_unarmed()).then(|| self.at_ns.saturating_add(nanoseconds(BACKUP_KILL_DELAY)))
     }
 }
 
@@ -108,23 +108,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slack_leash_takes_any_deadline_to_come() {
-        assert_eq!(Deadline::SLACK.judge(11, 10), Verdict::Later);
+    fn an_unarmed_leash_accepts_any_future_deadline() {
+        assert_eq!(Deadline::UNARMED.check(11, 10), Verdict::Later);
     }
 
     #[test]
     fn a_passed_deadline_is_refused() {
-        assert_eq!(Deadline::SLACK.judge(10, 10), Verdict::Passed);
-        assert_eq!(Deadline::SLACK.judge(0, 10), Verdict::Passed);
-        assert_eq!(Deadline::at(50).judge(9, 10), Verdict::Passed);
+        assert_eq!(Deadline::UNARMED.check(10, 10), Verdict::Passed);
+        assert_eq!(Deadline::UNARMED.check(0, 10), Verdict::Passed);
+        assert_eq!(Deadline::at(50).check(9, 10), Verdict::Passed);
     }
 
     #[test]
     fn a_deadline_never_moves_backwards() {
         let mut deadline = Deadline::at(100);
-        assert_eq!(deadline.judge(99, 10), Verdict::Covered);
-        assert_eq!(deadline.judge(100, 10), Verdict::Covered);
-        assert_eq!(deadline.judge(101, 10), Verdict::Later);
+        assert_eq!(deadline.check(99, 10), Verdict::Covered);
+        assert_eq!(deadline.check(100, 10), Verdict::Covered);
+        assert_eq!(deadline.check(101, 10), Verdict::Later);
         deadline.raise(99);
         assert_eq!(deadline, Deadline::at(100));
         deadline.raise(101);
@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn once_over_no_deadline_is_accepted() {
-        assert_eq!(Deadline::at(100).judge(1_000, 99), Verdict::Later);
-        assert_eq!(Deadline::at(100).judge(1_000, 100), Verdict::Passed);
+    fn no_deadline_is_accepted_after_expiry() {
+        assert_eq!(Deadline::at(100).check(1_000, 99), Verdict::Later);
+        assert_eq!(Deadline::at(100).check(1_000, 100), Verdict::Passed);
     }
 
     #[test]
     fn the_backup_kill_is_due_50_ms_after_the_deadline() {
-        assert_eq!(Deadline::SLACK.backup_kill_at_ns(), None);
+        assert_eq!(Deadline::UNARMED.backup_kill_at_ns(), None);
         assert_eq!(Deadline::at(1).backup_kill_at_ns(), Some(50_000_001));
         assert_eq!(Deadline::at(u64::MAX).backup_kill_at_ns(), Some(u64::MAX));
     }

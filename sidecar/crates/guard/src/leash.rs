@@ -15,12 +15,12 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, set_parent_process_de
 use thiserror::Error;
 
 use crate::boot_now_ns;
-use crate::child::{Reaped, exit_kind, reap, spawn_tied};
+use crate::child::{Reaped, exit_kind, reap, spawn_with_pdeathsig};
 use crate::deadline::{Deadline, Verdict};
 use crate::leash_link::{Order, Received, Report, receive_packet, send_packet};
 use crate::memory::lock_memory;
 use crate::protocol::ExitKind;
-use crate::schedule::run_ahead;
+use crate::schedule::raise_priority;
 use crate::timer::KillTimer;
 
 /// Why a leash failed before Asterisk exited.
@@ -64,14 +64,14 @@ impl LeashError {
 pub fn run(command: &[OsString]) -> Result<(), LeashError> {
     // The name shown by `ps`. A failure is harmless.
     let _ = rustix::thread::set_name(c"pbx-leash");
-    run_ahead();
+    raise_priority();
     // If the guard died before this, its end of the socket is closed, which `serve` sees.
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(|e| LeashError::Tie(e.into()))?;
     let timer = KillTimer::new().map_err(LeashError::CreateTimer)?;
     let mut leash = Leash {
         link: io::stdin(),
         timer,
-        deadline: Deadline::SLACK,
+        deadline: Deadline::UNARMED,
     };
     match leash.launch(command)? {
         Some(asterisk) => leash.serve(asterisk),
@@ -90,16 +90,16 @@ impl Leash {
     fn launch(&mut self, command: &[OsString]) -> Result<Option<Pid>, LeashError> {
         let deadline_ns = self.wait_for_launch()?;
         if deadline_ns != 0 {
-            if self.deadline.judge(deadline_ns, boot_now_ns()) == Verdict::Passed {
+            if self.deadline.check(deadline_ns, boot_now_ns()) == Verdict::Passed {
                 self.report(Report::LaunchTooLate)?;
                 return Ok(None);
             }
             self.set_timer(deadline_ns)?;
             self.report(Report::Armed {
-                standing_ns: deadline_ns,
+                effective_ns: deadline_ns,
             })?;
         }
-        match spawn_tied(command) {
+        match spawn_with_pdeathsig(command) {
             Ok(pid) => {
                 self.report(Report::Spawned {
                     pid: pid.as_raw_nonzero().get().cast_unsigned(),
@@ -140,7 +140,7 @@ impl Leash {
             ];
             wait(&mut ready)?;
             let has_ended = !ready[1].revents().is_empty();
-            self.obey()?;
+            self.handle_orders()?;
             if has_ended && let Reaped::Dead(_, status) = reap() {
                 return self.report(match exit_kind(status) {
                     ExitKind::Code(code) | ExitKind::SpawnError(code) => Report::Exited { code },
@@ -150,7 +150,7 @@ impl Leash {
         }
     }
 
-    fn obey(&mut self) -> Result<(), LeashError> {
+    fn handle_orders(&mut self) -> Result<(), LeashError> {
         loop {
             match receive_packet(&self.link) {
                 Received::Packet(Order::Arm { deadline_ns }) => self.arm(deadline_ns)?,
@@ -163,15 +163,15 @@ impl Leash {
     }
 
     fn arm(&mut self, deadline_ns: u64) -> Result<(), LeashError> {
-        match self.deadline.judge(deadline_ns, boot_now_ns()) {
+        match self.deadline.check(deadline_ns, boot_now_ns()) {
             Verdict::Passed => self.report(Report::ArmRefused { deadline_ns }),
             Verdict::Covered => self.report(Report::Armed {
-                standing_ns: self.deadline.as_ns(),
+                effective_ns: self.deadline.as_ns(),
             }),
             Verdict::Later => {
                 self.set_timer(deadline_ns)?;
                 self.report(Report::Armed {
-                    standing_ns: deadline_ns,
+                    effective_ns: deadline_ns,
                 })
             }
         }

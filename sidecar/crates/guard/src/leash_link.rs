@@ -29,7 +29,7 @@ pub(crate) enum Report {
     /// Asterisk could not be executed.
     SpawnFailed { errno: i32 },
     /// The kernel's timer is set to this moment.
-    Armed { standing_ns: u64 },
+    Armed { effective_ns: u64 },
     /// This deadline was not accepted.
     ArmRefused { deadline_ns: u64 },
     /// Asterisk exited with this code.
@@ -107,7 +107,7 @@ impl Packet for Report {
             Self::LaunchTooLate => (1, 0),
             Self::Spawned { pid } => (2, u64::from(pid)),
             Self::SpawnFailed { errno } => (3, signed(errno)),
-            Self::Armed { standing_ns } => (4, standing_ns),
+            Self::Armed { effective_ns } => (4, effective_ns),
             Self::ArmRefused { deadline_ns } => (5, deadline_ns),
             Self::Exited { code } => (6, signed(code)),
             Self::Killed { signal } => (7, signed(signal)),
@@ -122,7 +122,9 @@ impl Packet for Report {
             3 => Some(Self::SpawnFailed {
                 errno: low.cast_signed(),
             }),
-            4 => Some(Self::Armed { standing_ns: value }),
+            4 => Some(Self::Armed {
+                effective_ns: value,
+            }),
             5 => Some(Self::ArmRefused { deadline_ns: value }),
             6 => Some(Self::Exited {
                 code: low.cast_signed(),
@@ -140,14 +142,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packets_arrive_whole_and_in_order() {
+    fn packets_arrive_intact_and_in_order() {
         let (guard, leash) = pair().unwrap();
         let reports = [
             Report::LaunchTooLate,
             Report::Spawned { pid: 7 },
             Report::SpawnFailed { errno: 2 },
             Report::Armed {
-                standing_ns: u64::MAX,
+                effective_ns: u64::MAX,
             },
             Report::ArmRefused { deadline_ns: 1 },
             Report::Exited { code: -1 },
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_without_meaning_closes_the_link() {
+    fn an_invalid_packet_closes_the_link() {
         let (guard, leash) = pair().unwrap();
         send(&guard, &[9; PACKET_SIZE], SendFlags::empty()).unwrap();
         assert_eq!(receive_packet::<Order>(&leash), Received::Closed);

@@ -1,8 +1,8 @@
 //! PID 1 of both containers of a PBX pod, and the leash between it and Asterisk.
 //!
 //! Reading order: [`protocol`] is what the sidecar says to the guard; [`deadline`] and [`backoff`] are the rules about time, without system
-//! calls; [`pbx`] is the loop that carries out the sidecar's orders; [`life`]
-//! is one life of Asterisk as the guard sees it, [`doom`] its end as early as the kernel shows it; [`leash`] is the process that the kernel
+//! calls; [`pbx`] is the loop that carries out the sidecar's orders; [`process`]
+//! is one run of Asterisk as the guard sees it, [`exit_detection`] its end as early as the kernel shows it; [`leash`] is the process that the kernel
 //! kills at the deadline; [`sidecar`] keeps the sidecar running; [`install`] and [`seed`] are what init containers do; [`schedule`] gives
 //! deadline-critical threads CPU priority.
 //!
@@ -14,14 +14,14 @@ pub mod backoff;
 pub mod child;
 mod connection;
 pub mod deadline;
-mod doom;
+mod exit_detection;
 pub mod install;
 pub mod leash;
 mod leash_link;
-mod life;
 pub mod log;
 pub mod memory;
 pub mod pbx;
+mod process;
 pub mod protocol;
 pub mod schedule;
 pub mod seed;

@@ -37,14 +37,14 @@ fn run(mode: Mode) -> ExitCode {
         Mode::Install(directory) => {
             exit_code(install::run(&directory), install::InstallError::reason)
         }
-        Mode::Seed(seeds) => exit_code(seeds.iter().try_for_each(fill), SeedError::reason),
+        Mode::Seed(seeds) => exit_code(seeds.iter().try_for_each(seed_volume), SeedError::reason),
     }
 }
 
-fn fill(seed: &Seed) -> Result<(), SeedError> {
+fn seed_volume(seed: &Seed) -> Result<(), SeedError> {
     let destination = seed.destination.display();
-    let lasting = std::env::var_os(seed::LASTING);
-    match seed::run(seed, seed.is_lasting(lasting.as_deref()))? {
+    let persistent_volume = std::env::var_os(seed::PERSISTENT_VOLUME_ENV);
+    match seed::run(seed, seed.is_persistent(persistent_volume.as_deref()))? {
         Some(seeded) => {
             log(
                 Level::Info,
@@ -52,7 +52,7 @@ fn fill(seed: &Seed) -> Result<(), SeedError> {
                 &[
                     ("destination", &destination),
                     ("copied", &seeded.copied),
-                    ("left_out", &seeded.left_out),
+                    ("left_out", &seeded.skipped),
                 ],
             );
         }

@@ -8,7 +8,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 /// burst of clients. Takes about a millisecond for some tens of MiB, and blocks allocations from the same arena meanwhile.
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code, reason = "nothing wraps malloc_trim")]
-pub fn give_back() {
+pub fn trim_heap() {
     // SAFETY: it takes a number and the allocator's own locks, and touches freed memory alone.
     unsafe { libc::malloc_trim(0) };
 }
@@ -62,9 +62,9 @@ mod tests {
             let mut command = std::process::Command::new(all[0]);
             let ended = command.args(&all[1..]).env(IS_CHILD, expected).output();
             let ended = ended.unwrap();
-            let said = String::from_utf8_lossy(&ended.stdout);
-            assert!(ended.status.success(), "{before:?}: {said}");
-            assert!(said.contains("1 passed"), "{said}");
+            let stdout = String::from_utf8_lossy(&ended.stdout);
+            assert!(ended.status.success(), "{before:?}: {stdout}");
+            assert!(stdout.contains("1 passed"), "{stdout}");
         };
         let as_nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
         child("true", &[]);

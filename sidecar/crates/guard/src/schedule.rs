@@ -9,15 +9,15 @@
 use rustix::process::getpriority_process;
 
 /// The shortest time slice that Linux allows.
-const SHORT_TURN_NS: u64 = 100_000;
+const SHORT_SLICE_NS: u64 = 100_000;
 const LOWEST_NICE: i32 = -20;
 
-/// Gives this thread the highest non-real-time priority and [short time slices](take_short_turns). Its children inherit neither.
+/// Gives this thread the highest non-real-time priority and [short time slices](use_short_time_slices). Its children inherit neither.
 ///
 /// Returns whether it was allowed; if not, only the short slices apply.
-pub fn run_ahead() -> bool {
-    schedule(LOWEST_NICE) || {
-        take_short_turns();
+pub fn raise_priority() -> bool {
+    set_sched_attr(LOWEST_NICE) || {
+        use_short_time_slices();
         false
     }
 }
@@ -26,12 +26,12 @@ pub fn run_ahead() -> bool {
 /// load drops (EEVDF, Linux 6.12 and later; no effect before). Needs no privilege.
 ///
 /// Returns whether the kernel took it.
-pub fn take_short_turns() -> bool {
-    schedule(getpriority_process(None).unwrap_or(0))
+pub fn use_short_time_slices() -> bool {
+    set_sched_attr(getpriority_process(None).unwrap_or(0))
 }
 
 #[allow(unsafe_code, reason = "neither rustix nor nix has sched_setattr")]
-fn schedule(nice: i32) -> bool {
+fn set_sched_attr(nice: i32) -> bool {
     let size = size_of::<libc::sched_attr>();
     let attributes = libc::sched_attr {
         size: u32::try_from(size).expect("it is 48 bytes"),
@@ -40,7 +40,7 @@ fn schedule(nice: i32) -> bool {
         sched_flags: libc::SCHED_FLAG_RESET_ON_FORK.unsigned_abs().into(),
         sched_nice: nice,
         sched_priority: 0,
-        sched_runtime: SHORT_TURN_NS,
+        sched_runtime: SHORT_SLICE_NS,
         sched_deadline: 0,
         sched_period: 0,
     };
@@ -64,12 +64,16 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_runs_ahead_has_the_largest_share_and_its_children_have_not() {
+    fn a_raised_priority_is_not_inherited_by_children() {
         let own = || nice(&std::fs::read_to_string("/proc/thread-self/stat").unwrap());
         // On a thread of its own, which ends with the test.
         let worker = std::thread::spawn(move || {
             let before = own();
-            let expected = if run_ahead() { LOWEST_NICE } else { before };
+            let expected = if raise_priority() {
+                LOWEST_NICE
+            } else {
+                before
+            };
             assert_eq!(own(), expected);
             let child = Command::new("cat").arg("/proc/self/stat").output().unwrap();
             let child = String::from_utf8(child.stdout).unwrap();
@@ -79,15 +83,15 @@ mod tests {
     }
 
     #[test]
-    fn short_turns_are_taken_and_change_no_priority() {
-        let told = |thread: &str| std::fs::read_to_string(thread).unwrap();
+    fn short_time_slices_do_not_change_the_priority() {
+        let read = |thread: &str| std::fs::read_to_string(thread).unwrap();
         std::thread::spawn(move || {
-            let before = nice(&told("/proc/thread-self/stat"));
-            assert!(take_short_turns());
-            assert_eq!(nice(&told("/proc/thread-self/stat")), before);
+            let before = nice(&read("/proc/thread-self/stat"));
+            assert!(use_short_time_slices());
+            assert_eq!(nice(&read("/proc/thread-self/stat")), before);
             // Kernels that can say so have it in nanoseconds.
-            let turn = told("/proc/thread-self/sched");
-            let slice = turn.lines().find(|line| line.starts_with("se.slice"));
+            let sched = read("/proc/thread-self/sched");
+            let slice = sched.lines().find(|line| line.starts_with("se.slice"));
             if let Some(slice) = slice {
                 assert!(slice.ends_with(" 100000"), "{slice}");
             }

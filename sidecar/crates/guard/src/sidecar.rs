@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 use thiserror::Error;
 
 use crate::backoff::Backoff;
-use crate::child::{Reaped, exit_kind, reap, spawn_tied};
+use crate::child::{Reaped, exit_kind, reap, spawn_with_pdeathsig};
 use crate::log::{Level, log};
 use crate::memory::lock_memory;
 use crate::protocol::ExitKind;
@@ -53,7 +53,7 @@ impl SidecarError {
 pub fn run(command: &[OsString]) -> Result<ExitCode, SidecarError> {
     let signals = Signals::block().map_err(SidecarError::BlockSignals)?;
     set_child_subreaper(Some(getpid())).map_err(|e| SidecarError::BecomeReaper(e.into()))?;
-    let mut keeper = Keeper {
+    let mut supervisor = Supervisor {
         command,
         state: State::Waiting { start_at_ns: 0 },
         backoff: Backoff::default(),
@@ -61,10 +61,10 @@ pub fn run(command: &[OsString]) -> Result<ExitCode, SidecarError> {
     };
     lock_memory();
     loop {
-        if let Some(code) = keeper.turn(&signals) {
+        if let Some(code) = supervisor.step(&signals) {
             return Ok(ExitCode::from(code));
         }
-        keeper.wait(&signals)?;
+        supervisor.wait(&signals)?;
     }
 }
 
@@ -74,16 +74,16 @@ enum State {
     Waiting { start_at_ns: u64 },
 }
 
-struct Keeper<'a> {
+struct Supervisor<'a> {
     command: &'a [OsString],
     state: State,
     backoff: Backoff,
     is_terminating: bool,
 }
 
-impl Keeper<'_> {
+impl Supervisor<'_> {
     /// Runs one iteration; returns an exit code if the guard is to end.
-    fn turn(&mut self, signals: &Signals) -> Option<u8> {
+    fn step(&mut self, signals: &Signals) -> Option<u8> {
         if let Some(signal) = signals.take().terminate {
             self.forward(signal);
         }
@@ -135,7 +135,7 @@ impl Keeper<'_> {
     }
 
     fn start(&mut self) -> Option<u8> {
-        match spawn_tied(self.command) {
+        match spawn_with_pdeathsig(self.command) {
             Ok(pid) => {
                 self.state = State::Running(pid);
                 None

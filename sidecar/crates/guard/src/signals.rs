@@ -18,7 +18,7 @@ pub(crate) struct Signals {
 
 /// Signals received since the last read. `SIGCHLD` is omitted, because callers reap anyway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Arrived {
+pub(crate) struct PendingSignals {
     /// The last of `SIGTERM` and `SIGINT`.
     pub(crate) terminate: Option<Signal>,
 }
@@ -49,19 +49,19 @@ impl Signals {
     }
 
     /// Takes what arrived; never waits.
-    pub(crate) fn take(&self) -> Arrived {
-        let mut arrived = Arrived::default();
+    pub(crate) fn take(&self) -> PendingSignals {
+        let mut pending = PendingSignals::default();
         let mut records = [0_u8; 8 * RECORD_SIZE];
         while let Ok(size) = rustix::io::read(&self.fd, &mut records) {
             for record in records[..size].chunks_exact(RECORD_SIZE) {
                 match i32::from_ne_bytes([record[0], record[1], record[2], record[3]]) {
-                    libc::SIGTERM => arrived.terminate = Some(Signal::TERM),
-                    libc::SIGINT => arrived.terminate = Some(Signal::INT),
+                    libc::SIGTERM => pending.terminate = Some(Signal::TERM),
+                    libc::SIGINT => pending.terminate = Some(Signal::INT),
                     _ => {}
                 }
             }
         }
-        arrived
+        pending
     }
 }
 

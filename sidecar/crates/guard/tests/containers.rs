@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use pbx_guard::boot_now_ns;
 use rustix::process::{Pid, Signal};
-use support::{LIMIT, MS, alone, died_at_ns, kill};
+use support::{MS, TIMEOUT, died_at_ns, kill, serialize_test};
 
 /// A guard in sidecar mode; killed with its child when the test ends.
-struct Keeper(Child);
+struct Supervisor(Child);
 
-impl Keeper {
+impl Supervisor {
     fn start(command: &[&str]) -> Self {
         let guard = guard()
             .args(["sidecar", "--"])
@@ -33,7 +33,7 @@ impl Keeper {
 
     fn exit_code(&mut self) -> Option<i32> {
         let begin = Instant::now();
-        while begin.elapsed() < LIMIT {
+        while begin.elapsed() < TIMEOUT {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status.code();
             }
@@ -43,7 +43,7 @@ impl Keeper {
     }
 }
 
-impl Drop for Keeper {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -65,7 +65,7 @@ fn lines(path: &Path, count: usize) -> Vec<String> {
             return text.lines().map(str::to_owned).collect();
         }
         assert!(
-            begin.elapsed() < LIMIT,
+            begin.elapsed() < TIMEOUT,
             "expected {count} lines, have {text:?}"
         );
         std::thread::sleep(Duration::from_micros(200));
@@ -74,11 +74,11 @@ fn lines(path: &Path, count: usize) -> Vec<String> {
 
 #[test]
 fn a_killed_sidecar_runs_again_within_50_ms() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let pids = directory.path().join("pids");
     let script = format!("echo $$ >> {}; exec sleep 60", pids.display());
-    let _keeper = Keeper::start(&["sh", "-c", &script]);
+    let _supervisor = Supervisor::start(&["sh", "-c", &script]);
     let mut all_ms: Vec<u64> = Vec::new();
     for starts in 1..=5 {
         let pid: i32 = lines(&pids, starts)[starts - 1].parse().unwrap();
@@ -94,50 +94,50 @@ fn a_killed_sidecar_runs_again_within_50_ms() {
 
 #[test]
 fn a_sidecar_that_refuses_its_configuration_is_not_restarted() {
-    let _alone = alone();
-    let mut keeper = Keeper::start(&["sh", "-c", "exit 2"]);
-    assert_eq!(keeper.exit_code(), Some(2));
-    let mut keeper = Keeper::start(&["/nowhere/pbx-sidecar"]);
-    assert_eq!(keeper.exit_code(), Some(2));
+    let _alone = serialize_test();
+    let mut supervisor = Supervisor::start(&["sh", "-c", "exit 2"]);
+    assert_eq!(supervisor.exit_code(), Some(2));
+    let mut supervisor = Supervisor::start(&["/nowhere/pbx-sidecar"]);
+    assert_eq!(supervisor.exit_code(), Some(2));
 }
 
 #[test]
 fn sigterm_is_forwarded_and_the_status_returned() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let started = directory.path().join("started");
     let script = format!(
         "trap 'exit 5' TERM; echo up > {}; while :; do sleep 0.01; done",
         started.display()
     );
-    let mut keeper = Keeper::start(&["sh", "-c", &script]);
+    let mut supervisor = Supervisor::start(&["sh", "-c", &script]);
     lines(&started, 1);
-    kill(keeper.pid(), Signal::TERM);
-    assert_eq!(keeper.exit_code(), Some(5));
+    kill(supervisor.pid(), Signal::TERM);
+    assert_eq!(supervisor.exit_code(), Some(5));
 }
 
 #[test]
 fn a_sidecar_killed_by_the_forwarded_signal_is_reported_as_by_a_shell() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let started = directory.path().join("started");
     let script = format!("echo up > {}; exec sleep 60", started.display());
-    let mut keeper = Keeper::start(&["sh", "-c", &script]);
+    let mut supervisor = Supervisor::start(&["sh", "-c", &script]);
     lines(&started, 1);
-    kill(keeper.pid(), Signal::TERM);
-    assert_eq!(keeper.exit_code(), Some(143));
+    kill(supervisor.pid(), Signal::TERM);
+    assert_eq!(supervisor.exit_code(), Some(143));
 }
 
 #[test]
 fn the_sidecar_dies_with_its_guard() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let pids = directory.path().join("pids");
     let script = format!("echo $$ > {}; exec sleep 60", pids.display());
-    let keeper = Keeper::start(&["sh", "-c", &script]);
+    let supervisor = Supervisor::start(&["sh", "-c", &script]);
     let pid = Pid::from_raw(lines(&pids, 1)[0].parse().unwrap()).unwrap();
-    drop(keeper);
-    assert!(died_at_ns(pid, LIMIT).is_some());
+    drop(supervisor);
+    assert!(died_at_ns(pid, TIMEOUT).is_some());
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn seed_copies_a_tree_once() {
 }
 
 #[test]
-fn a_seeding_that_was_cut_off_is_done_again() {
+fn an_interrupted_seeding_is_repeated() {
     let directory = tempfile::tempdir().unwrap();
     let (source, volume) = (
         directory.path().join("image"),
@@ -303,7 +303,7 @@ impl Upgraded {
 }
 
 #[test]
-fn a_lasting_volume_follows_the_image_and_keeps_what_others_wrote() {
+fn a_persistent_volume_follows_the_image_and_keeps_user_changes() {
     let upgraded = Upgraded::new();
     assert_eq!(upgraded.read("old").unwrap(), "first");
     let sounds = upgraded.volume.join("sounds");
@@ -335,7 +335,7 @@ fn a_lasting_volume_follows_the_image_and_keeps_what_others_wrote() {
 }
 
 #[test]
-fn files_of_a_cut_off_seeding_in_a_lasting_volume_are_written_again() {
+fn an_interrupted_seeding_of_a_persistent_volume_is_repeated() {
     let upgraded = Upgraded::new();
     // As a loss of power leaves it: the new ledger is there, a file is half written.
     let ledger = upgraded.volume.join(".pbx-guard-seeded");

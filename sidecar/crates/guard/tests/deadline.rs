@@ -12,7 +12,9 @@ use pbx_guard::boot_now_ns;
 use pbx_guard::protocol::{Command, Event, ExitKind, RunId, StartRefusal};
 use rustix::process::{Pid, Signal};
 use rustix::thread::{CpuSet, sched_setaffinity};
-use support::{Guard, LIMIT, MS, Sidecar, alone, died_at_ns, kill, parent_of, status_number};
+use support::{
+    Guard, MS, Sidecar, TIMEOUT, died_at_ns, kill, parent_of, serialize_test, status_number,
+};
 
 /// How late the end may come; never early.
 const TOLERANCE_NS: u64 = 20 * MS;
@@ -38,20 +40,20 @@ fn assert_died_at(deadline_ns: u64, died_at: Option<u64>) {
 
 #[test]
 fn asterisk_dies_at_its_deadline() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let deadline_ns = boot_now_ns() + 150 * MS;
     assert_eq!(
         arm(&mut sidecar, run, deadline_ns),
         Event::Armed { run, deadline_ns }
     );
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
     let event = sidecar.next();
     let Event::Exited {
         status: ExitKind::Signal(9),
-        asked: false,
+        requested: false,
         at_ns,
         ..
     } = event
@@ -63,9 +65,9 @@ fn asterisk_dies_at_its_deadline() {
 
 #[test]
 fn a_renewed_deadline_keeps_it_alive() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let mut deadline_ns = 0;
     for _ in 0..10 {
@@ -76,25 +78,25 @@ fn a_renewed_deadline_keeps_it_alive() {
         );
         assert_eq!(died_at_ns(pid, Duration::from_millis(50)), None);
     }
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
 }
 
 #[test]
 fn a_start_with_a_deadline_is_armed_before_it_runs() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let deadline_ns = boot_now_ns() + 150 * MS;
     let (run, pid) = guard.launch(&mut sidecar, Some(deadline_ns));
     assert_eq!(sidecar.next(), Event::Armed { run, deadline_ns });
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
 }
 
 #[test]
 fn r3_a_late_start_is_refused() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let reason = StartRefusal::DeadlinePassed;
     for deadline_ns in [0, 1, boot_now_ns()] {
         sidecar.send(Command::Start {
@@ -106,9 +108,9 @@ fn r3_a_late_start_is_refused() {
 
 #[test]
 fn r3_a_start_that_becomes_late_on_its_way_never_serves() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     // Between the guard's own check and the execution: whatever the race gives, nothing is left.
     for step_ns in (0..3 * MS).step_by(100_000) {
         let deadline_ns = boot_now_ns() + step_ns;
@@ -143,9 +145,9 @@ fn r3_a_start_that_becomes_late_on_its_way_never_serves() {
 
 #[test]
 fn an_earlier_deadline_does_not_move_it_back() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let deadline_ns = boot_now_ns() + 300 * MS;
     assert_eq!(
@@ -157,14 +159,14 @@ fn an_earlier_deadline_does_not_move_it_back() {
         arm(&mut sidecar, run, earlier_ns),
         Event::Armed { run, deadline_ns }
     );
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
 }
 
 #[test]
-fn an_extension_holds_without_a_word_and_is_told_before_the_end() {
-    let _alone = alone();
+fn an_extension_is_confirmed_only_before_the_exit() {
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let first_ns = boot_now_ns() + 200 * MS;
     assert_eq!(
@@ -176,21 +178,21 @@ fn an_extension_holds_without_a_word_and_is_told_before_the_end() {
     );
     let deadline_ns = boot_now_ns() + 400 * MS;
     sidecar.send(Command::Extend { run, deadline_ns });
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
     // Nothing came between; how the end is seen differs.
     assert_eq!(sidecar.next(), Event::Armed { run, deadline_ns });
     assert!(matches!(
         sidecar.next(),
-        Event::Doomed { .. } | Event::Exited { .. }
+        Event::Dying { .. } | Event::Exited { .. }
     ));
 }
 
 #[test]
 fn a_confirmation_that_nobody_waits_for_wakes_nobody() {
     const EXTENSIONS: u64 = 20;
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let mut deadline_ns = boot_now_ns() + 60_000 * MS;
     assert_eq!(
@@ -203,13 +205,13 @@ fn a_confirmation_that_nobody_waits_for_wakes_nobody() {
         first.set(0);
         sched_setaffinity(Some(process), &first).unwrap();
     }
-    let before = sleeps(guard.pid());
+    let before = voluntary_context_switches(guard.pid());
     for _ in 0..EXTENSIONS {
         deadline_ns += MS;
         sidecar.send(Command::Extend { run, deadline_ns });
         std::thread::sleep(Duration::from_millis(5));
     }
-    let count = sleeps(guard.pid()) - before;
+    let count = voluntary_context_switches(guard.pid()) - before;
     assert!(count < EXTENSIONS * 3 / 2, "{count}");
     // An order whose answer is wanted is answered, and by what the kernel was given last.
     assert_eq!(
@@ -219,15 +221,15 @@ fn a_confirmation_that_nobody_waits_for_wakes_nobody() {
 }
 
 /// How often a process has gone to sleep.
-fn sleeps(pid: Pid) -> u64 {
+fn voluntary_context_switches(pid: Pid) -> u64 {
     status_number(pid, "voluntary_ctxt_switches:")
 }
 
 #[test]
 fn a_passed_deadline_and_another_run_are_refused() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let deadline_ns = boot_now_ns();
     assert_eq!(
@@ -244,10 +246,10 @@ fn a_passed_deadline_and_another_run_are_refused() {
 }
 
 #[test]
-fn the_state_tells_the_deadline_to_a_new_sidecar() {
-    let _alone = alone();
+fn the_state_reports_the_deadline_to_a_new_sidecar() {
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let deadline_ns = boot_now_ns() + 300 * MS;
     arm(&mut sidecar, run, deadline_ns);
@@ -256,14 +258,14 @@ fn the_state_tells_the_deadline_to_a_new_sidecar() {
     sidecar.send(Command::Hello);
     let state = sidecar.next();
     assert!(matches!(state, Event::State { deadline_ns: found, .. } if found == deadline_ns));
-    assert_died_at(deadline_ns, died_at_ns(pid, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(pid, TIMEOUT));
 }
 
 /// Stops those that `select` picks, and lets them go on only long after the deadline.
 fn dies_while_stopped(select: fn(guard: Pid, leash: Pid, server: Pid) -> Vec<Pid>) {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, server) = guard.launch(&mut sidecar, None);
     let stopped = select(guard.pid(), parent_of(server), server);
     let deadline_ns = boot_now_ns() + 150 * MS;
@@ -274,7 +276,7 @@ fn dies_while_stopped(select: fn(guard: Pid, leash: Pid, server: Pid) -> Vec<Pid
     for &pid in &stopped {
         kill(pid, Signal::STOP);
     }
-    assert_died_at(deadline_ns, died_at_ns(server, LIMIT));
+    assert_died_at(deadline_ns, died_at_ns(server, TIMEOUT));
     kill(guard.pid(), Signal::CONT);
     let event = sidecar.next();
     assert!(
@@ -306,9 +308,9 @@ fn it_dies_with_everything_stopped() {
 
 #[test]
 fn a_stopped_leash_confirms_nothing() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, server) = guard.launch(&mut sidecar, None);
     kill(parent_of(server), Signal::STOP);
     sidecar.send(Command::Arm {
@@ -317,12 +319,18 @@ fn a_stopped_leash_confirms_nothing() {
     });
     assert_eq!(sidecar.next_within(Duration::from_millis(200)), None);
     sidecar.send(Command::Stop { run });
-    assert!(matches!(sidecar.next(), Event::Exited { asked: true, .. }));
+    assert!(matches!(
+        sidecar.next(),
+        Event::Exited {
+            requested: true,
+            ..
+        }
+    ));
 }
 
 #[test]
 fn a_thawed_server_answers_nothing_after_its_deadline() {
-    let _alone = alone();
+    let _alone = serialize_test();
     for _ in 0..5 {
         freeze_and_count_strays();
     }
@@ -346,7 +354,7 @@ fn freeze_and_count_strays() {
     ];
     let command = [&command[..], &["stand_in_for_asterisk"]].concat();
     let mut guard = Guard::start_with(&[], &command);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, server) = guard.launch(&mut sidecar, None);
     let phone = UdpSocket::bind("127.0.0.1:0").unwrap();
     phone.connect(("127.0.0.1", port)).unwrap();
@@ -379,7 +387,7 @@ fn freeze_and_count_strays() {
 fn await_answer(phone: &UdpSocket) {
     let begin = Instant::now();
     while phone.send(b"?").is_err() || phone.recv(&mut [0; 8]).is_err() {
-        assert!(begin.elapsed() < LIMIT, "the stand-in does not answer");
+        assert!(begin.elapsed() < TIMEOUT, "the stand-in does not answer");
     }
 }
 

@@ -9,13 +9,13 @@ use std::time::Duration;
 use pbx_guard::boot_now_ns;
 use pbx_guard::protocol::{Command, Event, ExitKind, RunId, StartRefusal};
 use rustix::process::{Pid, Signal};
-use support::{Guard, LIMIT, MS, alone, died_at_ns, kill, parent_of, wait_for_file};
+use support::{Guard, MS, TIMEOUT, died_at_ns, kill, parent_of, serialize_test, wait_for_file};
 
 const SHORT: Duration = Duration::from_millis(200);
 
 #[test]
 fn nothing_runs_until_the_sidecar_orders_it() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let guard = Guard::start();
     let mut sidecar = guard.connect();
     sidecar.send(Command::Hello);
@@ -35,9 +35,9 @@ fn nothing_runs_until_the_sidecar_orders_it() {
 
 #[test]
 fn a_killed_asterisk_is_reported_within_20_ms_and_the_guard_goes_on() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let killed_at = boot_now_ns();
     kill(pid, Signal::KILL);
@@ -45,12 +45,15 @@ fn a_killed_asterisk_is_reported_within_20_ms_and_the_guard_goes_on() {
         run: ended,
         status,
         at_ns,
-        asked,
+        requested,
     } = sidecar.next()
     else {
         panic!("Exited");
     };
-    assert_eq!((ended, status, asked), (run, ExitKind::Signal(9), false));
+    assert_eq!(
+        (ended, status, requested),
+        (run, ExitKind::Signal(9), false)
+    );
     assert!(boot_now_ns() - killed_at < 20 * MS && at_ns > killed_at);
     let (next_run, _) = guard.launch(&mut sidecar, None);
     assert!(next_run > run);
@@ -58,15 +61,15 @@ fn a_killed_asterisk_is_reported_within_20_ms_and_the_guard_goes_on() {
 
 #[test]
 fn the_exit_code_is_forwarded() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start_with(&[], &["sh", "-c", "sleep 0.05; exit 7"]);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     guard.launch(&mut sidecar, None);
     assert!(matches!(
         sidecar.next(),
         Event::Exited {
             status: ExitKind::Code(7),
-            asked: false,
+            requested: false,
             ..
         }
     ));
@@ -74,9 +77,9 @@ fn the_exit_code_is_forwarded() {
 
 #[test]
 fn a_program_that_cannot_be_executed_is_an_exit_without_start() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let guard = Guard::start_with(&[], &["/nowhere/asterisk"]);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     sidecar.send(Command::Start { deadline_ns: None });
     let event = sidecar.next();
     assert!(
@@ -93,9 +96,9 @@ fn a_program_that_cannot_be_executed_is_an_exit_without_start() {
 
 #[test]
 fn a_second_start_is_refused_while_one_runs() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     guard.launch(&mut sidecar, None);
     sidecar.send(Command::Start { deadline_ns: None });
     let reason = StartRefusal::AlreadyRunning;
@@ -104,9 +107,9 @@ fn a_second_start_is_refused_while_one_runs() {
 
 #[test]
 fn stop_kills_and_is_answered_when_all_is_gone() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     let leash = parent_of(pid);
     sidecar.send(Command::Stop { run });
@@ -114,7 +117,7 @@ fn stop_kills_and_is_answered_when_all_is_gone() {
     assert!(matches!(
         event,
         Event::Exited {
-            asked: true,
+            requested: true,
             status: ExitKind::Signal(9),
             ..
         }
@@ -131,9 +134,9 @@ fn stop_kills_and_is_answered_when_all_is_gone() {
 
 #[test]
 fn a_stop_meant_for_an_earlier_run_changes_nothing() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     sidecar.send(Command::Stop {
         run: RunId(run.0 - 1),
@@ -144,12 +147,12 @@ fn a_stop_meant_for_an_earlier_run_changes_nothing() {
 
 #[test]
 fn asterisks_background_processes_are_gone_too() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("pid");
     let script = format!("setsid sleep 60 & echo $! > {}; wait", file.display());
     let mut guard = Guard::start_with(&[], &["sh", "-c", &script]);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     let left: i32 = wait_for_file(&file).trim().parse().unwrap();
     kill(pid, Signal::KILL);
@@ -159,13 +162,13 @@ fn asterisks_background_processes_are_gone_too() {
 
 #[test]
 fn asterisk_gets_default_signals() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("status");
     // Not a shell, which would clear the mask itself.
     let command = ["cp", "/proc/self/status", file.to_str().unwrap()];
     let guard = Guard::start_with(&[], &command);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     sidecar.send(Command::Start { deadline_ns: None });
     let status = wait_for_file(&file);
     let is_mask = |line: &&str| line.starts_with("SigBlk") || line.starts_with("SigIgn");
@@ -179,9 +182,9 @@ fn asterisk_gets_default_signals() {
 
 #[test]
 fn a_new_connection_replaces_the_old_and_finds_the_run() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut old = guard.greet();
+    let mut old = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut old, None);
     let mut new = guard.connect();
     new.send(Command::Hello);
@@ -202,9 +205,9 @@ fn a_new_connection_replaces_the_old_and_finds_the_run() {
 
 #[test]
 fn losing_the_connection_changes_nothing() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     drop(sidecar);
     assert_eq!(died_at_ns(pid, SHORT), None);
@@ -212,9 +215,9 @@ fn losing_the_connection_changes_nothing() {
 
 #[test]
 fn no_event_comes_before_hello() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     let mut silent = guard.connect();
     assert!(sidecar.is_closed());
@@ -226,9 +229,9 @@ fn no_event_comes_before_hello() {
 
 #[test]
 fn garbage_costs_the_connection_and_nothing_else() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, _) = guard.launch(&mut sidecar, None);
     sidecar.send_bytes(&[0xff; 200]);
     assert!(sidecar.is_closed());
@@ -239,9 +242,9 @@ fn garbage_costs_the_connection_and_nothing_else() {
 
 #[test]
 fn terminate_is_reported_and_remembered_and_asterisk_goes_on() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start_with(&["--grace", "60"], &["sleep", "60"]);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     kill(guard.pid(), Signal::TERM);
     let event = sidecar.next();
@@ -268,21 +271,27 @@ fn terminate_is_reported_and_remembered_and_asterisk_goes_on() {
 
 #[test]
 fn exit_kills_asterisk_and_ends_the_guard() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     guard.launch(&mut sidecar, None);
     sidecar.send(Command::Exit);
-    assert!(matches!(sidecar.next(), Event::Exited { asked: true, .. }));
+    assert!(matches!(
+        sidecar.next(),
+        Event::Exited {
+            requested: true,
+            ..
+        }
+    ));
     assert!(sidecar.is_closed());
     assert_eq!(guard.exit_status().code(), Some(0));
 }
 
 #[test]
 fn the_guard_stops_by_itself_2_s_before_the_grace_ends() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start_with(&["--grace", "3"], &["sleep", "60"]);
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     guard.launch(&mut sidecar, None);
     kill(guard.pid(), Signal::TERM);
     let Event::Terminating { at_ns, .. } = sidecar.next() else {
@@ -290,7 +299,7 @@ fn the_guard_stops_by_itself_2_s_before_the_grace_ends() {
     };
     let Event::Exited {
         at_ns: gone_at,
-        asked: true,
+        requested: true,
         ..
     } = sidecar.next()
     else {
@@ -306,38 +315,38 @@ fn the_guard_stops_by_itself_2_s_before_the_grace_ends() {
 
 #[test]
 fn killing_the_guard_takes_everything_along() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     let leash = parent_of(pid);
     kill(guard.pid(), Signal::KILL);
-    assert!(died_at_ns(pid, LIMIT).is_some());
-    assert!(died_at_ns(leash, LIMIT).is_some());
+    assert!(died_at_ns(pid, TIMEOUT).is_some());
+    assert!(died_at_ns(leash, TIMEOUT).is_some());
 }
 
 #[test]
 fn killing_the_guard_takes_a_stopped_leash_along() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (_, pid) = guard.launch(&mut sidecar, None);
     // Stopped, it cannot see that its socket is closed: only the kernel ends it.
     kill(parent_of(pid), Signal::STOP);
     kill(guard.pid(), Signal::KILL);
-    assert!(died_at_ns(pid, LIMIT).is_some());
+    assert!(died_at_ns(pid, TIMEOUT).is_some());
 }
 
 #[test]
 fn killing_the_leash_takes_asterisk_along() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     let (run, pid) = guard.launch(&mut sidecar, None);
     kill(parent_of(pid), Signal::KILL);
     let event = sidecar.next();
     assert!(
-        matches!(event, Event::Exited { run: r, asked: false, .. } if r == run),
+        matches!(event, Event::Exited { run: r, requested: false, .. } if r == run),
         "{event:?}"
     );
     assert!(rustix::process::test_kill_process(pid).is_err());
@@ -345,9 +354,9 @@ fn killing_the_leash_takes_asterisk_along() {
 
 #[test]
 fn an_idle_guard_terminates_on_exit_alone() {
-    let _alone = alone();
+    let _alone = serialize_test();
     let mut guard = Guard::start();
-    let mut sidecar = guard.greet();
+    let mut sidecar = guard.connect_with_hello();
     kill(guard.pid(), Signal::TERM);
     assert!(matches!(sidecar.next(), Event::Terminating { .. }));
     sidecar.send(Command::Exit);

@@ -1,6 +1,6 @@
 //! The metrics of the health score and of each sensor.
 
-use pbx_support::metrics::{Seconds, registered};
+use pbx_support::metrics::{SecondsGauge, register};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -25,35 +25,43 @@ pub struct HealthMetrics {
     /// 1 while a sensor cannot parse the answer that it gets.
     pub sensor_unreadable: Family<SensorLabel, Gauge>,
     /// The sensors' numeric readings.
-    pub sensor_values: Family<SensorLabel, Seconds>,
+    pub sensor_values: Family<SensorLabel, SecondsGauge>,
 }
 
 impl HealthMetrics {
     /// Registers the metrics.
-    pub fn new(all: &mut Registry) -> Self {
+    pub fn new(metrics_registry: &mut Registry) -> Self {
         Self {
-            score: registered(
-                all,
+            score: register(
+                metrics_registry,
                 "health_score",
                 "Sum of the sensors' points; higher is worse",
             ),
-            level: registered(
-                all,
+            level: register(
+                metrics_registry,
                 "health_level",
                 "Level of this node's health: 0 Good, 1 Warning, 2 Critical, 3 Failure",
             ),
-            sensor_failing: registered(all, "sensor_failing", "1 of a sensor that is not well"),
-            sensor_unreadable: registered(
-                all,
+            sensor_failing: register(
+                metrics_registry,
+                "sensor_failing",
+                "1 of a sensor that is not well",
+            ),
+            sensor_unreadable: register(
+                metrics_registry,
                 "sensor_unreadable",
                 "1 of a sensor that sees nothing: Asterisk answers it in a form that is not known",
             ),
-            sensor_values: registered(all, "sensor_value", "What a sensor read, in its own unit"),
+            sensor_values: register(
+                metrics_registry,
+                "sensor_value",
+                "What a sensor read, in its own unit",
+            ),
         }
     }
 
     /// Shows what a sensor read.
-    pub fn note_sensor(
+    pub fn record_sensor(
         &self,
         name: &str,
         is_failing: bool,

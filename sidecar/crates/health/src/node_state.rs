@@ -3,17 +3,17 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pbx_asterisk::Life;
+use pbx_asterisk::AsteriskProcess;
 
 /// The node state that the sensors depend on.
 #[derive(Clone, Debug, Default)]
-pub struct Ground {
+pub struct SensorContext {
     /// This node serves.
     pub is_active: bool,
     /// The current run of Asterisk, once it is fully booted.
-    pub asterisk: Option<Life>,
+    pub asterisk: Option<AsteriskProcess>,
     /// Asterisk has been told to read its files again: it may be slow to answer.
     pub is_reloading: bool,
     /// Addresses that only the active can be reached at.
-    pub floating: Arc<[IpAddr]>,
+    pub vips: Arc<[IpAddr]>,
 }

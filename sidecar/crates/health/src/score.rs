@@ -17,12 +17,12 @@ use std::time::Duration;
 use pbx_core::BootTime;
 use pbx_crds::health::{HealthLevel, HealthSpec, HealthStatus};
 
-use super::plan::{self, Sensor};
+use super::sensors::{self, Sensor};
 
 /// A warning counts a sensor's points divided by this.
-const WARNING_PART: u16 = 5;
+const WARNING_DIVISOR: u16 = 5;
 /// The most sensors named in a status.
-const NAMED: usize = 5;
+const MAX_NAMED_SENSORS: usize = 5;
 
 /// The result of a reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,16 +74,16 @@ impl Reading {
 pub struct Scoreboard {
     thresholds: [(u16, HealthLevel); 3],
     recovery: Duration,
-    sensors: BTreeMap<String, Entry>,
+    sensors: BTreeMap<String, SensorState>,
     level: HealthLevel,
     below_since: Option<BootTime>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct SensorState {
     sensor: Sensor,
     reading: Option<Reading>,
-    failures_in_a_row: u8,
+    consecutive_failures: u8,
 }
 
 /// The node's current health.
@@ -101,10 +101,10 @@ impl Scoreboard {
     /// Nothing has been read yet.
     pub fn new(spec: &HealthSpec, sensors: &[Sensor]) -> Self {
         let entry = |sensor: &Sensor| {
-            let entry = Entry {
+            let entry = SensorState {
                 sensor: sensor.clone(),
                 reading: None,
-                failures_in_a_row: 0,
+                consecutive_failures: 0,
             };
             (sensor.name.clone(), entry)
         };
@@ -124,17 +124,17 @@ impl Scoreboard {
     /// A sensor was read.
     pub fn on_reading(&mut self, now: BootTime, name: &str, reading: Reading) -> Assessment {
         if let Some(entry) = self.sensors.get_mut(name) {
-            entry.note(reading);
+            entry.record(reading);
         }
         self.assess(now)
     }
 
     /// Asterisk has restarted: discards the readings of its previous run.
-    pub fn forget_asterisk(&mut self, now: BootTime) -> Assessment {
+    pub fn on_asterisk_restart(&mut self, now: BootTime) -> Assessment {
         for entry in self.sensors.values_mut() {
-            if plan::asks_asterisk(entry.sensor.kind) {
+            if sensors::queries_asterisk(entry.sensor.kind) {
                 entry.reading = None;
-                entry.failures_in_a_row = 0;
+                entry.consecutive_failures = 0;
             }
         }
         self.level = HealthLevel::Good;
@@ -145,9 +145,9 @@ impl Scoreboard {
     /// The level at `now`.
     pub fn assess(&mut self, now: BootTime) -> Assessment {
         let unanswered = self.unanswered();
-        let points = |entry: &Entry| entry.points(unanswered);
+        let points = |entry: &SensorState| entry.points(unanswered);
         let score = self.sensors.values().map(points).sum();
-        self.follow(now, self.level_of(score));
+        self.update_level(now, self.level_of(score));
         Assessment {
             score,
             status: HealthStatus {
@@ -170,7 +170,7 @@ impl Scoreboard {
             .map_or(HealthLevel::Good, |(_, level)| *level)
     }
 
-    fn follow(&mut self, now: BootTime, reached: HealthLevel) {
+    fn update_level(&mut self, now: BootTime, reached: HealthLevel) {
         if reached >= self.level {
             self.level = reached;
             self.below_since = None;
@@ -188,12 +188,14 @@ impl Scoreboard {
         let silent = self
             .sensors
             .values()
-            .filter(|entry| entry.is_vitally_silent());
-        silent.map(|entry| u32::from(entry.failures_in_a_row)).sum()
+            .filter(|entry| entry.is_vital_timeout());
+        silent
+            .map(|entry| u32::from(entry.consecutive_failures))
+            .sum()
     }
 
     fn worst(&self, unanswered: u32) -> Vec<String> {
-        let mut counting: Vec<&Entry> = self
+        let mut counting: Vec<&SensorState> = self
             .sensors
             .values()
             .filter(|entry| entry.points(unanswered) > 0)
@@ -201,17 +203,17 @@ impl Scoreboard {
         counting.sort_by_key(|entry| std::cmp::Reverse(entry.points(unanswered)));
         counting
             .iter()
-            .take(NAMED)
+            .take(MAX_NAMED_SENSORS)
             .map(|entry| entry.sensor.name.clone())
             .collect()
     }
 }
 
-impl Entry {
-    fn note(&mut self, reading: Reading) {
+impl SensorState {
+    fn record(&mut self, reading: Reading) {
         let is_failure = matches!(reading.verdict, Verdict::Critical | Verdict::Silent);
-        self.failures_in_a_row = if is_failure {
-            self.failures_in_a_row.saturating_add(1)
+        self.consecutive_failures = if is_failure {
+            self.consecutive_failures.saturating_add(1)
         } else {
             0
         };
@@ -222,27 +224,27 @@ impl Entry {
         let points = self.sensor.points;
         let verdict = self.reading.as_ref().map(|reading| reading.verdict);
         u32::from(match verdict {
-            Some(Verdict::Critical | Verdict::Silent) if self.is_believed(unanswered) => points,
-            Some(Verdict::Warning) => points.div_ceil(WARNING_PART),
+            Some(Verdict::Critical | Verdict::Silent) if self.is_confirmed(unanswered) => points,
+            Some(Verdict::Warning) => points.div_ceil(WARNING_DIVISOR),
             _ => 0,
         })
     }
 
     fn is_hung(&self, unanswered: u32) -> bool {
-        self.is_vitally_silent() && self.is_believed(unanswered)
+        self.is_vital_timeout() && self.is_confirmed(unanswered)
     }
 
-    fn is_vitally_silent(&self) -> bool {
+    fn is_vital_timeout(&self) -> bool {
         let is_silent = |reading: &Reading| reading.verdict == Verdict::Silent;
-        plan::is_vital(self.sensor.kind) && self.reading.as_ref().is_some_and(is_silent)
+        sensors::is_vital(self.sensor.kind) && self.reading.as_ref().is_some_and(is_silent)
     }
 
     /// Whether the sensor has failed often enough to count. Vital sensors probe the same Asterisk, so their timeouts are added up.
-    fn is_believed(&self, unanswered: u32) -> bool {
-        let failures = if self.is_vitally_silent() {
+    fn is_confirmed(&self, unanswered: u32) -> bool {
+        let failures = if self.is_vital_timeout() {
             unanswered
         } else {
-            u32::from(self.failures_in_a_row)
+            u32::from(self.consecutive_failures)
         };
         failures >= u32::from(self.sensor.failures)
     }
@@ -256,7 +258,7 @@ mod tests {
 
     fn board() -> Scoreboard {
         let spec = HealthSpec::default();
-        Scoreboard::new(&spec, &plan::sensors(&spec, "/run"))
+        Scoreboard::new(&spec, &sensors::sensors(&spec, "/run"))
     }
 
     fn after(seconds: u64) -> BootTime {
@@ -267,14 +269,14 @@ mod tests {
         board.on_reading(at, name, Reading::new(verdict, "as read"))
     }
 
-    fn fall_silent(board: &mut Scoreboard, at: BootTime) {
+    fn time_out_twice(board: &mut Scoreboard, at: BootTime) {
         for _ in 0..2 {
             read(board, at, "AmiPing", Verdict::Silent);
         }
     }
 
     #[test]
-    fn the_score_rises_with_each_thing_that_is_lost() {
+    fn score_adds_up_failed_sensors() {
         let mut board = board();
         assert_eq!(
             read(&mut board, NOW, "Disk", Verdict::Warning).status.level,
@@ -298,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn asterisk_is_hung_once_two_vital_questions_were_left_unanswered() {
+    fn two_unanswered_vital_probes_mean_hung() {
         let mut board = board();
         let once = read(&mut board, NOW, "Channels", Verdict::Silent);
         assert!(!once.is_hung && once.status.level == HealthLevel::Good);
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn other_sensors_say_nothing_of_a_hang() {
+    fn non_vital_timeouts_do_not_mean_hung() {
         let mut board = board();
         read(&mut board, NOW, "Registrations", Verdict::Silent);
         let refused = read(&mut board, NOW, "Registrations", Verdict::Silent);
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn one_failure_of_a_patient_sensor_counts_nothing() {
+    fn failures_below_threshold_add_no_points() {
         let mut board = board();
         assert_eq!(
             read(&mut board, NOW, "Registrations", Verdict::Critical).score,
@@ -347,12 +349,12 @@ mod tests {
     #[test]
     fn a_level_falls_only_after_the_score_was_low_for_the_recovery() {
         let mut board = board();
-        fall_silent(&mut board, NOW);
+        time_out_twice(&mut board, NOW);
         let level = |board: &mut Scoreboard, seconds| board.assess(after(seconds)).status.level;
         read(&mut board, after(1), "AmiPing", Verdict::Good);
         assert_eq!(board.next_deadline(), Some(after(11)));
         assert_eq!(level(&mut board, 10), HealthLevel::Failure);
-        fall_silent(&mut board, after(10));
+        time_out_twice(&mut board, after(10));
         read(&mut board, after(12), "AmiPing", Verdict::Good);
         assert_eq!(level(&mut board, 21), HealthLevel::Failure, "it began anew");
         assert_eq!(level(&mut board, 22), HealthLevel::Good);
@@ -360,11 +362,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_of_asterisk_begins_well() {
+    fn asterisk_restart_discards_its_readings() {
         let mut board = board();
-        fall_silent(&mut board, NOW);
+        time_out_twice(&mut board, NOW);
         read(&mut board, NOW, "Disk", Verdict::Critical);
-        let fresh = board.forget_asterisk(NOW);
+        let fresh = board.on_asterisk_restart(NOW);
         assert_eq!(
             (fresh.score, fresh.status.level),
             (50, HealthLevel::Critical)

@@ -6,9 +6,9 @@
 //! - [`world`]: a deterministic virtual world with faults, driven by events in nanoseconds; a seed determines a whole run.
 //! - [`simulation`]: one random world from its seed to its verdict, and many of them on all cores.
 //! - [`checker`]: all interleavings of a few faults, explored with stateright.
-//! - [`rig`]: one node alone, its peers, guard and API played by a test, message by message.
+//! - [`node_harness`]: one node alone, its peers, guard and API played by a test, message by message.
 
 pub mod checker;
-pub mod rig;
+pub mod node_harness;
 pub mod simulation;
 pub mod world;

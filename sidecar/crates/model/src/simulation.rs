@@ -1,6 +1,6 @@
 //! A random world from its seed to its verdict, and many of them on all cores.
 //!
-//! Each world suffers its faults for 25 s, is healed, and has then to serve within [`RECOVERY`] and to stay as it is.
+//! Each world suffers its faults for 25 s, is healed, and has then to serve within [`RECOVERY_TIMEOUT`] and to stay as it is.
 //! Checked on every step: I1, and the core's own invariants; at the end: I2, I3 and I4.
 
 use std::collections::HashMap;
@@ -19,16 +19,16 @@ use crate::world::pod::Pod;
 use crate::world::{MS, World};
 
 /// A node must serve within this time of the last fault: it covers observing the longest hold of the witness, and a start.
-pub const RECOVERY: Duration = Duration::from_secs(22);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(22);
 
 /// After the last fault, and the last thaw, two nodes serve for no longer than this. Nodes that know each other need milliseconds; a pod
 /// that was replaced meanwhile is looked up in the Lease every two seconds at most.
-pub const CONTENTION: Duration = Duration::from_secs(3);
+pub const MAX_CONTENTION: Duration = Duration::from_secs(3);
 
 /// From the recovery to the end: a newly made Lease is watched and freed, replaced pods are seated.
 const SETTLING_MS: u64 = 25_000;
 /// At the very end: nothing may move, and nothing be written.
-const CALM_MS: u64 = 5_000;
+const STEADY_STATE_MS: u64 = 5_000;
 
 /// The statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,14 +71,14 @@ pub enum Failure {
         ordered: u64,
     },
     /// I4.
-    #[error("I4: {writes} writes to the API in a calm time")]
-    WritesInPeace {
+    #[error("I4: {writes} writes to the API in steady state")]
+    WritesInSteadyState {
         /// The number of writes.
         writes: u64,
     },
     /// R15: an active gave way although no rival could exist.
     #[error("R15: pod {pod} gave way at {at_ms} ms, and no clock ever stood still")]
-    NoRival {
+    YieldedWithoutRival {
         /// The pod that gave way.
         pod: usize,
         /// World time.
@@ -86,7 +86,7 @@ pub enum Failure {
     },
     /// R15: two actives took too long to detect each other.
     #[error("R15: two serve for {for_ms} ms after they could know")]
-    StillTwo {
+    ContentionTooLong {
         /// How long.
         for_ms: u64,
     },
@@ -99,12 +99,10 @@ pub enum Failure {
         count: Option<u8>,
     },
     /// Service did not recover.
-    #[error("nobody serves {RECOVERY:?} after the last fault")]
+    #[error("nobody serves {RECOVERY_TIMEOUT:?} after the last fault")]
     NobodyServes,
     /// The cluster did not settle.
-    #[error(
-        "it still moves at the end: serving {serving:?}, promotions in the calm time {promotions}"
-    )]
+    #[error("unstable at the end: serving {serving:?}, promotions in steady state {promotions}")]
     Unstable {
         /// The pods that serve at the end.
         serving: Vec<usize>,
@@ -112,7 +110,7 @@ pub enum Failure {
         promotions: usize,
     },
     /// The core's own invariants, and anything else that ends a sidecar.
-    #[error("a node broke: {0}")]
+    #[error("a node panicked: {0}")]
     Panicked(String),
 }
 
@@ -166,7 +164,7 @@ pub fn run_world(
     let mut world = make(nodes, seed);
     world.is_traced = is_traced;
     let run = catch_unwind(AssertUnwindSafe(|| run_to_verdict(&mut world)));
-    run.unwrap_or_else(|panic| Err(Failure::Panicked(message_of(panic.as_ref()))))
+    run.unwrap_or_else(|panic| Err(Failure::Panicked(panic_message(panic.as_ref()))))
 }
 
 /// Runs the seeds for each number of nodes on so many threads; `report` is told now and then how many are done.
@@ -225,18 +223,18 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     world.run_until(FAULTS_END);
     world.heal();
     let healed_at = world.now;
-    let recovery = world.run_until_that(RECOVERY.as_millis() as u64, |world| {
+    let recovery = world.run_until_condition(RECOVERY_TIMEOUT.as_millis() as u64, |world| {
         world.active().is_some()
     });
     let recovery = recovery.ok_or(Failure::NobodyServes)?;
-    world.run_until(healed_at + (RECOVERY.as_millis() as u64 + SETTLING_MS) * MS);
+    world.run_until(healed_at + (RECOVERY_TIMEOUT.as_millis() as u64 + SETTLING_MS) * MS);
     let (promoted, writes) = (promotions(world).count(), world.api.writes);
-    world.run_for(CALM_MS);
-    check_single(world)?;
+    world.run_for(STEADY_STATE_MS);
+    check_single_active(world)?;
     // Two pods of one name may keep taking the seat from each other. In that case only I1 is checked.
-    if !world.is_haunted {
-        check_count(world)?;
-        check_calm(world, promoted, writes)?;
+    if !world.has_zombie_pod {
+        check_seat_count(world)?;
+        check_steady_state(world, promoted, writes)?;
         check_epochs(world)?;
         check_causes(world)?;
         check_rivals(world)?;
@@ -248,7 +246,7 @@ fn run_to_verdict(world: &mut World) -> Result<Outcome, Failure> {
     })
 }
 
-fn check_single(world: &World) -> Result<(), Failure> {
+fn check_single_active(world: &World) -> Result<(), Failure> {
     match &world.overlap {
         None => Ok(()),
         Some((at, pods)) => Err(Failure::TwoServe {
@@ -259,18 +257,18 @@ fn check_single(world: &World) -> Result<(), Failure> {
 }
 
 /// The Lease and every node have the last requested number of seats (R13).
-fn check_count(world: &World) -> Result<(), Failure> {
+fn check_seat_count(world: &World) -> Result<(), Failure> {
     let wanted = world.wanted_nodes;
     let in_lease = world.api.lease.map(|lease| lease.content.seats.count);
-    let is_followed = |pod: &Pod| {
+    let is_adopted = |pod: &Pod| {
         let seats = pod
             .node
             .as_ref()
             .map(|node| node.view(pod.clock.local(world.now)).seats);
         seats.is_none_or(|seats| seats.is_some_and(|seats| seats.count == wanted))
     };
-    let are_there = (0..wanted).all(|seat| world.is_inhabited(seat));
-    if in_lease == Some(wanted) && are_there && world.pods.iter().all(is_followed) {
+    let are_there = (0..wanted).all(|seat| world.has_live_pod(seat));
+    if in_lease == Some(wanted) && are_there && world.pods.iter().all(is_adopted) {
         return Ok(());
     }
     Err(Failure::NotResized {
@@ -279,11 +277,11 @@ fn check_count(world: &World) -> Result<(), Failure> {
     })
 }
 
-fn check_calm(world: &World, promoted: usize, writes: u64) -> Result<(), Failure> {
+fn check_steady_state(world: &World, promoted: usize, writes: u64) -> Result<(), Failure> {
     let promotions = promotions(world).count() - promoted;
     let serving = world.serving();
     let (since, _) = world.serving_since;
-    if serving.len() != 1 || promotions > 0 || since + CALM_MS * MS > world.now {
+    if serving.len() != 1 || promotions > 0 || since + STEADY_STATE_MS * MS > world.now {
         return Err(Failure::Unstable {
             serving,
             promotions,
@@ -291,7 +289,7 @@ fn check_calm(world: &World, promoted: usize, writes: u64) -> Result<(), Failure
     }
     match world.api.writes - writes {
         0 => Ok(()),
-        writes => Err(Failure::WritesInPeace { writes }),
+        writes => Err(Failure::WritesInSteadyState { writes }),
     }
 }
 
@@ -303,7 +301,11 @@ fn check_epochs(world: &World) -> Result<(), Failure> {
             continue;
         };
         let between = before.at..=promotion.at;
-        if !world.forgotten.iter().any(|(at, _)| between.contains(at)) {
+        if !world
+            .lost_records
+            .iter()
+            .any(|(at, _)| between.contains(at))
+        {
             return Err(Failure::EpochTwice {
                 epoch: promotion.epoch,
                 pods: (before.pod, promotion.pod),
@@ -321,8 +323,8 @@ fn check_causes(world: &World) -> Result<(), Failure> {
         (Cause::Drill, 0),
         (Cause::Preferred, 0),
     ] {
-        let is_such = |promotion: &Promotion| promotion.cause == cause;
-        let promotions = promotions(world).filter(is_such).count() as u64;
+        let has_cause = |promotion: &Promotion| promotion.cause == cause;
+        let promotions = promotions(world).filter(has_cause).count() as u64;
         if promotions > ordered {
             return Err(Failure::MoveWithoutCause {
                 cause,
@@ -336,9 +338,9 @@ fn check_causes(world: &World) -> Result<(), Failure> {
 
 /// Two nodes serve only where a clock stood still, or where quorum is not asked for, and not for long after they can hear each other (R15).
 fn check_rivals(world: &World) -> Result<(), Failure> {
-    if world.longest_contention > CONTENTION.as_nanos() as u64 {
+    if world.longest_contention > MAX_CONTENTION.as_nanos() as u64 {
         let for_ms = world.longest_contention / MS;
-        return Err(Failure::StillTwo { for_ms });
+        return Err(Failure::ContentionTooLong { for_ms });
     }
     let gives_way = |notice: &Notice| matches!(notice, Notice::Demoted { cause, .. } if *cause == Cause::Contention);
     let first = world
@@ -347,7 +349,7 @@ fn check_rivals(world: &World) -> Result<(), Failure> {
         .find(|(.., notice)| gives_way(notice))
         .filter(|_| world.clock_stops == 0 && world.on_quorum_loss == OnQuorumLoss::Demote);
     match first {
-        Some((at, pod, _)) => Err(Failure::NoRival {
+        Some((at, pod, _)) => Err(Failure::YieldedWithoutRival {
             pod: *pod,
             at_ms: at / MS,
         }),
@@ -376,7 +378,7 @@ fn promotions(world: &World) -> impl Iterator<Item = Promotion> {
     world.notices.iter().filter_map(promotion)
 }
 
-fn message_of(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("without a message").to_owned()

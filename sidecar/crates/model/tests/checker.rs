@@ -5,7 +5,9 @@
 use std::time::Duration;
 
 use pbx_core::Rule;
-use pbx_model::checker::{HEEDED, NOTHING, ONE_SERVES, SCENARIOS, Scenario, TIMING, Used, explore};
+use pbx_model::checker::{
+    FaultCounts, NO_FAULTS, ONE_SERVES, OUTRANKED_STOPS, SCENARIOS, Scenario, TIMING, explore,
+};
 
 const LIMIT: Duration = Duration::from_mins(1);
 
@@ -25,9 +27,9 @@ fn no_short_exploration_shows_two_serving() {
 }
 
 /// With just the faults that it takes, so that the shortest path is found soon.
-fn check_without(rule: Rule, name: &str, limits: Used) {
+fn check_without(rule: Rule, name: &str, limits: FaultCounts) {
     let broken = Scenario {
-        without: Some(rule),
+        dropped_rule: Some(rule),
         limits,
         ..scenario(name)
     };
@@ -43,19 +45,19 @@ fn scenario(name: &str) -> Scenario {
 
 #[test]
 fn r1_without_drift_margin_two_serve() {
-    check_without(Rule::DriftMargin, "two-drift", NOTHING);
+    check_without(Rule::DriftMargin, "two-drift", NO_FAULTS);
 }
 
 #[test]
 fn r2_without_send_time_two_serve() {
-    check_without(Rule::SendTime, "two-guard", NOTHING);
+    check_without(Rule::SendTime, "two-guard", NO_FAULTS);
 }
 
 #[test]
 fn r3_without_the_refusal_of_late_deadlines_two_serve() {
     let broken = Scenario {
-        guard_takes_late: true,
-        limits: NOTHING,
+        guard_accepts_late_deadlines: true,
+        limits: NO_FAULTS,
         ..scenario("two-guard")
     };
     let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
@@ -65,47 +67,47 @@ fn r3_without_the_refusal_of_late_deadlines_two_serve() {
 
 #[test]
 fn r4_without_stop_first_two_serve() {
-    let limits = Used {
+    let limits = FaultCounts {
         switchovers: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
     check_without(Rule::StopFirst, "two-guard", limits);
 }
 
 #[test]
 fn r6_without_one_grant_two_serve() {
-    check_without(Rule::OneGrant, "two", NOTHING);
+    check_without(Rule::OneGrant, "two", NO_FAULTS);
 }
 
 #[test]
 fn r7_without_quarantine_two_serve() {
-    let limits = Used {
-        amnesias: 1,
-        ..NOTHING
+    let limits = FaultCounts {
+        restarts_without_record: 1,
+        ..NO_FAULTS
     };
     check_without(Rule::Quarantine, "two-restarts", limits);
 }
 
 #[test]
 fn r9_without_watching_two_serve() {
-    check_without(Rule::WatchHold, "alone", NOTHING);
+    check_without(Rule::WatchHold, "alone", NO_FAULTS);
 }
 
 #[test]
-fn r15_who_does_not_heed_its_rival_goes_on() {
+fn r15_without_the_rule_an_outranked_active_keeps_serving() {
     for name in ["two-stops", "continue"] {
         let broken = Scenario {
-            without: Some(Rule::HeedRivals),
+            dropped_rule: Some(Rule::YieldToRivals),
             ..scenario(name)
         };
         let violation = explore(broken, 3_000_000, 2, LIMIT).violation;
         let violation = violation.unwrap_or_else(|| panic!("{name}: R15 can be dropped unnoticed"));
-        println!("without HeedRivals, {name}: {violation}");
-        assert!(violation.contains(HEEDED));
+        println!("without YieldToRivals, {name}: {violation}");
+        assert!(violation.contains(OUTRANKED_STOPS));
     }
 }
 
 #[test]
 fn r14_with_renewals_that_the_api_server_does_not_store_two_serve() {
-    check_without(Rule::CountStored, "two-cut", NOTHING);
+    check_without(Rule::CountStored, "two-cut", NO_FAULTS);
 }

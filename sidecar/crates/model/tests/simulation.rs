@@ -5,7 +5,7 @@
 use std::thread;
 
 use pbx_model::simulation::{MakeWorld, run_many, run_world};
-use pbx_model::world::faults::{hasty_world, random_world};
+use pbx_model::world::faults::{fast_timing_world, random_world};
 
 fn soak(make: MakeWorld, nodes: u8, seeds: u64) {
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -43,7 +43,7 @@ fn a_pod_that_is_missing_in_the_copy_of_the_map_keeps_its_seat() {
 /// An heir that served for a moment, unheard by the node before, and then declined its repeated handover: what came next was told as the same
 /// planned move.
 #[test]
-fn a_planned_move_is_told_once_though_its_heir_did_not_last() {
+fn switchover_is_reported_once_though_the_successor_served_only_briefly() {
     let result = run_world(random_world, 4, 2_609_206_178_069_594, false);
     assert!(result.is_ok(), "{result:?}");
 }
@@ -64,21 +64,21 @@ fn the_third_seat_of_a_recreated_lease_waits_for_the_hold_of_the_lost_one() {
 
 /// A node that was struck while it had the vote as an heir gives the role back: its vote is free then, and the heir forgotten.
 #[test]
-fn a_struck_heir_may_give_the_role_back() {
+fn a_struck_successor_may_give_the_role_back() {
     let result = run_world(random_world, 2, 3_900_126_143_000_551, false);
     assert!(result.is_ok(), "{result:?}");
 }
 
 /// Two pods of one seat each rise above the name of the other: the Lease has one of the names before.
 #[test]
-fn a_node_that_rose_twice_knows_its_own_name_in_the_lease() {
+fn node_recognizes_its_lease_after_raising_its_incarnation_twice() {
     let result = run_world(random_world, 2, 3_900_126_143_008_200, false);
     assert!(result.is_ok(), "{result:?}");
 }
 
 #[test]
 fn three_nodes_with_the_shortest_timing_never_serve_together_and_recover() {
-    soak(hasty_world, 3, 300);
+    soak(fast_timing_world, 3, 300);
 }
 
 /// Two pods in one seat raise their incarnations above each other, the active's while its renewal is on the way.

@@ -49,20 +49,24 @@ pub enum Entry<N = Box<Node>> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mark {
     /// Asterisk's end as the guard saw it first; the core's step follows.
-    EndSeen,
+    #[serde(rename = "EndSeen")]
+    ExitDetected,
     /// Asterisk was reaped: nothing of it is left.
-    AsteriskGone,
+    #[serde(rename = "AsteriskGone")]
+    AsteriskReaped,
     /// The packet that gives the role away has left the socket.
     HandoverSent {
         /// The heir.
         to: Seat,
     },
     /// A Lease call was sent.
-    LeaseAsked(CallId),
+    #[serde(rename = "LeaseAsked")]
+    LeaseRequested(CallId),
     /// Its answer came; the core's step follows.
     LeaseAnswered(CallId),
     /// The write that points the traffic here was sent.
-    TrafficAsked(Epoch),
+    #[serde(rename = "TrafficAsked")]
+    TrafficRequested(Epoch),
     /// It was answered: the traffic points here.
     TrafficWritten(Epoch),
     /// Asterisk was executed.

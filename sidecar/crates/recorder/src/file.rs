@@ -19,14 +19,14 @@ const MAGIC: &[u8; 8] = b"PBXFLT\r\n";
 /// Raised with every change of this frame; a change of the core's state shows in [`Header::layout`] by itself.
 const FORMAT: u16 = 1;
 const DIGEST_BYTES: usize = 32;
-const FRONT_BYTES: usize = MAGIC.len() + 2;
+const PREFIX_BYTES: usize = MAGIC.len() + 2;
 /// Upper limit of a flight file, well above the ring's size.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 /// How many of the newest files are kept.
 const KEPT_FILES: usize = 10;
 /// Limit of their total size; the folder is in memory.
 const KEPT_BYTES: u64 = 4 << 20;
-const ENDING: &str = "pbxflight";
+const EXTENSION: &str = "pbxflight";
 
 /// Identifies a flight's node, build and time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,8 @@ pub struct Header {
     /// The same moment on the wall clock, nanoseconds since 1970.
     pub taken_at_unix_ns: u64,
     /// Why it was taken.
-    pub occasion: String,
+    #[serde(rename = "occasion")]
+    pub trigger: String,
 }
 
 /// A parsed flight.
@@ -73,7 +74,7 @@ pub enum FlightError {
     #[error("more than {MAX_FILE_BYTES} bytes: this is no flight of a sidecar")]
     TooLarge,
     /// The magic bytes are missing.
-    #[error("this is no flight of a sidecar (a file *.{ENDING}, or the body of /debug/flight)")]
+    #[error("this is no flight of a sidecar (a file *.{EXTENSION}, or the body of /debug/flight)")]
     NotAFlight,
     /// Of a newer or an older release.
     #[error(
@@ -102,7 +103,7 @@ pub enum FlightError {
     },
     /// Nothing to begin from.
     #[error("the flight does not begin with a start or a checkpoint of the core")]
-    NoBeginning,
+    NoInitialState,
 }
 
 /// Turns the ring's bytes into a complete file, in their own buffer: glibc would keep the room of a second one in the arena of each thread that ever wrote a flight.
@@ -146,7 +147,7 @@ pub fn parse(bytes: &[u8], layout: u32) -> Result<Flight, FlightError> {
     }
     let (body, digest) = bytes
         .split_last_chunk::<DIGEST_BYTES>()
-        .filter(|(body, _)| body.len() >= FRONT_BYTES)
+        .filter(|(body, _)| body.len() >= PREFIX_BYTES)
         .ok_or(FlightError::Damaged)?;
     let found = u16::from_le_bytes([body[MAGIC.len()], body[MAGIC.len() + 1]]);
     if found != FORMAT {
@@ -157,9 +158,9 @@ pub fn parse(bytes: &[u8], layout: u32) -> Result<Flight, FlightError> {
     }
     let mut reader = Reader {
         bytes: body,
-        at: FRONT_BYTES,
+        at: PREFIX_BYTES,
     };
-    let header: Header = reader.entry()?.ok_or(FlightError::NoBeginning)?;
+    let header: Header = reader.entry()?.ok_or(FlightError::NoInitialState)?;
     if header.layout != layout {
         return Err(FlightError::OtherBuild {
             program: header.program,
@@ -176,7 +177,7 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
     }
     match entries.first() {
         Some(Entry::Start { .. } | Entry::Checkpoint(_)) => Ok(entries),
-        _ => Err(FlightError::NoBeginning),
+        _ => Err(FlightError::NoInitialState),
     }
 }
 
@@ -225,7 +226,7 @@ impl FlightStore {
     /// Writes `<stem>.pbxflight` atomically and removes the oldest files over the limits.
     pub fn write(&self, stem: &str, bytes: &[u8]) -> io::Result<PathBuf> {
         fs::create_dir_all(&self.folder)?;
-        let path = self.folder.join(format!("{stem}.{ENDING}"));
+        let path = self.folder.join(format!("{stem}.{EXTENSION}"));
         let temporary = self.folder.join(".writing");
         fs::write(&temporary, bytes)?;
         fs::rename(&temporary, &path)?;
@@ -249,7 +250,10 @@ impl FlightStore {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.folder)? {
             let path = entry?.path();
-            if path.extension().is_some_and(|ending| ending == ENDING) {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == EXTENSION)
+            {
                 let data = fs::metadata(&path)?;
                 files.push((data.modified()?, path, data.len()));
             }

@@ -4,17 +4,17 @@
 //!   ring out at a change of roles, immediately and again with the aftermath, or on request.
 //! - [`entry`] and [`file`] are the bytes; [`replay`] runs the core again.
 //!
-//! Not here: what the services do with a copy (they write it), and anything of calls, phones or keys: none of it enters the core.
+//! Not here: what the controller does with a copy (they write it), and anything of calls, registrations or keys: none of it enters the core.
 
 pub mod entry;
 pub mod file;
-pub mod keeper;
 pub mod replay;
 mod ring;
 #[cfg(test)]
 mod sample_tests;
 #[cfg(test)]
 mod tests;
+pub mod writer;
 
 use std::time::Duration;
 
@@ -29,15 +29,15 @@ use ring::Ring;
 /// About four to eight minutes of three calm nodes at a keepalive of 100 ms.
 const RING_BYTES: usize = 512 << 10;
 /// How much time after a role change its file covers.
-const AFTERMATH: Duration = Duration::from_secs(3);
+const FOLLOW_UP_DELAY: Duration = Duration::from_secs(3);
 /// Minimum interval between requested copies: each takes the core a third of a millisecond.
-const REST: Duration = Duration::from_millis(500);
+const MIN_DUMP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A copy of the ring.
 #[derive(Debug)]
-pub struct Shot {
+pub struct RingDump {
     /// The reason for the copy.
-    pub occasion: Occasion,
+    pub trigger: Trigger,
     /// The time of the copy.
     pub taken_at: BootTime,
     /// The entries.
@@ -46,9 +46,9 @@ pub struct Shot {
 
 /// The reason for a copy. Two copies of one occasion share a file; the later one holds more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Occasion {
+pub struct Trigger {
     /// The kind of event.
-    pub kind: Kind,
+    pub kind: TriggerKind,
     /// The time of the event.
     pub at: BootTime,
     /// The event's epoch; zero for a requested copy.
@@ -57,7 +57,7 @@ pub struct Occasion {
 
 /// The events that cause a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TriggerKind {
     /// This node began to serve.
     Promoted,
     /// It serves no longer.
@@ -65,17 +65,17 @@ pub enum Kind {
     /// Its Asterisk is started again in place.
     Restarted,
     /// A copy was requested.
-    Asked,
+    Requested,
 }
 
-impl Kind {
+impl TriggerKind {
     /// The name used in file names.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Promoted => "promoted",
             Self::Demoted => "demoted",
             Self::Restarted => "restarted",
-            Self::Asked => "asked",
+            Self::Requested => "asked",
         }
     }
 }
@@ -83,10 +83,10 @@ impl Kind {
 /// The recorder of one core.
 pub struct Recorder {
     ring: Ring,
-    occasion: Option<Occasion>,
+    trigger: Option<Trigger>,
     /// The immediate copy is still to be taken.
-    is_fresh: bool,
-    copied_at: Option<BootTime>,
+    is_first_dump_pending: bool,
+    dumped_at: Option<BootTime>,
 }
 
 impl Recorder {
@@ -94,9 +94,9 @@ impl Recorder {
     pub fn new(settings: &Settings, start: &Start, effects: &[Effect], node: &Node) -> Self {
         let mut recorder = Self {
             ring: Ring::new(RING_BYTES),
-            occasion: None,
-            is_fresh: false,
-            copied_at: None,
+            trigger: None,
+            is_first_dump_pending: false,
+            dumped_at: None,
         };
         let entry = Entry::Start {
             settings: *settings,
@@ -115,10 +115,10 @@ impl Recorder {
             digest: entry::digest_of(effects),
         };
         self.ring.push(&entry, node);
-        let newest = effects.iter().rev().find_map(|effect| occasion(at, effect));
-        if let Some(occasion) = newest {
-            self.occasion = Some(occasion);
-            self.is_fresh = true;
+        let newest = effects.iter().rev().find_map(|effect| trigger(at, effect));
+        if let Some(trigger) = newest {
+            self.trigger = Some(trigger);
+            self.is_first_dump_pending = true;
         }
     }
 
@@ -127,64 +127,64 @@ impl Recorder {
         self.ring.push(&Entry::Mark { at, mark }, node);
     }
 
-    /// When [`Recorder::due`] has something to give.
+    /// When [`Recorder::take_due_dump`] has something to give.
     pub fn next_deadline(&self) -> BootTime {
-        self.occasion.map_or(BootTime::FAR_FUTURE, |occasion| {
-            occasion.at.after(AFTERMATH)
+        self.trigger.map_or(BootTime::FAR_FUTURE, |trigger| {
+            trigger.at.after(FOLLOW_UP_DELAY)
         })
     }
 
     /// The copy that a change of roles makes due, if any. Asked after the effects of a step are carried out.
-    pub fn due(&mut self, now: BootTime) -> Option<Shot> {
-        let occasion = self.occasion?;
-        let is_over = now >= occasion.at.after(AFTERMATH);
-        let is_first = std::mem::take(&mut self.is_fresh) && self.is_rested(now);
+    pub fn take_due_dump(&mut self, now: BootTime) -> Option<RingDump> {
+        let trigger = self.trigger?;
+        let is_over = now >= trigger.at.after(FOLLOW_UP_DELAY);
+        let is_first = std::mem::take(&mut self.is_first_dump_pending) && self.can_dump(now);
         if is_over {
-            self.occasion = None;
+            self.trigger = None;
         }
-        (is_over || is_first).then(|| self.copy(now, occasion))
+        (is_over || is_first).then(|| self.dump(now, trigger))
     }
 
     /// A copy on request; `None`: too soon after the last.
-    pub fn on_asked(&mut self, now: BootTime) -> Option<Shot> {
-        let occasion = Occasion {
-            kind: Kind::Asked,
+    pub fn dump_on_request(&mut self, now: BootTime) -> Option<RingDump> {
+        let trigger = Trigger {
+            kind: TriggerKind::Requested,
             at: now,
             epoch: 0,
         };
-        self.is_rested(now).then(|| self.copy(now, occasion))
+        self.can_dump(now).then(|| self.dump(now, trigger))
     }
 
-    fn copy(&mut self, now: BootTime, occasion: Occasion) -> Shot {
-        self.copied_at = Some(now);
-        Shot {
-            occasion,
+    fn dump(&mut self, now: BootTime, trigger: Trigger) -> RingDump {
+        self.dumped_at = Some(now);
+        RingDump {
+            trigger,
             taken_at: now,
-            entries: self.ring.copy(),
+            entries: self.ring.to_vec(),
         }
     }
 
-    fn is_rested(&self, now: BootTime) -> bool {
-        self.copied_at
-            .is_none_or(|copied_at| now.since(copied_at) >= REST)
+    fn can_dump(&self, now: BootTime) -> bool {
+        self.dumped_at
+            .is_none_or(|dumped_at| now.since(dumped_at) >= MIN_DUMP_INTERVAL)
     }
 }
 
-fn occasion(at: BootTime, effect: &Effect) -> Option<Occasion> {
+fn trigger(at: BootTime, effect: &Effect) -> Option<Trigger> {
     let Effect::Notice(notice) = effect else {
         return None;
     };
     let (kind, epoch) = match notice {
-        Notice::Promoted { epoch, .. } => (Kind::Promoted, epoch),
-        Notice::Demoted { epoch, .. } => (Kind::Demoted, epoch),
-        Notice::RestartedInPlace { epoch, .. } => (Kind::Restarted, epoch),
+        Notice::Promoted { epoch, .. } => (TriggerKind::Promoted, epoch),
+        Notice::Demoted { epoch, .. } => (TriggerKind::Demoted, epoch),
+        Notice::RestartedInPlace { epoch, .. } => (TriggerKind::Restarted, epoch),
         Notice::EpochRaised { .. }
         | Notice::Resumed { .. }
         | Notice::SwitchoverRefused { .. }
         | Notice::SeatsChanged
         | Notice::Left => return None,
     };
-    Some(Occasion {
+    Some(Trigger {
         kind,
         at,
         epoch: epoch.0,

@@ -44,7 +44,7 @@ impl Ring {
     }
 
     /// All entries, oldest first.
-    pub fn copy(&self) -> Vec<u8> {
+    pub fn to_vec(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.older.used + self.newer.used);
         bytes.extend_from_slice(&self.older.bytes[..self.older.used]);
         bytes.extend_from_slice(&self.newer.bytes[..self.newer.used]);

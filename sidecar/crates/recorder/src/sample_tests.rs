@@ -9,12 +9,12 @@ use super::{file, layout, replay};
 #[test]
 fn entries() {
     let marks = [
-        Mark::EndSeen,
-        Mark::AsteriskGone,
+        Mark::ExitDetected,
+        Mark::AsteriskReaped,
         Mark::HandoverSent { to: Seat(1) },
-        Mark::LeaseAsked(CallId(2)),
+        Mark::LeaseRequested(CallId(2)),
         Mark::LeaseAnswered(CallId(3)),
-        Mark::TrafficAsked(Epoch(4)),
+        Mark::TrafficRequested(Epoch(4)),
         Mark::TrafficWritten(Epoch(5)),
         Mark::AsteriskStarted,
         Mark::AsteriskBooted,
@@ -46,11 +46,11 @@ fn recording_replays() {
             &header.program,
             &header.cluster,
             &header.node,
-            &header.occasion
+            &header.trigger
         ],
         ["0.1.0", "office", "pbx-a", "promoted"]
     );
     let replayed = replay::replay(&flight);
     assert!(replayed.steps > 0);
-    assert_eq!(replayed.different, 0);
+    assert_eq!(replayed.diverged, 0);
 }

@@ -11,9 +11,9 @@ use proptest::prelude::*;
 
 use super::entry::{self, Entry, MAX_ENTRY_BYTES, Mark};
 use super::file::{self, Flight, FlightError, FlightStore, Header};
-use super::replay::{Story, replay};
+use super::replay::{ReplayReport, replay};
 use super::ring::Ring;
-use super::{AFTERMATH, Kind, REST, Recorder, layout};
+use super::{FOLLOW_UP_DELAY, MIN_DUMP_INTERVAL, Recorder, TriggerKind, layout};
 
 const START: BootTime = BootTime(5_000_000_000);
 
@@ -81,7 +81,7 @@ impl World {
     }
 
     fn flight(&self) -> Flight {
-        let bytes = file::assemble(&header(), self.recorder.ring.copy());
+        let bytes = file::assemble(&header(), self.recorder.ring.to_vec());
         file::parse(&bytes, layout()).unwrap()
     }
 }
@@ -116,7 +116,7 @@ fn header() -> Header {
         names: vec!["pbx-0".into(), "pbx-1".into(), "pbx-2".into()],
         taken_at: START,
         taken_at_unix_ns: 1_800_000_000_000_000_000,
-        occasion: "asked".into(),
+        trigger: "asked".into(),
     }
 }
 
@@ -148,10 +148,10 @@ fn answer(effect: &Effect) -> Option<Input> {
     }
 }
 
-fn is_told(story: &Story, part: &str) -> bool {
-    story.told.iter().any(|told| {
-        let details = told.changes.iter().chain(&told.effects);
-        std::iter::once(&told.what)
+fn mentions(report: &ReplayReport, part: &str) -> bool {
+    report.entries.iter().any(|described| {
+        let details = described.changes.iter().chain(&described.effects);
+        std::iter::once(&described.event)
             .chain(details)
             .any(|text| text.contains(part))
     })
@@ -164,19 +164,19 @@ fn a_promotion_is_replayed_with_its_cause_votes_and_epoch() {
     for _ in 0..50 {
         world.tick();
     }
-    let story = replay(&world.flight());
-    assert_eq!((story.steps, story.different), (world.steps, 0));
+    let report = replay(&world.flight());
+    assert_eq!((report.steps, report.diverged), (world.steps, 0));
     for part in [
         "bids for epoch 5: Startup",
         "counts pbx-1's vote for 792 ms: 2 of 3 votes, a majority",
         "PROMOTED under epoch 5: Startup",
     ] {
-        assert!(is_told(&story, part), "{part} is not in {story:#?}");
+        assert!(mentions(&report, part), "{part} is not in {report:#?}");
     }
 }
 
 #[test]
-fn a_step_that_decides_otherwise_is_noticed() {
+fn a_diverging_step_is_detected() {
     let mut world = World::new(super::RING_BYTES);
     world.run_until_active();
     let mut flight = world.flight();
@@ -189,7 +189,7 @@ fn a_step_that_decides_otherwise_is_noticed() {
             _ => None,
         });
     *last.unwrap() ^= 1;
-    assert_eq!(replay(&flight).different, 1);
+    assert_eq!(replay(&flight).diverged, 1);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn a_lost_step_is_noticed_at_the_next_checkpoint_or_before() {
     });
     let lost = lost.unwrap();
     flight.entries.drain(lost..lost + 2);
-    assert!(replay(&flight).different > 0);
+    assert!(replay(&flight).diverged > 0);
 }
 
 #[test]
@@ -217,25 +217,39 @@ fn a_checkpoint_fits() {
 }
 
 #[test]
-fn a_change_of_roles_is_copied_at_once_and_with_its_aftermath() {
+fn a_role_change_is_dumped_at_once_and_again_later() {
     let mut world = World::new(super::RING_BYTES);
     world.run_until_active();
     let promoted_at = world.now;
-    let first = world.recorder.due(promoted_at).unwrap();
+    let first = world.recorder.take_due_dump(promoted_at).unwrap();
     assert_eq!(
-        (first.occasion.kind, first.occasion.epoch),
-        (Kind::Promoted, 5)
+        (first.trigger.kind, first.trigger.epoch),
+        (TriggerKind::Promoted, 5)
     );
-    assert!(world.recorder.due(promoted_at).is_none());
-    assert!(world.recorder.on_asked(promoted_at).is_none(), "too soon");
-    assert_eq!(world.recorder.next_deadline(), promoted_at.after(AFTERMATH));
-    let rested = promoted_at.after(REST);
+    assert!(world.recorder.take_due_dump(promoted_at).is_none());
+    assert!(
+        world.recorder.dump_on_request(promoted_at).is_none(),
+        "too soon"
+    );
     assert_eq!(
-        world.recorder.on_asked(rested).unwrap().occasion.kind,
-        Kind::Asked
+        world.recorder.next_deadline(),
+        promoted_at.after(FOLLOW_UP_DELAY)
     );
-    let second = world.recorder.due(promoted_at.after(AFTERMATH)).unwrap();
-    assert_eq!(second.occasion, first.occasion);
+    let after_interval = promoted_at.after(MIN_DUMP_INTERVAL);
+    assert_eq!(
+        world
+            .recorder
+            .dump_on_request(after_interval)
+            .unwrap()
+            .trigger
+            .kind,
+        TriggerKind::Requested
+    );
+    let second = world
+        .recorder
+        .take_due_dump(promoted_at.after(FOLLOW_UP_DELAY))
+        .unwrap();
+    assert_eq!(second.trigger, first.trigger);
     assert_eq!(world.recorder.next_deadline(), BootTime::FAR_FUTURE);
 }
 
@@ -266,7 +280,7 @@ fn only_the_newest_files_are_kept() {
 #[test]
 fn other_files_are_refused_with_what_to_do() {
     let world = World::new(super::RING_BYTES);
-    let bytes = file::assemble(&header(), world.recorder.ring.copy());
+    let bytes = file::assemble(&header(), world.recorder.ring.to_vec());
     assert!(matches!(
         file::parse(b"#!/bin/sh", layout()),
         Err(FlightError::NotAFlight)
@@ -282,7 +296,7 @@ fn other_files_are_refused_with_what_to_do() {
     let empty = file::assemble(&header(), vec![]);
     assert!(matches!(
         file::parse(&empty, layout()),
-        Err(FlightError::NoBeginning)
+        Err(FlightError::NoInitialState)
     ));
     let torn = file::assemble(&header(), vec![200, 0, 1]);
     assert!(matches!(
@@ -329,7 +343,7 @@ fn cost_of_a_step() {
     let core = began.elapsed() / steps.len() as u32;
     let (took, _) = cost_of_recording(&mut world, &steps);
     let began = Instant::now();
-    let copied = world.recorder.ring.copy().len();
+    let copied = world.recorder.ring.to_vec().len();
     println!(
         "a step of the core: {core:?}; keeping it: {took:?}; a copy of {copied} bytes: {:?}",
         began.elapsed()
@@ -367,23 +381,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn whatever_the_ring_has_forgotten_the_rest_replays(ticks in 0..900usize) {
+    fn a_wrapped_ring_still_replays(ticks in 0..900usize) {
         let mut world = World::new(40_000);
         for _ in 0..ticks {
             world.tick();
-            world.recorder.on_mark(world.now, Mark::TrafficAsked(Epoch(3)), &world.node);
+            world.recorder.on_mark(world.now, Mark::TrafficRequested(Epoch(3)), &world.node);
         }
-        let kept = world.recorder.ring.copy();
+        let kept = world.recorder.ring.to_vec();
         prop_assert!(kept.len() <= 40_000);
-        let story = replay(&world.flight());
-        prop_assert_eq!(story.different, 0);
-        prop_assert!(ticks < 500 || (story.steps < world.steps && story.steps > 100), "{} of {}", story.steps, world.steps);
+        let report = replay(&world.flight());
+        prop_assert_eq!(report.diverged, 0);
+        prop_assert!(ticks < 500 || (report.steps < world.steps && report.steps > 100), "{} of {}", report.steps, world.steps);
     }
 
     #[test]
     fn a_damaged_file_is_refused(at in any::<prop::sample::Index>(), bit in 0..8u8) {
         let world = World::new(40_000);
-        let mut bytes = file::assemble(&header(), world.recorder.ring.copy());
+        let mut bytes = file::assemble(&header(), world.recorder.ring.to_vec());
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
         prop_assert!(file::parse(&bytes, layout()).is_err());

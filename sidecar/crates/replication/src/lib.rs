@@ -17,19 +17,19 @@ mod voicemail;
 
 use std::sync::Arc;
 
-use pbx_asterisk::Life;
+use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::Snapshot;
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::sidecar_config::AsteriskConfig;
-use pbx_peer::stream::{Channel, Routes, Service};
-use pbx_support::role::Office;
+use pbx_peer::stream::{Dialer, Routes, Service};
+use pbx_support::role::RoleState;
 use tokio::sync::watch;
 
 use crate::backup::{Backups, Revisions};
-use crate::link::Ways;
+use crate::link::PeerLinks;
 use crate::metrics::ReplicationMetrics;
-use crate::status::{Copies, Kind, Reporter};
-use crate::task_queue::JobLine;
+use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
+use crate::task_queue::TaskQueue;
 
 /// This node, its peers, and where Asterisk keeps its data.
 #[derive(Clone, Debug)]
@@ -53,19 +53,19 @@ pub struct Inputs {
     /// Fixed while the sidecar runs.
     pub settings: Settings,
     /// This node's role.
-    pub role: watch::Receiver<Office>,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The configuration that Asterisk runs with, for backups.
     pub configuration: watch::Receiver<Option<Arc<Snapshot>>>,
     /// How current this node's data is.
-    pub status: watch::Sender<Copies>,
+    pub status: watch::Sender<ReplicationStatus>,
     /// Sizes and lags.
     pub metrics: ReplicationMetrics,
 }
 
 /// Starts one task for each kind of data, on the current runtime. They run as long as the sidecar.
-pub fn start(inputs: Inputs, channel: &Channel, routes: &mut Routes) -> Backups {
+pub fn start(inputs: Inputs, channel: &Dialer, routes: &mut Routes) -> Backups {
     let Inputs {
         settings,
         role,
@@ -74,49 +74,49 @@ pub fn start(inputs: Inputs, channel: &Channel, routes: &mut Routes) -> Backups 
         status,
         metrics,
     } = inputs;
-    let mut links = |service| Ways {
+    let mut links = |service| PeerLinks {
         service,
         channel: channel.clone(),
-        incoming: routes.take(service),
+        incoming: routes.subscribe(service),
         seats: settings.peer_seats.clone(),
     };
-    let (registrations, registration_jobs) = JobLine::new();
-    let (astdb, astdb_jobs) = JobLine::new();
+    let (registrations, registration_jobs) = TaskQueue::new();
+    let (astdb, astdb_jobs) = TaskQueue::new();
     let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
     tokio::spawn(registrations::run(registrations::Inputs {
-        progress: Reporter::new(&status, Kind::Registrations),
+        progress: ProgressReporter::new(&status, DataKind::Registrations),
         role: role.clone(),
         asterisk: asterisk.clone(),
         is_hot,
-        ways: links(Service::Phones),
+        links: links(Service::Phones),
         jobs: registration_jobs,
         metrics: metrics.registrations,
     }));
     tokio::spawn(astdb::run(astdb::Inputs {
-        progress: Reporter::new(&status, Kind::AstDb),
+        progress: ProgressReporter::new(&status, DataKind::AstDb),
         role: role.clone(),
         asterisk: asterisk.clone(),
         is_hot,
-        ways: links(Service::AstDb),
+        links: links(Service::AstDb),
         jobs: astdb_jobs,
         metrics: metrics.astdb,
     }));
     tokio::spawn(voicemail::run(voicemail::Inputs {
-        progress: Reporter::new(&status, Kind::Voicemail),
+        progress: ProgressReporter::new(&status, DataKind::Voicemail),
         folder: settings.asterisk.voicemail_folder(),
         seat: settings.seat,
-        role: role.clone(),
+        active_rx: role.clone(),
         asterisk: asterisk.clone(),
-        ways: links(Service::Voicemail),
+        links: links(Service::Voicemail),
         metrics: metrics.voicemail,
     }));
     tokio::spawn(files::run(files::Inputs {
-        progress: Reporter::new(&status, Kind::Files),
+        progress: ProgressReporter::new(&status, DataKind::Files),
         roots: files::roots(&settings.asterisk),
         seat: settings.seat,
-        role: role.clone(),
+        active_rx: role.clone(),
         asterisk: asterisk.clone(),
-        ways: links(Service::Files),
+        links: links(Service::Files),
         metrics: metrics.files,
     }));
     let revisions = Revisions::follow(configuration);

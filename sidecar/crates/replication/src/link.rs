@@ -1,6 +1,6 @@
-//! Replication streams from the active to its peers. Each part is one JSON message.
+//! Replication streams from the active to its peers. Each batch is one JSON message.
 //!
-//! The receiver greets with an empty message. A peer of an older release hangs up instead, and is retried periodically. The content and order of parts are
+//! The receiver greets with an empty message. A peer of an older release hangs up instead, and is retried periodically. The content and order of batches are
 //! up to the callers.
 
 use std::sync::Arc;
@@ -9,76 +9,88 @@ use std::time::Duration;
 
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{
-    Channel, ChannelError, Incoming, PeerStream, Retry, Service, serve_each_peer,
+    Backoff, Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer,
 };
-use pbx_support::role::{COPY_DELAY, wait_to_copy};
+use pbx_support::role::{REPLICATION_DELAY, wait_until_active};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-/// A part is some tens of kilobytes.
-const MAX_PART_BYTES: usize = 1 << 20;
+/// A batch is some tens of kilobytes.
+const MAX_BATCH_BYTES: usize = 1 << 20;
 /// Reconnect if a peer does not greet, or does not read, for this long.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// An event of the replication streams.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Told<P> {
+pub enum LinkEvent<P> {
     /// A peer has connected.
     Opened(usize),
-    /// The previous part has been sent to the peer.
-    Left(usize),
+    /// The previous batch has been sent to the peer.
+    Sent(usize),
     /// The peer's stream has closed.
     Closed(usize),
-    /// A part received from a peer.
-    Part(P),
+    /// A batch received from a peer.
+    Batch(P),
     /// The active's stream has ended.
-    Silent,
+    StreamEnded,
 }
 
 /// The connections to and from the peers.
-pub struct Ways {
+pub struct PeerLinks {
     pub service: Service,
-    pub channel: Channel,
+    pub channel: Dialer,
     /// Incoming replication streams.
     pub incoming: mpsc::Receiver<Incoming>,
     /// The other seats.
     pub seats: Vec<usize>,
 }
 
-impl Ways {
-    /// One line per peer.
-    pub fn lines(&self) -> Vec<Line> {
-        let line = |seat: &usize| Line {
+impl PeerLinks {
+    /// One link per peer.
+    pub fn links(&self) -> Vec<PeerLink> {
+        let link = |seat: &usize| PeerLink {
             channel: self.channel.clone(),
             service: self.service,
             seat: *seat,
         };
-        self.seats.iter().map(line).collect()
+        self.seats.iter().map(link).collect()
     }
 }
 
 /// Sends to the peers while this node is active, and receives their streams.
-pub struct Tellers<P> {
+pub struct Replicator<P> {
     is_active: watch::Sender<bool>,
-    parts: Vec<(usize, mpsc::Sender<P>)>,
+    batches: Vec<(usize, mpsc::Sender<P>)>,
 }
 
-impl<P: Serialize + DeserializeOwned + Send + 'static> Tellers<P> {
+impl<P: Serialize + DeserializeOwned + Send + 'static> Replicator<P> {
     /// Starts the tasks, which report to `events`.
-    pub fn start<E: From<Told<P>> + Send + 'static>(ways: Ways, events: &mpsc::Sender<E>) -> Self {
-        let (is_active, role) = watch::channel(false);
-        let lines = ways.lines();
-        tokio::spawn(hear(ways.incoming, ways.service, events.clone()));
-        let mut parts = Vec::new();
-        for line in lines {
-            let (part, to_tell) = mpsc::channel(1);
-            let seat = line.seat;
-            tokio::spawn(tell(line, role.clone(), to_tell, events.clone()));
-            parts.push((seat, part));
+    pub fn start<E: From<LinkEvent<P>> + Send + 'static>(
+        peer_links: PeerLinks,
+        events: &mpsc::Sender<E>,
+    ) -> Self {
+        let (is_active, active_rx) = watch::channel(false);
+        let links = peer_links.links();
+        tokio::spawn(run_receiver(
+            peer_links.incoming,
+            peer_links.service,
+            events.clone(),
+        ));
+        let mut batches = Vec::new();
+        for link in links {
+            let (batch_tx, batch_rx) = mpsc::channel(1);
+            let seat = link.seat;
+            tokio::spawn(run_sender(
+                link,
+                active_rx.clone(),
+                batch_rx,
+                events.clone(),
+            ));
+            batches.push((seat, batch_tx));
         }
-        Self { is_active, parts }
+        Self { is_active, batches }
     }
 
     /// Only the active sends.
@@ -91,130 +103,143 @@ impl<P: Serialize + DeserializeOwned + Send + 'static> Tellers<P> {
     }
 
     /// Subscribes to whether this node is active.
-    pub fn role(&self) -> watch::Receiver<bool> {
+    pub fn subscribe_active(&self) -> watch::Receiver<bool> {
         self.is_active.subscribe()
     }
 
-    /// Queues a part for a connected peer. The previous part must have been sent, so the queue has room.
-    pub fn give(&self, seat: usize, part: P) {
-        if let Some((_, parts)) = self.parts.iter().find(|(other, _)| *other == seat) {
-            let _ = parts.try_send(part);
+    /// Queues a batch for a connected peer. The previous batch must have been sent, so the queue has room.
+    pub fn send(&self, seat: usize, batch: P) {
+        if let Some((_, batches)) = self.batches.iter().find(|(other, _)| *other == seat) {
+            let _ = batches.try_send(batch);
         }
     }
 }
 
 /// The connection to one peer.
-pub struct Line {
-    pub channel: Channel,
+pub struct PeerLink {
+    pub channel: Dialer,
     pub service: Service,
     pub seat: usize,
 }
 
 /// Replicates to the peer while this node is active.
-async fn tell<P: Serialize, E: From<Told<P>>>(
-    line: Line,
+async fn run_sender<P: Serialize, E: From<LinkEvent<P>>>(
+    link: PeerLink,
     mut is_active: watch::Receiver<bool>,
-    mut parts: mpsc::Receiver<P>,
+    mut batches: mpsc::Receiver<P>,
     events: mpsc::Sender<E>,
 ) {
-    let (seat, service) = (line.seat, line.service);
-    let mut retry = Retry::default();
-    while wait_to_copy(&mut is_active, COPY_DELAY).await {
-        match line.open().await {
+    let (seat, service) = (link.seat, link.service);
+    let mut backoff = Backoff::default();
+    while wait_until_active(&mut is_active, REPLICATION_DELAY).await {
+        match link.open().await {
             Ok(stream) => {
-                retry = Retry::default();
-                while parts.try_recv().is_ok() {}
-                let _ = events.send(Told::Opened(seat).into()).await;
-                let told = tokio::select! {
-                    told = tell_over(stream, seat, &mut parts, &events) => told,
+                backoff = Backoff::default();
+                while batches.try_recv().is_ok() {}
+                let _ = events.send(LinkEvent::Opened(seat).into()).await;
+                let result = tokio::select! {
+                    result = send_batches(stream, seat, &mut batches, &events) => result,
                     _ = is_active.wait_for(|is_active| !is_active) => Ok(()),
                 };
-                if let Err(error) = told {
+                if let Err(error) = result {
                     let reason = error.reason();
-                    tracing::debug!(seat, ?service, reason, "a stream to a peer ended");
+                    tracing::debug!(seat, ?service, reason, "replication stream to peer failed");
                 }
-                let _ = events.send(Told::Closed(seat).into()).await;
+                let _ = events.send(LinkEvent::Closed(seat).into()).await;
             }
             Err(error) => {
                 let reason = error.reason();
-                tracing::debug!(seat, ?service, reason, "a peer does not listen");
-                retry.on_error(&error);
+                tracing::debug!(
+                    seat,
+                    ?service,
+                    reason,
+                    "cannot open replication stream to peer"
+                );
+                backoff.on_error(&error);
             }
         }
-        retry.wait().await;
+        backoff.wait().await;
     }
 }
 
-impl Line {
+impl PeerLink {
     /// Returns once the peer has greeted.
-    pub async fn open(&self) -> Result<PeerStream, ChannelError> {
+    pub async fn open(&self) -> Result<PeerStream, PeerStreamError> {
         let mut stream = self.channel.open(self.seat, self.service).await?;
-        let greeting = timeout(PATIENCE, read_message(&mut stream, 0)).await;
-        match greeting.unwrap_or(Err(ChannelError::Deadline(PATIENCE)))? {
+        let greeting = timeout(IO_TIMEOUT, read_message(&mut stream, 0)).await;
+        match greeting.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))? {
             Some(_) => Ok(stream),
-            None => Err(ChannelError::UnknownService(self.service.byte())),
+            None => Err(PeerStreamError::UnknownService(self.service.byte())),
         }
     }
 }
 
-async fn tell_over<P: Serialize, E: From<Told<P>>>(
+async fn send_batches<P: Serialize, E: From<LinkEvent<P>>>(
     mut stream: PeerStream,
     seat: usize,
-    parts: &mut mpsc::Receiver<P>,
+    batches: &mut mpsc::Receiver<P>,
     events: &mpsc::Sender<E>,
-) -> Result<(), ChannelError> {
-    let mut nothing = [0; 1];
+) -> Result<(), PeerStreamError> {
+    let mut eof_buffer = [0; 1];
     loop {
-        let part = tokio::select! {
-            part = parts.recv() => part,
+        let batch = tokio::select! {
+            batch = batches.recv() => batch,
             // The peer sends nothing unasked, so this read only detects a closed connection.
-            _ = stream.read(&mut nothing) => return Ok(()),
+            _ = stream.read(&mut eof_buffer) => return Ok(()),
         };
-        let Some(part) = part else { return Ok(()) };
-        let json = serde_json::to_vec(&part).expect("a part is JSON");
-        let written = timeout(PATIENCE, write_message(&mut stream, &json)).await;
-        written.unwrap_or(Err(ChannelError::Deadline(PATIENCE)))?;
-        let _ = events.send(Told::Left(seat).into()).await;
+        let Some(batch) = batch else { return Ok(()) };
+        let json = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
+        let written = timeout(IO_TIMEOUT, write_message(&mut stream, &json)).await;
+        written.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))?;
+        let _ = events.send(LinkEvent::Sent(seat).into()).await;
     }
 }
 
 /// Accepts replication streams. Each peer has one; a new stream replaces that peer's previous one.
-async fn hear<P, E>(incoming: mpsc::Receiver<Incoming>, service: Service, events: mpsc::Sender<E>)
-where
+async fn run_receiver<P, E>(
+    incoming: mpsc::Receiver<Incoming>,
+    service: Service,
+    events: mpsc::Sender<E>,
+) where
     P: DeserializeOwned + Send + 'static,
-    E: From<Told<P>> + Send + 'static,
+    E: From<LinkEvent<P>> + Send + 'static,
 {
-    // The seat that sent the last part. The stream of a dead machine ends seconds after its heir's has begun: that is no silence.
-    let speaker = Arc::new(AtomicUsize::new(usize::MAX));
+    // The seat that sent the last batch. The stream of a dead machine ends seconds after its heir's has begun: that end is not reported.
+    let last_sender = Arc::new(AtomicUsize::new(usize::MAX));
     serve_each_peer(incoming, |Incoming { seat, stream }| {
-        let (events, speaker) = (events.clone(), Arc::clone(&speaker));
+        let (events, last_sender) = (events.clone(), Arc::clone(&last_sender));
         async move {
-            let on_part = || speaker.store(seat, Ordering::Relaxed);
-            if let Err(error) = hear_one(stream, service, &events, on_part).await {
+            let on_batch = || last_sender.store(seat, Ordering::Relaxed);
+            if let Err(error) = receive_batches(stream, service, &events, on_batch).await {
                 let reason = error.reason();
-                tracing::debug!(seat, ?service, reason, "a peer tells no more");
+                tracing::debug!(
+                    seat,
+                    ?service,
+                    reason,
+                    "replication stream from peer failed"
+                );
             }
-            if speaker.load(Ordering::Relaxed) == seat {
-                let _ = events.send(Told::Silent.into()).await;
+            if last_sender.load(Ordering::Relaxed) == seat {
+                let _ = events.send(LinkEvent::StreamEnded.into()).await;
             }
         }
     })
     .await;
 }
 
-async fn hear_one<P: DeserializeOwned, E: From<Told<P>>>(
+async fn receive_batches<P: DeserializeOwned, E: From<LinkEvent<P>>>(
     mut stream: PeerStream,
     service: Service,
     events: &mpsc::Sender<E>,
-    on_part: impl Fn(),
-) -> Result<(), ChannelError> {
+    on_batch: impl Fn(),
+) -> Result<(), PeerStreamError> {
     write_message(&mut stream, b"").await?;
-    while let Some(json) = read_message(&mut stream, MAX_PART_BYTES).await? {
-        on_part();
+    while let Some(json) = read_message(&mut stream, MAX_BATCH_BYTES).await? {
+        on_batch();
         match serde_json::from_slice(&json) {
-            Ok(part) => drop(events.send(Told::Part(part).into()).await),
+            Ok(batch) => drop(events.send(LinkEvent::Batch(batch).into()).await),
             Err(error) => {
-                tracing::warn!(%error, ?service, "what a peer tells is not understood: run the same version on all nodes");
+                tracing::warn!(%error, ?service, "cannot parse a peer's replication batch: run the same version on all nodes");
             }
         }
     }
@@ -223,70 +248,79 @@ async fn hear_one<P: DeserializeOwned, E: From<Told<P>>>(
 
 #[cfg(test)]
 mod tests {
-    use pbx_peer::stream::{ChannelKey, Listeners, Routes};
+    use pbx_peer::stream::{Listeners, Routes, StreamKey};
     use tokio::net::TcpListener;
 
     use super::*;
 
     /// An active in seat 0, whose peer in seat 1 has these routes; the senders of what it stands on live as long as the listener.
-    async fn teller(routes: Routes) -> (Tellers<String>, mpsc::Receiver<Told<String>>) {
+    async fn start_active(
+        routes: Routes,
+    ) -> (Replicator<String>, mpsc::Receiver<LinkEvent<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (keys, keys_rx) = watch::channel(vec![ChannelKey::new([7; 32])]);
+        let (keys, keys_rx) = watch::channel(vec![StreamKey::new([7; 32])]);
         let listeners = Listeners::new(keys_rx.clone(), 1, routes, |_| {});
         let (addresses, addresses_rx) = watch::channel(vec![vec![], vec![address]]);
         tokio::spawn(async move {
             let _kept = (keys, addresses);
             listeners.serve(listener).await;
         });
-        let (events, happened) = mpsc::channel(8);
-        let ways = Ways {
+        let (events, event_rx) = mpsc::channel(8);
+        let peer_links = PeerLinks {
             service: Service::Phones,
-            channel: Channel::new(keys_rx, 0, addresses_rx),
+            channel: Dialer::new(keys_rx, 0, addresses_rx),
             incoming: mpsc::channel(1).1,
             seats: vec![1],
         };
-        let tellers = Tellers::start(ways, &events);
-        tellers.set_active(true);
-        (tellers, happened)
+        let replicator = Replicator::start(peer_links, &events);
+        replicator.set_active(true);
+        (replicator, event_rx)
     }
 
-    async fn next(events: &mut mpsc::Receiver<Told<String>>) -> Told<String> {
-        let next = timeout(PATIENCE, events.recv()).await;
+    async fn next(events: &mut mpsc::Receiver<LinkEvent<String>>) -> LinkEvent<String> {
+        let next = timeout(IO_TIMEOUT, events.recv()).await;
         next.expect("something happens in time").unwrap()
     }
 
     #[tokio::test]
-    async fn a_part_arrives_as_it_was_told() {
+    async fn batch_arrives_unchanged() {
         let mut routes = Routes::default();
-        let (events, mut heard) = mpsc::channel(8);
-        let incoming = routes.take(Service::Phones);
-        tokio::spawn(hear(incoming, Service::Phones, events));
-        let (tellers, mut happened) = teller(routes).await;
-        assert_eq!(next(&mut happened).await, Told::Opened(1));
-        tellers.give(1, "Büro".to_owned());
-        assert_eq!(next(&mut happened).await, Told::Left(1));
-        assert_eq!(next(&mut heard).await, Told::Part("Büro".to_owned()));
-        tellers.set_active(false);
-        assert_eq!(next(&mut happened).await, Told::Closed(1));
-        assert_eq!(next(&mut heard).await, Told::Silent);
+        let (events, mut received) = mpsc::channel(8);
+        let incoming = routes.subscribe(Service::Phones);
+        tokio::spawn(run_receiver(incoming, Service::Phones, events));
+        let (replicator, mut event_rx) = start_active(routes).await;
+        assert_eq!(next(&mut event_rx).await, LinkEvent::Opened(1));
+        replicator.send(1, "Büro".to_owned());
+        assert_eq!(next(&mut event_rx).await, LinkEvent::Sent(1));
+        assert_eq!(
+            next(&mut received).await,
+            LinkEvent::Batch("Büro".to_owned())
+        );
+        replicator.set_active(false);
+        assert_eq!(next(&mut event_rx).await, LinkEvent::Closed(1));
+        assert_eq!(next(&mut received).await, LinkEvent::StreamEnded);
     }
 
     #[tokio::test]
-    async fn copying_waits_after_a_promotion_that_came_during_a_pause_and_ends_with_the_sidecar() {
-        let (role, mut is_active) = watch::channel(false);
-        role.send_replace(true);
+    async fn replication_is_delayed_after_promotion_and_ends_on_shutdown() {
+        let (active_tx, mut is_active) = watch::channel(false);
+        active_tx.send_replace(true);
         let promoted_at = tokio::time::Instant::now();
-        assert!(wait_to_copy(&mut is_active, COPY_DELAY).await);
-        assert!(promoted_at.elapsed() >= COPY_DELAY);
-        drop(role);
-        assert!(!wait_to_copy(&mut is_active, COPY_DELAY).await);
+        assert!(wait_until_active(&mut is_active, REPLICATION_DELAY).await);
+        assert!(promoted_at.elapsed() >= REPLICATION_DELAY);
+        drop(active_tx);
+        assert!(!wait_until_active(&mut is_active, REPLICATION_DELAY).await);
     }
 
     #[tokio::test]
-    async fn a_peer_of_an_older_release_is_told_nothing() {
-        let (_tellers, mut happened) = teller(Routes::default()).await;
-        let event = timeout(Duration::from_millis(500) + COPY_DELAY, happened.recv()).await;
+    async fn peer_of_older_release_gets_no_stream() {
+        let (_replicator, mut event_rx) = start_active(Routes::default()).await;
+        let event = timeout(
+            Duration::from_millis(500) + REPLICATION_DELAY,
+            event_rx.recv(),
+        )
+        .await;
         assert!(event.is_err(), "it does not know the stream");
     }
 }

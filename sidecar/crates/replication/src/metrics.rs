@@ -1,6 +1,6 @@
 //! The size and the lag of each kind of replicated data.
 
-use pbx_support::metrics::{Seconds, registered};
+use pbx_support::metrics::{SecondsGauge, register};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -16,34 +16,34 @@ pub struct ReplicationMetrics {
 
 impl ReplicationMetrics {
     /// Registers the metrics.
-    pub fn new(all: &mut Registry) -> Self {
+    pub fn new(metrics_registry: &mut Registry) -> Self {
         Self {
             registrations: KeyValueMetrics {
-                count: registered(
-                    all,
+                count: register(
+                    metrics_registry,
                     "phones",
                     "Registrations of phones that this node knows",
                 ),
-                lag: registered(
-                    all,
+                lag: register(
+                    metrics_registry,
                     "phones_lag_seconds",
                     "For how long a registration has waited for a peer, or for this node's Asterisk",
                 ),
             },
             astdb: KeyValueMetrics {
-                count: registered(
-                    all,
+                count: register(
+                    metrics_registry,
                     "astdb_keys",
                     "Keys of Asterisk's database that this node knows",
                 ),
-                lag: registered(
-                    all,
+                lag: register(
+                    metrics_registry,
                     "astdb_lag_seconds",
                     "For how long a key has waited for a peer, or for this node's Asterisk",
                 ),
             },
-            voicemail: VoicemailMetrics::new(all),
-            files: FilesMetrics::new(all),
+            voicemail: VoicemailMetrics::new(metrics_registry),
+            files: FilesMetrics::new(metrics_registry),
         }
     }
 }
@@ -54,7 +54,7 @@ pub(crate) struct KeyValueMetrics {
     /// Entries that this node knows.
     pub count: Gauge,
     /// How long a change has waited for a peer or for this node's Asterisk.
-    pub lag: Seconds,
+    pub lag: SecondsGauge,
 }
 
 #[derive(Clone, Debug)]
@@ -62,19 +62,19 @@ pub(crate) struct VoicemailMetrics {
     /// Messages on this node's disk.
     pub messages: Gauge,
     /// For how long a listening peer has lacked something.
-    pub lag: Seconds,
+    pub lag: SecondsGauge,
 }
 
 impl VoicemailMetrics {
-    fn new(all: &mut Registry) -> Self {
+    fn new(metrics_registry: &mut Registry) -> Self {
         Self {
-            messages: registered(
-                all,
+            messages: register(
+                metrics_registry,
                 "voicemail_messages",
                 "Messages of voicemail on this node's disk",
             ),
-            lag: registered(
-                all,
+            lag: register(
+                metrics_registry,
                 "voicemail_lag_seconds",
                 "For how long a peer has lacked a change of a mailbox",
             ),
@@ -92,26 +92,26 @@ pub(crate) struct FilesMetrics {
     /// Files on this node's disk.
     pub count: Gauge,
     /// For how long a peer has lacked something.
-    pub lag: Seconds,
+    pub lag: SecondsGauge,
     /// Bytes of contents that were sent to peers.
     pub sent: Counter,
 }
 
 impl FilesMetrics {
-    fn new(all: &mut Registry) -> Self {
+    fn new(metrics_registry: &mut Registry) -> Self {
         Self {
-            count: registered(
-                all,
+            count: register(
+                metrics_registry,
                 "files",
                 "Recordings and other copied files on this node's disk",
             ),
-            lag: registered(
-                all,
+            lag: register(
+                metrics_registry,
                 "files_lag_seconds",
                 "For how long a peer has lacked a change of a copied file",
             ),
-            sent: registered(
-                all,
+            sent: register(
+                metrics_registry,
                 "files_sent_bytes",
                 "Bytes of copied files that were sent to peers, as they were sent",
             ),

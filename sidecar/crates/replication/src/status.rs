@@ -1,4 +1,4 @@
-//! How current this standby's copies of the active's data are. The loops that copy report their [`Progress`]; [`Copies`], a pure machine,
+//! How current this standby's copies of the active's data are. The loops that copy report their [`Progress`]; [`ReplicationStatus`], a pure machine,
 //! turns that into levels for the status and decides whether the node may call itself ready.
 //!
 //! No level keeps a node from taking over: old data is better than no service.
@@ -10,23 +10,23 @@ use pbx_crds::copies::{CopyLevel, CopyStatus};
 use pbx_support::clock::now;
 use tokio::sync::watch;
 
-const TOO_OLD: Duration = Duration::from_secs(30);
+const MAX_LAG: Duration = Duration::from_secs(30);
 /// A shorter silence of the active's stream is a failover or a restart, in which little is missed.
-const AWAY_AFTER: Duration = Duration::from_secs(10);
+const MAX_STREAM_GAP: Duration = Duration::from_secs(10);
 /// An active opens its streams within this time, unless its release has none or a firewall blocks them.
-const STREAMS_OPEN_WITHIN: Duration = Duration::from_secs(5);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Asterisk takes the largest allowed list in less than this.
-const APPLIED_WITHIN: Duration = Duration::from_mins(2);
+const APPLY_TIMEOUT: Duration = Duration::from_mins(2);
 /// Asterisk takes this many keys or registrations in milliseconds, so a booting node does not wait for them.
-const FEW: usize = 64;
-/// In the order of [`Kind`].
-const NAMES: [&str; 4] = ["registrations", "astdb", "voicemail", "files"];
-const UNHEARD: &str = "the active sends nothing: open the heartbeats' port for TCP too (6940), and run the same release on all nodes";
-const TOO_SLOW: &str =
+const SMALL_LIST_LENGTH: usize = 64;
+/// In the order of [`DataKind`].
+const KIND_NAMES: [&str; 4] = ["registrations", "astdb", "voicemail", "files"];
+const DISCONNECTED_MESSAGE: &str = "the active sends nothing: open the heartbeats' port for TCP too (6940), and run the same release on all nodes";
+const TOO_SLOW_MESSAGE: &str =
     "changes come faster than they are copied: wait, or look at the network between the nodes";
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum DataKind {
     Registrations,
     AstDb,
     Voicemail,
@@ -38,82 +38,88 @@ pub(crate) enum Kind {
 pub(crate) enum Progress {
     /// No active has a stream to this node.
     #[default]
-    Unheard,
+    Disconnected,
     Receiving,
     /// This node has everything that the active has sent, and the active has nothing more.
-    Whole,
+    Complete,
     /// Something could not be stored, for this reason.
     Failed(String),
-    NotCopied(String),
+    NotReplicated(String),
 }
 
 #[derive(Clone, Debug, Default)]
 struct Replica {
     progress: Progress,
-    /// The last moment at which the copy was whole, while it is not. None: never, or the node has been away since.
-    whole_at: Option<BootTime>,
+    /// The last moment at which the replica was complete, while it is not. None: never, or the node has been away since.
+    complete_at: Option<BootTime>,
 }
 
 impl Replica {
     fn is_outdated(&self, now: BootTime) -> bool {
-        !matches!(self.progress, Progress::Whole | Progress::NotCopied(_))
-            && self.whole_at.is_none_or(|at| now.since(at) >= TOO_OLD)
+        !matches!(
+            self.progress,
+            Progress::Complete | Progress::NotReplicated(_)
+        ) && self.complete_at.is_none_or(|at| now.since(at) >= MAX_LAG)
     }
 }
 
 /// The state of each kind of replicated data on this node.
 #[derive(Clone, Debug, Default)]
-pub struct Copies {
-    replicas: [Replica; NAMES.len()],
+pub struct ReplicationStatus {
+    replicas: [Replica; KIND_NAMES.len()],
     is_active: bool,
     /// Since when another node has served, as far as this one knows.
-    following_since: Option<BootTime>,
+    standby_since: Option<BootTime>,
 }
 
-impl Copies {
+impl ReplicationStatus {
     /// Returns whether the status may have changed; an ordinary change on its way changes nothing there.
-    fn on_progress(&mut self, now: BootTime, kind: Kind, progress: Progress) -> bool {
-        let copy = &mut self.replicas[kind as usize];
-        let was_outdated = copy.is_outdated(now);
-        match (&copy.progress, &progress) {
+    fn on_progress(&mut self, now: BootTime, kind: DataKind, progress: Progress) -> bool {
+        let replica = &mut self.replicas[kind as usize];
+        let was_outdated = replica.is_outdated(now);
+        match (&replica.progress, &progress) {
             (before, after) if before == after => return false,
             // The first reason stands until all is well, so that retries write no status.
             (Progress::Failed(_), Progress::Receiving | Progress::Failed(_)) => return false,
-            (Progress::Whole | Progress::NotCopied(_), _) => copy.whole_at = Some(now),
-            (Progress::Unheard, _) => {
-                copy.whole_at = copy.whole_at.filter(|at| now.since(*at) < AWAY_AFTER);
+            (Progress::Complete | Progress::NotReplicated(_), _) => replica.complete_at = Some(now),
+            (Progress::Disconnected, _) => {
+                replica.complete_at = replica
+                    .complete_at
+                    .filter(|at| now.since(*at) < MAX_STREAM_GAP);
             }
             _ => {}
         }
-        copy.progress = progress;
-        was_outdated || copy.is_outdated(now) || matches!(copy.progress, Progress::NotCopied(_))
+        replica.progress = progress;
+        was_outdated
+            || replica.is_outdated(now)
+            || matches!(replica.progress, Progress::NotReplicated(_))
     }
 
     /// Takes this node's role, and whether any node is active.
-    pub fn on_role(&mut self, now: BootTime, is_active: bool, is_served: bool) {
+    pub fn on_role(&mut self, now: BootTime, is_active: bool, has_active: bool) {
         if std::mem::replace(&mut self.is_active, is_active) {
-            for copy in &mut self.replicas {
-                copy.whole_at = Some(now);
+            for replica in &mut self.replicas {
+                replica.complete_at = Some(now);
             }
         }
-        let follows = is_served && !is_active;
-        self.following_since = follows.then(|| self.following_since.unwrap_or(now));
+        let is_standby = has_active && !is_active;
+        self.standby_since = is_standby.then(|| self.standby_since.unwrap_or(now));
     }
 
     /// The levels of a standby. The active has the originals.
     pub fn status(&self, now: BootTime) -> Vec<CopyStatus> {
         let is_early = self
-            .following_since
-            .is_none_or(|since| now.since(since) < TOO_OLD);
-        let status = |(copy, name): (&Replica, &str)| {
-            let (level, message) = match &copy.progress {
-                Progress::NotCopied(why) => (CopyLevel::NotCopied, Some(why.as_str())),
-                _ if !copy.is_outdated(now) => (CopyLevel::Current, None),
+            .standby_since
+            .is_none_or(|since| now.since(since) < MAX_LAG);
+        let status = |(replica, name): (&Replica, &str)| {
+            let (level, message) = match &replica.progress {
+                Progress::NotReplicated(reason) => (CopyLevel::NotCopied, Some(reason.as_str())),
+                _ if !replica.is_outdated(now) => (CopyLevel::Current, None),
                 _ if is_early => (CopyLevel::CatchingUp, None),
-                Progress::Failed(why) => (CopyLevel::Behind, Some(why.as_str())),
-                Progress::Unheard => (CopyLevel::Behind, Some(UNHEARD)),
-                _ if copy.whole_at.is_none() => (CopyLevel::CatchingUp, None),
-                _ => (CopyLevel::Behind, Some(TOO_SLOW)),
+                Progress::Failed(reason) => (CopyLevel::Behind, Some(reason.as_str())),
+                Progress::Disconnected => (CopyLevel::Behind, Some(DISCONNECTED_MESSAGE)),
+                _ if replica.complete_at.is_none() => (CopyLevel::CatchingUp, None),
+                _ => (CopyLevel::Behind, Some(TOO_SLOW_MESSAGE)),
             };
             CopyStatus {
                 name: name.into(),
@@ -121,33 +127,41 @@ impl Copies {
                 message: message.map(Into::into),
             }
         };
-        let named = self.replicas.iter().zip(NAMES);
+        let named = self.replicas.iter().zip(KIND_NAMES);
         named.filter(|_| !self.is_active).map(status).collect()
     }
 
     /// Whether a standby with current copies would be the better heir.
     pub fn is_outdated(&self, now: BootTime) -> bool {
-        !self.is_active && self.replicas.iter().any(|copy| copy.is_outdated(now))
+        !self.is_active && self.replicas.iter().any(|replica| replica.is_outdated(now))
     }
 
     /// Whether this node is new or was away, and its data is on the way. Data that cannot come does not keep it from being ready.
     pub fn is_catching_up(&self, now: BootTime) -> bool {
-        let Some(since) = self.following_since else {
+        let Some(since) = self.standby_since else {
             return false;
         };
-        self.replicas.iter().any(|copy| match copy.progress {
-            Progress::Receiving => copy.whole_at.is_none(),
-            Progress::Unheard => copy.is_outdated(now) && now.since(since) < STREAMS_OPEN_WITHIN,
+        self.replicas.iter().any(|replica| match replica.progress {
+            Progress::Receiving => replica.complete_at.is_none(),
+            Progress::Disconnected => {
+                replica.is_outdated(now) && now.since(since) < STREAM_OPEN_TIMEOUT
+            }
             _ => false,
         })
     }
 
-    /// When a level may change by time alone. A whole copy cannot be too old sooner than [`TOO_OLD`] from now.
+    /// When a level may change by time alone. A complete replica cannot be too old sooner than [`MAX_LAG`] from now.
     pub fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
-        let since = self.following_since?;
-        let whole = self.replicas.iter().filter_map(|copy| copy.whole_at);
-        let aged = whole.chain([since, now]).map(|at| at.after(TOO_OLD));
-        aged.chain([since.after(STREAMS_OPEN_WITHIN)])
+        let since = self.standby_since?;
+        let complete_times = self
+            .replicas
+            .iter()
+            .filter_map(|replica| replica.complete_at);
+        let expiries = complete_times
+            .chain([since, now])
+            .map(|at| at.after(MAX_LAG));
+        expiries
+            .chain([since.after(STREAM_OPEN_TIMEOUT)])
             .filter(|at| *at > now)
             .min()
     }
@@ -155,39 +169,39 @@ impl Copies {
 
 /// Where a loop reports the progress of its kind of data.
 #[derive(Clone, Debug)]
-pub(crate) struct Reporter {
-    copies: watch::Sender<Copies>,
-    kind: Kind,
+pub(crate) struct ProgressReporter {
+    replication: watch::Sender<ReplicationStatus>,
+    kind: DataKind,
 }
 
-impl Reporter {
-    pub fn new(copies: &watch::Sender<Copies>, kind: Kind) -> Self {
+impl ProgressReporter {
+    pub fn new(replication: &watch::Sender<ReplicationStatus>, kind: DataKind) -> Self {
         Self {
-            copies: copies.clone(),
+            replication: replication.clone(),
             kind,
         }
     }
 
     pub fn report(&self, progress: Progress) {
-        self.copies
-            .send_if_modified(|copies| copies.on_progress(now(), self.kind, progress));
+        self.replication
+            .send_if_modified(|replication| replication.on_progress(now(), self.kind, progress));
     }
 }
 
 /// The progress of data that comes as a list followed by changes, and goes into this node's Asterisk.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Debug, Default)]
-pub(crate) struct ListProgress {
-    is_heard: bool,
-    is_listed: bool,
-    is_refused: bool,
+pub(crate) struct SyncProgress {
+    is_connected: bool,
+    has_full_list: bool,
+    is_apply_failed: bool,
     /// No Asterisk of this hot standby has had the whole list yet. The list may arrive while Asterisk boots.
     awaits_asterisk: bool,
 }
 
 /// How much of a list is in this node's Asterisk.
 #[derive(Clone, Copy, Debug)]
-pub struct Applied {
+pub struct ApplyState {
     /// The length of the list.
     pub count: usize,
     /// For how long data has waited for a running Asterisk, if any does.
@@ -196,7 +210,7 @@ pub struct Applied {
     pub is_complete: bool,
 }
 
-impl ListProgress {
+impl SyncProgress {
     /// `is_hot`: this node runs an Asterisk as a standby too.
     pub fn new(is_hot: bool) -> Self {
         Self {
@@ -205,28 +219,28 @@ impl ListProgress {
         }
     }
 
-    pub fn on_part(&mut self, begins_list: bool, ends_list: bool) {
-        self.is_heard = true;
-        self.is_listed = ends_list || (self.is_listed && !begins_list);
+    pub fn on_batch(&mut self, begins_list: bool, ends_list: bool) {
+        self.is_connected = true;
+        self.has_full_list = ends_list || (self.has_full_list && !begins_list);
     }
 
-    pub fn on_silent(&mut self) {
-        self.is_heard = false;
+    pub fn on_stream_ended(&mut self) {
+        self.is_connected = false;
     }
 
-    pub fn on_applied(&mut self, is_done: bool) {
-        self.is_refused = !is_done;
+    pub fn on_applied(&mut self, succeeded: bool) {
+        self.is_apply_failed = !succeeded;
     }
 
-    pub fn progress(&mut self, applied: Applied) -> Progress {
+    pub fn progress(&mut self, applied: ApplyState) -> Progress {
         self.awaits_asterisk &= !applied.is_complete;
-        let is_awaited = self.awaits_asterisk && applied.count > FEW;
+        let is_awaited = self.awaits_asterisk && applied.count > SMALL_LIST_LENGTH;
         match applied.lag.or(is_awaited.then_some(Duration::ZERO)) {
-            _ if !self.is_heard => Progress::Unheard,
-            Some(lag) if self.is_refused || lag > APPLIED_WITHIN => {
+            _ if !self.is_connected => Progress::Disconnected,
+            Some(lag) if self.is_apply_failed || lag > APPLY_TIMEOUT => {
                 Progress::Failed("Asterisk does not take the data: see the sidecar's log".into())
             }
-            None if self.is_listed => Progress::Whole,
+            None if self.has_full_list => Progress::Complete,
             _ => Progress::Receiving,
         }
     }
@@ -241,83 +255,96 @@ mod tests {
     }
 
     /// A standby since second 0 that lacks nothing but files.
-    fn standby() -> Copies {
-        let mut copies = Copies::default();
-        copies.on_role(at(0), false, true);
-        for kind in [Kind::Registrations, Kind::AstDb, Kind::Voicemail] {
-            copies.on_progress(at(0), kind, Progress::Whole);
+    fn standby() -> ReplicationStatus {
+        let mut replication = ReplicationStatus::default();
+        replication.on_role(at(0), false, true);
+        for kind in [
+            DataKind::Registrations,
+            DataKind::AstDb,
+            DataKind::Voicemail,
+        ] {
+            replication.on_progress(at(0), kind, Progress::Complete);
         }
-        copies
+        replication
     }
 
-    fn files(copies: &Copies, seconds: u64) -> (CopyLevel, bool) {
+    fn files(replication: &ReplicationStatus, seconds: u64) -> (CopyLevel, bool) {
         (
-            copies.status(at(seconds))[Kind::Files as usize].level,
-            copies.is_catching_up(at(seconds)),
+            replication.status(at(seconds))[DataKind::Files as usize].level,
+            replication.is_catching_up(at(seconds)),
         )
     }
 
     #[test]
-    fn a_node_that_is_new_or_was_away_is_ready_once_it_has_everything() {
-        let mut copies = standby();
+    fn new_or_returning_node_is_ready_after_full_sync() {
+        let mut replication = standby();
         for begun in [1, 5000] {
-            copies.on_progress(at(begun), Kind::Files, Progress::Receiving);
-            assert_eq!(files(&copies, begun + 900), (CopyLevel::CatchingUp, true));
-            assert!(copies.on_progress(at(begun + 901), Kind::Files, Progress::Whole));
-            assert_eq!(files(&copies, begun + 901), (CopyLevel::Current, false));
-            copies.on_progress(at(begun + 902), Kind::Files, Progress::Unheard);
+            replication.on_progress(at(begun), DataKind::Files, Progress::Receiving);
+            assert_eq!(
+                files(&replication, begun + 900),
+                (CopyLevel::CatchingUp, true)
+            );
+            assert!(replication.on_progress(at(begun + 901), DataKind::Files, Progress::Complete));
+            assert_eq!(
+                files(&replication, begun + 901),
+                (CopyLevel::Current, false)
+            );
+            replication.on_progress(at(begun + 902), DataKind::Files, Progress::Disconnected);
         }
     }
 
     #[test]
-    fn an_active_that_sends_nothing_keeps_no_standby_unready() {
-        let copies = standby();
-        assert_eq!(files(&copies, 4), (CopyLevel::CatchingUp, true));
-        assert_eq!(copies.next_deadline(at(4)), Some(at(5)));
-        assert_eq!(files(&copies, 5), (CopyLevel::CatchingUp, false));
-        assert_eq!(files(&copies, 30), (CopyLevel::Behind, false));
+    fn standby_becomes_ready_without_a_stream() {
+        let replication = standby();
+        assert_eq!(files(&replication, 4), (CopyLevel::CatchingUp, true));
+        assert_eq!(replication.next_deadline(at(4)), Some(at(5)));
+        assert_eq!(files(&replication, 5), (CopyLevel::CatchingUp, false));
+        assert_eq!(files(&replication, 30), (CopyLevel::Behind, false));
     }
 
     #[test]
-    fn a_change_is_no_news_until_it_has_waited_too_long() {
-        let mut copies = standby();
-        copies.on_progress(at(1), Kind::Files, Progress::Whole);
-        assert!(!copies.on_progress(at(100), Kind::Files, Progress::Receiving));
-        assert_eq!(files(&copies, 129), (CopyLevel::Current, false));
-        assert_eq!(copies.next_deadline(at(129)), Some(at(130)));
-        assert_eq!(files(&copies, 130), (CopyLevel::Behind, false));
+    fn pending_change_is_reported_only_after_max_lag() {
+        let mut replication = standby();
+        replication.on_progress(at(1), DataKind::Files, Progress::Complete);
+        assert!(!replication.on_progress(at(100), DataKind::Files, Progress::Receiving));
+        assert_eq!(files(&replication, 129), (CopyLevel::Current, false));
+        assert_eq!(replication.next_deadline(at(129)), Some(at(130)));
+        assert_eq!(files(&replication, 130), (CopyLevel::Behind, false));
     }
 
     #[test]
-    fn the_reason_of_a_failure_stands_through_retries() {
-        let mut copies = standby();
-        copies.on_progress(at(1), Kind::Files, Progress::Failed("full".into()));
-        copies.on_progress(at(40), Kind::Files, Progress::Receiving);
-        assert_eq!(files(&copies, 41), (CopyLevel::Behind, false));
-        assert_eq!(copies.status(at(41))[3].message.as_deref(), Some("full"));
+    fn failure_reason_persists_across_retries() {
+        let mut replication = standby();
+        replication.on_progress(at(1), DataKind::Files, Progress::Failed("full".into()));
+        replication.on_progress(at(40), DataKind::Files, Progress::Receiving);
+        assert_eq!(files(&replication, 41), (CopyLevel::Behind, false));
+        assert_eq!(
+            replication.status(at(41))[3].message.as_deref(),
+            Some("full")
+        );
     }
 
     #[test]
-    fn a_list_that_comes_while_asterisk_boots_is_whole_once_asterisk_has_it() {
-        let applied = |is_complete| Applied {
+    fn list_received_during_boot_is_complete_once_applied() {
+        let applied = |is_complete| ApplyState {
             count: 1000,
             lag: None,
             is_complete,
         };
-        let (mut hot, mut cold) = (ListProgress::new(true), ListProgress::new(false));
-        hot.on_part(true, true);
-        cold.on_part(true, true);
-        assert_eq!(cold.progress(applied(false)), Progress::Whole);
+        let (mut hot, mut cold) = (SyncProgress::new(true), SyncProgress::new(false));
+        hot.on_batch(true, true);
+        cold.on_batch(true, true);
+        assert_eq!(cold.progress(applied(false)), Progress::Complete);
         assert_eq!(hot.progress(applied(false)), Progress::Receiving);
-        assert_eq!(hot.progress(applied(true)), Progress::Whole);
+        assert_eq!(hot.progress(applied(true)), Progress::Complete);
     }
 
     #[test]
-    fn the_node_that_has_just_served_is_current() {
-        let mut copies = standby();
-        copies.on_role(at(1), true, true);
-        assert_eq!(copies.status(at(900)), []);
-        copies.on_role(at(900), false, true);
-        assert_eq!(files(&copies, 901), (CopyLevel::Current, false));
+    fn demoted_node_is_current() {
+        let mut replication = standby();
+        replication.on_role(at(1), true, true);
+        assert_eq!(replication.status(at(900)), []);
+        replication.on_role(at(900), false, true);
+        assert_eq!(files(&replication, 901), (CopyLevel::Current, false));
     }
 }

@@ -3,35 +3,35 @@
 use tokio::sync::{mpsc, oneshot};
 
 /// Queue capacity; senders wait when it is full.
-const JOBS: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 
 pub type Job<D> = Box<dyn FnOnce(&mut D) + Send>;
 
 /// The sending end of the queue of jobs.
 #[derive(Debug)]
-pub struct JobLine<D>(mpsc::Sender<Job<D>>);
+pub struct TaskQueue<D>(mpsc::Sender<Job<D>>);
 
-impl<D> Clone for JobLine<D> {
+impl<D> Clone for TaskQueue<D> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<D> JobLine<D> {
+impl<D> TaskQueue<D> {
     /// Also returns the receiving end, for the owner.
     pub fn new() -> (Self, mpsc::Receiver<Job<D>>) {
-        let (jobs, to_do) = mpsc::channel(JOBS);
-        (Self(jobs), to_do)
+        let (jobs, job_rx) = mpsc::channel(QUEUE_CAPACITY);
+        (Self(jobs), job_rx)
     }
 
     /// The job's result, or `None` if the loop has ended.
-    pub async fn ask<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut D) -> T + Send + 'static,
     ) -> Option<T> {
-        let (answer, answered) = oneshot::channel();
-        let job: Job<D> = Box::new(move |state| drop(answer.send(job(state))));
+        let (result_tx, result_rx) = oneshot::channel();
+        let job: Job<D> = Box::new(move |state| drop(result_tx.send(job(state))));
         self.0.send(job).await.ok()?;
-        answered.await.ok()
+        result_rx.await.ok()
     }
 }

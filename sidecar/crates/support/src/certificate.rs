@@ -9,7 +9,7 @@ use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The minimum time between two reloads of the files.
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Why TLS cannot be served.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ struct Source {
 pub struct Certificate {
     source: Source,
     config: Arc<ServerConfig>,
-    looked_at: Instant,
+    reloaded_at: Instant,
 }
 
 impl Certificate {
@@ -55,20 +55,20 @@ impl Certificate {
         Ok(Self {
             config: source.read()?,
             source,
-            looked_at: Instant::now(),
+            reloaded_at: Instant::now(),
         })
     }
 
     /// The newest usable TLS configuration, for a client that connects at `now`.
     pub fn newest(&mut self, now: Instant) -> Arc<ServerConfig> {
-        if now.saturating_duration_since(self.looked_at) >= LOOK_AGAIN {
-            self.looked_at = now;
+        if now.saturating_duration_since(self.reloaded_at) >= RELOAD_INTERVAL {
+            self.reloaded_at = now;
             match self.source.read() {
                 Ok(config) => self.config = config,
                 // Certificate and key are written one after the other: a later reload finds both.
                 Err(problem) => tracing::warn!(
                 %problem,
-                                    "the new certificate cannot be used: the one before stays"
+                                    "the new certificate cannot be used: keeping the previous one"
                                 ),
             }
         }
@@ -103,19 +103,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_certificate_is_shown_and_a_broken_one_is_not() {
+    fn a_new_certificate_is_served_and_a_broken_one_is_not() {
         let folder = tempfile::tempdir().unwrap();
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let made = self_signed(folder.path(), address).unwrap();
         let mut certificate = Certificate::read(&made.certificate, &made.key, &[]).unwrap();
-        let began = certificate.looked_at;
+        let began = certificate.reloaded_at;
         let first = certificate.newest(began);
-        let later = |looks: u32| began + LOOK_AGAIN * looks;
+        let later = |intervals: u32| began + RELOAD_INTERVAL * intervals;
 
         fs::write(&made.certificate, "half of one").unwrap();
         assert!(Arc::ptr_eq(&certificate.newest(later(1)), &first));
         self_signed(folder.path(), address).unwrap();
-        let soon = later(1) + LOOK_AGAIN / 2;
+        let soon = later(1) + RELOAD_INTERVAL / 2;
         assert!(Arc::ptr_eq(&certificate.newest(soon), &first));
         let second = certificate.newest(later(2));
         assert!(!Arc::ptr_eq(&second, &first));

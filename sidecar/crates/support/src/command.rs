@@ -7,25 +7,25 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
-use crate::clock::sliced_timeout::Patient;
+use crate::clock::sliced_timeout::SlicedTimeout;
 
 /// How much of a command's output is kept; the rest is read and discarded.
-const KEPT_BYTES: usize = 4096;
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const MAX_OUTPUT_BYTES: usize = 4096;
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// How a command ended.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// It could not be started.
     NotStarted(std::io::Error),
     /// The command timed out, and its process group was killed.
     TimedOut,
     /// The command exited.
-    Ended {
+    Exited {
         /// The exit code; `None` if a signal ended the command.
         code: Option<i32>,
         /// The beginning of its standard output.
-        said: String,
+        stdout: String,
     },
 }
 
@@ -35,9 +35,9 @@ pub async fn run_bounded(
     environment: &[(&str, &str)],
     input: &[u8],
     limit: Duration,
-) -> Outcome {
+) -> CommandOutcome {
     let [program, arguments @ ..] = command else {
-        return Outcome::NotStarted(std::io::ErrorKind::InvalidInput.into());
+        return CommandOutcome::NotStarted(std::io::ErrorKind::InvalidInput.into());
     };
     let started = Command::new(program)
         .args(arguments)
@@ -50,33 +50,33 @@ pub async fn run_bounded(
         .spawn();
     let mut child = match started {
         Ok(child) => child,
-        Err(error) => return Outcome::NotStarted(error),
+        Err(error) => return CommandOutcome::NotStarted(error),
     };
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    let ended = Patient::wait(limit, follow(&mut child, input)).await;
+    let ended = SlicedTimeout::wait(limit, communicate(&mut child, input)).await;
     // Always kill the group: the command's children may outlive it and hold its output open.
     if let Some(group) = group {
         let _ = kill_process_group(group, Signal::KILL);
     }
-    let Some((code, said)) = ended else {
+    let Some((code, stdout)) = ended else {
         // Reap the killed child, or it would stay a zombie.
         let _ = child.wait().await;
-        return Outcome::TimedOut;
+        return CommandOutcome::TimedOut;
     };
-    Outcome::Ended { code, said }
+    CommandOutcome::Exited { code, stdout }
 }
 
-async fn follow(child: &mut Child, input: &[u8]) -> (Option<i32>, String) {
+async fn communicate(child: &mut Child, input: &[u8]) -> (Option<i32>, String) {
     let output = child.stdout.take();
     if let Some(mut stdin) = child.stdin.take() {
         // A command need not read its input.
         let _ = stdin.write_all(input).await;
     }
-    let mut said = Vec::new();
+    let mut stdout = Vec::new();
     let status = {
         let reading = async {
             match output {
-                Some(output) => drain(output, &mut said).await,
+                Some(output) => drain(output, &mut stdout).await,
                 None => std::future::pending().await,
             }
         };
@@ -85,20 +85,20 @@ async fn follow(child: &mut Child, input: &[u8]) -> (Option<i32>, String) {
             () = &mut reading => child.wait().await,
             status = child.wait() => {
                 // Read the remaining output only briefly: a leftover child may keep the pipe open.
-                let _ = tokio::time::timeout(LAST_WORDS, &mut reading).await;
+                let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut reading).await;
                 status
             }
         }
     };
     let code = status.ok().and_then(|status| status.code());
-    (code, String::from_utf8_lossy(&said).into_owned())
+    (code, String::from_utf8_lossy(&stdout).into_owned())
 }
 
-async fn drain(mut output: impl AsyncRead + Unpin, said: &mut Vec<u8>) {
+async fn drain(mut output: impl AsyncRead + Unpin, stdout: &mut Vec<u8>) {
     let mut buffer = [0; 4096];
     while let Ok(length @ 1..) = output.read(&mut buffer).await {
-        let room = KEPT_BYTES - said.len();
-        said.extend_from_slice(&buffer[..length.min(room)]);
+        let room = MAX_OUTPUT_BYTES - stdout.len();
+        stdout.extend_from_slice(&buffer[..length.min(room)]);
     }
 }
 
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_flood_is_read_and_mostly_thrown_away() {
+    async fn large_output_is_drained_and_truncated() {
         let flood = run_bounded(
             &["head", "-c", "3000000", "/dev/zero"].map(String::from),
             &[],
@@ -115,9 +115,9 @@ mod tests {
             Duration::from_secs(5),
         )
         .await;
-        let Outcome::Ended { code, said } = flood else {
+        let CommandOutcome::Exited { code, stdout } = flood else {
             panic!("{flood:?}");
         };
-        assert_eq!((code, said.len()), (Some(0), KEPT_BYTES));
+        assert_eq!((code, stdout.len()), (Some(0), MAX_OUTPUT_BYTES));
     }
 }

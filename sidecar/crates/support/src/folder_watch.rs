@@ -1,7 +1,7 @@
 //! Waits until a file is moved into a folder or written there, using inotify instead of polling ten times a second.
 //!
 //! inotify is only an optimisation: a user has few instances (128 by default, shared by all pods of a node), and a network file system does not
-//! report changes by other machines. So callers also rescan periodically: [`FolderWatch::look_again`].
+//! report changes by other machines. So callers also rescan periodically: [`FolderWatch::rescan_interval`].
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -14,11 +14,11 @@ use rustix::fs::statfs;
 use rustix::io::{read, retry_on_intr};
 
 /// The rescan interval on a local file system, where inotify reports every change.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
+const RESCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// The rescan interval on any other file system, where other machines may add files.
-const LOOK_AGAIN_SHARED: Duration = Duration::from_secs(2);
+const SHARED_RESCAN_INTERVAL: Duration = Duration::from_secs(2);
 /// File systems that only this machine writes to (statfs(2)): ext4, XFS, Btrfs, F2FS, tmpfs, overlayfs.
-const OWN_FILE_SYSTEMS: [u64; 6] = [
+const LOCAL_FILE_SYSTEMS: [u64; 6] = [
     0xEF53,
     0x5846_5342,
     0x9123_683E,
@@ -59,13 +59,13 @@ impl FolderWatch {
     }
 
     /// How long the caller may rely on inotify before it rescans.
-    pub fn look_again(&self) -> Duration {
-        let is_own = statfs(&self.folder)
-            .is_ok_and(|found| OWN_FILE_SYSTEMS.contains(&found.f_type.cast_unsigned()));
-        if is_own {
-            LOOK_AGAIN
+    pub fn rescan_interval(&self) -> Duration {
+        let is_local = statfs(&self.folder)
+            .is_ok_and(|found| LOCAL_FILE_SYSTEMS.contains(&found.f_type.cast_unsigned()));
+        if is_local {
+            RESCAN_INTERVAL
         } else {
-            LOOK_AGAIN_SHARED
+            SHARED_RESCAN_INTERVAL
         }
     }
 
@@ -75,7 +75,7 @@ impl FolderWatch {
         let mut waits = [PollFd::new(&self.descriptor, PollFlags::IN)];
         // The caller rescans even if the wait was interrupted.
         let _ = poll(&mut waits, limit.as_ref());
-        self.forget();
+        self.drain();
     }
 
     /// Consumes pending events, so that each is reported once; `WouldBlock` if there are none.
@@ -90,7 +90,7 @@ impl FolderWatch {
         }
     }
 
-    fn forget(&self) {
+    fn drain(&self) {
         while self.take().is_ok() {}
     }
 }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_moved_in_or_written_ends_the_wait_and_is_told_once() {
+    fn a_file_moved_in_or_written_ends_the_wait_once() {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("spool");
         std::fs::create_dir(&folder).unwrap();
@@ -141,23 +141,26 @@ mod tests {
 
     /// `/proc` stands in for a file system that is not known to be local.
     #[test]
-    fn a_folder_that_others_may_write_to_is_looked_at_soon() {
+    fn a_shared_folder_is_rescanned_sooner() {
         let root = tempfile::tempdir().unwrap();
-        let look_again = |folder: &Path| FolderWatch::new(folder).unwrap().look_again();
-        assert_eq!(look_again(root.path()), LOOK_AGAIN);
-        assert_eq!(look_again(Path::new("/proc")), LOOK_AGAIN_SHARED);
-        assert_eq!(look_again(&root.path().join("none")), LOOK_AGAIN_SHARED);
+        let rescan_interval = |folder: &Path| FolderWatch::new(folder).unwrap().rescan_interval();
+        assert_eq!(rescan_interval(root.path()), RESCAN_INTERVAL);
+        assert_eq!(rescan_interval(Path::new("/proc")), SHARED_RESCAN_INTERVAL);
+        assert_eq!(
+            rescan_interval(&root.path().join("none")),
+            SHARED_RESCAN_INTERVAL
+        );
     }
 
     #[test]
-    fn a_folder_that_is_made_anew_is_watched_again() {
+    fn a_recreated_folder_is_watched_again() {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("spool");
         let watch = FolderWatch::new(&folder).unwrap();
         for _ in 0..2 {
             std::fs::create_dir(&folder).unwrap();
             watch.renew();
-            watch.forget();
+            watch.drain();
             std::fs::write(folder.join("a"), "x").unwrap();
             assert!(waits(&watch, LONG) < LONG / 2);
             std::fs::remove_dir_all(&folder).unwrap();

@@ -14,10 +14,10 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, filter, fmt as layer};
 
 /// The log target that is written in Asterisk's format.
-const LOGINS: &str = "pbx_ami::logins";
+const LOGIN_TARGET: &str = "pbx_ami::logins";
 
 /// Sets up logging. `RUST_LOG` is a level, or levels by module (`info,pbx_sidecar::daemon=debug`); if it is unset or invalid, the level is INFO.
-pub fn as_json() {
+pub fn init_json() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     // kube logs every failed request as an ERROR, though none needs a human; the caller reports the failure itself.
     let quiet = "kube_client::client::builder=off".parse();
@@ -26,12 +26,16 @@ pub fn as_json() {
         .json()
         .flatten_event(true)
         .with_writer(std::io::stderr)
-        .with_filter(filter::filter_fn(|about| about.target() != LOGINS));
+        .with_filter(filter::filter_fn(|metadata| {
+            metadata.target() != LOGIN_TARGET
+        }));
     let logins = layer::layer()
         .event_format(AsteriskLine)
         .with_ansi(false)
         .with_writer(std::io::stderr)
-        .with_filter(filter::filter_fn(|about| about.target() == LOGINS));
+        .with_filter(filter::filter_fn(|metadata| {
+            metadata.target() == LOGIN_TARGET
+        }));
     tracing_subscriber::registry()
         .with(filter)
         .with(json)
@@ -41,7 +45,7 @@ pub fn as_json() {
 
 /// Logs a failed login. `name` must have no quotes and no control characters.
 pub fn failed_login(address: IpAddr, name: &str) {
-    tracing::warn!(target: LOGINS, "{address} failed to authenticate as '{name}'");
+    tracing::warn!(target: LOGIN_TARGET, "{address} failed to authenticate as '{name}'");
 }
 
 /// `[time] NOTICE[process] file: text`, as Asterisk's logger writes it.
@@ -74,9 +78,9 @@ mod tests {
     use super::*;
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<u8>>>);
+    struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Kept {
+    impl Write for CapturedLog {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -88,8 +92,8 @@ mod tests {
 
     #[test]
     fn a_failed_login_is_a_line_that_fail2ban_reads() {
-        let kept = Kept::default();
-        let writer = kept.clone();
+        let captured = CapturedLog::default();
+        let writer = captured.clone();
         let subscriber = layer::Subscriber::builder()
             .with_ansi(false)
             .event_format(AsteriskLine)
@@ -97,7 +101,7 @@ mod tests {
             .finish();
         let address = "192.0.2.7".parse().unwrap();
         tracing::subscriber::with_default(subscriber, || failed_login(address, "desk"));
-        let line = String::from_utf8(kept.0.lock().unwrap().clone()).unwrap();
+        let line = String::from_utf8(captured.0.lock().unwrap().clone()).unwrap();
         // The form that fail2ban's filter `asterisk` expects after the timestamp.
         let filter = r"^\[\d{4}-\d\d-\d\dT[\d:.]+Z\] NOTICE\[\d+\] [^:]+: 192\.0\.2\.7 failed to authenticate as 'desk'\n$";
         assert!(regex::Regex::new(filter).unwrap().is_match(&line), "{line}");

@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Metric, Registry};
 
 /// A gauge of seconds.
-pub type Seconds = Gauge<f64, AtomicU64>;
+pub type SecondsGauge = Gauge<f64, AtomicU64>;
 
 /// A label with a stable reason.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -19,7 +19,7 @@ pub struct Reason {
 }
 
 /// Creates and registers a metric.
-pub fn registered<M: Metric + Clone + Default>(
+pub fn register<M: Metric + Clone + Default>(
     registry: &mut Registry,
     name: &str,
     help: &'static str,

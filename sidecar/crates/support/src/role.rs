@@ -5,25 +5,25 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Copying begins this long after a promotion. Its handshakes and lists would take the processor from the move of the traffic and from the first
+/// Replication begins this long after a promotion. Its handshakes and lists would take the processor from the move of the traffic and from the first
 /// calls: 8 ms on two processors.
-pub const COPY_DELAY: Duration = Duration::from_millis(250);
+pub const REPLICATION_DELAY: Duration = Duration::from_millis(250);
 /// The database and the folders are read in full this long after a promotion, when the recovered calls are back too.
 pub const SCAN_DELAY: Duration = Duration::from_secs(1);
 
 /// The part of the core's state that the libraries follow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Office {
+pub struct RoleState {
     /// This node is the active.
     pub is_active: bool,
     /// Some node is active.
-    pub is_served: bool,
+    pub has_active: bool,
     /// The highest epoch known.
     pub epoch: u64,
 }
 
 /// Waits until this node is active, and its promotion is `delay` old. False once the sidecar ends.
-pub async fn wait_to_copy(is_active: &mut watch::Receiver<bool>, delay: Duration) -> bool {
+pub async fn wait_until_active(is_active: &mut watch::Receiver<bool>, delay: Duration) -> bool {
     while let Ok(has_changed) = is_active.has_changed() {
         if !has_changed && *is_active.borrow() {
             return true;

@@ -13,7 +13,7 @@ use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMe
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 use thiserror::Error;
 
-use super::plan::FloatingAddress;
+use super::plan::Vip;
 
 const FOREVER: u32 = u32::MAX;
 
@@ -62,28 +62,28 @@ pub struct Link {
     /// The interface index.
     pub index: u32,
     /// Its hardware address; links without one (such as point-to-point) are not announced on.
-    pub hardware: Option<[u8; 6]>,
+    pub mac: Option<[u8; 6]>,
     /// It is up and has a carrier.
     pub is_up: bool,
     /// Its addresses, each with the length of its prefix.
     pub addresses: Vec<(IpAddr, u8)>,
     /// Those of them that the kernel does not use.
-    pub unused: Vec<(IpAddr, Unused)>,
+    pub unusable: Vec<(IpAddr, DadState)>,
 }
 
 /// Why a configured IPv6 address can be neither reached nor bound. Another tool must have added it: the sidecar disables duplicate address detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unused {
+pub enum DadState {
     /// `dadfailed`.
-    Duplicate,
+    Failed,
     /// `tentative`.
     Tentative,
 }
 
-impl fmt::Display for Unused {
+impl fmt::Display for DadState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Duplicate => {
+            Self::Failed => {
                 "dadfailed: it was put there by somebody else, without nodad, and another machine had it"
             }
             Self::Tentative => {
@@ -95,19 +95,20 @@ impl fmt::Display for Unused {
 
 impl Link {
     /// Whether the floating address is on this link and usable.
-    pub fn has(&self, address: &FloatingAddress) -> bool {
-        self.addresses.contains(&(address.ip, address.prefix)) && self.unused(address.ip).is_none()
+    pub fn has_usable(&self, address: &Vip) -> bool {
+        self.addresses.contains(&(address.ip, address.prefix))
+            && self.unusable(address.ip).is_none()
     }
 
     /// Why an address on this link is unusable.
-    pub fn unused(&self, ip: IpAddr) -> Option<Unused> {
-        let mut unused = self.unused.iter();
-        unused.find_map(|(found, why)| (*found == ip).then_some(*why))
+    pub fn unusable(&self, ip: IpAddr) -> Option<DadState> {
+        let mut unusable = self.unusable.iter();
+        unusable.find_map(|(found, why)| (*found == ip).then_some(*why))
     }
 
     /// Whether `ip` is in the subnet of one of the link's non-floating addresses. Otherwise the host has no neighbours in that subnet.
-    pub fn is_on_link(&self, ip: IpAddr, floating: &[FloatingAddress]) -> bool {
-        let is_own = |found: &IpAddr| !floating.iter().any(|address| address.ip == *found);
+    pub fn is_on_link(&self, ip: IpAddr, vips: &[Vip]) -> bool {
+        let is_own = |found: &IpAddr| !vips.iter().any(|address| address.ip == *found);
         let own = self.addresses.iter().filter(|(found, _)| is_own(found));
         own.into_iter()
             .any(|(found, prefix)| is_same_network(*found, ip, *prefix))
@@ -123,7 +124,7 @@ pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, Address
         });
     };
     let index = message.header.index;
-    let hardware = message
+    let mac = message
         .attributes
         .iter()
         .find_map(|attribute| match attribute {
@@ -137,22 +138,18 @@ pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, Address
     })?;
     Ok(Link {
         index,
-        hardware,
+        mac,
         is_up: message
             .header
             .flags
             .contains(LinkFlags::Up | LinkFlags::LowerUp),
         addresses: messages.iter().filter_map(parse_address).collect(),
-        unused: messages.iter().filter_map(parse_unused).collect(),
+        unusable: messages.iter().filter_map(parse_dad_state).collect(),
     })
 }
 
 /// Puts the address on its link; one that is there already stays.
-pub async fn add(
-    handle: &Handle,
-    index: u32,
-    address: &FloatingAddress,
-) -> Result<(), AddressError> {
+pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), AddressError> {
     let mut request = handle
         .address()
         .add(index, address.ip, address.prefix)
@@ -220,7 +217,7 @@ fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {
     Some((ip?, message.header.prefix_len))
 }
 
-fn parse_unused(message: &AddressMessage) -> Option<(IpAddr, Unused)> {
+fn parse_dad_state(message: &AddressMessage) -> Option<(IpAddr, DadState)> {
     let (ip, _) = parse_address(message)?;
     let flags = message.attributes.iter().find_map(|attribute| {
         if let AddressAttribute::Flags(flags) = attribute {
@@ -231,9 +228,9 @@ fn parse_unused(message: &AddressMessage) -> Option<(IpAddr, Unused)> {
     })?;
     // A failed one is tentative as well.
     if flags.contains(AddressFlags::Dadfailed) {
-        Some((ip, Unused::Duplicate))
+        Some((ip, DadState::Failed))
     } else if flags.contains(AddressFlags::Tentative) {
-        Some((ip, Unused::Tentative))
+        Some((ip, DadState::Tentative))
     } else {
         None
     }
@@ -257,13 +254,13 @@ mod tests {
     fn link(own: &[(&str, u8)]) -> Link {
         Link {
             index: 2,
-            hardware: None,
+            mac: None,
             is_up: true,
             addresses: own
                 .iter()
                 .map(|(ip, prefix)| (ip.parse().unwrap(), *prefix))
                 .collect(),
-            unused: Vec::new(),
+            unusable: Vec::new(),
         }
     }
 
@@ -276,21 +273,21 @@ mod tests {
     }
 
     #[test]
-    fn the_floating_address_itself_proves_nothing() {
+    fn vip_itself_does_not_make_its_subnet_on_link() {
         let ip: IpAddr = "192.0.2.50".parse().unwrap();
-        let floating = FloatingAddress {
+        let vip = Vip {
             ip,
             prefix: 24,
             interface: "eth0".into(),
         };
         let link = link(&[("192.0.2.50", 24)]);
-        assert!(link.has(&floating) && !link.is_on_link(ip, &[floating]));
+        assert!(link.has_usable(&vip) && !link.is_on_link(ip, &[vip]));
     }
 
     #[test]
-    fn an_address_that_the_kernel_does_not_use_is_not_there() {
+    fn address_with_failed_dad_is_unusable() {
         let ip: IpAddr = "2001:db8::50".parse().unwrap();
-        let floating = FloatingAddress {
+        let vip = Vip {
             ip,
             prefix: 64,
             interface: "eth0".into(),
@@ -302,14 +299,14 @@ mod tests {
             AddressAttribute::Address(ip),
             AddressAttribute::Flags(failed),
         ];
-        let unused = parse_unused(&message);
-        assert_eq!(unused, Some((ip, Unused::Duplicate)));
+        let unusable = parse_dad_state(&message);
+        assert_eq!(unusable, Some((ip, DadState::Failed)));
         let link = Link {
-            unused: unused.into_iter().collect(),
+            unusable: unusable.into_iter().collect(),
             ..link(&[("2001:db8::50", 64)])
         };
-        assert!(!link.has(&floating));
+        assert!(!link.has_usable(&vip));
         message.attributes[1] = AddressAttribute::Flags(AddressFlags::Permanent);
-        assert_eq!(parse_unused(&message), None);
+        assert_eq!(parse_dad_state(&message), None);
     }
 }

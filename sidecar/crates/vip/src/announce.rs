@@ -14,11 +14,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 use thiserror::Error;
 
 use super::address::Link;
-use super::plan::FloatingAddress;
+use super::plan::Vip;
 
 /// Repeats of the first announcement, for switches that were still learning and hosts that were busy. A neighbour that misses all of them
 /// asks again when its entry goes stale.
-pub const REPEATS: [Duration; 6] = [
+pub const REPEAT_DELAYS: [Duration; 6] = [
     Duration::from_millis(10),
     Duration::from_millis(40),
     Duration::from_millis(150),
@@ -43,7 +43,7 @@ pub enum AnnounceError {
     #[error(
         "{interface} has no Ethernet address: a floating address needs a link with ARP or neighbour discovery"
     )]
-    NoHardware {
+    NoMacAddress {
         /// The link.
         interface: String,
     },
@@ -71,20 +71,20 @@ impl Announcers {
     /// Announces all addresses. A full buffer loses an announcement, as the network may; they are repeated. The fence refuses those
     /// of a passive node.
     pub fn announce(&self) {
-        self.announce_those(|_| true);
+        self.announce_matching(|_| true);
     }
 
     /// Announces one address.
     pub fn announce_one(&self, ip: IpAddr) {
-        self.announce_those(|announcer| announcer.ip == ip);
+        self.announce_matching(|announcer| announcer.ip == ip);
     }
 
-    fn announce_those(&self, is_wanted: impl Fn(&Announcer) -> bool) {
+    fn announce_matching(&self, is_wanted: impl Fn(&Announcer) -> bool) {
         // Held for a few sends, or for an exchange of the list.
         let all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
         for announcer in all.iter().filter(|one| is_wanted(one)) {
             if let Err(error) = announcer.announce() {
-                tracing::warn!(%error, "an announcement of a floating address could not be sent");
+                tracing::warn!(%error, "cannot announce a floating address");
             }
         }
     }
@@ -118,16 +118,16 @@ enum Message {
 
 impl Announcer {
     /// Opens the socket. The address must be configured on the link.
-    pub fn open(address: &FloatingAddress, link: &Link) -> Result<Self, AnnounceError> {
+    pub fn open(address: &Vip, link: &Link) -> Result<Self, AnnounceError> {
         let interface = &address.interface;
-        let Some(hardware) = link.hardware else {
-            return Err(AnnounceError::NoHardware {
+        let Some(mac) = link.mac else {
+            return Err(AnnounceError::NoMacAddress {
                 interface: interface.clone(),
             });
         };
         let message = match address.ip {
-            IpAddr::V4(ip) => open_arp(interface, ip, hardware),
-            IpAddr::V6(ip) => open_advertisement(link.index, ip, hardware),
+            IpAddr::V4(ip) => open_arp(interface, ip, mac),
+            IpAddr::V6(ip) => open_advertisement(link.index, ip, mac),
         };
         let message = message.map_err(|source| AnnounceError::Open {
             ip: address.ip,
@@ -159,7 +159,7 @@ impl Announcer {
 }
 
 /// A packet socket bound to the link. It has no protocol, so it receives nothing.
-fn open_arp(interface: &str, ip: Ipv4Addr, hardware: [u8; 6]) -> io::Result<Message> {
+fn open_arp(interface: &str, ip: Ipv4Addr, mac: [u8; 6]) -> io::Result<Message> {
     let socket = socket(
         AddressFamily::Packet,
         SockType::Raw,
@@ -167,7 +167,7 @@ fn open_arp(interface: &str, ip: Ipv4Addr, hardware: [u8; 6]) -> io::Result<Mess
         None,
     )?;
     bind(socket.as_raw_fd(), &link_address(interface)?)?;
-    let frame = arp_frame(ip, hardware);
+    let frame = arp_frame(ip, mac);
     Ok(Message::Arp { socket, frame })
 }
 
@@ -179,7 +179,7 @@ fn link_address(interface: &str) -> io::Result<LinkAddr> {
     found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the link has no link address"))
 }
 
-fn open_advertisement(index: u32, ip: Ipv6Addr, hardware: [u8; 6]) -> io::Result<Message> {
+fn open_advertisement(index: u32, ip: Ipv6Addr, mac: [u8; 6]) -> io::Result<Message> {
     let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
     socket.set_nonblocking(true)?;
     socket.set_multicast_if_v6(index)?;
@@ -191,26 +191,26 @@ fn open_advertisement(index: u32, ip: Ipv6Addr, hardware: [u8; 6]) -> io::Result
     Ok(Message::Advertisement {
         socket,
         to: SocketAddrV6::new(ALL_NODES, 0, 0, index),
-        message: advertisement(ip, hardware),
+        message: advertisement(ip, mac),
     })
 }
 
 /// A gratuitous ARP request (RFC 5227). Neighbours update their entry for the address; any other holder replies, which the conflict watch sees.
-fn arp_frame(ip: Ipv4Addr, hardware: [u8; 6]) -> [u8; ARP_BYTES] {
+fn arp_frame(ip: Ipv4Addr, mac: [u8; 6]) -> [u8; ARP_BYTES] {
     const ETHERNET_IPV4_REQUEST: [u8; 8] = [0, 1, 8, 0, 6, 4, 0, 1];
     let mut frame = [0; ARP_BYTES];
     frame[0..6].copy_from_slice(&BROADCAST);
-    frame[6..12].copy_from_slice(&hardware);
+    frame[6..12].copy_from_slice(&mac);
     frame[12..14].copy_from_slice(&ETHER_TYPE_ARP);
     frame[14..22].copy_from_slice(&ETHERNET_IPV4_REQUEST);
-    frame[22..28].copy_from_slice(&hardware);
+    frame[22..28].copy_from_slice(&mac);
     frame[28..32].copy_from_slice(&ip.octets());
     frame[38..42].copy_from_slice(&ip.octets());
     frame
 }
 
 /// Unsolicited, override, with the target's link-layer address (RFC 4861, 4.4). The kernel writes the checksum.
-fn advertisement(ip: Ipv6Addr, hardware: [u8; 6]) -> [u8; ADVERTISEMENT_BYTES] {
+fn advertisement(ip: Ipv6Addr, mac: [u8; 6]) -> [u8; ADVERTISEMENT_BYTES] {
     const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
     const OVERRIDE: u8 = 0x20;
     const TARGET_LINK_LAYER: [u8; 2] = [2, 1];
@@ -219,7 +219,7 @@ fn advertisement(ip: Ipv6Addr, hardware: [u8; 6]) -> [u8; ADVERTISEMENT_BYTES] {
     message[4] = OVERRIDE;
     message[8..24].copy_from_slice(&ip.octets());
     message[24..26].copy_from_slice(&TARGET_LINK_LAYER);
-    message[26..32].copy_from_slice(&hardware);
+    message[26..32].copy_from_slice(&mac);
     message
 }
 
@@ -227,22 +227,19 @@ fn advertisement(ip: Ipv6Addr, hardware: [u8; 6]) -> [u8; ADVERTISEMENT_BYTES] {
 mod tests {
     use super::*;
 
-    const HARDWARE: [u8; 6] = [2, 0, 0, 0, 0, 7];
+    const MAC: [u8; 6] = [2, 0, 0, 0, 0, 7];
 
     #[test]
     fn gratuitous_arp_names_the_address_as_sender_and_target() {
-        let frame = arp_frame([192, 0, 2, 50].into(), HARDWARE);
+        let frame = arp_frame([192, 0, 2, 50].into(), MAC);
         assert_eq!(frame[28..32], frame[38..42]);
-        assert_eq!(
-            (&frame[6..12], &frame[22..28]),
-            (&HARDWARE[..], &HARDWARE[..])
-        );
+        assert_eq!((&frame[6..12], &frame[22..28]), (&MAC[..], &MAC[..]));
         assert_eq!(frame[12..22], [8, 6, 0, 1, 8, 0, 6, 4, 0, 1]);
     }
 
     #[test]
     fn advertisement_overrides_what_neighbours_know() {
-        let message = advertisement("2001:db8::50".parse().unwrap(), HARDWARE);
+        let message = advertisement("2001:db8::50".parse().unwrap(), MAC);
         assert_eq!((message[0], message[4]), (136, 0x20));
         assert_eq!(message[24..32], [2, 1, 2, 0, 0, 0, 0, 7]);
     }

@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 use super::address::Link;
 
 const ETHER_TYPE_ARP: u16 = 0x0806;
-const MOST_BYTES: usize = 1500;
+const MAX_PACKET_BYTES: usize = 1500;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const TARGET_LINK_LAYER: u8 = 2;
 
@@ -22,7 +22,7 @@ pub struct Claim {
     /// The address.
     pub ip: IpAddr,
     /// The claimant's hardware address.
-    pub hardware: [u8; 6],
+    pub mac: [u8; 6],
 }
 
 /// Listens on one link.
@@ -39,7 +39,7 @@ impl ConflictWatch {
         let arp = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
         let neighbours = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
         for socket in [&arp, &neighbours] {
-            socket.attach_filter(&of_link(link.index))?;
+            socket.attach_filter(&ifindex_filter(link.index))?;
             socket.set_nonblocking(true)?;
         }
         Ok(Self {
@@ -50,13 +50,13 @@ impl ConflictWatch {
 
     /// The next claim, unfiltered: including this node's own, and those for non-floating addresses.
     pub async fn next(&self) -> io::Result<Claim> {
-        let mut buffer = [0; MOST_BYTES];
+        let mut buffer = [0; MAX_PACKET_BYTES];
         loop {
             let claim = tokio::select! {
-                length = receive(&self.arp, &mut buffer) => claim_of_arp(&buffer[..length?]),
-                length = receive_apart(&self.neighbours) => {
+                length = receive(&self.arp, &mut buffer) => parse_arp(&buffer[..length?]),
+                length = receive_owned(&self.neighbours) => {
                     let (message, length) = length?;
-                    claim_of_advertisement(&message[..length])
+                    parse_advertisement(&message[..length])
                 }
             };
             if let Some(claim) = claim {
@@ -81,14 +81,14 @@ async fn receive(socket: &AsyncFd<Socket>, buffer: &mut [u8]) -> io::Result<usiz
 }
 
 /// With a buffer of its own, since both sockets are waited for at once.
-async fn receive_apart(socket: &AsyncFd<Socket>) -> io::Result<([u8; MOST_BYTES], usize)> {
-    let mut buffer = [0; MOST_BYTES];
+async fn receive_owned(socket: &AsyncFd<Socket>) -> io::Result<([u8; MAX_PACKET_BYTES], usize)> {
+    let mut buffer = [0; MAX_PACKET_BYTES];
     let length = receive(socket, &mut buffer).await?;
     Ok((buffer, length))
 }
 
 /// A classic filter: packets of this link only.
-fn of_link(index: u32) -> [SockFilter; 4] {
+fn ifindex_filter(index: u32) -> [SockFilter; 4] {
     const LOAD_WORD: u16 = 0x20;
     const JUMP_IF_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
@@ -97,24 +97,24 @@ fn of_link(index: u32) -> [SockFilter; 4] {
     [
         SockFilter::new(LOAD_WORD, 0, 0, LINK_INDEX),
         SockFilter::new(JUMP_IF_EQUAL, 0, 1, index),
-        SockFilter::new(RETURN, 0, 0, MOST_BYTES as u32),
+        SockFilter::new(RETURN, 0, 0, MAX_PACKET_BYTES as u32),
         SockFilter::new(RETURN, 0, 0, 0),
     ]
 }
 
 /// Sender's hardware and protocol address of an ARP message for IPv4 over Ethernet, request or reply.
-fn claim_of_arp(frame: &[u8]) -> Option<Claim> {
+fn parse_arp(frame: &[u8]) -> Option<Claim> {
     if frame.get(12..20)? != [8, 6, 0, 1, 8, 0, 6, 4] {
         return None;
     }
     let ip: [u8; 4] = frame.get(28..32)?.try_into().ok()?;
     Some(Claim {
         ip: IpAddr::from(ip),
-        hardware: frame.get(22..28)?.try_into().ok()?,
+        mac: frame.get(22..28)?.try_into().ok()?,
     })
 }
 
-fn claim_of_advertisement(message: &[u8]) -> Option<Claim> {
+fn parse_advertisement(message: &[u8]) -> Option<Claim> {
     if *message.first()? != NEIGHBOUR_ADVERTISEMENT {
         return None;
     }
@@ -129,7 +129,7 @@ fn claim_of_advertisement(message: &[u8]) -> Option<Claim> {
         if options[0] == TARGET_LINK_LAYER {
             return Some(Claim {
                 ip: IpAddr::V6(Ipv6Addr::from(target)),
-                hardware: options.get(2..8)?.try_into().ok()?,
+                mac: options.get(2..8)?.try_into().ok()?,
             });
         }
         options = options.get(length..)?;
@@ -147,10 +147,10 @@ mod tests {
         frame.extend([8, 6, 0, 1, 8, 0, 6, 4, 0, 2]);
         frame.extend([2, 0, 0, 0, 0, 9, 192, 0, 2, 50]);
         frame.extend([0; 10]);
-        let claim = claim_of_arp(&frame).unwrap();
+        let claim = parse_arp(&frame).unwrap();
         assert_eq!(claim.ip, IpAddr::from([192, 0, 2, 50]));
-        assert_eq!(claim.hardware, [2, 0, 0, 0, 0, 9]);
-        assert_eq!(claim_of_arp(&frame[..30]), None);
+        assert_eq!(claim.mac, [2, 0, 0, 0, 0, 9]);
+        assert_eq!(parse_arp(&frame[..30]), None);
     }
 
     #[test]
@@ -158,11 +158,11 @@ mod tests {
         let mut message = vec![0; 24];
         message[0] = NEIGHBOUR_ADVERTISEMENT;
         message.extend([1, 0, 0, 0, 0, 0, 0, 0]);
-        assert_eq!(claim_of_advertisement(&message), None);
+        assert_eq!(parse_advertisement(&message), None);
         message.truncate(24);
         message.extend([14, 1, 0, 0, 0, 0, 0, 0, 2, 1, 2, 0, 0, 0, 0, 9]);
         assert_eq!(
-            claim_of_advertisement(&message).unwrap().hardware,
+            parse_advertisement(&message).unwrap().mac,
             [2, 0, 0, 0, 0, 9]
         );
     }
@@ -170,8 +170,8 @@ mod tests {
     proptest! {
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-            claim_of_arp(&bytes);
-            claim_of_advertisement(&bytes);
+            parse_arp(&bytes);
+            parse_advertisement(&bytes);
         }
     }
 }

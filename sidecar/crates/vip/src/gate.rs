@@ -4,7 +4,7 @@
 use pbx_core::{BootTime, Effect, GuardEvent, Holder, Notice, Role, View};
 
 use super::announce::Announcers;
-use super::defence::{Defence, Doubt, Evidence, Step};
+use super::defence::{Defence, DefenceStep, QuorumEvidence, ReannounceReason};
 use super::fence::{Fence, FenceEvent};
 
 /// Opens the fence for each deadline sent to the leash, and combines both confirmations. Without a fence, guard events pass unchanged.
@@ -13,8 +13,8 @@ pub struct FenceGate {
     fence: Option<Fence>,
     announcers: Announcers,
     /// The latest deadline that the core ordered for the current run.
-    wanted: Option<BootTime>,
-    joint: Joint,
+    requested_deadline: Option<BootTime>,
+    confirmations: Confirmations,
     defence: Defence,
     /// The send time of the last Lease read, and the holder that it showed.
     witness: Option<(BootTime, Holder)>,
@@ -34,10 +34,10 @@ impl FenceGate {
     pub fn on_effect(&mut self, effect: &Effect) -> Option<GuardEvent> {
         match effect {
             Effect::Arm { deadline } | Effect::RestartInPlace { deadline } => {
-                self.wanted = Some(*deadline);
+                self.requested_deadline = Some(*deadline);
                 return self.open();
             }
-            Effect::Stop => self.shut(),
+            Effect::Stop => self.close(),
             // Announce at once. The services send the repeats, but may be delayed on a busy host.
             Effect::Notice(Notice::Promoted { .. }) => self.announcers.announce(),
             _ => {}
@@ -51,30 +51,30 @@ impl FenceGate {
             return Some(event);
         }
         match event {
-            GuardEvent::Armed { deadline } => self.joint.on_leash(deadline),
+            GuardEvent::Armed { deadline } => self.confirmations.on_leash(deadline),
             // Asterisk is gone: stop answering neighbours for the addresses.
             GuardEvent::Exited { .. } | GuardEvent::Stopped => {
-                self.shut();
+                self.close();
                 Some(event)
             }
             GuardEvent::Adopted { .. } => Some(event),
         }
     }
 
-    /// Handles the keeper's report, and opens the fence if a deadline is wanted. Returns any new confirmation for the core.
+    /// Handles the monitor's report, and opens the fence if a deadline is wanted. Returns any new confirmation for the core.
     pub fn on_rules(&mut self, rules: FenceEvent) -> Option<GuardEvent> {
         self.fence.as_mut()?.on_rules(rules);
         self.open()
     }
 
     /// Neighbours may look for the addresses in the wrong place. Only the active corrects them.
-    pub fn on_doubt(&mut self, now: BootTime, doubt: Doubt) {
-        self.defence.on_doubt(now, doubt);
+    pub fn request_announcement(&mut self, now: BootTime, reason: ReannounceReason) {
+        self.defence.request_announcement(now, reason);
     }
 
     /// The Lease was read at this moment or later, and has this holder.
-    pub fn on_witness(&mut self, asked_at: BootTime, holder: Holder) {
-        self.witness = Some((asked_at, holder));
+    pub fn on_witness(&mut self, requested_at: BootTime, holder: Holder) {
+        self.witness = Some((requested_at, holder));
     }
 
     /// Sends due announcements. Returns true if the Lease must be read first to confirm this node's role.
@@ -87,49 +87,46 @@ impl FenceGate {
             return false;
         }
         let witness = self.witness.filter(|(_, holder)| is_own(holder, view));
-        let evidence = Evidence {
+        let evidence = QuorumEvidence {
             by_votes: view.confirmed,
-            witness_at: witness.map(|(asked_at, _)| asked_at),
+            witness_at: witness.map(|(requested_at, _)| requested_at),
             holds_witness: view.holds_witness,
         };
         while let Some(step) = self.defence.next(now, evidence) {
             match step {
-                Step::AnnounceAll => self.announcers.announce(),
-                Step::Announce(ip) => self.announcers.announce_one(ip),
-                Step::AskWitness => return true,
+                DefenceStep::AnnounceAll => self.announcers.announce(),
+                DefenceStep::Announce(ip) => self.announcers.announce_one(ip),
+                DefenceStep::AskWitness => return true,
             }
-            tracing::info!(
-                ?step,
-                "the neighbours are told again where a floating address is"
-            );
+            tracing::info!(?step, "announcing a floating address again");
         }
         false
     }
 
     /// To be called whenever the thread is awake.
-    pub fn tend(&mut self) {
+    pub fn check_if_due(&mut self) {
         if let Some(fence) = &mut self.fence {
-            fence.tend();
+            fence.check_if_due();
         }
     }
 
-    /// When [`FenceGate::tend`] is due.
+    /// When [`FenceGate::check_if_due`] is due.
     pub fn next_deadline(&self) -> BootTime {
         let fence = self.fence.as_ref();
         fence.map_or(BootTime::FAR_FUTURE, Fence::next_deadline)
     }
 
     fn open(&mut self) -> Option<GuardEvent> {
-        let (fence, wanted) = (self.fence.as_mut()?, self.wanted?);
-        let is_open = fence.open(wanted, self.joint.fence.is_none());
-        is_open.then(|| self.joint.on_fence(wanted))?
+        let (fence, requested_deadline) = (self.fence.as_mut()?, self.requested_deadline?);
+        let is_open = fence.open(requested_deadline, self.confirmations.fence.is_none());
+        is_open.then(|| self.confirmations.on_fence(requested_deadline))?
     }
 
-    fn shut(&mut self) {
+    fn close(&mut self) {
         if let Some(fence) = &mut self.fence {
-            fence.shut();
+            fence.close();
         }
-        (self.wanted, self.joint) = (None, Joint::default());
+        (self.requested_deadline, self.confirmations) = (None, Confirmations::default());
     }
 }
 
@@ -146,30 +143,30 @@ fn is_own(holder: &Holder, view: &View) -> bool {
 
 /// The deadlines that leash and fence have confirmed for the current run. Pure.
 #[derive(Debug, Default)]
-struct Joint {
+struct Confirmations {
     leash: Option<BootTime>,
     fence: Option<BootTime>,
-    told: Option<BootTime>,
+    reported: Option<BootTime>,
 }
 
-impl Joint {
+impl Confirmations {
     fn on_leash(&mut self, deadline: BootTime) -> Option<GuardEvent> {
         self.leash = self.leash.max(Some(deadline));
-        self.joined()
+        self.combined()
     }
 
     fn on_fence(&mut self, deadline: BootTime) -> Option<GuardEvent> {
         self.fence = self.fence.max(Some(deadline));
-        self.joined()
+        self.combined()
     }
 
     /// Reports the earlier of the two deadlines if it has advanced.
-    fn joined(&mut self) -> Option<GuardEvent> {
+    fn combined(&mut self) -> Option<GuardEvent> {
         let deadline = self.leash?.min(self.fence?);
-        if self.told >= Some(deadline) {
+        if self.reported >= Some(deadline) {
             return None;
         }
-        self.told = Some(deadline);
+        self.reported = Some(deadline);
         Some(GuardEvent::Armed { deadline })
     }
 }
@@ -186,22 +183,22 @@ mod tests {
 
     #[test]
     fn an_armed_leash_alone_promotes_nobody() {
-        let mut joint = Joint::default();
-        assert_eq!(joint.on_leash(BootTime(100)), None);
-        assert_eq!(joint.on_fence(BootTime(100)), Some(armed(100)));
+        let mut confirmations = Confirmations::default();
+        assert_eq!(confirmations.on_leash(BootTime(100)), None);
+        assert_eq!(confirmations.on_fence(BootTime(100)), Some(armed(100)));
     }
 
     #[test]
-    fn the_earlier_of_the_two_counts_and_is_told_once() {
-        let mut joint = Joint::default();
-        assert_eq!(joint.on_fence(BootTime(100)), None);
-        assert_eq!(joint.on_leash(BootTime(200)), Some(armed(100)));
-        assert_eq!(joint.on_leash(BootTime(300)), None);
-        assert_eq!(joint.on_fence(BootTime(250)), Some(armed(250)));
+    fn earlier_deadline_is_reported_once() {
+        let mut confirmations = Confirmations::default();
+        assert_eq!(confirmations.on_fence(BootTime(100)), None);
+        assert_eq!(confirmations.on_leash(BootTime(200)), Some(armed(100)));
+        assert_eq!(confirmations.on_leash(BootTime(300)), None);
+        assert_eq!(confirmations.on_fence(BootTime(250)), Some(armed(250)));
     }
 
     #[test]
-    fn without_a_fence_the_guards_word_passes() {
+    fn guard_events_pass_unchanged_without_a_fence() {
         let mut gate = FenceGate::default();
         assert_eq!(gate.on_guard(armed(100)), Some(armed(100)));
         assert_eq!(gate.on_effect(&Effect::Stop), None);

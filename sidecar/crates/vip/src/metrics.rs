@@ -1,6 +1,6 @@
 //! The metrics of the fence.
 
-use pbx_support::metrics::{Reason, registered};
+use pbx_support::metrics::{Reason, register};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
@@ -14,11 +14,11 @@ pub struct FenceMetrics {
 
 impl FenceMetrics {
     /// Registers the metrics.
-    pub fn new(all: &mut Registry) -> Self {
+    pub fn new(metrics_registry: &mut Registry) -> Self {
         let help =
             "Refreshes of the fence around the floating addresses, and what went wrong with it";
         Self {
-            events: registered(all, "fence", help),
+            events: register(metrics_registry, "fence", help),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt};
 use pbx_crds::report::Problem;
-use pbx_support::clock::alarm::{rest, sleep};
+use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use rtnetlink::packet_core::NetlinkMessage;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::sys::SocketAddr;
@@ -21,66 +21,66 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, spawn_local};
 
 use super::address::{self, AddressError, Link};
-use super::announce::{Announcer, Announcers, REPEATS};
+use super::announce::{Announcer, Announcers, REPEAT_DELAYS};
 use super::conflict::{Claim, ConflictWatch};
 use super::fence::FenceEvent;
-use super::plan::{FloatingAddress, Plan};
+use super::plan::{Vip, VipPlan};
 use super::sysctl;
 
 /// Fallback poll interval, in case a kernel notification of a removed link or address is missed.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The poll interval when kernel notifications are unavailable.
-const LOOK_ALONE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL_WITHOUT_NETLINK: Duration = Duration::from_secs(2);
 /// Debounce time: changes usually come in bursts.
-const SETTLED: Duration = Duration::from_millis(50);
+const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How many claims may wait; a storm of them says no more than the first.
-const CLAIMS: usize = 16;
+const EVENT_QUEUE: usize = 16;
 
 /// The network's events, for the services.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HostEvent {
+pub enum VipEvent {
     /// Fence and addresses are in place: this node could serve.
     Ready,
     /// Fence or addresses are not in place: this node must not serve.
     NotReady(Problem),
     /// Another machine says that a floating address is its own.
-    Claimed(Claim),
+    Conflict(Claim),
     /// An address was put on its link.
-    AddressBack,
+    AddressAdded,
     /// The rules of the fence were loaded.
-    FenceBack,
+    FenceReloaded,
 }
 
 /// The services' side.
-pub struct HostNetwork {
-    plan: Plan,
+pub struct VipNetwork {
+    plan: VipPlan,
     handle: Handle,
     announcers: Announcers,
     repeats: Option<AbortHandle>,
 }
 
-impl HostNetwork {
+impl VipNetwork {
     /// Starts the task. `fence` tells how the fence is; `announcers` are opened as the links come.
     pub fn start(
-        plan: Plan,
+        plan: VipPlan,
         fence: watch::Receiver<Option<FenceEvent>>,
         announcers: Announcers,
-    ) -> std::io::Result<(Self, mpsc::Receiver<HostEvent>)> {
+    ) -> std::io::Result<(Self, mpsc::Receiver<VipEvent>)> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         spawn_local(connection);
         let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
-        let (events, inbox) = mpsc::channel(CLAIMS);
-        let keeper = Keeper {
+        let (events, inbox) = mpsc::channel(EVENT_QUEUE);
+        let reconciler = AddressReconciler {
             plan: plan.clone(),
             handle: handle.clone(),
             announcers: announcers.clone(),
             links: BTreeMap::new(),
             watches: Vec::new(),
             events,
-            setting: settings.into_iter().next(),
-            changes: Some(listen_to_changes()?),
+            sysctl_problem: settings.into_iter().next(),
+            changes: Some(subscribe_to_changes()?),
         };
-        spawn_local(keeper.run(fence));
+        spawn_local(reconciler.run(fence));
         let network = Self {
             plan,
             handle,
@@ -95,7 +95,7 @@ impl HostNetwork {
         self.announcers.announce();
         let announcers = self.announcers.clone();
         let repeats = spawn_local(async move {
-            for gap in REPEATS {
+            for gap in REPEAT_DELAYS {
                 tokio::time::sleep(gap).await;
                 announcers.announce();
             }
@@ -122,42 +122,42 @@ impl HostNetwork {
 }
 
 /// The task that maintains the addresses.
-struct Keeper {
-    plan: Plan,
+struct AddressReconciler {
+    plan: VipPlan,
     handle: Handle,
     announcers: Announcers,
     /// As they were when announcers and watches were opened.
     links: BTreeMap<String, Link>,
     watches: Vec<AbortHandle>,
-    events: mpsc::Sender<HostEvent>,
+    events: mpsc::Sender<VipEvent>,
     /// A setting of the kernel that makes service impossible.
-    setting: Option<String>,
+    sysctl_problem: Option<String>,
     /// The kernel's link and address notifications; none after the subscription has ended.
     changes: Option<Changes>,
 }
 
 type Changes = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>;
 
-impl Keeper {
+impl AddressReconciler {
     async fn run(mut self, mut fence: watch::Receiver<Option<FenceEvent>>) {
-        let mut said = None;
+        let mut last_reported = None;
         loop {
-            let standing = fence.borrow_and_update().clone();
-            if let Some(standing) = standing {
-                let event = match self.look(&standing).await {
-                    Ok(()) => HostEvent::Ready,
-                    Err(problem) => HostEvent::NotReady(problem),
+            let fence_state = fence.borrow_and_update().clone();
+            if let Some(fence_state) = fence_state {
+                let event = match self.reconcile(&fence_state).await {
+                    Ok(()) => VipEvent::Ready,
+                    Err(problem) => VipEvent::NotReady(problem),
                 };
-                if said.as_ref() != Some(&event) {
+                if last_reported.as_ref() != Some(&event) {
                     log(&event);
-                    said = Some(event.clone());
+                    last_reported = Some(event.clone());
                     if self.events.send(event).await.is_err() {
                         return;
                     }
                 }
             }
             tokio::select! {
-                () = rest(if self.changes.is_some() { LOOK_EVERY } else { LOOK_ALONE }) => {}
+                () = sleep_coalesced(if self.changes.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_NETLINK }) => {}
                 () = next_change(&mut self.changes) => {}
                 changed = fence.changed() => if changed.is_err() { return },
             }
@@ -165,16 +165,16 @@ impl Keeper {
     }
 
     /// Ensures that the addresses are configured and can be announced.
-    async fn look(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
-        if let Some(lacking) = lacking_capability() {
-            return Err(problem("NotAllowed", lacking.into()));
+    async fn reconcile(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
+        if let Some(missing) = missing_capability() {
+            return Err(problem("NotAllowed", missing.into()));
         }
-        if let Some(setting) = &self.setting {
-            return Err(problem("KernelSetting", setting.clone()));
+        if let Some(sysctl_problem) = &self.sysctl_problem {
+            return Err(problem("KernelSetting", sysctl_problem.clone()));
         }
         let mut links = BTreeMap::new();
         for address in &self.plan.addresses {
-            let link = self.stand(address, fence).await?;
+            let link = self.ensure_address(address, fence).await?;
             links.insert(address.interface.clone(), link);
         }
         if links != self.links {
@@ -184,11 +184,11 @@ impl Keeper {
         Ok(())
     }
 
-    /// Ensures that the address is on its link, provided that the fence is sound. Returns the link.
-    async fn stand(&self, address: &FloatingAddress, fence: &FenceEvent) -> Result<Link, Problem> {
+    /// Ensures that the address is on its link, provided that the fence is healthy. Returns the link.
+    async fn ensure_address(&self, address: &Vip, fence: &FenceEvent) -> Result<Link, Problem> {
         let interface = &address.interface;
         let read = || address::read_link(&self.handle, interface);
-        let link = read().await.map_err(|error| of_address(&error))?;
+        let link = read().await.map_err(|error| address_problem(&error))?;
         if let FenceEvent::Broken { reason, message } = fence {
             return Err(problem(reason, message.clone()));
         }
@@ -210,32 +210,32 @@ impl Keeper {
                 ),
             ));
         }
-        if link.has(address) {
+        if link.has_usable(address) {
             return Ok(link);
         }
-        if let Some(why) = link.unused(address.ip) {
-            tracing::warn!(ip = %address.ip, interface, %why, "a floating address was there and not used: it is put there anew");
+        if let Some(why) = link.unusable(address.ip) {
+            tracing::warn!(ip = %address.ip, interface, %why, "a floating address is dadfailed or tentative: adding it again");
             // Only removing the address clears its duplicate detection state.
             address::remove(&self.handle, link.index, address.ip)
                 .await
-                .map_err(|error| of_address(&error))?;
+                .map_err(|error| address_problem(&error))?;
         }
         address::add(&self.handle, link.index, address)
             .await
-            .map_err(|error| of_address(&error))?;
-        let link = read().await.map_err(|error| of_address(&error))?;
-        if let Some(why) = link.unused(address.ip) {
+            .map_err(|error| address_problem(&error))?;
+        let link = read().await.map_err(|error| address_problem(&error))?;
+        if let Some(why) = link.unusable(address.ip) {
             let message = format!("{} on {interface} is {why}", address.ip);
             return Err(problem("AddressNotAdded", message));
         }
-        tracing::info!(ip = %address.ip, interface, "a floating address stands, behind the fence");
+        tracing::info!(ip = %address.ip, interface, "added a floating address behind the fence");
         // If the queue is full, the events already in it suffice.
-        let _ = self.events.try_send(HostEvent::AddressBack);
+        let _ = self.events.try_send(VipEvent::AddressAdded);
         Ok(link)
     }
 
     fn reopen(&mut self, links: &BTreeMap<String, Link>) -> Result<(), Problem> {
-        let open = |address: &FloatingAddress| Announcer::open(address, &links[&address.interface]);
+        let open = |address: &Vip| Announcer::open(address, &links[&address.interface]);
         let announcers: Result<Vec<_>, _> = self.plan.addresses.iter().map(open).collect();
         let announcers =
             announcers.map_err(|error| problem("CannotAnnounce", error.to_string()))?;
@@ -246,18 +246,18 @@ impl Keeper {
         for (interface, link) in links {
             match ConflictWatch::open(link) {
                 Ok(watch) => {
-                    let floating = self
+                    let vips = self
                         .plan
                         .addresses
                         .iter()
                         .map(|address| address.ip)
                         .collect();
                     let task =
-                        spawn_local(listen(watch, floating, link.hardware, self.events.clone()));
+                        spawn_local(watch_conflicts(watch, vips, link.mac, self.events.clone()));
                     self.watches.push(task.abort_handle());
                 }
                 Err(error) => {
-                    tracing::warn!(%error, interface, "another holder of a floating address would not be heard");
+                    tracing::warn!(%error, interface, "cannot watch for address conflicts");
                 }
             }
         }
@@ -266,47 +266,47 @@ impl Keeper {
 }
 
 /// Forwards other machines' claims to the floating addresses.
-async fn listen(
+async fn watch_conflicts(
     watch: ConflictWatch,
-    floating: BTreeSet<IpAddr>,
+    vips: BTreeSet<IpAddr>,
     own: Option<[u8; 6]>,
-    events: mpsc::Sender<HostEvent>,
+    events: mpsc::Sender<VipEvent>,
 ) {
     while let Ok(claim) = watch.next().await {
-        let is_foreign = Some(claim.hardware) != own && !is_own_link(claim.hardware);
-        if floating.contains(&claim.ip) && is_foreign {
+        let is_foreign = Some(claim.mac) != own && !is_own_link(claim.mac);
+        if vips.contains(&claim.ip) && is_foreign {
             // If the queue is full, the claims already in it suffice.
-            let _ = events.try_send(HostEvent::Claimed(claim));
+            let _ = events.try_send(VipEvent::Conflict(claim));
         }
     }
 }
 
 /// Two links of a host may be in one network, and hear each other.
-fn is_own_link(hardware: [u8; 6]) -> bool {
+fn is_own_link(mac: [u8; 6]) -> bool {
     let Ok(mut links) = nix::ifaddrs::getifaddrs() else {
         return false;
     };
     links.any(|link| {
         let address = link.address.as_ref();
-        address.and_then(|address| address.as_link_addr()?.addr()) == Some(hardware)
+        address.and_then(|address| address.as_link_addr()?.addr()) == Some(mac)
     })
 }
 
-fn log(event: &HostEvent) {
+fn log(event: &VipEvent) {
     match event {
-        HostEvent::Ready => tracing::info!("fence and floating addresses stand"),
-        HostEvent::NotReady(problem) => {
+        VipEvent::Ready => tracing::info!("fence and floating addresses are ready"),
+        VipEvent::NotReady(problem) => {
             tracing::error!(
                 reason = problem.reason,
                 message = problem.message,
                 "this host cannot serve"
             );
         }
-        HostEvent::Claimed(_) | HostEvent::AddressBack | HostEvent::FenceBack => {}
+        VipEvent::Conflict(_) | VipEvent::AddressAdded | VipEvent::FenceReloaded => {}
     }
 }
 
-fn of_address(error: &AddressError) -> Problem {
+fn address_problem(error: &AddressError) -> Problem {
     let reason = match error {
         AddressError::NoLink { .. } => "LinkMissing",
         AddressError::Read { .. } | AddressError::Add { .. } | AddressError::Remove { .. } => {
@@ -324,7 +324,7 @@ fn problem(reason: &str, message: String) -> Problem {
 }
 
 /// Uses a separate socket, so that an overflow of notifications loses no answer to a request.
-fn listen_to_changes() -> std::io::Result<Changes> {
+fn subscribe_to_changes() -> std::io::Result<Changes> {
     let groups = [
         MulticastGroup::Link,
         MulticastGroup::Ipv4Ifaddr,
@@ -337,24 +337,24 @@ fn listen_to_changes() -> std::io::Result<Changes> {
 
 /// Resolves when links or addresses have changed, after draining the burst of notifications.
 async fn next_change(changes: &mut Option<Changes>) {
-    let Some(heard) = changes else {
+    let Some(notifications) = changes else {
         return std::future::pending().await;
     };
-    if heard.next().await.is_none() {
-        tracing::warn!("the kernel tells of its links no more: they are looked at instead");
+    if notifications.next().await.is_none() {
+        tracing::warn!("netlink notifications ended: polling the links instead");
         *changes = None;
         return;
     }
-    sleep(SETTLED).await;
-    while let Some(Some(_)) = heard.next().now_or_never() {}
+    sleep(DEBOUNCE).await;
+    while let Some(Some(_)) = notifications.next().now_or_never() {}
 }
 
 /// The capability that this process needs and does not have.
-fn lacking_capability() -> Option<&'static str> {
-    lacking_of(capabilities(None).ok()?.effective)
+fn missing_capability() -> Option<&'static str> {
+    missing_capability_in(capabilities(None).ok()?.effective)
 }
 
-fn lacking_of(effective: CapabilitySet) -> Option<&'static str> {
+fn missing_capability_in(effective: CapabilitySet) -> Option<&'static str> {
     let lacks = |one| !effective.contains(one);
     match (
         lacks(CapabilitySet::NET_ADMIN),

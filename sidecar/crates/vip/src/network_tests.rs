@@ -9,16 +9,16 @@ use tokio::runtime::LocalOptions;
 
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[test]
 fn lacking_capabilities_are_named() {
-    let nothing = lacking_of(CapabilitySet::empty()).unwrap();
+    let nothing = missing_capability_in(CapabilitySet::empty()).unwrap();
     assert!(nothing.contains("no CAP_NET_ADMIN"));
-    let half = lacking_of(CapabilitySet::NET_ADMIN).unwrap();
+    let half = missing_capability_in(CapabilitySet::NET_ADMIN).unwrap();
     assert!(half.contains("no CAP_NET_RAW"));
     let both = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
-    assert_eq!(lacking_of(both), None);
+    assert_eq!(missing_capability_in(both), None);
 }
 
 /// `name` is the test's own.
@@ -30,10 +30,10 @@ fn ip(host: &Host, arguments: &str) -> String {
     output_of(host.command("ip").args(arguments.split(' '))).unwrap()
 }
 
-fn plan(ip: IpAddr, prefix: u8) -> Plan {
-    Plan {
+fn plan(ip: IpAddr, prefix: u8) -> VipPlan {
+    VipPlan {
         table: "pbxha_test".into(),
-        addresses: vec![FloatingAddress {
+        addresses: vec![Vip {
             ip,
             prefix,
             interface: "eth0".into(),
@@ -43,18 +43,18 @@ fn plan(ip: IpAddr, prefix: u8) -> Plan {
     }
 }
 
-/// Starts the network of a host behind a sound fence, waits until it is ready, and does `work`.
-fn once_ready(host: &Host, plan: Plan, work: impl AsyncFnOnce() + Send) {
+/// Starts the network of a host behind a healthy fence, waits until it is ready, and does `work`.
+fn once_ready(host: &Host, plan: VipPlan, work: impl AsyncFnOnce() + Send) {
     run_in(&host.path(), || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build_local(LocalOptions::default());
         runtime.unwrap().block_on(async {
-            let (_fence, sound) = watch::channel(Some(FenceEvent::Sound));
+            let (_fence, healthy) = watch::channel(Some(FenceEvent::Healthy));
             let (_network, mut events) =
-                HostNetwork::start(plan, sound, Announcers::default()).unwrap();
-            while events.recv().await != Some(HostEvent::Ready) {}
+                VipNetwork::start(plan, healthy, Announcers::default()).unwrap();
+            while events.recv().await != Some(VipEvent::Ready) {}
             // The events of the setup have passed.
-            sleep(SETTLED * 6).await;
+            sleep(DEBOUNCE * 6).await;
             work().await;
         });
     })
@@ -63,18 +63,21 @@ fn once_ready(host: &Host, plan: Plan, work: impl AsyncFnOnce() + Send) {
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_that_somebody_takes_away_comes_back_at_once_as_root() {
+fn deleted_address_is_restored_at_once_as_root() {
     let lan = lan("nt", 77);
     let host = &lan.hosts()[0];
     let address = "198.18.77.50/24";
-    let stands = || ip(host, "addr show").contains(address);
+    let is_present = || ip(host, "addr show").contains(address);
     once_ready(host, plan([198, 18, 77, 50].into(), 24), async || {
-        assert!(stands());
+        assert!(is_present());
         ip(host, &format!("addr del {address} dev eth0"));
-        assert!(!stands());
-        let began = Instant::now();
-        while !stands() {
-            assert!(began.elapsed() < LOOK_ALONE / 2, "nobody noticed");
+        assert!(!is_present());
+        let started_at = Instant::now();
+        while !is_present() {
+            assert!(
+                started_at.elapsed() < POLL_INTERVAL_WITHOUT_NETLINK / 2,
+                "nobody noticed"
+            );
             sleep(Duration::from_millis(5)).await;
         }
     });
@@ -82,7 +85,7 @@ fn an_address_that_somebody_takes_away_comes_back_at_once_as_root() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_that_failed_the_search_for_duplicates_is_put_there_anew_as_root() {
+fn dadfailed_address_is_added_again_as_root() {
     let lan = lan("ntdad", 78);
     let [host, other] = lan.hosts() else {
         panic!("two hosts")
@@ -91,9 +94,12 @@ fn an_address_that_failed_the_search_for_duplicates_is_put_there_anew_as_root() 
     ip(host, "addr add fd00:78::1/64 dev eth0 nodad");
     ip(other, &format!("addr add {address} dev eth0 nodad"));
     ip(host, &format!("addr add {address} dev eth0"));
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while !ip(host, "addr show").contains("dadfailed") {
-        assert!(begun.elapsed() < PATIENCE, "the kernel found no duplicate");
+        assert!(
+            started_at.elapsed() < TIMEOUT,
+            "the kernel found no duplicate"
+        );
         std::thread::sleep(Duration::from_millis(20));
     }
     once_ready(host, plan("fd00:78::50".parse().unwrap(), 64), async || {

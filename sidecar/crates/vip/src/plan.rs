@@ -6,11 +6,11 @@ use pbx_crds::cluster::Protocol;
 
 /// The floating addresses and fenced ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct VipPlan {
     /// Name of the tables in nftables.
     pub table: String,
     /// All of them move together.
-    pub addresses: Vec<FloatingAddress>,
+    pub addresses: Vec<Vip>,
     /// Ports that only the active answers, at every address of the host.
     pub ports: Vec<PortRange>,
     /// The dead Asterisk's calls are taken over after a promotion.
@@ -19,7 +19,7 @@ pub struct Plan {
 
 /// A floating address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FloatingAddress {
+pub struct Vip {
     /// The address.
     pub ip: IpAddr,
     /// Length of its network's prefix.
@@ -39,7 +39,7 @@ pub struct PortRange {
     pub last: u16,
 }
 
-impl Plan {
+impl VipPlan {
     /// The links concerned, each once, in the order of the file.
     pub fn interfaces(&self) -> Vec<&str> {
         let mut interfaces: Vec<&str> = Vec::new();

@@ -3,15 +3,15 @@
 use std::fs;
 use std::path::Path;
 
-use super::plan::Plan;
+use super::plan::VipPlan;
 
 /// The settings below `root` (`/proc/sys/net`) with which the service cannot work.
-pub fn check(plan: &Plan, root: &Path) -> Vec<String> {
-    let has_six = |interface: &&str| {
+pub fn check(plan: &VipPlan, root: &Path) -> Vec<String> {
+    let has_ipv6 = |interface: &&str| {
         let mut addresses = plan.addresses.iter();
         addresses.any(|address| address.interface == *interface && address.ip.is_ipv6())
     };
-    let interfaces = plan.interfaces().into_iter().filter(has_six);
+    let interfaces = plan.interfaces().into_iter().filter(has_ipv6);
     let off = interfaces.filter(|interface| {
         let path = root.join("ipv6/conf").join(interface).join("disable_ipv6");
         fs::read_to_string(path).is_ok_and(|text| text.trim() == "1")
@@ -27,7 +27,7 @@ pub fn check(plan: &Plan, root: &Path) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::FloatingAddress;
+    use crate::plan::Vip;
 
     #[test]
     fn ipv6_that_is_off_is_an_error_where_an_ipv6_address_floats() {
@@ -37,12 +37,12 @@ mod tests {
             fs::create_dir_all(&folder).unwrap();
             fs::write(folder.join("disable_ipv6"), "1\n").unwrap();
         }
-        let address = |ip: &str, interface: &str| FloatingAddress {
+        let address = |ip: &str, interface: &str| Vip {
             ip: ip.parse().unwrap(),
             prefix: 24,
             interface: interface.into(),
         };
-        let plan = Plan {
+        let plan = VipPlan {
             table: "pbxha_office".into(),
             addresses: vec![
                 address("192.0.2.50", "eth1"),

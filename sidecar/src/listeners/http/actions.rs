@@ -11,12 +11,12 @@ use pbx_api::{Action, Refusal, Strategy};
 use pbx_support::metrics::count_reason;
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
+use super::HttpState;
 
 /// Details of an action; all may be left out, and so may the body.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Details {
+struct ActionParams {
     /// For a switchover: the node that is to become active.
     to: Option<String>,
     /// For a switchover: how calls are handled.
@@ -24,13 +24,13 @@ struct Details {
 }
 
 #[derive(Serialize)]
-struct Begun {
+struct JobStarted {
     job: u64,
 }
 
 /// The JSON body of an error response.
 #[derive(Serialize)]
-pub struct Problem {
+pub struct ErrorBody {
     /// Stable, for programs.
     pub reason: &'static str,
     /// The remedy, for people.
@@ -38,8 +38,8 @@ pub struct Problem {
 }
 
 /// Begins an action: 202 and the number of its job, or why not.
-pub async fn act(
-    State(shared): State<Shared>,
+pub async fn post_action(
+    State(shared): State<HttpState>,
     Path(name): Path<String>,
     axum::Extension(ConnectInfo(from)): axum::Extension<ConnectInfo<SocketAddr>>,
     headers: HeaderMap,
@@ -55,7 +55,7 @@ pub async fn act(
     match outcome {
         Ok(job) => {
             count_reason(&shared.metrics.actions, "Begun");
-            (StatusCode::ACCEPTED, Json(Begun { job })).into_response()
+            (StatusCode::ACCEPTED, Json(JobStarted { job })).into_response()
         }
         Err((status, problem)) => {
             count_reason(&shared.metrics.actions, problem.reason);
@@ -65,16 +65,20 @@ pub async fn act(
 }
 
 /// An error response.
-pub type Refused = (StatusCode, Problem);
+pub type ErrorResponse = (StatusCode, ErrorBody);
 
 /// Builds an error response.
-pub fn refused(status: StatusCode, reason: &'static str, message: impl Into<String>) -> Refused {
+pub fn refused(
+    status: StatusCode,
+    reason: &'static str,
+    message: impl Into<String>,
+) -> ErrorResponse {
     let message = message.into();
-    (status, Problem { reason, message })
+    (status, ErrorBody { reason, message })
 }
 
 /// Checks the client's bearer token.
-pub fn authorize(shared: &Shared, headers: &HeaderMap) -> Result<(), Refused> {
+pub fn authorize(shared: &HttpState, headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if !shared.token.is_set() {
         let message =
             "no token is configured: set doors.tokenSecret (in a sidecar's file: doors.tokenFile)";
@@ -88,9 +92,9 @@ pub fn authorize(shared: &Shared, headers: &HeaderMap) -> Result<(), Refused> {
     Err(refused(StatusCode::UNAUTHORIZED, "Unauthorized", message))
 }
 
-async fn begin(shared: &Shared, action: Action, from: SocketAddr) -> Result<u64, Refused> {
+async fn begin(shared: &HttpState, action: Action, from: SocketAddr) -> Result<u64, ErrorResponse> {
     let who = format!("http {from}");
-    let begun = shared.doorway.ask(action.clone(), who.clone()).await;
+    let begun = shared.api.submit(action.clone(), who.clone()).await;
     tracing::info!(who, ?action, ?begun, "audit: an action by HTTP");
     begun.map_err(|refusal| {
         let status = match &refusal {
@@ -102,9 +106,9 @@ async fn begin(shared: &Shared, action: Action, from: SocketAddr) -> Result<u64,
     })
 }
 
-fn action(name: &str, body: &[u8]) -> Result<Action, Refused> {
-    let details = if body.is_empty() {
-        Details::default()
+fn action(name: &str, body: &[u8]) -> Result<Action, ErrorResponse> {
+    let params = if body.is_empty() {
+        ActionParams::default()
     } else {
         serde_json::from_slice(body)
             .map_err(|error| refused(StatusCode::BAD_REQUEST, "BadBody", error.to_string()))?
@@ -112,8 +116,8 @@ fn action(name: &str, body: &[u8]) -> Result<Action, Refused> {
     let action = match name {
         "switchover" => {
             return Ok(Action::Switchover {
-                to: details.to,
-                strategy: details.strategy,
+                to: params.to,
+                strategy: params.strategy,
             });
         }
         "promote" => Action::Promote,
@@ -134,7 +138,7 @@ fn action(name: &str, body: &[u8]) -> Result<Action, Refused> {
             return Err(refused(StatusCode::NOT_FOUND, "NoSuchAction", message));
         }
     };
-    if details.to.is_some() || details.strategy.is_some() {
+    if params.to.is_some() || params.strategy.is_some() {
         let message = format!("{name} takes no details: to and strategy belong to a switchover");
         return Err(refused(StatusCode::BAD_REQUEST, "BadBody", message));
     }

@@ -10,12 +10,12 @@ use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
 use pbx_crds::error_chain::chain;
-use pbx_replication::backup::{Archive, Manifest, RestoreRefusal, SaveRefusal, folders};
+use pbx_replication::backup::{Archive, BackupError, Manifest, RestoreError, spool_folders};
 use pbx_support::metrics::count_reason;
 use tokio::sync::mpsc;
 
-use super::Shared;
-use super::actions::{Refused, authorize, refused};
+use super::HttpState;
+use super::actions::{ErrorResponse, authorize, refused};
 use super::server::OverTls;
 
 /// Names what the archive lacks: for a script, which does not look into it.
@@ -24,57 +24,57 @@ const REPLACE: &str = "replace=true";
 const INCLUDE: &str = "include=";
 
 /// Where a request came from, and how.
-type Way = (
+type ClientInfo = (
     axum::Extension<ConnectInfo<SocketAddr>>,
     axum::Extension<OverTls>,
 );
 
 /// The archive, as it is made.
 pub async fn save(
-    State(shared): State<Shared>,
-    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): Way,
+    State(shared): State<HttpState>,
+    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
 ) -> Response {
-    let begun = match admit(&shared, &headers, from, over_tls) {
-        Ok(()) => match wanted_folders(query.as_deref().unwrap_or_default()) {
+    let begun = match authorize_encrypted(&shared, &headers, from, over_tls) {
+        Ok(()) => match parse_folders(query.as_deref().unwrap_or_default()) {
             Ok(folders) => shared
                 .backups
                 .save(folders)
                 .await
-                .map_err(|refusal| why_not_saved(&refusal)),
+                .map_err(|refusal| backup_error(&refusal)),
             Err(refused) => Err(refused),
         },
         Err(refused) => Err(refused),
     };
     match begun {
-        Ok(Archive { manifest, pieces }) => {
+        Ok(Archive { manifest, chunks }) => {
             tracing::info!(%from, ?manifest, "audit: a backup by HTTP");
             count_reason(&shared.metrics.actions, "Backup");
-            let body = Body::from_stream(all(pieces));
-            (head(&manifest), body).into_response()
+            let body = Body::from_stream(chunk_stream(chunks));
+            (archive_headers(&manifest), body).into_response()
         }
-        Err(refused) => refuse(&shared, refused),
+        Err(refused) => error_response(&shared, refused),
     }
 }
 
 /// The archive in the body is brought back; the answer says what became of everything.
 pub async fn restore(
-    State(shared): State<Shared>,
-    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): Way,
+    State(shared): State<HttpState>,
+    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
     body: Body,
 ) -> Response {
-    let restored = match admit(&shared, &headers, from, over_tls) {
+    let restored = match authorize_encrypted(&shared, &headers, from, over_tls) {
         Ok(()) => match query.as_deref() {
             None | Some("" | REPLACE | "replace=false") => {
                 let replaces = query.as_deref() == Some(REPLACE);
                 tracing::info!(%from, replaces, "audit: a restore by HTTP");
                 let restored = shared.backups.restore(body, replaces).await;
-                restored.map_err(|refusal| why_not_restored(&shared, &refusal))
+                restored.map_err(|refusal| restore_error(&shared, &refusal))
             }
-            Some(other) => Err(unknown(other, "the only option is ?replace=true")),
+            Some(other) => Err(bad_query(other, "the only option is ?replace=true")),
         },
         Err(refused) => Err(refused),
     };
@@ -87,23 +87,23 @@ pub async fn restore(
             text.push('\n');
             ([(header::CONTENT_TYPE, "application/json")], text).into_response()
         }
-        Err(refused) => refuse(&shared, refused),
+        Err(refused) => error_response(&shared, refused),
     }
 }
 
 /// The hashes of the last good configurations, newest first. The status shows hashes too, so no token is needed.
-pub async fn configurations(State(shared): State<Shared>) -> Response {
+pub async fn configurations(State(shared): State<HttpState>) -> Response {
     Json(shared.backups.revisions.list()).into_response()
 }
 
 /// The user's files of one of the last good configurations.
 pub async fn configuration(
-    State(shared): State<Shared>,
-    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): Way,
+    State(shared): State<HttpState>,
+    (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,
     headers: HeaderMap,
     Path(hash): Path<String>,
 ) -> Response {
-    let found = admit(&shared, &headers, from, over_tls).and_then(|()| {
+    let found = authorize_encrypted(&shared, &headers, from, over_tls).and_then(|()| {
         let mut revisions = shared.backups.revisions.list().into_iter();
         let message = "this node keeps no such configuration: see /v1/configurations here and on the other nodes";
         revisions.find(|revision| revision.hash == hash).ok_or_else(|| refused(StatusCode::NOT_FOUND, "NoSuchConfiguration", message))
@@ -117,26 +117,26 @@ pub async fn configuration(
             )
                 .into_response()
         }
-        Err(refused) => refuse(&shared, refused),
+        Err(refused) => error_response(&shared, refused),
     }
 }
 
-fn refuse(shared: &Shared, (status, problem): Refused) -> Response {
+fn error_response(shared: &HttpState, (status, problem): ErrorResponse) -> Response {
     count_reason(&shared.metrics.actions, problem.reason);
     tracing::info!(
         reason = problem.reason,
         why = problem.message,
-        "no archive was given or taken"
+        "backup or restore refused"
     );
     (status, Json(problem)).into_response()
 }
 
-fn admit(
-    shared: &Shared,
+fn authorize_encrypted(
+    shared: &HttpState,
     headers: &HeaderMap,
     from: SocketAddr,
     OverTls(is_over_tls): OverTls,
-) -> Result<(), Refused> {
+) -> Result<(), ErrorResponse> {
     if !is_over_tls && !from.ip().to_canonical().is_loopback() {
         let message = "an archive holds SIP passwords and voicemail: ask over TLS (doors.http.tlsPort; on servers doors.http.tlsListen), or from the node itself: \
                        kubectl port-forward POD 8081, then 127.0.0.1:8081";
@@ -145,67 +145,69 @@ fn admit(
     authorize(shared, headers)
 }
 
-fn wanted_folders(query: &str) -> Result<Vec<String>, Refused> {
+fn parse_folders(query: &str) -> Result<Vec<String>, ErrorResponse> {
     if query.is_empty() {
         return Ok(Vec::new());
     }
-    let wanted = query.strip_prefix(INCLUDE).and_then(folders::wanted);
+    let wanted = query
+        .strip_prefix(INCLUDE)
+        .and_then(spool_folders::parse_include);
     let known = "name folders of /var/spool/asterisk, as ?include=monitor,recording";
-    wanted.ok_or_else(|| unknown(query, known))
+    wanted.ok_or_else(|| bad_query(query, known))
 }
 
-fn unknown(query: &str, known: &str) -> Refused {
+fn bad_query(query: &str, known: &str) -> ErrorResponse {
     let message = format!("?{query} is not known here: {known}");
     refused(StatusCode::BAD_REQUEST, "BadQuery", message)
 }
 
-fn why_not_saved(refusal: &SaveRefusal) -> Refused {
+fn backup_error(refusal: &BackupError) -> ErrorResponse {
     let (status, reason) = match refusal {
-        SaveRefusal::Busy => (StatusCode::CONFLICT, "Busy"),
-        SaveRefusal::NoFolder(_) => (StatusCode::NOT_FOUND, "NoSuchFolder"),
-        SaveRefusal::NotKnown => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
-        SaveRefusal::Configuration(_) | SaveRefusal::Voicemail(_) => {
+        BackupError::Busy => (StatusCode::CONFLICT, "Busy"),
+        BackupError::NoFolder(_) => (StatusCode::NOT_FOUND, "NoSuchFolder"),
+        BackupError::AstDbNotLoaded => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
+        BackupError::Configuration(_) | BackupError::Voicemail(_) => {
             (StatusCode::INTERNAL_SERVER_ERROR, "Unreadable")
         }
-        SaveRefusal::Ending => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),
+        BackupError::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),
     };
     refused(status, reason, chain(refusal))
 }
 
-fn why_not_restored(shared: &Shared, refusal: &RestoreRefusal) -> Refused {
+fn restore_error(shared: &HttpState, refusal: &RestoreError) -> ErrorResponse {
     let (status, reason) = match refusal {
-        RestoreRefusal::NotActive => {
-            let view = shared.doorway.view.borrow();
+        RestoreError::NotActive => {
+            let view = shared.api.view.borrow();
             let active = view
                 .active
                 .map(|seat| format!(": {}", view.nodes[seat].name));
             let message = format!("{refusal}{}", active.unwrap_or_default());
             return refused(StatusCode::CONFLICT, "NotActive", message);
         }
-        RestoreRefusal::Busy => (StatusCode::CONFLICT, "Busy"),
-        RestoreRefusal::NotKnown => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
-        RestoreRefusal::Archive(error) if error.is_of_archive() => {
+        RestoreError::Busy => (StatusCode::CONFLICT, "Busy"),
+        RestoreError::AstDbNotLoaded => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
+        RestoreError::Archive(error) if error.is_invalid_archive() => {
             (StatusCode::BAD_REQUEST, "BadArchive")
         }
-        RestoreRefusal::Archive(_) => (StatusCode::INSUFFICIENT_STORAGE, "Unwritable"),
-        RestoreRefusal::Ending => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),
+        RestoreError::Archive(_) => (StatusCode::INSUFFICIENT_STORAGE, "Unwritable"),
+        RestoreError::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),
     };
     refused(status, reason, chain(refusal))
 }
 
 /// A name for the file (`curl -OJ`), and what is not in it.
-fn head(manifest: &Manifest) -> HeaderMap {
+fn archive_headers(manifest: &Manifest) -> HeaderMap {
     let time = manifest.created_at.strftime("%Y-%m-%dT%H-%M-%SZ");
     let name = format!(
         "attachment; filename=\"{}-{time}.tar.gz\"",
         manifest.cluster
     );
-    let lacks = manifest.left_out.iter().map(|left| &*left.what);
-    let lacks: Vec<&str> = lacks.collect();
+    let omitted = manifest.left_out.iter().map(|left| &*left.what);
+    let omitted: Vec<&str> = omitted.collect();
     let values = [
         (header::CONTENT_TYPE, "application/gzip".to_owned()),
         (header::CONTENT_DISPOSITION, name),
-        (LEFT_OUT, lacks.join(", ")),
+        (LEFT_OUT, omitted.join(", ")),
     ];
     let valid = values
         .into_iter()
@@ -213,11 +215,11 @@ fn head(manifest: &Manifest) -> HeaderMap {
     valid.collect()
 }
 
-fn all(
-    pieces: mpsc::Receiver<std::io::Result<Bytes>>,
+fn chunk_stream(
+    chunks: mpsc::Receiver<std::io::Result<Bytes>>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> {
-    futures::stream::unfold(pieces, |mut pieces| async move {
-        let piece = pieces.recv().await?;
-        Some((piece, pieces))
+    futures::stream::unfold(chunks, |mut chunks| async move {
+        let chunk = chunks.recv().await?;
+        Some((chunk, chunks))
     })
 }

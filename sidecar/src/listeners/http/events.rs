@@ -13,12 +13,12 @@ use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::stream::unfold;
-use pbx_api::{JOBS_KEPT, Job, View};
+use pbx_api::{JOB_UPDATES_CAPACITY, Job, View};
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
-use super::Shared;
+use super::HttpState;
 
 /// The interval of the comments that show the reader, and any proxy, that the stream is alive.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -56,14 +56,14 @@ pub struct JobList {
 }
 
 impl JobList {
-    /// An empty list, and the task that fills it from `told`.
-    pub fn follow(mut told: broadcast::Receiver<Arc<Job>>) -> (Self, impl Future<Output = ()>) {
+    /// An empty list, and the task that fills it from `updates`.
+    pub fn follow(mut updates: broadcast::Receiver<Arc<Job>>) -> (Self, impl Future<Output = ()>) {
         let list = Self::default();
         let filled = list.clone();
         let task = async move {
             loop {
-                match told.recv().await {
-                    Ok(job) => filled.note(job),
+                match updates.recv().await {
+                    Ok(job) => filled.record(job),
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 }
@@ -72,13 +72,13 @@ impl JobList {
         (list, task)
     }
 
-    fn note(&self, job: Arc<Job>) {
+    fn record(&self, job: Arc<Job>) {
         let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
         match jobs.iter_mut().find(|known| known.id == job.id) {
             Some(known) => *known = job,
             None => jobs.push_front(job),
         }
-        jobs.truncate(JOBS_KEPT);
+        jobs.truncate(JOB_UPDATES_CAPACITY);
     }
 
     fn all(&self) -> Vec<Arc<Job>> {
@@ -88,24 +88,24 @@ impl JobList {
 }
 
 /// `GET /v1/jobs`, newest first.
-pub async fn jobs(State(shared): State<Shared>) -> Response {
+pub async fn jobs(State(shared): State<HttpState>) -> Response {
     let jobs = shared.jobs.all();
     let jobs: Vec<&Job> = jobs.iter().map(|job| &**job).collect();
     axum::Json(jobs).into_response()
 }
 
 /// `GET /v1/events`.
-pub async fn events(State(shared): State<Shared>) -> Response {
-    let Ok(place) = shared.listeners.clone().try_acquire_owned() else {
+pub async fn events(State(shared): State<HttpState>) -> Response {
+    let Ok(permit) = shared.listeners.clone().try_acquire_owned() else {
         let message = "too many event streams: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };
-    let mut view = shared.doorway.view.clone();
+    let mut view = shared.api.view.clone();
     view.mark_changed();
     let source = Source {
         view,
-        jobs: shared.doorway.jobs.subscribe(),
-        _place: place,
+        jobs: shared.api.jobs.subscribe(),
+        _permit: permit,
     };
     let stream = unfold(source, |mut source| async move {
         let event = source.next().await?;
@@ -119,7 +119,7 @@ pub async fn events(State(shared): State<Shared>) -> Response {
 struct Source {
     view: watch::Receiver<Arc<View>>,
     jobs: broadcast::Receiver<Arc<Job>>,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Source {
@@ -131,10 +131,10 @@ impl Source {
                 changed = self.view.changed() => {
                     changed.ok()?;
                     let view = self.view.borrow_and_update().clone();
-                    return Some(named("cluster", &cluster(&view)));
+                    return Some(sse_event("cluster", &cluster(&view)));
                 }
                 job = self.jobs.recv() => match job {
-                    Ok(job) => return Some(named("job", &*job)),
+                    Ok(job) => return Some(sse_event("job", &*job)),
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return None,
                 },
@@ -143,7 +143,7 @@ impl Source {
     }
 }
 
-fn named(name: &str, data: &impl Serialize) -> Event {
+fn sse_event(name: &str, data: &impl Serialize) -> Event {
     let json = serde_json::to_string(data).expect("a view and a job are JSON");
     Event::default().event(name).data(json)
 }

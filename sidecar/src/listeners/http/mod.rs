@@ -1,5 +1,5 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`actions`] and [`backup`] (both need the token), [`websocket`] (SysAdm's events), [`tide`] (freeing memory after
+//! [`events`] (for browsers), [`actions`] and [`backup`] (both need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
 //! Nothing here can slow the core (I5): it sees `watch`es and atomics, and a slow reader misses intermediate states.
@@ -7,9 +7,9 @@
 mod actions;
 mod backup;
 mod events;
+mod memory_trim;
 mod server;
 mod status;
-mod tide;
 mod websocket;
 
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{get, post};
-use pbx_api::Doorway;
+use pbx_api::ApiContext;
 use pbx_api::token::Token;
 use pbx_compat::droonga::Droonga;
 use pbx_compat::sysadm::Sysadm;
 use pbx_crds::names::REPORT_STREAM_PATH;
 use pbx_crds::report::Report;
-use pbx_recorder::keeper::FlightDoor;
+use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::backup::Backups;
 use tokio::sync::{Semaphore, watch};
 
@@ -36,18 +36,18 @@ const MAX_STREAMS: usize = 32;
 /// Event streams and websockets at a time.
 const MAX_LISTENERS: usize = 2048;
 /// The body limit of an action request, which holds only a node name and a strategy.
-const MAX_DETAILS_BYTES: usize = 16 << 10;
+const MAX_ACTION_BODY_BYTES: usize = 16 << 10;
 
 /// The inputs of the HTTP handlers.
-pub struct House {
+pub struct HttpInputs {
     /// This node's report.
     pub report: watch::Receiver<Arc<Report>>,
     /// Counters and gauges.
     pub metrics: Metrics,
     /// Copies of the flight recorder.
-    pub flight: FlightDoor,
+    pub recorder: RecorderHandle,
     /// The doors' interface to the sidecar.
-    pub doorway: Doorway,
+    pub api: ApiContext,
     /// The token that authorises actions.
     pub token: Token,
     /// Archives.
@@ -61,11 +61,11 @@ pub struct House {
 }
 
 #[derive(Clone)]
-struct Shared {
+struct HttpState {
     report: watch::Receiver<Arc<Report>>,
     metrics: Metrics,
-    flight: FlightDoor,
-    doorway: Doorway,
+    recorder: RecorderHandle,
+    api: ApiContext,
     token: Token,
     backups: Backups,
     jobs: JobList,
@@ -74,21 +74,21 @@ struct Shared {
 }
 
 /// Everything that HTTP serves.
-pub fn router(house: House) -> Router {
-    let (jobs, listing) = JobList::follow(house.doorway.jobs.subscribe());
+pub fn router(inputs: HttpInputs) -> Router {
+    let (jobs, listing) = JobList::follow(inputs.api.jobs.subscribe());
     tokio::spawn(listing);
-    let shared = Shared {
-        report: house.report,
-        metrics: house.metrics,
-        flight: house.flight,
-        doorway: house.doorway,
-        token: house.token,
-        backups: house.backups,
+    let shared = HttpState {
+        report: inputs.report,
+        metrics: inputs.metrics,
+        recorder: inputs.recorder,
+        api: inputs.api,
+        token: inputs.token,
+        backups: inputs.backups,
         jobs,
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         listeners: Arc::new(Semaphore::new(MAX_LISTENERS)),
     };
-    tokio::spawn(tide::watch(shared.listeners.clone(), MAX_LISTENERS));
+    tokio::spawn(memory_trim::watch(shared.listeners.clone(), MAX_LISTENERS));
     let router = Router::new()
         .route("/status", get(status::status))
         .route("/v1/status", get(status::status))
@@ -97,7 +97,7 @@ pub fn router(house: House) -> Router {
         .route("/v1/jobs", get(events::jobs))
         .route(
             "/v1/actions/{action}",
-            post(actions::act).layer(DefaultBodyLimit::max(MAX_DETAILS_BYTES)),
+            post(actions::post_action).layer(DefaultBodyLimit::max(MAX_ACTION_BODY_BYTES)),
         )
         .route("/v1/backup", get(backup::save))
         .route("/v1/configurations", get(backup::configurations))
@@ -108,15 +108,15 @@ pub fn router(house: House) -> Router {
         .route("/metrics", get(status::metrics_text))
         .route("/debug/flight", get(status::flight))
         .with_state(shared.clone());
-    let router = match house.sysadm {
+    let router = match inputs.sysadm {
         Some(sysadm) => router.merge(websocket::router(sysadm, shared.listeners, shared.metrics)),
         None => router,
     };
-    let router = match house.ami {
+    let router = match inputs.ami {
         Some(ami) => router.merge(ami),
         None => router,
     };
-    match house.droonga {
+    match inputs.droonga {
         Some(droonga) => {
             let status = get(move || std::future::ready(axum::Json(droonga.status_body())));
             let path = "/droonga/system/status";

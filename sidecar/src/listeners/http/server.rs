@@ -16,12 +16,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use crate::listeners::descriptors;
+use crate::listeners::fd_limit;
 
 /// Further connections are closed at once. Also capped at a quarter of the descriptor limit.
 const MAX_CONNECTIONS: usize = 4096;
 /// The timeout for reading a request's head.
-const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// hyper's buffer size, which limits a request's head.
 const MAX_HEAD_BYTES: usize = 16 << 10;
 /// The idle time before a TCP keepalive probe, and between probes.
@@ -29,7 +29,7 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Data unacknowledged for this long ends the connection.
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`, such as when descriptors run out.
-const CALM: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Whether a request came over TLS.
 #[derive(Clone, Copy, Debug)]
@@ -37,34 +37,34 @@ pub struct OverTls(pub bool);
 
 /// Serves `router` on `listener` until the process ends; `on_dropped` gets the reason for each refused client.
 pub async fn serve(listener: TcpListener, tls: Option<Tls>, router: Router, on_dropped: OnDropped) {
-    let places = MAX_CONNECTIONS.min(descriptors::allowed() / 4);
-    let places = Arc::new(Semaphore::new(places));
+    let permits = MAX_CONNECTIONS.min(fd_limit::soft_limit() / 4);
+    let permits = Arc::new(Semaphore::new(permits));
     loop {
         let Ok((socket, from)) = listener.accept().await else {
-            tokio::time::sleep(CALM).await;
+            tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            on_dropped.tell("HttpCrowd");
+        let Ok(permit) = permits.clone().try_acquire_owned() else {
+            on_dropped.report("HttpCrowd");
             continue;
         };
         let (tls, router, on_dropped) = (tls.clone(), router.clone(), on_dropped.clone());
         tokio::spawn(async move {
-            let _place = place;
+            let _permit = permit;
             // A client that has already gone is not worth a log line.
-            let _ = prepare(&socket);
+            let _ = set_socket_options(&socket);
             match tls {
-                None => serve_one(socket, from, router, OverTls(false)).await,
+                None => serve_connection(socket, from, router, OverTls(false)).await,
                 Some(tls) => match tls.accept(socket).await {
-                    Ok(socket) => serve_one(socket, from, router, OverTls(true)).await,
-                    Err(error) => on_dropped.tell(error.reason()),
+                    Ok(socket) => serve_connection(socket, from, router, OverTls(true)).await,
+                    Err(error) => on_dropped.report(error.reason()),
                 },
             }
         });
     }
 }
 
-fn prepare(socket: &TcpStream) -> std::io::Result<()> {
+fn set_socket_options(socket: &TcpStream) -> std::io::Result<()> {
     let options = SockRef::from(socket);
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
@@ -74,7 +74,7 @@ fn prepare(socket: &TcpStream) -> std::io::Result<()> {
     socket.set_nodelay(true)
 }
 
-async fn serve_one(
+async fn serve_connection(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     from: SocketAddr,
     router: Router,
@@ -84,7 +84,7 @@ async fn serve_one(
     let router = router.layer(axum::Extension(over_tls));
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_PATIENCE)
+        .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(MAX_HEAD_BYTES)
         .serve_connection(TokioIo::new(socket), TowerToHyperService::new(router))
         .with_upgrades()

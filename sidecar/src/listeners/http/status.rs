@@ -11,15 +11,15 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
 use pbx_crds::report::{Report, ReportedRole, VOTER};
-use pbx_support::clock::alarm::rest;
-use pbx_support::metrics::Seconds;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::metrics::SecondsGauge;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
-use super::Shared;
+use super::HttpState;
 
 /// The chunk size for sending a flight recording.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// An empty line this often shows a reader that the stream lives.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 /// A core that made no step for so long is stuck: its ticks come every keepalive.
@@ -43,14 +43,14 @@ struct LinkTime {
     jitter_ms: f64,
 }
 
-pub async fn status(State(shared): State<Shared>) -> Response {
+pub async fn status(State(shared): State<HttpState>) -> Response {
     let report = shared.report.borrow().clone();
     let links = shared
         .metrics
         .heartbeat
         .all_links()
         .filter(|link| link.is_measured());
-    let milliseconds = |gauge: &Seconds| (gauge.get() * 1e6).round() / 1e3;
+    let milliseconds = |gauge: &SecondsGauge| (gauge.get() * 1e6).round() / 1e3;
     let link_times = links.map(|link| LinkTime {
         name: link.name.clone(),
         round_trip_ms: milliseconds(&link.round_trip),
@@ -65,7 +65,7 @@ pub async fn status(State(shared): State<Shared>) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
-pub async fn stream(State(shared): State<Shared>) -> Response {
+pub async fn stream(State(shared): State<HttpState>) -> Response {
     let Ok(permit) = shared.streams.clone().try_acquire_owned() else {
         return (
             StatusCode::SERVICE_UNAVAILABLE,
@@ -87,7 +87,7 @@ fn lines(
     futures::stream::unfold((report, permit), |(mut report, permit)| async move {
         let changed = tokio::select! {
             changed = report.changed() => Some(changed),
-            () = rest(KEEPALIVE) => None,
+            () = sleep_coalesced(KEEPALIVE) => None,
         };
         let line = match changed {
             None => Bytes::from_static(b"\n"),
@@ -104,7 +104,7 @@ fn lines(
 }
 
 /// Looks at the core's loop alone: a container must not be restarted because something else is slow.
-pub async fn healthz(State(shared): State<Shared>) -> Response {
+pub async fn healthz(State(shared): State<HttpState>) -> Response {
     let last = shared.metrics.last_step_at_ns.load(Ordering::Relaxed);
     let silent = Duration::from_nanos(pbx_guard::boot_now_ns().saturating_sub(last));
     if silent < STUCK_AFTER {
@@ -119,7 +119,7 @@ pub async fn healthz(State(shared): State<Shared>) -> Response {
 }
 
 /// Admitted, out of quarantine, fully booted: independent of the role and of the API.
-pub async fn readyz(State(shared): State<Shared>) -> Response {
+pub async fn readyz(State(shared): State<HttpState>) -> Response {
     let report = shared.report.borrow().clone();
     if report.ready || report.detail == VOTER || report.role == ReportedRole::Active {
         "ok\n".into_response()
@@ -132,31 +132,31 @@ pub async fn readyz(State(shared): State<Shared>) -> Response {
     }
 }
 
-pub async fn metrics_text(State(shared): State<Shared>) -> Response {
+pub async fn metrics_text(State(shared): State<HttpState>) -> Response {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], shared.metrics.text()).into_response()
 }
 
 /// Streams in chunks, so that the permit is held until the reader has received nearly everything.
-fn pieces(
+fn chunks(
     bytes: Bytes,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = Result<Bytes, Infallible>> {
-    futures::stream::unfold((bytes, place), |(mut rest, place)| async move {
-        let piece = rest.split_to(rest.len().min(PIECE_BYTES));
-        (!piece.is_empty()).then(|| (Ok(piece), (rest, place)))
+    futures::stream::unfold((bytes, permit), |(mut rest, permit)| async move {
+        let chunk = rest.split_to(rest.len().min(CHUNK_BYTES));
+        (!chunk.is_empty()).then(|| (Ok(chunk), (rest, permit)))
     })
 }
 
 /// The flight recorder's contents, for `pbx-sidecar replay`.
-pub async fn flight(State(shared): State<Shared>) -> Response {
-    match shared.flight.take().await {
-        Some((bytes, place)) => {
+pub async fn flight(State(shared): State<HttpState>) -> Response {
+    match shared.recorder.download().await {
+        Some((bytes, permit)) => {
             let head = [
                 (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
                 (header::CONTENT_LENGTH, bytes.len().to_string()),
             ];
-            (head, Body::from_stream(pieces(bytes.into(), place))).into_response()
+            (head, Body::from_stream(chunks(bytes.into(), permit))).into_response()
         }
         None => (
             StatusCode::SERVICE_UNAVAILABLE,

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use pbx_compat::sysadm::Sysadm;
 use pbx_compat::sysadm::codec::MAX_TEXT_BYTES;
-use pbx_compat::sysadm::server::{End, Original, Texts};
+use pbx_compat::sysadm::server::{End, OriginalFormat, TextTransport};
 use pbx_support::metrics::count_reason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tungstenite::error::ProtocolError;
@@ -21,34 +21,34 @@ use tungstenite::error::ProtocolError;
 use crate::metrics::Metrics;
 
 /// The write buffer limit for a client that does not read; a message is written whole or not at all.
-const MAX_WAITING_BYTES: usize = 64 << 10;
+const MAX_WRITE_BUFFER_BYTES: usize = 64 << 10;
 /// An idle client is pinged this often.
-const PING: Duration = Duration::from_secs(30);
+const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// Where SysAdm's own client expects a bridge; its servers are at 12150.
 const BRIDGE_PORT: &str = "12149";
 
 #[derive(Clone)]
-struct Shared {
+struct WebsocketState {
     sysadm: Sysadm,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     metrics: Metrics,
 }
 
-/// The paths; `places` bounds the clients, and those that were dropped are counted in `metrics`.
-pub fn router(sysadm: Sysadm, places: Arc<Semaphore>, metrics: Metrics) -> Router {
+/// The paths; `permits` bounds the clients, and those that were dropped are counted in `metrics`.
+pub fn router(sysadm: Sysadm, permits: Arc<Semaphore>, metrics: Metrics) -> Router {
     Router::new()
         .route("/", get(original))
         .route("/sysadm", get(direct))
         .route("/sysadm/bridge", get(bridge))
-        .with_state(Shared {
+        .with_state(WebsocketState {
             sysadm,
-            places,
+            permits,
             metrics,
         })
 }
 
 async fn direct(
-    State(shared): State<Shared>,
+    State(shared): State<WebsocketState>,
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
@@ -59,7 +59,7 @@ async fn direct(
 }
 
 async fn bridge(
-    State(shared): State<Shared>,
+    State(shared): State<WebsocketState>,
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
@@ -71,7 +71,7 @@ async fn bridge(
 
 /// Serves SysAdm's own client. It must identify a bridge before it receives any event, so at a bridge it is admitted only by its own auth request.
 async fn original(
-    State(shared): State<Shared>,
+    State(shared): State<WebsocketState>,
     headers: HeaderMap,
     up: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
@@ -81,11 +81,11 @@ async fn original(
     let is_guest = shared.is_guest(&headers);
     if is_for_bridge(&headers) {
         return upgrade(shared, up, |sysadm, texts| async move {
-            sysadm.serve_bridge(&mut Original(texts), false).await
+            sysadm.serve_bridge(&mut OriginalFormat(texts), false).await
         });
     }
     upgrade(shared, up, move |sysadm, texts| async move {
-        sysadm.serve(&mut Original(texts), is_guest).await
+        sysadm.serve(&mut OriginalFormat(texts), is_guest).await
     })
 }
 
@@ -100,20 +100,21 @@ fn is_for_bridge(headers: &HeaderMap) -> bool {
     port == Some(BRIDGE_PORT)
 }
 
-impl Shared {
+impl WebsocketState {
     fn is_guest(&self, headers: &HeaderMap) -> bool {
         let header = headers.get(header::AUTHORIZATION);
-        self.sysadm.is_guest(header.map(HeaderValue::as_bytes))
+        self.sysadm
+            .is_authenticated(header.map(HeaderValue::as_bytes))
     }
 }
 
 /// Upgrades to a websocket and runs `serve` on it.
-fn upgrade<S, F>(shared: Shared, up: WebSocketUpgrade, serve: S) -> Response
+fn upgrade<S, F>(shared: WebsocketState, up: WebSocketUpgrade, serve: S) -> Response
 where
     S: FnOnce(Sysadm, SocketTexts) -> F + Send + 'static,
     F: Future<Output = End> + Send,
 {
-    let Ok(place) = shared.places.clone().try_acquire_owned() else {
+    let Ok(permit) = shared.permits.clone().try_acquire_owned() else {
         let message = "too many clients: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };
@@ -121,15 +122,15 @@ where
         .max_frame_size(MAX_TEXT_BYTES)
         .read_buffer_size(4096)
         .write_buffer_size(0)
-        .max_write_buffer_size(MAX_WAITING_BYTES)
+        .max_write_buffer_size(MAX_WRITE_BUFFER_BYTES)
         .on_upgrade(move |socket| async move {
             let texts = SocketTexts {
                 socket,
                 metrics: shared.metrics.clone(),
-                _place: place,
+                _permit: permit,
             };
             if serve(shared.sysadm, texts).await == End::Slow {
-                count_reason(&shared.metrics.doors_dropped, "Slow");
+                count_reason(&shared.metrics.clients_dropped, "Slow");
             }
         })
 }
@@ -137,21 +138,23 @@ where
 struct SocketTexts {
     socket: WebSocket,
     metrics: Metrics,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Texts for SocketTexts {
+impl TextTransport for SocketTexts {
     /// A binary message is taken for a text, as SysAdm's server does. Pings are answered by the websocket itself.
     async fn next(&mut self) -> Option<String> {
         loop {
-            let Ok(received) = tokio::time::timeout(PING, self.socket.recv()).await else {
+            let Ok(received) = tokio::time::timeout(PING_INTERVAL, self.socket.recv()).await else {
                 self.socket
                     .send(Message::Ping(Vec::new().into()))
                     .await
                     .ok()?;
                 continue;
             };
-            let message = received?.map_err(|error| self.note_end(error)).ok()?;
+            let message = received?
+                .map_err(|error| self.count_protocol_error(error))
+                .ok()?;
             match message {
                 Message::Text(text) => return Some(text.to_string()),
                 Message::Binary(bytes) => {
@@ -170,7 +173,7 @@ impl Texts for SocketTexts {
 
 impl SocketTexts {
     /// Counts websocket protocol errors, but not plain disconnects.
-    fn note_end(&self, error: axum::Error) {
+    fn count_protocol_error(&self, error: axum::Error) {
         let inner = error.into_inner();
         let is_bad = match inner.downcast_ref() {
             Some(tungstenite::Error::Protocol(error)) => {
@@ -180,7 +183,7 @@ impl SocketTexts {
             _ => false,
         };
         if is_bad {
-            count_reason(&self.metrics.doors_dropped, "BadWebsocket");
+            count_reason(&self.metrics.clients_dropped, "BadWebsocket");
         }
     }
 }

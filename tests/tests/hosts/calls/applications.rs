@@ -5,14 +5,14 @@ use std::time::Duration;
 use pbx_crds::calls::CallsSpec;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
 use pbx_tests::call::Call;
-use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 
-const PATIENCE: Duration = Duration::from_secs(40);
-const SOON: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a dialplan step to reach the peers.
-const TOLD: Duration = Duration::from_millis(500);
+const REPLICATION_DELAY: Duration = Duration::from_millis(500);
 const DIALPLAN: &str = r#"[default]
 include => parkedcalls
 exten => _1X,1,Answer()
@@ -57,7 +57,7 @@ fn start(name: &str) -> (BareHosts, Phone) {
         ..BareSettings::plain(name, 3)
     })
     .unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
     phone.register(PBX, 600).unwrap();
     (hosts, phone)
@@ -65,30 +65,32 @@ fn start(name: &str) -> (BareHosts, Phone) {
 
 fn call(hosts: &BareHosts, extension: &str) -> Call {
     let caller = hosts.host(hosts.count() + 1);
-    let call = Call::begin_talk(&caller.path(), caller.address, PBX, extension).unwrap();
-    std::thread::sleep(TOLD);
+    let call = Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap();
+    std::thread::sleep(REPLICATION_DELAY);
     call
 }
 
 /// Kills the active's Asterisk and returns the heir. The phones answer in reverse order.
 fn fail_over(hosts: &BareHosts, calls: &mut [Call]) -> usize {
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(active).unwrap();
     for call in calls.iter_mut().rev() {
-        call.wait_moved(SOON).unwrap();
+        call.wait_reinvite(SHORT_TIMEOUT).unwrap();
     }
-    wait_for_other(hosts, active, SOON).unwrap()
+    wait_for_other(hosts, active, SHORT_TIMEOUT).unwrap()
 }
 
-fn wait_heard(call: &Call) {
-    wait_until("the caller to hear somebody", SOON, || {
-        Ok(call.take_pause().is_some_and(|pause| pause < TOLD))
+fn wait_audio(call: &Call) {
+    wait_until("the caller to hear somebody", SHORT_TIMEOUT, || {
+        Ok(call
+            .take_audio_gap()
+            .is_some_and(|pause| pause < REPLICATION_DELAY))
     })
     .unwrap();
 }
 
 /// The number and the unique ID of each caller in the queue, in order.
-fn queued(hosts: &BareHosts, index: usize) -> Vec<(String, String)> {
+fn queued_callers(hosts: &BareHosts, index: usize) -> Vec<(String, String)> {
     let queue = hosts.console(index, "queue show help").unwrap();
     let channels = hosts.console(index, "core show channels concise").unwrap();
     let names = queue
@@ -102,11 +104,11 @@ fn queued(hosts: &BareHosts, index: usize) -> Vec<(String, String)> {
 }
 
 #[test]
-fn callers_keep_their_places_in_a_queue_and_reach_an_agent() {
+fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     let (hosts, agent) = start("queue");
     let mut calls = ["11", "12", "19", "13"].map(|extension| call(&hosts, extension));
-    let mut active = hosts.wait_whole(PATIENCE).unwrap();
-    let mut before = queued(&hosts, active);
+    let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let mut before = queued_callers(&hosts, active);
     assert!(
         before
             .iter()
@@ -121,11 +123,11 @@ fn callers_keep_their_places_in_a_queue_and_reach_an_agent() {
     std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {
         active = fail_over(&hosts, &mut calls);
-        wait_until("all to wait again", SOON, || {
-            Ok(queued(&hosts, active).len() == before.len())
+        wait_until("all to wait again", SHORT_TIMEOUT, || {
+            Ok(queued_callers(&hosts, active).len() == before.len())
         })
         .unwrap();
-        assert_eq!(queued(&hosts, active), before);
+        assert_eq!(queued_callers(&hosts, active), before);
     }
     let first = hosts
         .console(active, &format!("core show channel {}", before[0].1))
@@ -137,40 +139,40 @@ fn callers_keep_their_places_in_a_queue_and_reach_an_agent() {
     hosts
         .console(active, "queue add member PJSIP/100 to help")
         .unwrap();
-    wait_until("the agent to hear the first", PATIENCE, || {
-        Ok(agent.take_pause().is_some())
+    wait_until("the agent to hear the first", WAIT_TIMEOUT, || {
+        Ok(agent.take_audio_gap().is_some())
     })
     .unwrap();
-    assert_eq!(queued(&hosts, active), before[1..]);
+    assert_eq!(queued_callers(&hosts, active), before[1..]);
     // Now two people talk, and three wait.
-    std::thread::sleep(TOLD);
-    let heir = fail_over(&hosts, &mut calls);
-    wait_until("the calls to be counted", SOON, || {
-        Ok(hosts.report(heir)?.ledger.history()[0].calls_recovered == Some(4))
+    std::thread::sleep(REPLICATION_DELAY);
+    let successor = fail_over(&hosts, &mut calls);
+    wait_until("the calls to be counted", SHORT_TIMEOUT, || {
+        Ok(hosts.report(successor)?.ledger.history()[0].calls_recovered == Some(4))
     })
     .unwrap();
     assert_eq!((agent.calls(), agent.ended()), (2, 0));
 }
 
 #[test]
-fn a_conference_a_parked_call_and_a_menu_go_on_and_a_shell_command_is_not_run_again() {
+fn confbridge_parking_and_ivr_survive_failover_and_system_is_not_rerun() {
     let (hosts, phone) = start("stations");
     let mut calls = ["20", "20", "20", "30", "40"].map(|extension| call(&hosts, extension));
     let in_command = call(&hosts, "50");
     fail_over(&hosts, &mut calls);
-    in_command.wait_ended(SOON).unwrap();
-    let heir = fail_over(&hosts, &mut calls);
-    std::thread::sleep(TOLD);
-    calls[..3].iter().for_each(wait_heard);
-    let room = hosts.console(heir, "confbridge list room").unwrap();
+    in_command.wait_bye(SHORT_TIMEOUT).unwrap();
+    let successor = fail_over(&hosts, &mut calls);
+    std::thread::sleep(REPLICATION_DELAY);
+    calls[..3].iter().for_each(wait_audio);
+    let room = hosts.console(successor, "confbridge list room").unwrap();
     assert_eq!(room.matches("PJSIP/").count(), 3, "{room}");
-    let lot = hosts.console(heir, "parking show default").unwrap();
+    let lot = hosts.console(successor, "parking show default").unwrap();
     assert!(lot.contains(":  707"), "{lot}");
     let colleague = call(&hosts, "707");
-    wait_heard(&colleague);
+    wait_audio(&colleague);
     colleague.hang_up().unwrap();
     let [.., parked, in_menu] = calls;
-    parked.wait_ended(SOON).unwrap();
-    in_menu.press('7').unwrap();
-    wait_until("the menu to dial", SOON, || Ok(phone.calls() == 1)).unwrap();
+    parked.wait_bye(SHORT_TIMEOUT).unwrap();
+    in_menu.send_dtmf('7').unwrap();
+    wait_until("the menu to dial", SHORT_TIMEOUT, || Ok(phone.calls() == 1)).unwrap();
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use pbx_crds::calls::CallsSpec;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
 use pbx_tests::call::{Call, Caller};
-use pbx_tests::care::wait_for_other;
+use pbx_tests::maintenance::wait_for_other;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// Time for a dialplan step to reach the peers.
@@ -83,7 +83,7 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
         ..BareSettings::plain("text", 3)
     })
     .unwrap();
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let ordinary = call(&hosts, Caller::default(), "10");
     let (other_channel, _) = channels(&hosts, active).remove(0);
     let ended = [
@@ -124,7 +124,7 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
     let mut calls: Vec<Call> = ended.into_iter().chain([ordinary, forger]).collect();
     std::thread::scope(|scope| {
         for call in &mut calls {
-            scope.spawn(|| call.follow_moves(QUIET));
+            scope.spawn(|| call.accept_reinvites(QUIET));
         }
     });
     let successor = wait_for_other(&hosts, active, TIMEOUT).unwrap();

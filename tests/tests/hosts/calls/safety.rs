@@ -46,7 +46,7 @@ fn start(name: &str, options: &str) -> (BareHosts, Phone) {
         ..BareSettings::plain(name, 3)
     })
     .unwrap();
-    hosts.wait_whole(TIMEOUT).unwrap();
+    hosts.wait_healthy(TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
     phone.register(PBX, 600).unwrap();
     (hosts, phone)
@@ -54,16 +54,16 @@ fn start(name: &str, options: &str) -> (BareHosts, Phone) {
 
 fn call(hosts: &BareHosts, extension: &str) -> Call {
     let caller = hosts.host(hosts.count() + 1);
-    Call::begin_talk(&caller.path(), caller.address, PBX, extension).unwrap()
+    Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap()
 }
 
 /// Kills the active's Asterisk; returns the new active once it has recovered `calls`.
 fn fail_over(hosts: &BareHosts, calls: &mut [Call]) -> usize {
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     std::thread::sleep(REPLICATION);
     hosts.kill_asterisk(active).unwrap();
     for call in &mut *calls {
-        call.wait_moved(TIMEOUT).unwrap();
+        call.wait_reinvite(TIMEOUT).unwrap();
     }
     let count = calls.len().try_into().unwrap();
     hosts.wait_recovered(active, count).unwrap()
@@ -136,7 +136,7 @@ fn wait_flags(hosts: &BareHosts, index: usize, conference: &str, expected: &[&st
 #[test]
 fn members_stay_muted_by_profile_menu_cli_and_admin() {
     let (hosts, _phone) = start("mute", "");
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let mut calls = ["30", "30", "31", "32", "33", "34"].map(|extension| call(&hosts, extension));
     wait_flags(&hosts, active, "room", &["", "", "E", "m"]);
     wait_flags(&hosts, active, "lecture", &["A", "E"]);
@@ -146,8 +146,8 @@ fn members_stay_muted_by_profile_menu_cli_and_admin() {
     hosts
         .console(active, &format!("confbridge mute room {channel}"))
         .unwrap();
-    calls[3].press('1').unwrap();
-    calls[5].press('2').unwrap();
+    calls[3].send_dtmf('1').unwrap();
+    calls[5].send_dtmf('2').unwrap();
     let assert_muted = |index| {
         wait_flags(&hosts, index, "room", &["", "Em", "m", "m"]);
         wait_flags(&hosts, index, "lecture", &["A", "Em"]);
@@ -162,7 +162,7 @@ fn trunk_with_an_outbound_proxy_gets_a_bye_and_no_second_call() {
     let (hosts, trunk) = start("proxy", &format!("outbound_proxy=sip:{PROXY}\\;lr"));
     let outside = call(&hosts, "20");
     // In this call both legs are the trunk's.
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     hosts
         .console(active, "channel originate PJSIP/100 extension 20@default")
         .unwrap();
@@ -172,7 +172,7 @@ fn trunk_with_an_outbound_proxy_gets_a_bye_and_no_second_call() {
     let invites = trunk.calls();
     let active = fail_over(&hosts, &mut []);
     assert_eq!(trunk.calls(), invites);
-    outside.wait_ended(TIMEOUT).unwrap();
+    outside.wait_bye(TIMEOUT).unwrap();
     wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 3)).unwrap();
     let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 2\n";
     assert!(hosts.metrics(active).unwrap().contains(metric));

@@ -8,16 +8,16 @@ use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::FailoverSpec;
 use pbx_crds::switchover::{SwitchoverSpec, SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP};
-use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::conversations::{Conversations, DIALPLAN, Talk, endpoints, move_on};
-use pbx_tests::failover::probe::{AskSettings, Asking};
+use pbx_tests::conversations::{Conversation, Conversations, DIALPLAN, endpoints, fail_over};
+use pbx_tests::failover::probe::{VipProbe, VipProbeSettings};
 use pbx_tests::failover::reach_all;
+use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::netns::Host;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const CALLS: u16 = 6;
 
 fn start(name: &str, strategy: SwitchoverStrategy) -> BareHosts {
@@ -43,98 +43,98 @@ fn start(name: &str, strategy: SwitchoverStrategy) -> BareHosts {
 }
 
 /// Asks the floating address from one client, and from another one that reaches all hosts.
-fn ask(hosts: &BareHosts) -> Asking {
+fn start_vip_probe(hosts: &BareHosts) -> VipProbe {
     let (client, observer) = (hosts.host(5), hosts.host(6));
     reach_all(observer, VIP).unwrap();
     let nodes: Vec<&Host> = (0..hosts.count()).map(|index| hosts.host(index)).collect();
-    Asking::start(AskSettings {
+    VipProbe::start(VipProbeSettings {
         target: PBX,
         client: client.path(),
         observer: observer.path(),
         nodes: nodes.iter().map(|node| node.path()).collect(),
-        hardware: nodes.iter().map(|node| node.hardware()).collect(),
-        limit: PATIENCE,
+        hardware: nodes.iter().map(|node| node.mac()).collect(),
+        limit: WAIT_TIMEOUT,
     })
     .unwrap()
 }
 
 /// Waits until every host tracks the given number of calls.
-fn wait_known(hosts: &BareHosts, calls: usize) {
+fn wait_tracked_calls(hosts: &BareHosts, calls: usize) {
     let calls = format!("pbxha_calls {calls}");
-    hosts.wait_metrics(&[&calls], PATIENCE).unwrap();
+    hosts.wait_metrics(&[&calls], WAIT_TIMEOUT).unwrap();
 }
 
 /// The role leaves the active by `end`, and all calls go on.
-fn move_all<'a>(
+fn move_role_with_calls<'a>(
     hosts: &BareHosts,
-    talks: Vec<Talk<'a>>,
+    talks: Vec<Conversation<'a>>,
     cause: Cause,
     end: impl FnOnce(usize),
-) -> Vec<Talk<'a>> {
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    wait_known(hosts, talks.len());
+) -> Vec<Conversation<'a>> {
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_tracked_calls(hosts, talks.len());
     let count = talks.len() as u32;
-    let moved = move_on(talks, || {
+    let moved = fail_over(talks, || {
         end(active);
         Ok(())
     })
     .unwrap();
-    println!("{cause}: nothing was heard for {:?}", moved.pauses);
-    assert_eq!(moved.talks.len(), count as usize, "{cause}");
-    let heir = wait_for_other(hosts, active, SOON).unwrap();
-    wait_until("the calls to be counted", PATIENCE, || {
-        let history = hosts.report(heir)?.ledger.history();
+    println!("{cause}: nothing was heard for {:?}", moved.audio_gaps);
+    assert_eq!(moved.conversations.len(), count as usize, "{cause}");
+    let successor = wait_for_other(hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_until("the calls to be counted", WAIT_TIMEOUT, || {
+        let history = hosts.report(successor)?.ledger.history();
         let counts = (history[0].calls_before, history[0].calls_recovered);
         Ok(history[0].cause == cause && counts == (Some(count), Some(count)))
     })
     .unwrap();
-    moved.talks
+    moved.conversations
 }
 
 #[test]
-fn each_planned_move_takes_the_calls_along() {
+fn calls_survive_switchover_drill_and_graceful_stop() {
     let hosts = start("plAll", SwitchoverStrategy::Move);
-    hosts.wait_whole(PATIENCE).unwrap();
-    let people = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
-    let mut talks = people.begin().unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let phones = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
+    let mut talks = phones.begin().unwrap();
 
-    talks = move_all(&hosts, talks, Cause::Switchover, |active| {
-        hosts.ask_for(active, "any").unwrap();
-        wait_until("the move to be told", SOON, || {
-            let told = hosts.report(active)?.switchover;
-            Ok(told.is_some_and(|told| {
-                told.state == SwitchoverState::Done
-                    && told.message.contains("takes over all calls: 6")
+    talks = move_role_with_calls(&hosts, talks, Cause::Switchover, |active| {
+        hosts.request_switchover(active, "any").unwrap();
+        wait_until("the switchover to be reported", SHORT_TIMEOUT, || {
+            let switchover = hosts.report(active)?.switchover;
+            Ok(switchover.is_some_and(|switchover| {
+                switchover.state == SwitchoverState::Done
+                    && switchover.message.contains("takes over all calls: 6")
             }))
         })
         .unwrap();
     });
-    talks = move_all(&hosts, talks, Cause::Drill, |active| {
-        hosts.ask_for(active, "drill").unwrap();
+    talks = move_role_with_calls(&hosts, talks, Cause::Drill, |active| {
+        hosts.request_switchover(active, "drill").unwrap();
     });
-    talks = move_all(&hosts, talks, Cause::PodDeleted, |active| {
+    talks = move_role_with_calls(&hosts, talks, Cause::PodDeleted, |active| {
         hosts.stop_guard(active).unwrap();
     });
 
     for (index, talk) in talks.into_iter().enumerate() {
         talk.end(index % 2 == 0).unwrap();
     }
-    wait_known(&hosts, 0);
+    wait_tracked_calls(&hosts, 0);
 }
 
 /// Without calls: a thousand probes a second would delay the phones.
 #[test]
-fn two_never_answer_while_the_role_moves() {
+fn two_nodes_never_answer_during_switchover() {
     let hosts = start("plTwo", SwitchoverStrategy::Move);
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let asking = ask(&hosts);
-    hosts.ask_for(active, "any").unwrap();
-    wait_for_other(&hosts, active, PATIENCE).unwrap();
-    wait_until("the heir to answer", PATIENCE, || {
-        Ok(asking.last().is_some_and(|(by, _)| by != active))
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let probe = start_vip_probe(&hosts);
+    hosts.request_switchover(active, "any").unwrap();
+    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    wait_until("the heir to answer", WAIT_TIMEOUT, || {
+        Ok(probe.last().is_some_and(|(by, _)| by != active))
     })
     .unwrap();
-    assert_eq!(asking.finish().unwrap().by_two(), 0);
+    assert_eq!(probe.finish().unwrap().interleaved_answers(), 0);
 }
 
 mod timing {
@@ -142,18 +142,18 @@ mod timing {
 
     /// Asterisk names a channel by the second and a counter, so both Asterisks come to the same names here.
     #[test]
-    fn calls_that_began_in_the_second_of_the_move_go_on() {
+    fn calls_started_just_before_switchover_survive_with_unique_channel_ids() {
         let hosts = start("plYoung", SwitchoverStrategy::Move);
-        hosts.wait_whole(PATIENCE).unwrap();
-        let people = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let phones = Conversations::start(CALLS, hosts.host(3), hosts.host(4)).unwrap();
         let passed = UNIX_EPOCH.elapsed().unwrap().subsec_millis();
         std::thread::sleep(Duration::from_millis((1000 - passed).into()));
-        let talks = move_all(
+        let talks = move_role_with_calls(
             &hosts,
-            people.begin().unwrap(),
+            phones.begin().unwrap(),
             Cause::Switchover,
             |active| {
-                hosts.ask_for(active, "any").unwrap();
+                hosts.request_switchover(active, "any").unwrap();
             },
         );
         let channels = hosts

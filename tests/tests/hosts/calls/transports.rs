@@ -13,25 +13,30 @@ use pbx_tests::linphone::Linphone;
 use pbx_tests::netns::HOST_LINK;
 use pbx_tests::plain_asterisk::PlainAsterisk;
 use pbx_tests::progress::output_of;
-use pbx_tests::softphone::{Softphone, has_sound};
+use pbx_tests::softphone::{Softphone, has_audio};
 use rustix::process::Signal;
 
-const PATIENCE: Duration = Duration::from_mins(1);
-const SOON: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\nexten => _9.,1,Dial(PJSIP/600@${EXTEN},5)\n";
-const RECORDS: &str = "[general]\nenable=yes\n[csv]\nloguserfield=yes\nloguniqueid=yes\n";
-const EVENTS: &str = "[mappings]\nMaster.csv => ${eventtype},${CHANNEL(userfield)}\n";
+const CDR_CONF: &str = "[general]\nenable=yes\n[csv]\nloguserfield=yes\nloguniqueid=yes\n";
+const CEL_CUSTOM_CONF: &str = "[mappings]\nMaster.csv => ${eventtype},${CHANNEL(userfield)}\n";
 
-/// Three hosts, and the endpoints 100, with `more` in it, and 101.
-fn hosts(name: &str, recover: bool, more: &str) -> BareHosts {
-    hosts_with(name, recover, more, StandbyMode::Hot)
+/// Three hosts, and the endpoints 100, with `endpoint_options` in it, and 101.
+fn hosts(name: &str, recover: bool, endpoint_options: &str) -> BareHosts {
+    hosts_with(name, recover, endpoint_options, StandbyMode::Hot)
 }
 
-fn hosts_with(name: &str, recover: bool, more: &str, standby: StandbyMode) -> BareHosts {
+fn hosts_with(
+    name: &str,
+    recover: bool,
+    endpoint_options: &str,
+    standby: StandbyMode,
+) -> BareHosts {
     let folder = std::env::temp_dir().join(format!("pbxha-{name}-certificate"));
     fs::create_dir_all(&folder).unwrap();
-    let made = self_signed(&folder, VIP.into()).unwrap();
-    let both = [made.certificate, made.key].map(|file| fs::read_to_string(file).unwrap());
+    let tls_files = self_signed(&folder, VIP.into()).unwrap();
+    let both = [tls_files.certificate, tls_files.key].map(|file| fs::read_to_string(file).unwrap());
     fs::remove_dir_all(folder).unwrap();
     let transports =
         format!("[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n") + &tls_transport(VIP);
@@ -42,22 +47,22 @@ fn hosts_with(name: &str, recover: bool, more: &str, standby: StandbyMode) -> Ba
         has_vip: true,
         files: vec![
             ("extensions.conf".into(), DIALPLAN.into()),
-            ("cdr.conf".into(), RECORDS.into()),
+            ("cdr.conf".into(), CDR_CONF.into()),
             (
                 "cel.conf".into(),
                 "[general]\nenable=yes\nevents=LINKEDID_END\n".into(),
             ),
-            ("cel_custom.conf".into(), EVENTS.into()),
+            ("cel_custom.conf".into(), CEL_CUSTOM_CONF.into()),
             ("tls.pem".into(), both.concat()),
             (
                 "phones.conf".into(),
-                transports + &phone_section("100", more) + &phone_section("101", ""),
+                transports + &phone_section("100", endpoint_options) + &phone_section("101", ""),
             ),
         ],
         ..BareSettings::plain(name, 3)
     })
     .unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts
 }
 
@@ -69,16 +74,22 @@ fn tls_transport(address: impl Display) -> String {
 
 /// The phone 100 or 101.
 fn baresip(hosts: &BareHosts, client: usize, transport: &str) -> Softphone {
-    let place = hosts.host(hosts.count() + client);
+    let phone_host = hosts.host(hosts.count() + client);
     let account = format!("<sip:10{client}@{PBX};transport={transport}>;answermode=auto");
-    Softphone::start_as(&place.path(), place.address, place.address.into(), &account).unwrap()
+    Softphone::start_as(
+        &phone_host.path(),
+        phone_host.address,
+        phone_host.address.into(),
+        &account,
+    )
+    .unwrap()
 }
 
 /// The active, once all hosts know the one call.
 fn active_with_call(hosts: &BareHosts) -> usize {
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts
-        .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], SOON)
+        .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], SHORT_TIMEOUT)
         .unwrap();
     active
 }
@@ -86,37 +97,39 @@ fn active_with_call(hosts: &BareHosts) -> usize {
 fn fail_over(hosts: &BareHosts) -> usize {
     let (active, killed_at) = (active_with_call(hosts), Instant::now());
     hosts.kill_asterisk(active).unwrap();
-    let heir = hosts.wait_recovered(active, 1).unwrap();
+    let successor = hosts.wait_recovered(active, 1).unwrap();
     println!("recovered after {:?}", killed_at.elapsed());
-    heir
+    successor
 }
 
 fn hold_and_resume(phone: &Softphone) {
-    phone.wait_hears(true).unwrap();
+    phone.wait_audio(true).unwrap();
     phone.ask("hold").unwrap();
-    phone.wait_hears(false).unwrap();
+    phone.wait_audio(false).unwrap();
     phone.ask("resume").unwrap();
-    phone.wait_hears(true).unwrap();
+    phone.wait_audio(true).unwrap();
 }
 
-fn records(hosts: &BareHosts, index: usize, count: usize) -> Vec<String> {
-    logged(hosts, index, "cdr-csv", count)
+fn wait_cdrs(hosts: &BareHosts, index: usize, count: usize) -> Vec<String> {
+    wait_csv_lines(hosts, index, "cdr-csv", count)
 }
 
 /// The lines of a host's Master.csv in `folder`, once there are `count`.
-fn logged(hosts: &BareHosts, index: usize, folder: &str, count: usize) -> Vec<String> {
+fn wait_csv_lines(hosts: &BareHosts, index: usize, folder: &str, count: usize) -> Vec<String> {
     let file = format!(
         "/proc/{}/root/var/log/asterisk/{folder}/Master.csv",
         hosts.asterisk(index).unwrap().pid
     );
     let read = || fs::read_to_string(&file).unwrap_or_default();
-    let waited = wait_until("the records", SOON, || Ok(read().lines().count() == count));
-    assert!(waited.is_ok(), "{}\n{}", read(), hosts.latest(index));
+    let waited = wait_until("the records", SHORT_TIMEOUT, || {
+        Ok(read().lines().count() == count)
+    });
+    assert!(waited.is_ok(), "{}\n{}", read(), hosts.log_tail(index));
     read().lines().map(Into::into).collect()
 }
 
 #[test]
-fn a_phone_that_listens_on_tcp_keeps_its_call_through_two_failovers_and_a_restart_of_the_sidecar() {
+fn tcp_call_survives_two_failovers_and_sidecar_restart() {
     let hosts = hosts("tcp", true, "transport=tcp\nrewrite_contact=yes\n");
     let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
     alice
@@ -124,17 +137,21 @@ fn a_phone_that_listens_on_tcp_keeps_its_call_through_two_failovers_and_a_restar
         .unwrap();
     fail_over(&hosts);
     hold_and_resume(&bob);
-    let heir = fail_over(&hosts);
+    let successor = fail_over(&hosts);
     active_with_call(&hosts);
-    hosts.sidecar(heir).unwrap().signal(Signal::KILL).unwrap();
-    assert_eq!(active_with_call(&hosts), heir);
+    hosts
+        .sidecar(successor)
+        .unwrap()
+        .signal(Signal::KILL)
+        .unwrap();
+    assert_eq!(active_with_call(&hosts), successor);
     hold_and_resume(&alice);
     bob.ask("hangup").unwrap();
     alice.wait_calls(0).unwrap();
 }
 
 #[test]
-fn a_lost_call_ends_for_a_phone_on_tcp_and_a_cold_standby_writes_its_record() {
+fn lost_tcp_call_gets_bye_and_cold_standby_writes_its_cdr() {
     let hosts = hosts_with("tcplost", false, "", StandbyMode::Cold);
     let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
     alice
@@ -143,11 +160,11 @@ fn a_lost_call_ends_for_a_phone_on_tcp_and_a_cold_standby_writes_its_record() {
     let active = active_with_call(&hosts);
     std::thread::sleep(Duration::from_secs(2));
     hosts.kill_asterisk(active).unwrap();
-    alice.wait_said("The PBX has failed", 0).unwrap();
+    alice.wait_logged("The PBX has failed", 0).unwrap();
     bob.wait_calls(0).unwrap();
-    let heir = hosts.wait_whole(PATIENCE).unwrap();
-    let record = records(&hosts, heir, 1).remove(0);
-    let events = logged(&hosts, heir, "cel-custom", 1).concat();
+    let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let record = wait_cdrs(&hosts, successor, 1).remove(0);
+    let events = wait_csv_lines(&hosts, successor, "cel-custom", 1).concat();
     assert!(events.starts_with("LINKEDID_END,linkedid="), "{events}");
     assert!(
         record.starts_with(r#""","100","101","pbxha-records""#),
@@ -164,35 +181,35 @@ fn a_lost_call_ends_for_a_phone_on_tcp_and_a_cold_standby_writes_its_record() {
 }
 
 #[test]
-fn a_call_over_ipv6_goes_on_and_its_two_records_share_the_linkedid() {
-    const OWN: &str = "fd00:65::100";
+fn ipv6_call_survives_failover_and_its_cdrs_share_the_linkedid() {
+    const PHONE_ADDRESS: &str = "fd00:65::100";
     let hosts = hosts("six", true, "");
-    let place = hosts.host(hosts.count());
-    output_of(place.command("ip").args([
+    let phone_host = hosts.host(hosts.count());
+    output_of(phone_host.command("ip").args([
         "addr",
         "add",
-        &format!("{OWN}/64"),
+        &format!("{PHONE_ADDRESS}/64"),
         "dev",
         HOST_LINK,
         "nodad",
     ]))
     .unwrap();
     let alice = Softphone::start_as(
-        &place.path(),
-        place.address,
-        OWN.parse().unwrap(),
+        &phone_host.path(),
+        phone_host.address,
+        PHONE_ADDRESS.parse().unwrap(),
         &format!("<sip:100@[{VIP6}]>"),
     )
     .unwrap();
     let bob = baresip(&hosts, 1, "udp");
     alice.ask(&format!("dial sip:101@[{VIP6}]")).unwrap();
-    alice.wait_hears(true).unwrap();
-    let heir = fail_over(&hosts);
+    alice.wait_audio(true).unwrap();
+    let successor = fail_over(&hosts);
     hold_and_resume(&alice);
-    let first = records(&hosts, heir, 1).remove(0);
+    let first = wait_cdrs(&hosts, successor, 1).remove(0);
     alice.ask("hangup").unwrap();
     bob.wait_calls(0).unwrap();
-    let second = records(&hosts, heir, 2).remove(1);
+    let second = wait_cdrs(&hosts, successor, 2).remove(1);
     let linkedid = first
         .split("linkedid=")
         .nth(1)
@@ -207,36 +224,36 @@ fn a_call_over_ipv6_goes_on_and_its_two_records_share_the_linkedid() {
 }
 
 #[test]
-fn linphone_keeps_an_encrypted_call_when_asterisk_dies_and_when_its_machine_does() {
+fn linphone_tls_srtp_call_survives_asterisk_crash_and_host_crash() {
     let mut hosts = hosts("tls", true, "rewrite_contact=yes\nmedia_encryption=sdes\n");
-    let place = hosts.host(hosts.count()).clone();
+    let phone_host = hosts.host(hosts.count()).clone();
     let alice = Linphone::start(
-        &place,
+        &phone_host,
         "100",
         &format!("{VIP}:5061;transport=tls"),
         "media_encryption=srtp",
     )
     .unwrap();
     let bob = baresip(&hosts, 1, "udp");
-    let wait_talk = || {
+    let wait_two_way_audio = || {
         alice.wait_answer("calls", "StreamsRunning").unwrap();
-        wait_until("sound", SOON, || has_sound(&place.path())).unwrap();
-        bob.wait_hears(true).unwrap();
+        wait_until("sound", SHORT_TIMEOUT, || has_audio(&phone_host.path())).unwrap();
+        bob.wait_audio(true).unwrap();
     };
     alice.ask("call 101").unwrap();
-    wait_talk();
+    wait_two_way_audio();
     fail_over(&hosts);
-    wait_talk();
+    wait_two_way_audio();
     let active = active_with_call(&hosts);
     hosts.crash(active).unwrap();
     hosts.wait_recovered(active, 1).unwrap();
-    wait_talk();
+    wait_two_way_audio();
     alice.ask("terminate").unwrap();
     bob.wait_calls(0).unwrap();
 }
 
 #[test]
-fn calls_to_a_provider_that_asks_for_a_password_go_on_over_udp_and_tls() {
+fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
     /// The second client.
     const PROVIDER: &str = "198.18.65.5";
     const PASSWORD: &str = "[secret]\ntype=auth\nusername=office\npassword=s3cret\n";
@@ -272,19 +289,19 @@ fn calls_to_a_provider_that_asks_for_a_password_go_on_over_udp_and_tls() {
     )
     .unwrap();
     let alice = baresip(&hosts, 0, "udp");
-    wait_until("the provider to boot", PATIENCE, || {
+    wait_until("the provider to boot", WAIT_TIMEOUT, || {
         Ok(provider.console("core waitfullybooted").is_ok())
     })
     .unwrap();
     for (trunk, ..) in trunks {
         alice.ask(&format!("dial sip:{trunk}@{PBX}")).unwrap();
-        alice.wait_hears(true).unwrap();
+        alice.wait_audio(true).unwrap();
         for _ in 0..2 {
             fail_over(&hosts);
             hold_and_resume(&alice);
         }
         alice.ask("hangup").unwrap();
-        wait_until("the call to end at the provider", SOON, || {
+        wait_until("the call to end at the provider", SHORT_TIMEOUT, || {
             let channels = provider.console("core show channels count")?;
             Ok(channels.starts_with("0 active channels"))
         })

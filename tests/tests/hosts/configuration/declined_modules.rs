@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::care::{begin_calls, end_calls, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{begin_calls, end_calls, settings, wait_for_other};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -20,7 +20,7 @@ fn a_reload_loads_the_module_of_a_changed_file_and_leaves_func_odbc_alone() {
         settings.files.push((name.into(), text.into()));
     }
     let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let write = |name: &str, text: &str| {
         for index in 0..hosts.count() {
             hosts.write_file(index, name, text).unwrap();

@@ -5,38 +5,38 @@ use std::time::Duration;
 
 use pbx_crds::report::Problem;
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
-use pbx_tests::care::sets::{boot_with, files_of};
-use pbx_tests::care::slowed::Slowed;
-use pbx_tests::care::{
-    DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
-};
 use pbx_tests::certificate;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::config_sets::{boot_with, files_of};
+use pbx_tests::maintenance::throttle::Throttle;
+use pbx_tests::maintenance::{
+    DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
+};
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time for each standby in turn to try the changed files.
-const TRIALS: Duration = Duration::from_secs(90);
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(90);
 const PJSIP: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n";
 
 #[test]
-fn a_new_dialplan_is_tried_by_a_standby_and_reloaded_under_calls() {
+fn new_dialplan_is_tried_on_a_standby_and_reloaded_without_dropping_calls() {
     let hosts = BareHosts::start_with(settings("reload")).unwrap();
     let (lost, took) = reload(&hosts, 20, "first").unwrap();
     println!("the active has the new files after {took:?}");
     assert_eq!(lost, 0);
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
 
     // The previous configuration can be downloaded, but only with the token.
     let mut listed = serde_json::Value::Null;
-    wait_until("two good configurations", PATIENCE, || {
-        listed = serde_json::from_str(&hosts.ask(active, "/v1/configurations")?)?;
+    wait_until("two good configurations", WAIT_TIMEOUT, || {
+        listed = serde_json::from_str(&hosts.http_get(active, "/v1/configurations")?)?;
         Ok(listed[1].is_object())
     })
     .unwrap();
     let path = format!("/v1/configurations/{}", listed[1]["hash"].as_str().unwrap());
-    assert!(hosts.ask(active, &path).is_err());
+    assert!(hosts.http_get(active, &path).is_err());
     let fetch = format!(
         "curl -sSf -H 'Authorization: Bearer {TOKEN}' http://127.0.0.1:8081{path} | tar -xzO configuration/extensions.conf"
     );
@@ -59,9 +59,9 @@ fn large() -> String {
 }
 
 #[test]
-fn a_configuration_that_asterisk_does_not_live_with_never_reaches_the_active() {
+fn configuration_that_crashes_asterisk_never_reaches_the_active() {
     let hosts = BareHosts::start_with(settings("badconf")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let (before, asterisk) = (
         hosts.report(active).unwrap(),
         hosts.asterisk(active).unwrap().pid,
@@ -80,7 +80,7 @@ fn a_configuration_that_asterisk_does_not_live_with_never_reaches_the_active() {
         }))
     })
     .unwrap();
-    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
     let after = hosts.report(active).unwrap();
     assert_eq!(
         (after.epoch, after.config_hash),
@@ -101,23 +101,25 @@ fn problem(hosts: &BareHosts, index: usize) -> Option<Problem> {
 
 /// Waits until each host in `of` reports a problem with `reason` whose message contains `words`.
 fn wait_problem(hosts: &BareHosts, of: &[usize], reason: &str, words: &str) {
-    wait_until(words, TRIALS, || {
-        let mut told = of.iter().map(|index| problem(hosts, *index));
-        Ok(told.all(|problem| {
-            problem.is_some_and(|told| told.reason == reason && told.message.contains(words))
+    wait_until(words, TRIAL_TIMEOUT, || {
+        let mut reported = of.iter().map(|index| problem(hosts, *index));
+        Ok(reported.all(|problem| {
+            problem.is_some_and(|reported| {
+                reported.reason == reason && reported.message.contains(words)
+            })
         }))
     })
     .unwrap();
 }
 
 #[test]
-fn a_file_that_asterisk_refuses_is_named_by_its_line_and_costs_no_dialplan() {
+fn syntax_error_is_reported_with_its_line_and_old_dialplan_stays() {
     let hosts = BareHosts::start_with(settings("refused")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let line = DIALPLAN.lines().count() + 1;
     write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
-    let place = format!("extensions.conf:{line}: ");
-    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", &place);
+    let location = format!("extensions.conf:{line}: ");
+    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", &location);
     write_everywhere(
         &hosts,
         "extensions.conf",
@@ -126,13 +128,13 @@ fn a_file_that_asterisk_refuses_is_named_by_its_line_and_costs_no_dialplan() {
     wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", "sales.conf");
     // An Asterisk that starts now still gets the previous dialplan.
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
-    assert_eq!(end_calls(begin_calls(&hosts, heir, 1).unwrap()), 0);
-    hosts.wait_whole(PATIENCE).unwrap();
-    let before = hosts.report(heir).unwrap();
+    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let before = hosts.report(successor).unwrap();
     write_dialplan(&hosts, "mended").unwrap();
-    wait_files(&hosts, heir, &before).unwrap();
-    wait_until("no problem to be left", PATIENCE, || {
+    wait_files(&hosts, successor, &before).unwrap();
+    wait_until("no problem to be left", WAIT_TIMEOUT, || {
         Ok((0..hosts.count()).all(|index| problem(&hosts, index).is_none()))
     })
     .unwrap();
@@ -140,9 +142,9 @@ fn a_file_that_asterisk_refuses_is_named_by_its_line_and_costs_no_dialplan() {
 
 /// A host's generated configuration is on tmpfs, so a reboot loses it.
 #[test]
-fn a_host_that_boots_with_spoilt_files_gets_the_last_good_ones_from_another() {
+fn host_booting_with_invalid_configuration_gets_last_good_from_a_peer() {
     let mut hosts = BareHosts::start_with(settings("lastgood")).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let good = hosts.report(0).unwrap().config_hash;
     write_everywhere(&hosts, "pjsip.conf", "[udp\ntype=transport\n");
     write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
@@ -150,7 +152,7 @@ fn a_host_that_boots_with_spoilt_files_gets_the_last_good_ones_from_another() {
     for index in 0..hosts.count() {
         hosts.crash(index).unwrap();
         hosts.boot(index).unwrap();
-        hosts.wait_whole(PATIENCE).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         wait_problem(
             &hosts,
             &[index],
@@ -159,19 +161,19 @@ fn a_host_that_boots_with_spoilt_files_gets_the_last_good_ones_from_another() {
         );
         assert_eq!(hosts.report(index).unwrap().config_hash, good);
     }
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
 
 /// Asterisk may hang for ever when it reloads a TLS transport, so the role moves to a node that started with the new certificate.
 #[test]
-fn a_renewed_certificate_is_in_use_and_cuts_no_call() {
+fn renewed_tls_certificate_takes_effect_without_dropping_calls() {
     const TLS: &str = "[tls]\ntype=transport\nprotocol=tls\nbind=0.0.0.0:5061\ncert_file=/etc/asterisk/sip.crt\npriv_key_file=/etc/asterisk/sip.key\n";
     let [old, new] = [(); 2].map(|()| {
         let folder = tempfile::tempdir().unwrap();
-        let made = certificate::self_signed(folder.path(), [127, 0, 0, 1].into()).unwrap();
+        let files = certificate::self_signed(folder.path(), [127, 0, 0, 1].into()).unwrap();
         let read = |path| std::fs::read_to_string(path).unwrap();
-        (read(&made.certificate), read(&made.key))
+        (read(&files.certificate), read(&files.key))
     });
     let mut settings = settings("renewed");
     settings
@@ -180,8 +182,8 @@ fn a_renewed_certificate_is_in_use_and_cuts_no_call() {
     settings.files.push(("sip.crt".into(), old.0.clone()));
     settings.files.push(("sip.key".into(), old.1));
     let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    assert!(shown_certificate(&hosts, active).contains(&old.0));
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    assert!(served_certificate(&hosts, active).contains(&old.0));
     let calls = begin_calls(&hosts, active, 3).unwrap();
     // Adding a phone makes Asterisk reload the file that has the TLS transport.
     write_everywhere(
@@ -189,25 +191,25 @@ fn a_renewed_certificate_is_in_use_and_cuts_no_call() {
         "pjsip.conf",
         &format!("{PJSIP}{TLS}[300]\ntype=endpoint\n"),
     );
-    wait_until("the active to know the new phone", TRIALS, || {
+    wait_until("the active to know the new phone", TRIAL_TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(500));
         Ok(hosts
             .console(active, "pjsip show endpoints")?
             .contains(" 300 "))
     })
     .unwrap();
-    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
     write_everywhere(&hosts, "sip.crt", &new.0);
     write_everywhere(&hosts, "sip.key", &new.1);
-    let heir = wait_for_other(&hosts, active, TRIALS).unwrap();
-    assert!(shown_certificate(&hosts, heir).contains(&new.0));
+    let successor = wait_for_other(&hosts, active, TRIAL_TIMEOUT).unwrap();
+    assert!(served_certificate(&hosts, successor).contains(&new.0));
     std::thread::sleep(Duration::from_secs(2));
     assert_eq!(end_calls(calls), 0);
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
 }
 
 /// The output of `openssl s_client` for the host's SIP TLS port, including the certificate.
-fn shown_certificate(hosts: &BareHosts, index: usize) -> String {
+fn served_certificate(hosts: &BareHosts, index: usize) -> String {
     let phone = &hosts.lan().hosts()[hosts.count()];
     let address = format!("{}:5061", hosts.host(index).address);
     let mut openssl = phone.command("openssl");
@@ -217,28 +219,28 @@ fn shown_certificate(hosts: &BareHosts, index: usize) -> String {
 }
 
 #[test]
-fn an_endpoint_that_asterisk_leaves_out_never_reaches_the_active() {
+fn invalid_pjsip_endpoint_never_reaches_the_active() {
     let mut settings = settings("endpoint");
     settings.files.push(("pjsip.conf".into(), PJSIP.into()));
     let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let before = hosts.report(active).unwrap().config_hash;
     let misspelt = format!("{PJSIP}[200]\ntype=endpoint\nalow=ulaw\n");
     write_everywhere(&hosts, "pjsip.conf", &misspelt);
     // The first standby to try the file reports the problem.
-    wait_until("the endpoint to be named", TRIALS, || {
-        let told = (0..hosts.count()).filter_map(|index| problem(&hosts, index));
-        Ok(told.into_iter().any(|problem| {
+    wait_until("the endpoint to be named", TRIAL_TIMEOUT, || {
+        let reported = (0..hosts.count()).filter_map(|index| problem(&hosts, index));
+        Ok(reported.into_iter().any(|problem| {
             problem.reason == "ConfigRejected"
                 && problem.message.contains("endpoints 200 of pjsip.conf")
         }))
     })
     .unwrap();
-    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
     assert_eq!(hosts.report(active).unwrap().config_hash, before);
     // A restarted sidecar must not assume that the files it finds have passed a trial.
     hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_eq!(hosts.report(active).unwrap().config_hash, before);
 }
 
@@ -303,9 +305,9 @@ const SETS: [[&str; 4]; 15] = [
 ];
 
 #[test]
-fn a_context_or_a_module_that_the_new_files_name_and_asterisk_lacks_is_named() {
+fn configured_context_or_module_that_fails_to_load_is_reported() {
     let hosts = BareHosts::start_with(settings("lacking")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = usize::from(active == 0);
     let write = |name: &str, text: &str| hosts.write_file(standby, name, text).unwrap();
     write(
@@ -332,16 +334,16 @@ mod extended {
 
     /// Reloading a large dialplan on a slow machine takes far longer than any other request to Asterisk.
     #[test]
-    fn a_reload_that_takes_long_is_waited_for() {
+    fn slow_reload_completes_without_failover() {
         let hosts = BareHosts::start_with(settings("slow")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let before = hosts.report(active).unwrap();
-        let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+        let throttle = Throttle::begin(hosts.asterisk(active).unwrap(), 10);
         let (lost, took) = reload(&hosts, 5, &large()).unwrap();
         println!("the active has the new files after {took:?}");
         assert_eq!(lost, 0);
-        drop(slowed);
-        assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+        drop(throttle);
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         let after = hosts.report(active).unwrap();
         assert_eq!(after.problem, None);
         assert_ne!(after.config_hash, before.config_hash);
@@ -349,38 +351,38 @@ mod extended {
 
     /// The files passed a standby's trial, so the next Asterisk to start uses them.
     #[test]
-    fn an_asterisk_that_ends_in_the_middle_of_a_reload_says_nothing_of_the_files() {
+    fn crash_during_reload_does_not_reject_the_configuration() {
         let hosts = BareHosts::start_with(settings("ended")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let before = hosts.report(active).unwrap();
-        let slowed = Slowed::begin(hosts.asterisk(active).unwrap(), 10);
+        let throttle = Throttle::begin(hosts.asterisk(active).unwrap(), 10);
         write_dialplan(&hosts, &large()).unwrap();
         wait_files(&hosts, active, &before).unwrap();
         hosts.kill_asterisk(active).unwrap();
-        drop(slowed);
-        let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
-        hosts.wait_whole(PATIENCE).unwrap();
-        let given = hosts.report(heir).unwrap().config_hash;
-        assert_ne!(given, before.config_hash);
+        drop(throttle);
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let applied_hash = hosts.report(successor).unwrap().config_hash;
+        assert_ne!(applied_hash, before.config_hash);
         for index in 0..hosts.count() {
             let report = hosts.report(index).unwrap();
-            assert_eq!((report.problem, &report.config_hash), (None, &given));
+            assert_eq!((report.problem, &report.config_hash), (None, &applied_hash));
         }
     }
 
     #[test]
-    fn sets_as_their_owners_have_them_run_or_say_what_to_write() {
+    fn realistic_configurations_run_or_are_rejected_with_a_remedy() {
         let mut hosts = BareHosts::start_with(settings("sets")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let standby = usize::from(active == 0);
-        for [set, outcome, question, answer] in SETS {
+        for [set, outcome, command, expected] in SETS {
             let began = std::time::Instant::now();
             let booted = boot_with(&mut hosts, standby, &files_of(set).unwrap(), outcome);
             booted.unwrap_or_else(|error| panic!("{set}: {error:#}"));
             println!("{set}: {outcome} after {:?}", began.elapsed());
-            if !question.is_empty() {
-                let said = hosts.console(standby, question).unwrap();
-                assert!(said.contains(answer), "{set}: {question}: {said}");
+            if !command.is_empty() {
+                let output = hosts.console(standby, command).unwrap();
+                assert!(output.contains(expected), "{set}: {command}: {output}");
             }
         }
         assert_eq!(hosts.actives(), [active]);
@@ -388,17 +390,17 @@ mod extended {
 
     /// The dialplan module failed to load, and a reload skips such modules.
     #[test]
-    fn a_dialplan_that_was_refused_from_the_start_is_there_once_it_is_mended() {
+    fn dialplan_invalid_at_startup_loads_once_fixed() {
         let mut settings = settings("mendlate");
         settings.files = vec![("extensions.conf".into(), format!("{DIALPLAN}[sales\n"))];
         let hosts = BareHosts::start_with(settings).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         wait_problem(&hosts, &[active], "ConfigIgnored", "extensions.conf:");
         assert!(begin_calls(&hosts, active, 1).is_err());
         let before = hosts.report(active).unwrap();
         write_dialplan(&hosts, "mended").unwrap();
         wait_files(&hosts, active, &before).unwrap();
-        wait_until("the active to know its dialplan", PATIENCE, || {
+        wait_until("the active to know its dialplan", WAIT_TIMEOUT, || {
             Ok(begin_calls(&hosts, active, 1).is_ok_and(|calls| end_calls(calls) == 0))
         })
         .unwrap();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::care::listeners::{SIP_ONLY, listeners};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
@@ -16,7 +16,7 @@ fn only_sip_listens_until_the_user_supplies_iax_conf() {
         .files
         .push(("modules.conf".into(), every_module.into()));
     let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_whole(TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let ports = |index| listeners(hosts.asterisk(index)?.pid);
     for index in 0..hosts.count() {
         assert_eq!(ports(index).unwrap(), SIP_ONLY, "host {index}");

@@ -8,9 +8,9 @@ use pbx_crds::names::HTTP_PORT;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TOKEN};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The time allowed for the active's data to replicate to every node.
-const COPIED: Duration = Duration::from_secs(10);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// 500 calls the phone, 601 saves a call forward, 602 answers only if that forward is set, 700 takes a message.
 const DIALPLAN: &str = "\
 [default]
@@ -41,16 +41,16 @@ fn start(name: &str) -> (BareHosts, usize) {
         ..BareSettings::plain(name, 3)
     });
     let hosts = hosts.unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     (hosts, active)
 }
 
 /// Runs curl with the token on host `from`. Writes the body to `answer` and returns the HTTP status.
-fn curl(hosts: &BareHosts, from: usize, url: &str, more: &[&str], answer: &Path) -> String {
+fn curl(hosts: &BareHosts, from: usize, url: &str, extra_args: &[&str], answer: &Path) -> String {
     let mut curl = hosts.host(from).command("curl");
     curl.args(["-sS", "-H", &format!("Authorization: Bearer {TOKEN}")]);
     curl.args(["-w", "%{http_code}", "-o"]).arg(answer);
-    let output = curl.args(more).arg(url).output().unwrap();
+    let output = curl.args(extra_args).arg(url).output().unwrap();
     assert!(
         output.status.success(),
         "{}",
@@ -75,7 +75,7 @@ fn restore(hosts: &BareHosts, index: usize, query: &str, archive: &Path) -> (Str
     (status, json)
 }
 
-fn listed(archive: &Path) -> Vec<String> {
+fn archive_entries(archive: &Path) -> Vec<String> {
     let list = Command::new("tar")
         .arg("-tzf")
         .arg(archive)
@@ -90,7 +90,7 @@ fn listed(archive: &Path) -> Vec<String> {
     names.lines().map(str::to_owned).collect()
 }
 
-fn sound(hosts: &BareHosts, index: usize, name: &str) -> Vec<u8> {
+fn voicemail_audio(hosts: &BareHosts, index: usize, name: &str) -> Vec<u8> {
     std::fs::read(hosts.voicemail(index).join(INBOX).join(name)).unwrap_or_default()
 }
 
@@ -109,21 +109,21 @@ fn back_up(folder: &Path) -> (PathBuf, Vec<u8>) {
         "pbxha_astdb_keys 1",
         "pbxha_voicemail_messages 1",
     ];
-    hosts.wait_metrics(&all, COPIED).unwrap();
+    hosts.wait_metrics(&all, REPLICATION_TIMEOUT).unwrap();
     let (archive, standby) = (folder.join("office.tar.gz"), (active + 1) % hosts.count());
     let address = hosts.host(standby).address;
-    let far = format!("http://{address}:{HTTP_PORT}/v1/backup");
-    assert_eq!(curl(&hosts, active, &far, &[], &archive), "403");
-    let said = std::fs::read_to_string(&archive).unwrap();
+    let remote_url = format!("http://{address}:{HTTP_PORT}/v1/backup");
+    assert_eq!(curl(&hosts, active, &remote_url, &[], &archive), "403");
+    let body = std::fs::read_to_string(&archive).unwrap();
     assert!(
-        said.contains("NotEncrypted") && said.contains("port-forward"),
-        "{said}"
+        body.contains("NotEncrypted") && body.contains("port-forward"),
+        "{body}"
     );
     assert_eq!(
         curl(&hosts, standby, &local("/v1/backup"), &[], &archive),
         "200"
     );
-    let names = listed(&archive);
+    let names = archive_entries(&archive);
     println!("{names:#?}");
     assert_eq!(names[0], "manifest.json");
     for name in [
@@ -135,14 +135,14 @@ fn back_up(folder: &Path) -> (PathBuf, Vec<u8>) {
     ] {
         assert!(names.iter().any(|found| found == name), "{name}");
     }
-    (archive, sound(&hosts, active, "msg0000.wav"))
+    (archive, voicemail_audio(&hosts, active, "msg0000.wav"))
 }
 
 #[test]
-fn a_message_a_call_forward_and_a_phone_come_back_on_new_hosts() {
+fn backup_restores_voicemail_astdb_and_registrations_on_new_hosts() {
     let folder = tempfile::tempdir().unwrap();
-    let (archive, spoken) = back_up(folder.path());
-    assert!(spoken.len() > 1000, "somebody spoke");
+    let (archive, audio) = back_up(folder.path());
+    assert!(audio.len() > 1000, "somebody spoke");
 
     let (hosts, active) = start("restore");
     let phone = hosts.phone().unwrap();
@@ -180,10 +180,10 @@ fn a_message_a_call_forward_and_a_phone_come_back_on_new_hosts() {
         "pbxha_astdb_keys 1",
         "pbxha_voicemail_messages 2",
     ];
-    hosts.wait_metrics(&all, COPIED).unwrap();
+    hosts.wait_metrics(&all, REPLICATION_TIMEOUT).unwrap();
     for index in 0..hosts.count() {
         assert_eq!(hosts.new_messages(index).unwrap(), "2", "host {index}");
-        assert_eq!(sound(&hosts, index, "msg0001.wav"), spoken);
+        assert_eq!(voicemail_audio(&hosts, index, "msg0001.wav"), audio);
         hosts
             .dial(index, "602")
             .expect("every node knows the call forward");
@@ -199,5 +199,9 @@ fn a_message_a_call_forward_and_a_phone_come_back_on_new_hosts() {
         (&report["messages"]["present"], &report["keys"]["present"]),
         (&1.into(), &1.into())
     );
-    assert_eq!(hosts.new_messages(active).unwrap(), "2", "twice is once");
+    assert_eq!(
+        hosts.new_messages(active).unwrap(),
+        "2",
+        "restoring is idempotent"
+    );
 }

@@ -9,30 +9,30 @@ use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_tests::bare_hosts::{
     BareHosts, BareSettings, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS, phone_section,
 };
-use pbx_tests::care::{settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{settings, wait_for_other};
 use pbx_tests::spool::{differing, leave_messages, record, spool};
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 fn keys(hosts: &BareHosts, index: usize) -> usize {
-    let shown = hosts.console(index, "database show N").unwrap();
-    shown.matches("/N/").count()
+    let output = hosts.console(index, "database show N").unwrap();
+    output.matches("/N/").count()
 }
 
 fn write_ten_thousand_keys(hosts: &BareHosts, active: usize) {
     hosts.console(active, TEN_THOUSAND_KEYS).unwrap();
     let copied = ["pbxha_astdb_keys 10000", "pbxha_astdb_lag_seconds 0.0"];
-    hosts.wait_metrics(&copied, PATIENCE).unwrap();
+    hosts.wait_metrics(&copied, WAIT_TIMEOUT).unwrap();
 }
 
 /// Overwrites pages in the middle of a database with ten thousand keys.
 fn corrupt_database(hosts: &BareHosts, index: usize) {
     let path = hosts.astdb(index);
-    wait_until("Asterisk to commit", PATIENCE, || {
+    wait_until("Asterisk to commit", WAIT_TIMEOUT, || {
         Ok(
             fs::metadata(&path)?.len() > 400_000
                 && !path.with_extension("sqlite3-journal").exists(),
@@ -43,7 +43,7 @@ fn corrupt_database(hosts: &BareHosts, index: usize) {
     file.write_all_at(&vec![0xff; 64 << 10], 128 << 10).unwrap();
     // A new change counter makes SQLite drop its cache after the next commit.
     file.write_all_at(&[0x7f; 4], 24).unwrap();
-    wait_until("Asterisk to meet the damage", PATIENCE, || {
+    wait_until("Asterisk to meet the damage", WAIT_TIMEOUT, || {
         Ok(hosts
             .console(index, "database query \"SELECT count(value) FROM astdb\"")?
             .trim()
@@ -55,7 +55,7 @@ fn corrupt_database(hosts: &BareHosts, index: usize) {
 /// Waits until exactly these copies of a standby are `Behind`.
 fn wait_behind(hosts: &BareHosts, standby: usize, names: &str) {
     let mut copies = Vec::new();
-    let waited = wait_until("the standby's report", PATIENCE, || {
+    let waited = wait_until("the standby's report", WAIT_TIMEOUT, || {
         copies = hosts.report(standby)?.copies;
         Ok(names_at(&copies, CopyLevel::Behind).as_deref() == Some(names))
     });
@@ -63,16 +63,16 @@ fn wait_behind(hosts: &BareHosts, standby: usize, names: &str) {
 }
 
 #[test]
-fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
+fn corrupt_astdb_on_the_active_is_reported_and_standbys_keep_their_keys() {
     let mut hosts = BareHosts::start_with(settings("corrupt")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = usize::from(active == 0);
     write_ten_thousand_keys(&hosts, active);
     corrupt_database(&hosts, active);
     // A new sidecar reads all rows.
     hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
     let mut message = None;
-    let reported = wait_until("the standby to report its copy", PATIENCE, || {
+    let reported = wait_until("the standby to report its copy", WAIT_TIMEOUT, || {
         let report = hosts.report(standby)?;
         message = report.problem.map(|problem| problem.message);
         let is_damaged = hosts.metric(standby, "pbxha_astdb_keys")? < 10_000.0;
@@ -85,10 +85,10 @@ fn a_corrupt_database_of_the_active_is_reported_and_deletes_no_key_elsewhere() {
 
     // The manual's remedy.
     hosts.crash(active).unwrap();
-    wait_for_other(&hosts, active, PATIENCE).unwrap();
+    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
     fs::remove_file(hosts.astdb(active)).unwrap();
     hosts.boot(active).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_eq!(keys(&hosts, active), 10_000);
 }
 
@@ -96,7 +96,7 @@ mod extended {
     use super::*;
 
     #[test]
-    fn with_clocks_an_hour_apart_all_data_outlives_each_active() {
+    fn data_survives_switchovers_with_an_hour_of_clock_skew() {
         const HOUR: i32 = 3600;
         const EXPIRY: u32 = 600;
         let clocks_ahead = vec![0, HOUR, -HOUR];
@@ -114,7 +114,7 @@ mod extended {
             ..BareSettings::plain("clocks", 3)
         })
         .unwrap();
-        let mut active = hosts.wait_whole(PATIENCE).unwrap();
+        let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let (phone, mut files) = (hosts.phone().unwrap(), Vec::new());
         for round in 0..3 {
             phone.register(hosts.sip(active), EXPIRY).unwrap();
@@ -126,24 +126,26 @@ mod extended {
                 .leave_message(active, &format!("msg000{round}.txt"))
                 .unwrap();
             files.extend(record(&spool(&hosts, active), round..round + 1).unwrap());
-            let heir = (active + 1) % 3;
-            wait_until("the copies", SOON, || {
-                let missing = differing(&spool(&hosts, active), &spool(&hosts, heir), &files);
-                let messages = hosts.new_messages(heir)?.parse()?;
-                Ok((missing, keys(&hosts, heir), messages) == (0, round + 1, round + 1))
+            let successor = (active + 1) % 3;
+            wait_until("the copies", SHORT_TIMEOUT, || {
+                let missing = differing(&spool(&hosts, active), &spool(&hosts, successor), &files);
+                let messages = hosts.new_messages(successor)?.parse()?;
+                Ok((missing, keys(&hosts, successor), messages) == (0, round + 1, round + 1))
             })
             .unwrap();
-            hosts.ask_for(active, &format!("pbx-{heir}")).unwrap();
-            active = wait_for_other(&hosts, active, PATIENCE).unwrap();
-            assert_eq!(active, heir);
-            hosts.dial(heir, "500").unwrap();
-            // The registration ends at the same moment, told by the heir's own clock.
-            let shown = hosts.console(heir, "database show registrar").unwrap();
-            let (_, after) = shown.split_once("\"expiration_time\":\"").unwrap();
-            let told: i64 = after.split('"').next().unwrap().parse().unwrap();
-            let error = told - i64::from(clocks_ahead[heir]) - ends_at.cast_signed();
+            hosts
+                .request_switchover(active, &format!("pbx-{successor}"))
+                .unwrap();
+            active = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+            assert_eq!(active, successor);
+            hosts.dial(successor, "500").unwrap();
+            // The registration ends at the same moment, measured by the heir's own clock.
+            let output = hosts.console(successor, "database show registrar").unwrap();
+            let (_, after) = output.split_once("\"expiration_time\":\"").unwrap();
+            let expires_at: i64 = after.split('"').next().unwrap().parse().unwrap();
+            let error = expires_at - i64::from(clocks_ahead[successor]) - ends_at.cast_signed();
             assert!(error.abs() <= 3, "the expiry is wrong by {error} s");
-            hosts.wait_whole(PATIENCE).unwrap();
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         }
         for index in 0..3 {
             let spool = spool(&hosts, index);
@@ -153,24 +155,24 @@ mod extended {
     }
 
     #[test]
-    fn a_million_small_files_are_reported_cost_bounded_memory_and_hold_up_no_other_data() {
+    fn million_small_files_are_reported_with_bounded_memory_and_block_no_replication() {
         let hosts = BareHosts::start_with(settings("million")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let (source, standby) = (spool(&hosts, active), usize::from(active == 0));
-        let wait_copied = |names: &[String]| {
-            wait_until("the copy", PATIENCE, || {
+        let wait_replicated = |names: &[String]| {
+            wait_until("the copy", WAIT_TIMEOUT, || {
                 Ok(differing(&source, &spool(&hosts, standby), names) == 0)
             })
             .unwrap();
         };
         let early = record(&source, 0..1).unwrap();
-        wait_copied(&early);
+        wait_replicated(&early);
         let folder = source.join("dictate");
         for number in 0..1_000_000 {
             fs::write(folder.join(number.to_string()), "").unwrap();
         }
-        wait_copied(&leave_messages(&source, 0..1).unwrap());
-        wait_copied(&early);
+        wait_replicated(&leave_messages(&source, 0..1).unwrap());
+        wait_replicated(&early);
         let log = fs::read_to_string(hosts.folder(active).join("sidecar.log")).unwrap();
         assert!(log.contains("dictate has more than 200000 files"));
         let peak = hosts.sidecar(active).unwrap().memory_kib("VmHWM").unwrap();
@@ -181,13 +183,13 @@ mod extended {
 
     /// Both faults share the half minute after which a copy counts as behind.
     #[test]
-    fn standbys_with_a_full_disk_and_a_corrupt_database_say_so_and_cost_no_data() {
+    fn full_disk_and_corrupt_astdb_on_standbys_are_reported_without_data_loss() {
         let hosts = BareHosts::start_with(BareSettings {
             has_small_disks: true,
             ..settings("fulldisk")
         })
         .unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let (full, corrupt) = ((active + 1) % 3, (active + 2) % 3);
         write_ten_thousand_keys(&hosts, active);
         corrupt_database(&hosts, corrupt);
@@ -214,10 +216,15 @@ mod extended {
         assert_eq!(differing(&source, &spool(&hosts, corrupt), &files), 0);
 
         filler.set_len(0).unwrap();
-        wait_until("the keys", PATIENCE, || Ok(keys(&hosts, full) == 20_000)).unwrap();
+        wait_until(
+            "the keys",
+            WAIT_TIMEOUT,
+            || Ok(keys(&hosts, full) == 20_000),
+        )
+        .unwrap();
         // A new stream spares the two minutes until the files are tried again.
         hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
-        wait_until("the files", PATIENCE, || {
+        wait_until("the files", WAIT_TIMEOUT, || {
             Ok(differing(&source, &spool(&hosts, full), &files) == 0)
         })
         .unwrap();
@@ -229,9 +236,9 @@ mod extended {
 
     /// Asterisk rolls its open transaction back when a commit of its own fails, which may be in the middle of the sidecar's batch.
     #[test]
-    fn writes_that_asterisk_rolls_back_are_repeated_and_the_values_set_aside_stay() {
+    fn rolled_back_astdb_writes_are_retried_and_conflicting_values_kept() {
         let hosts = BareHosts::start_with(settings("rollback")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let standby = usize::from(active == 0);
         write_ten_thousand_keys(&hosts, active);
         let query = |sql: &str| hosts.console(standby, &format!("database query \"{sql}\""));
@@ -240,20 +247,20 @@ mod extended {
         let sidecar = hosts.sidecar(standby).unwrap();
         sidecar.signal(Signal::KILL).unwrap();
         let own = |keys: &str| {
-            let shown = query(&format!(
+            let output = query(&format!(
                 "SELECT key FROM astdb WHERE value='own' AND key LIKE '{keys}%'"
             ))?;
-            anyhow::Ok(shown.matches("/N/").count())
+            anyhow::Ok(output.matches("/N/").count())
         };
         let log = hosts.folder(standby).join("sidecar.log");
-        wait_until("a rollback to be noticed", PATIENCE, || {
+        wait_until("a rollback to be noticed", WAIT_TIMEOUT, || {
             query("ROLLBACK;BEGIN")?;
             let is_noticed = fs::read_to_string(&log)?.contains("is not copied for now");
             Ok(is_noticed || own("/N/")? == 0)
         })
         .unwrap();
-        wait_until("the active's values", PATIENCE, || Ok(own("/N/")? == 0)).unwrap();
-        hosts.wait_whole(PATIENCE).unwrap();
+        wait_until("the active's values", WAIT_TIMEOUT, || Ok(own("/N/")? == 0)).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(own("/pbx-ha-kept/N/").unwrap(), 1000);
     }
 }

@@ -9,23 +9,23 @@ use pbx_crds::cluster::StandbyMode;
 use pbx_tests::bare_hosts::{
     BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, TEN_THOUSAND_KEYS,
 };
-use pbx_tests::care::wait_for_other;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::phone::Phone;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// From the registration at the active until every peer has it, and from the death of the active until a call arrives.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Seconds between two OPTIONS to a phone.
 const QUALIFY: u64 = 2;
 /// As a queue does, it calls only a phone whose state is right.
 const DIALPLAN: &str = "[default]\nexten => 500,1,GotoIf($[${DEVICE_STATE(PJSIP/100)} = NOT_INUSE]?free)\n same => n,Hangup(21)\n same => n(free),Dial(PJSIP/100,5)\n";
 /// Time for a key to reach every node.
-const SAVED: Duration = Duration::from_secs(2);
-/// 601 saves a call forward, a lamp and an agent, and 602 answers where they are; 603 takes them back, and 604 answers where that is known.
-const SAVING: &str = "\
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
+/// 601 saves a call forward, a device state and a queue member, and 602 answers where they are; 603 takes them back, and 604 answers where that is known.
+const ASTDB_DIALPLAN: &str = "\
 exten => 601,1,Set(DB(CF/100)= 200\\;)
  same => n,Set(DEVICE_STATE(Custom:lamp)=INUSE)
  same => n,AddQueueMember(sales,Local/100@default,2,,Anna)
@@ -48,7 +48,7 @@ exten => 604,1,GotoIf($[\"${DB(CF/100)}${DEVICE_STATE(Custom:lamp)} ${QUEUE_MEMB
  same => n,Wait(9)
 ";
 /// 611 saves three hundred keys in three seconds.
-const SAVING_MANY: &str = "\
+const BULK_ASTDB_DIALPLAN: &str = "\
 exten => 611,1,Set(number=0)
  same => n(next),Set(DB(M/${INC(number)})=${number})
  same => n,Wait(0.01)
@@ -74,7 +74,7 @@ fn settings(name: &str) -> BareSettings {
 }
 
 /// Waits until every host knows `count` registrations and has applied them.
-fn wait_known(hosts: &BareHosts, count: u32, limit: Duration) {
+fn wait_registrations(hosts: &BareHosts, count: u32, limit: Duration) {
     let known = format!("pbxha_phones {count}");
     let lines = [&*known, "pbxha_phones_lag_seconds 0.0"];
     hosts.wait_metrics(&lines, limit).unwrap();
@@ -85,13 +85,13 @@ fn fail_over(hosts: &BareHosts, active: usize, phone: &Phone) -> usize {
     let before = phone.calls();
     let killed_at = Instant::now();
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(hosts, active, AT_ONCE).unwrap();
-    hosts.dial(heir, "500").unwrap();
+    let successor = wait_for_other(hosts, active, IMMEDIATE_TIMEOUT).unwrap();
+    hosts.dial(successor, "500").unwrap();
     let took = killed_at.elapsed();
     println!("killed → the phone has taken a call through another node: {took:?}");
     assert_eq!(phone.calls(), before + 1, "the first call arrives");
-    assert!(took < AT_ONCE, "took {took:?}");
-    heir
+    assert!(took < IMMEDIATE_TIMEOUT, "took {took:?}");
+    successor
 }
 
 fn resident_kib(pid: u32) -> u64 {
@@ -102,52 +102,52 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 #[test]
-fn a_phone_that_unregistered_is_not_called() {
+fn unregistered_phone_is_not_called_after_failover() {
     let hosts = BareHosts::start_with(settings("unregs")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
     phone.register(hosts.sip(active), 600).unwrap();
-    wait_known(&hosts, 1, SOON);
+    wait_registrations(&hosts, 1, SHORT_TIMEOUT);
     phone.register(hosts.sip(active), 0).unwrap();
-    wait_known(&hosts, 0, SOON);
+    wait_registrations(&hosts, 0, SHORT_TIMEOUT);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    assert!(hosts.dial(heir, "500").is_err());
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    assert!(hosts.dial(successor, "500").is_err());
     assert_eq!(phone.calls(), 0);
 }
 
 #[test]
-fn a_cold_standby_calls_it_once_it_has_booted() {
+fn registration_survives_failover_to_a_cold_standby() {
     let hosts = BareHosts::start_with(BareSettings {
         standby: StandbyMode::Cold,
         ..settings("coldregs")
     })
     .unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
-    wait_until("the active to take the phone", PATIENCE, || {
+    wait_until("the active to take the phone", WAIT_TIMEOUT, || {
         Ok(phone.register(hosts.sip(active), 600).is_ok())
     })
     .unwrap();
-    wait_known(&hosts, 1, SOON);
+    wait_registrations(&hosts, 1, SHORT_TIMEOUT);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    wait_until("a call to arrive", SOON, || {
-        Ok(hosts.dial(heir, "500").is_ok())
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_until("a call to arrive", SHORT_TIMEOUT, || {
+        Ok(hosts.dial(successor, "500").is_ok())
     })
     .unwrap();
     assert_eq!(phone.calls(), 1);
 }
 
 /// Three hosts with a queue, and extensions that save something.
-fn saving(name: &str) -> BareSettings {
+fn astdb_settings(name: &str) -> BareSettings {
     let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
     BareSettings {
         clients: 2,
         files: vec![
             (
                 "extensions.conf".into(),
-                format!("[default]\n{SAVING}{SAVING_MANY}"),
+                format!("[default]\n{ASTDB_DIALPLAN}{BULK_ASTDB_DIALPLAN}"),
             ),
             ("queues.conf".into(), queues.into()),
         ],
@@ -156,7 +156,7 @@ fn saving(name: &str) -> BareSettings {
 }
 
 /// Waits until every host knows `count` keys and has written them to its Asterisk.
-fn wait_saved(hosts: &BareHosts, count: u32, limit: Duration) {
+fn wait_astdb_keys(hosts: &BareHosts, count: u32, limit: Duration) {
     let known = format!("pbxha_astdb_keys {count}");
     let lines = [&*known, "pbxha_astdb_lag_seconds 0.0"];
     let began = Instant::now();
@@ -165,20 +165,22 @@ fn wait_saved(hosts: &BareHosts, count: u32, limit: Duration) {
 }
 
 #[test]
-fn a_call_forward_an_agent_and_a_lamp_outlive_one_active_after_the_other() {
-    let hosts = BareHosts::start_with(saving("saved")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+fn astdb_keys_queue_members_and_device_states_survive_failover() {
+    let hosts = BareHosts::start_with(astdb_settings("saved")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert!(hosts.dial(active, "602").is_err(), "nothing is saved yet");
     hosts.dial(active, "601").unwrap();
-    wait_saved(&hosts, 3, SOON);
+    wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    hosts.dial(heir, "602").expect("the heir has all of it");
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    hosts
+        .dial(successor, "602")
+        .expect("the heir has all of it");
 
     // The saved settings are undone while the old active is away.
-    hosts.dial(heir, "603").unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    wait_saved(&hosts, 1, SOON);
+    hosts.dial(successor, "603").unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_astdb_keys(&hosts, 1, SHORT_TIMEOUT);
     for index in 0..hosts.count() {
         hosts
             .dial(index, "604")
@@ -186,16 +188,19 @@ fn a_call_forward_an_agent_and_a_lamp_outlive_one_active_after_the_other() {
     }
 }
 
-const LEAVING: &str = "exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
+const VOICEMAIL_DIALPLAN: &str = "exten => 700,1,Answer()\n same => n,VoiceMail(100@default,s)\n";
 
-/// Three hosts with a mailbox, and a phone that has its lamp.
-fn voicemail(name: &str) -> BareSettings {
+/// Three hosts with a mailbox, and a phone with MWI.
+fn voicemail_settings(name: &str) -> BareSettings {
     let phone = "[100]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\naors=100\nmailboxes=100@default\n\n\
                  [100]\ntype=aor\nmax_contacts=1\n";
     BareSettings {
         clients: 2,
         files: vec![
-            ("extensions.conf".into(), format!("[default]\n{LEAVING}")),
+            (
+                "extensions.conf".into(),
+                format!("[default]\n{VOICEMAIL_DIALPLAN}"),
+            ),
             ("voicemail.conf".into(), MAILBOX.into()),
             ("modules.conf".into(), ONE_VOICEMAIL.into()),
             ("phones.conf".into(), phone.into()),
@@ -209,8 +214,8 @@ fn messages(folder: &Path) -> Vec<String> {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = files.map(|file| file.path());
     let texts = paths.filter(|path| path.extension().is_some_and(|kind| kind == "txt"));
-    let whole = texts.filter(|path| path.with_extension("wav").exists());
-    let mut messages: Vec<_> = whole
+    let complete = texts.filter(|path| path.with_extension("wav").exists());
+    let mut messages: Vec<_> = complete
         .map(|path| std::fs::read_to_string(path).unwrap())
         .collect();
     messages.sort();
@@ -218,7 +223,7 @@ fn messages(folder: &Path) -> Vec<String> {
 }
 
 /// Waits until every host has the active's messages.
-fn wait_copied(hosts: &BareHosts, active: usize, count: usize, limit: Duration) {
+fn wait_voicemail_replicated(hosts: &BareHosts, active: usize, count: usize, limit: Duration) {
     let began = Instant::now();
     let at = |index: usize| messages(&hosts.voicemail(index).join(INBOX));
     wait_until("every host to have the messages", limit, || {
@@ -237,13 +242,13 @@ fn wait_copied(hosts: &BareHosts, active: usize, count: usize, limit: Duration) 
 }
 
 #[test]
-fn a_message_is_heard_at_the_heir_and_a_deleted_one_stays_deleted() {
-    let hosts = BareHosts::start_with(voicemail("vmail")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
+    let hosts = BareHosts::start_with(voicemail_settings("vmail")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
     hosts.leave_message(active, "msg0001.txt").unwrap();
-    wait_copied(&hosts, active, 2, SOON);
+    wait_voicemail_replicated(&hosts, active, 2, SHORT_TIMEOUT);
     let inbox = hosts.voicemail(active).join(INBOX);
     let first = std::fs::read_to_string(inbox.join("msg0000.txt")).unwrap();
     let id = first
@@ -253,46 +258,46 @@ fn a_message_is_heard_at_the_heir_and_a_deleted_one_stays_deleted() {
     hosts
         .console(active, &format!("voicemail remove 100 default INBOX {id}"))
         .unwrap();
-    wait_copied(&hosts, active, 1, SOON);
+    wait_voicemail_replicated(&hosts, active, 1, SHORT_TIMEOUT);
     // A stale lock, as left by an Asterisk that died while writing.
     std::fs::write(inbox.join(".lock"), "").unwrap();
     hosts.kill_asterisk(active).unwrap();
 
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    assert_eq!(hosts.new_messages(heir).unwrap(), "1");
-    phone.register(hosts.sip(heir), 600).unwrap();
-    let address = IpAddr::V4(hosts.host(heir).address);
-    wait_until("the phone's lamp to be lit", SOON, || {
-        Ok(phone.was_told_by(address, "Messages-Waiting: yes"))
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    assert_eq!(hosts.new_messages(successor).unwrap(), "1");
+    phone.register(hosts.sip(successor), 600).unwrap();
+    let address = IpAddr::V4(hosts.host(successor).address);
+    wait_until("the phone's MWI", SHORT_TIMEOUT, || {
+        Ok(phone.last_notify_from_contains(address, "Messages-Waiting: yes"))
     })
     .unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert!(!inbox.join(".lock").exists(), "the mailbox is free");
-    hosts.leave_message(heir, "msg0001.txt").unwrap();
-    wait_copied(&hosts, heir, 2, SOON);
+    hosts.leave_message(successor, "msg0001.txt").unwrap();
+    wait_voicemail_replicated(&hosts, successor, 2, SHORT_TIMEOUT);
 }
 
 #[test]
-fn a_message_that_only_the_lost_node_had_is_kept_there() {
-    let mut hosts = BareHosts::start_with(voicemail("vmkept")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+fn unreplicated_voicemail_is_kept_on_the_crashed_node() {
+    let mut hosts = BareHosts::start_with(voicemail_settings("vmkept")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
-    wait_copied(&hosts, active, 1, SOON);
+    wait_voicemail_replicated(&hosts, active, 1, SHORT_TIMEOUT);
     hosts.leave_message(active, "msg0001.txt").unwrap();
     hosts.crash(active).unwrap();
-    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
     assert_eq!(
-        hosts.new_messages(heir).unwrap(),
+        hosts.new_messages(successor).unwrap(),
         "1",
         "the second was never copied"
     );
-    hosts.leave_message(heir, "msg0001.txt").unwrap();
+    hosts.leave_message(successor, "msg0001.txt").unwrap();
     let lost =
         std::fs::read_to_string(hosts.voicemail(active).join(INBOX).join("msg0001.txt")).unwrap();
 
     hosts.boot(active).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    wait_copied(&hosts, heir, 2, PATIENCE);
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_voicemail_replicated(&hosts, successor, 2, WAIT_TIMEOUT);
     let times = std::fs::read_dir(hosts.voicemail(active).join("pbx-ha-kept")).unwrap();
     let kept: Vec<_> = times
         .map(|time| messages(&time.unwrap().path().join(INBOX)))
@@ -301,20 +306,23 @@ fn a_message_that_only_the_lost_node_had_is_kept_there() {
 }
 
 /// 8… records the call, 9… a greeting, as Debian's sounds have it: `recordings` is a link to /var/lib/asterisk/sounds/custom.
-const RECORDING: &str = "\
+const RECORDING_DIALPLAN: &str = "\
 exten => _8XX,1,Answer()
  same => n,MixMonitor(2026/${EXTEN}.wav)
  same => n,Wait(60)
 exten => _9XX,1,Answer()
  same => n,Record(recordings/${EXTEN}.wav,0,0,k)
 ";
-const CALLS: &str = "spool/asterisk/monitor";
-const GREETINGS: &str = "lib/asterisk/sounds/custom";
+const MONITOR_DIR: &str = "spool/asterisk/monitor";
+const GREETINGS_DIR: &str = "lib/asterisk/sounds/custom";
 
-fn recording(name: &str) -> BareSettings {
+fn recording_settings(name: &str) -> BareSettings {
     BareSettings {
         clients: 2,
-        files: vec![("extensions.conf".into(), format!("[default]\n{RECORDING}"))],
+        files: vec![(
+            "extensions.conf".into(),
+            format!("[default]\n{RECORDING_DIALPLAN}"),
+        )],
         ..BareSettings::plain(name, 3)
     }
 }
@@ -360,17 +368,18 @@ fn wait_same_files(
             && own.eq(named)
     };
     wait_until("every host to have the recordings", limit, || {
-        Ok((0..hosts.count())
-            .all(|index| is_same(index, CALLS, calls) && is_same(index, GREETINGS, greetings)))
+        Ok((0..hosts.count()).all(|index| {
+            is_same(index, MONITOR_DIR, calls) && is_same(index, GREETINGS_DIR, greetings)
+        }))
     })
     .unwrap();
     println!("recorded or deleted → on every host: {:?}", began.elapsed());
 }
 
 #[test]
-fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
-    let hosts = BareHosts::start_with(recording("records")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+fn recordings_survive_failover_and_deleted_one_stays_deleted() {
+    let hosts = BareHosts::start_with(recording_settings("records")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     for extension in ["801", "802", "901"] {
         hosts.talk(active, extension).unwrap().hang_up().unwrap();
     }
@@ -378,26 +387,31 @@ fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
         &hosts,
         active,
         (&["2026/801.wav", "2026/802.wav"], &["901.wav"]),
-        SOON,
+        SHORT_TIMEOUT,
     );
     let calls = hosts.voicemail(active).with_file_name("monitor");
     std::fs::remove_file(calls.join("2026/801.wav")).unwrap();
-    wait_same_files(&hosts, active, (&["2026/802.wav"], &["901.wav"]), SOON);
-    let _cut_off = hosts.talk(active, "803").unwrap();
-    let before = files(&hosts, active, CALLS);
-    hosts.kill_asterisk(active).unwrap();
-
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    assert_eq!(files(&hosts, heir, CALLS), before[..1]);
-    hosts.talk(heir, "804").unwrap().hang_up().unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
     wait_same_files(
         &hosts,
-        heir,
-        (&["2026/802.wav", "2026/804.wav"], &["901.wav"]),
-        SOON,
+        active,
+        (&["2026/802.wav"], &["901.wav"]),
+        SHORT_TIMEOUT,
     );
-    let kept = files(&hosts, active, CALLS);
+    let _cut_off = hosts.talk(active, "803").unwrap();
+    let before = files(&hosts, active, MONITOR_DIR);
+    hosts.kill_asterisk(active).unwrap();
+
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    assert_eq!(files(&hosts, successor, MONITOR_DIR), before[..1]);
+    hosts.talk(successor, "804").unwrap().hang_up().unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_same_files(
+        &hosts,
+        successor,
+        (&["2026/802.wav", "2026/804.wav"], &["901.wav"]),
+        SHORT_TIMEOUT,
+    );
+    let kept = files(&hosts, active, MONITOR_DIR);
     let is_cut_off =
         |name: &str| name.starts_with("pbx-ha-kept") && name.ends_with("-cut-off/2026/803.wav");
     assert!(kept.iter().any(|(name, _)| is_cut_off(name)));
@@ -405,26 +419,28 @@ fn a_recording_is_at_the_heir_and_a_deleted_one_stays_deleted() {
 }
 
 #[test]
-fn a_recording_that_only_the_lost_node_had_is_everywhere_once_that_serves_again() {
-    let mut hosts = BareHosts::start_with(recording("reckept")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+fn unreplicated_recording_is_replicated_once_its_node_is_active_again() {
+    let mut hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.talk(active, "801").unwrap().hang_up().unwrap();
-    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), SOON);
+    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), SHORT_TIMEOUT);
     let call = hosts.talk(active, "802").unwrap();
     hosts.crash(active).unwrap();
     drop(call);
-    let lost = files(&hosts, active, CALLS).pop().unwrap().1;
+    let lost = files(&hosts, active, MONITOR_DIR).pop().unwrap().1;
     assert!(!lost.is_empty());
-    let heir = wait_for_other(&hosts, active, PATIENCE).unwrap();
+    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
     hosts.boot(active).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
-    hosts.ask_for(heir, &format!("pbx-{active}")).unwrap();
-    wait_for_other(&hosts, heir, PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    hosts
+        .request_switchover(successor, &format!("pbx-{active}"))
+        .unwrap();
+    wait_for_other(&hosts, successor, WAIT_TIMEOUT).unwrap();
     assert_eq!(hosts.actives(), [active]);
-    let both = files(&hosts, active, CALLS);
+    let both = files(&hosts, active, MONITOR_DIR);
     assert_eq!((both.len(), &both[1].1), (2, &lost));
-    wait_until("every host to have both recordings", PATIENCE, || {
-        Ok((0..hosts.count()).all(|index| files(&hosts, index, CALLS) == both))
+    wait_until("every host to have both recordings", WAIT_TIMEOUT, || {
+        Ok((0..hosts.count()).all(|index| files(&hosts, index, MONITOR_DIR) == both))
     })
     .unwrap();
 }
@@ -433,28 +449,37 @@ mod timing {
     use super::*;
 
     #[test]
-    fn a_registered_phone_is_called_at_once_through_one_heir_after_the_other() {
+    fn registered_phone_is_reachable_within_a_second_of_each_failover() {
         let hosts = BareHosts::start_with(settings("regs")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let phone = hosts.phone().unwrap();
         phone.register(hosts.sip(active), 600).unwrap();
-        wait_known(&hosts, 1, AT_ONCE);
-        let heir = fail_over(&hosts, active, &phone);
+        wait_registrations(&hosts, 1, IMMEDIATE_TIMEOUT);
+        let successor = fail_over(&hosts, active, &phone);
 
         // It does not register again, and the old active comes back as a standby.
-        hosts.wait_whole(PATIENCE).unwrap();
-        wait_known(&hosts, 1, PATIENCE);
-        let asked_again = || {
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        wait_registrations(&hosts, 1, WAIT_TIMEOUT);
+        let is_qualified = || {
             Ok(phone
-                .take_askers()
-                .contains(&IpAddr::V4(hosts.host(heir).address)))
+                .take_options_senders()
+                .contains(&IpAddr::V4(hosts.host(successor).address)))
         };
-        wait_until("the new active to ask the phone", PATIENCE, asked_again).unwrap();
-        phone.take_askers();
+        wait_until(
+            "the new active to qualify the phone",
+            WAIT_TIMEOUT,
+            is_qualified,
+        )
+        .unwrap();
+        phone.take_options_senders();
         std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
-        let active: IpAddr = hosts.host(heir).address.into();
-        assert_eq!(phone.take_askers(), [active].into(), "no standby asks it");
-        fail_over(&hosts, heir, &phone);
+        let active: IpAddr = hosts.host(successor).address.into();
+        assert_eq!(
+            phone.take_options_senders(),
+            [active].into(),
+            "no standby sends OPTIONS"
+        );
+        fail_over(&hosts, successor, &phone);
     }
 }
 
@@ -465,8 +490,7 @@ mod extended {
         use super::*;
 
         #[test]
-        fn a_thousand_phones_are_on_every_node_a_second_after_the_last_and_on_a_returning_one_when_it_is_ready()
-         {
+        fn thousand_registrations_replicate_within_a_second_and_to_a_rejoining_node() {
             let mut settings = settings("manyregs");
             let (_, phones) = settings.files.last_mut().unwrap();
             phones.push_str("\n[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=1\nqualify_frequency=60\n");
@@ -475,7 +499,7 @@ mod extended {
                 writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
             }
             let mut hosts = BareHosts::start_with(settings).unwrap();
-            let active = hosts.wait_whole(PATIENCE).unwrap();
+            let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
             let memory = || -> Vec<u64> {
                 let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
                 sidecars.map(resident_kib).collect()
@@ -485,45 +509,45 @@ mod extended {
             for name in &names {
                 phone.register_as(name, hosts.sip(active), 600).unwrap();
             }
-            wait_known(&hosts, 1000, AT_ONCE);
+            wait_registrations(&hosts, 1000, IMMEDIATE_TIMEOUT);
             println!(
                 "KiB of the sidecars, active is {active}: {before:?} → {:?}",
                 memory()
             );
             phone.register(hosts.sip(active), 600).unwrap();
-            wait_known(&hosts, 1001, AT_ONCE);
+            wait_registrations(&hosts, 1001, IMMEDIATE_TIMEOUT);
 
             let standby = usize::from(active == 0);
             hosts.crash(standby).unwrap();
             std::fs::remove_file(hosts.astdb(standby)).unwrap();
             hosts.boot(standby).unwrap();
-            wait_until("the standby to be ready", PATIENCE, || {
+            wait_until("the standby to be ready", WAIT_TIMEOUT, || {
                 Ok(hosts.report(standby).is_ok_and(|report| report.ready))
             })
             .unwrap();
             let shown = hosts.console(standby, "database show registrar").unwrap();
             assert_eq!(shown.matches("/registrar/contact/").count(), 1001);
-            hosts.wait_whole(PATIENCE).unwrap();
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
             fail_over(&hosts, active, &phone);
         }
 
         #[test]
-        fn ten_thousand_keys_are_on_every_node_and_new_ones_within_two_seconds() {
-            let hosts = BareHosts::start_with(saving("manykeys")).unwrap();
-            let active = hosts.wait_whole(PATIENCE).unwrap();
+        fn ten_thousand_astdb_keys_replicate_and_new_ones_within_two_seconds() {
+            let hosts = BareHosts::start_with(astdb_settings("manykeys")).unwrap();
+            let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
             let memory = || -> Vec<u64> {
                 let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);
                 sidecars.map(resident_kib).collect()
             };
             let before = memory();
             hosts.console(active, TEN_THOUSAND_KEYS).unwrap();
-            wait_saved(&hosts, 10_000, 5 * SAVED);
+            wait_astdb_keys(&hosts, 10_000, 5 * REPLICATION_TIMEOUT);
             println!(
                 "KiB of the sidecars, active is {active}: {before:?} → {:?}",
                 memory()
             );
             hosts.dial(active, "611").unwrap();
-            wait_saved(&hosts, 10_300, SAVED);
+            wait_astdb_keys(&hosts, 10_300, REPLICATION_TIMEOUT);
         }
     }
 }

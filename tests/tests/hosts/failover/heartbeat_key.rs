@@ -11,11 +11,11 @@ use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The silence tolerated on a busy test machine. Nodes without a common key would be silent for seconds.
-const BUSY: Duration = Duration::from_millis(1500);
+const MAX_SILENCE: Duration = Duration::from_millis(1500);
 const OLD_KEY: [u8; 40] = [1; 40];
 const NEW_KEY: [u8; 40] = [2; 40];
 const THIRD_KEY: [u8; 40] = [3; 40];
@@ -24,26 +24,33 @@ fn file(hosts: &BareHosts, index: usize, name: &str) -> PathBuf {
     hosts.folder(index).join(name)
 }
 
-/// Waits until every host's key rotation status satisfies `is_so`.
-fn wait_for_change(hosts: &BareHosts, what: &str, is_so: impl Fn(Option<KeyRotation>) -> bool) {
+/// Waits until every host's key rotation status satisfies `predicate`.
+fn wait_key_rotation(
+    hosts: &BareHosts,
+    what: &str,
+    predicate: impl Fn(Option<KeyRotation>) -> bool,
+) {
     // A sidecar that was just restarted does not answer yet.
-    let is_told = |index| {
+    let is_reported = |index| {
         let report = hosts.report(index);
-        report.is_ok_and(|report: Report| is_so(report.key_rotation))
+        report.is_ok_and(|report: Report| predicate(report.key_rotation))
     };
-    wait_until(what, PATIENCE, || Ok((0..hosts.count()).all(is_told))).unwrap();
+    wait_until(what, WAIT_TIMEOUT, || {
+        Ok((0..hosts.count()).all(is_reported))
+    })
+    .unwrap();
 }
 
-fn is_done(change: Option<KeyRotation>) -> bool {
-    change.is_some_and(|change| change.waits_for.is_empty())
+fn is_done(rotation: Option<KeyRotation>) -> bool {
+    rotation.is_some_and(|rotation| rotation.waits_for.is_empty())
 }
 
 /// Runs `work` while polling all hosts, and asserts that the active and epoch never change and the links stay up.
-fn without_a_moment_of_silence(hosts: &BareHosts, active: usize, work: impl FnOnce()) {
+fn assert_stable_during(hosts: &BareHosts, active: usize, work: impl FnOnce()) {
     let before = hosts.report(active).unwrap();
     let asterisk = hosts.asterisk(active).unwrap().pid;
     let is_over = AtomicBool::new(false);
-    let offence = || {
+    let find_violation = || {
         let mut silent_since = vec![None; hosts.count()];
         while !is_over.load(Ordering::Relaxed) {
             for (index, since) in silent_since.iter_mut().enumerate() {
@@ -51,7 +58,7 @@ fn without_a_moment_of_silence(hosts: &BareHosts, active: usize, work: impl FnOn
                 let is_active = report.role == ReportedRole::Active;
                 let is_silent = report.links.iter().any(|link| link.state != LinkState::Up);
                 *since = is_silent.then(|| since.unwrap_or_else(Instant::now));
-                let is_cut = since.is_some_and(|since| since.elapsed() > BUSY);
+                let is_cut = since.is_some_and(|since| since.elapsed() > MAX_SILENCE);
                 if is_active != (index == active) || report.epoch != before.epoch || is_cut {
                     return Some(format!("{report:?}"));
                 }
@@ -61,7 +68,7 @@ fn without_a_moment_of_silence(hosts: &BareHosts, active: usize, work: impl FnOn
         None
     };
     let found = std::thread::scope(|scope| {
-        let watching = scope.spawn(offence);
+        let watching = scope.spawn(find_violation);
         work();
         is_over.store(true, Ordering::Relaxed);
         watching.join().unwrap()
@@ -71,35 +78,35 @@ fn without_a_moment_of_silence(hosts: &BareHosts, active: usize, work: impl FnOn
 }
 
 #[test]
-fn the_key_is_changed_under_a_running_service() {
+fn heartbeat_key_rotates_without_failover_or_link_loss() {
     let hosts = BareHosts::start("rekey", 3).unwrap();
     let all = || 0..hosts.count();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (active + 1) % hosts.count();
     let last = (active + 2) % hosts.count();
     let write_all = |name: &str, key: &[u8]| {
         all().for_each(|index| fs::write(file(&hosts, index, name), key).unwrap());
     };
 
-    without_a_moment_of_silence(&hosts, active, || {
+    assert_stable_during(&hosts, active, || {
         for index in [active, standby] {
             fs::write(file(&hosts, index, "key-next"), NEW_KEY).unwrap();
         }
         let name = hosts.report(last).unwrap().node;
-        wait_until("the last host to be waited for", PATIENCE, || {
-            let change = hosts.report(active)?.key_rotation;
-            Ok(change.is_some_and(|change| change.waits_for == [name.clone()]))
+        wait_until("the last host to be waited for", WAIT_TIMEOUT, || {
+            let rotation = hosts.report(active)?.key_rotation;
+            Ok(rotation.is_some_and(|rotation| rotation.waits_for == [name.clone()]))
         })
         .unwrap();
         fs::write(file(&hosts, last, "key-next"), NEW_KEY).unwrap();
-        wait_for_change(&hosts, "the old key to be refused", is_done);
+        wait_key_rotation(&hosts, "the old key to be refused", is_done);
         for index in all() {
             fs::rename(file(&hosts, index, "key-next"), file(&hosts, index, "key")).unwrap();
         }
-        wait_for_change(&hosts, "one key again", |change| change.is_none());
+        wait_key_rotation(&hosts, "one key again", |rotation| rotation.is_none());
         // Replace the key in place, without keeping the previous one in a file.
         write_all("key", &THIRD_KEY);
-        wait_until("the third key to be read", PATIENCE, || {
+        wait_until("the third key to be read", WAIT_TIMEOUT, || {
             let logs = all().map(|index| fs::read_to_string(file(&hosts, index, "sidecar.log")));
             let logs = logs.collect::<Result<Vec<_>, _>>()?;
             let refused = |log: &String| log.matches("the old one is refused").count();
@@ -113,15 +120,15 @@ fn the_key_is_changed_under_a_running_service() {
     for index in [active, last] {
         hosts.sidecar(index).unwrap().signal(Signal::KILL).unwrap();
     }
-    wait_for_change(&hosts, "the change to end", is_done);
-    assert_eq!(hosts.wait_whole(PATIENCE).unwrap(), active);
+    wait_key_rotation(&hosts, "the change to end", is_done);
+    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
 }
 
 /// Simulates a clock set back: moves the stored session years ahead, then restarts the sidecar without it, so peers see the session jump back.
 #[test]
-fn a_host_whose_clock_was_set_back_is_heard_after_its_restart() {
+fn heartbeats_are_accepted_after_restart_with_clock_set_back() {
     let hosts = BareHosts::start("clock", 3).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (active + 1) % hosts.count();
     let session = file(&hosts, standby, "record/session.json");
     let mut record: serde_json::Value =
@@ -148,16 +155,16 @@ fn restart(hosts: &BareHosts, index: usize) {
         Ok(up.contains(&name))
     };
     old.signal(Signal::KILL).unwrap();
-    wait_until("a new sidecar", PATIENCE, || {
+    wait_until("a new sidecar", WAIT_TIMEOUT, || {
         let new = hosts.sidecar(index);
         Ok(new.is_ok_and(|new| new.pid != old.pid))
     })
     .unwrap();
     // Outlast the link timeout, so that heartbeats from before the restart no longer count.
     std::thread::sleep(Duration::from_secs(2));
-    wait_until("the others to hear it", SOON, || {
-        let heard = others().map(received).collect::<Result<Vec<_>, _>>()?;
-        Ok(heard.iter().all(|is_heard| *is_heard))
+    wait_until("its heartbeats to reach the others", SHORT_TIMEOUT, || {
+        let links_up = others().map(received).collect::<Result<Vec<_>, _>>()?;
+        Ok(links_up.iter().all(|is_up| *is_up))
     })
     .unwrap();
 }

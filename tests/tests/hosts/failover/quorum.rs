@@ -10,26 +10,26 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings, check_file, replay};
 use pbx_tests::cluster::wait_until;
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
+fn three_hosts_fail_over_on_asterisk_crash_and_on_partition() {
     let hosts = BareHosts::start("bare", 3).unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(first).unwrap();
-    wait_until("another active", SOON, || {
+    wait_until("another active", SHORT_TIMEOUT, || {
         let actives = hosts.actives();
         Ok(actives.len() == 1 && actives[0] != first)
     })
     .unwrap();
-    let second = hosts.wait_whole(PATIENCE).unwrap();
+    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_ne!(second, first);
 
     let old = hosts.asterisk(second).unwrap();
     hosts.host(second).cut().unwrap();
-    wait_until("a third active", SOON, || {
+    wait_until("a third active", SHORT_TIMEOUT, || {
         Ok(hosts.actives().iter().any(|index| *index != second))
     })
     .unwrap();
@@ -39,10 +39,10 @@ fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
     assert!(!hosts.actives().contains(&second));
 
     hosts.host(second).heal().unwrap();
-    let third = hosts.wait_whole(PATIENCE).unwrap();
+    let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_ne!(third, second);
     // Records that only the isolated host had are shared after it rejoins.
-    wait_until("exact counts on every host", SOON, || {
+    wait_until("exact counts on every host", SHORT_TIMEOUT, || {
         Ok((0..hosts.count()).all(|index| {
             hosts.report(index).is_ok_and(|report| {
                 let counts = report.ledger.cluster_counts();
@@ -54,13 +54,13 @@ fn three_hosts_fail_over_when_asterisk_dies_and_when_a_cable_is_pulled() {
 }
 
 #[test]
-fn two_hosts_and_one_that_only_votes_bear_the_loss_of_a_host() {
+fn two_hosts_and_a_voter_survive_loss_of_the_active() {
     const VOTER: usize = 2;
     let mut hosts = BareHosts::start("voter", 3).unwrap();
     // No guard, so no Asterisk: docs/standalone.md has such a host.
     hosts.kill_guard(VOTER).unwrap();
     let mut active = None;
-    wait_until("an active with a standby", PATIENCE, || {
+    wait_until("an active with a standby", WAIT_TIMEOUT, || {
         let reports = [0, 1].map(|index| hosts.report(index).ok());
         let are_ready = reports.iter().flatten().filter(|one| one.ready).count() == 2;
         active = hosts.actives().first().copied().filter(|_| are_ready);
@@ -69,7 +69,7 @@ fn two_hosts_and_one_that_only_votes_bear_the_loss_of_a_host() {
     .unwrap();
     let active = active.unwrap();
     assert_ne!(active, VOTER);
-    wait_until("the third to say what it lacks", PATIENCE, || {
+    wait_until("the third to say what it lacks", WAIT_TIMEOUT, || {
         let voter = hosts.report(VOTER)?;
         let problem = voter.problem.map(|problem| problem.reason);
         Ok(!voter.ready && problem.as_deref() == Some(GUARD_MISSING))
@@ -83,81 +83,86 @@ fn two_hosts_and_one_that_only_votes_bear_the_loss_of_a_host() {
         .unwrap()
         .signal(rustix::process::Signal::KILL)
         .unwrap();
-    wait_until("the third to be well as a voter", PATIENCE, || {
+    wait_until("the third to be a healthy voter", WAIT_TIMEOUT, || {
         // A missing guard is named only after some seconds.
         std::thread::sleep(Duration::from_secs(6));
         let voter = hosts.report(VOTER)?;
         Ok(voter.detail == "Voter"
             && voter.problem.is_none()
-            && hosts.ask(VOTER, "/readyz").is_ok())
+            && hosts.http_get(VOTER, "/readyz").is_ok())
     })
     .unwrap();
 
     hosts.crash(active).unwrap();
-    wait_until("the other host active", SOON, || {
+    wait_until("the other host active", SHORT_TIMEOUT, || {
         Ok(hosts.actives() == [1 - active])
     })
     .unwrap();
 }
 
 /// Waits for the flight recording of a role change. One that closely follows another is written only with its aftermath, three seconds later.
-fn flight(hosts: &BareHosts, index: usize, ending: &str) -> PathBuf {
+fn wait_flight_recording(hosts: &BareHosts, index: usize, ending: &str) -> PathBuf {
     let find = || {
         let mut files = hosts.flights(index).unwrap().into_iter();
         files.find(|path| path.to_string_lossy().ends_with(ending))
     };
-    wait_until(
-        "the flight to be written",
-        PATIENCE,
-        || Ok(find().is_some()),
-    )
+    wait_until("the flight to be written", WAIT_TIMEOUT, || {
+        Ok(find().is_some())
+    })
     .unwrap();
     find().unwrap()
 }
 
 #[test]
-fn flight_of_the_survivor_tells_why_it_was_promoted() {
+fn flight_recording_explains_the_promotion() {
     let hosts = BareHosts::start("flight", 3).unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let epoch = hosts.report(first).unwrap().epoch;
     hosts.kill_asterisk(first).unwrap();
-    wait_until("another active", SOON, || {
+    wait_until("another active", SHORT_TIMEOUT, || {
         Ok(hosts.actives().iter().any(|index| *index != first))
     })
     .unwrap();
-    let heir = hosts.wait_whole(PATIENCE).unwrap();
-    assert!(hosts.report(heir).unwrap().epoch > epoch);
+    let successor = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    assert!(hosts.report(successor).unwrap().epoch > epoch);
 
     // Take the promotion's epoch from the file name: the current one may be higher.
-    let promoted = flight(&hosts, heir, "-promoted.pbxflight");
+    let promoted = wait_flight_recording(&hosts, successor, "-promoted.pbxflight");
     let name = promoted.to_string_lossy().into_owned();
     let new_epoch = name.rsplit('-').nth(1).unwrap();
     let promotion = format!("PROMOTED under epoch {new_epoch}: AsteriskExited of pbx-{first}");
-    let (code, told) = replay(&promoted, &[]).unwrap();
-    println!("{told}");
-    assert_eq!(code, 0, "{told}");
-    assert!(told.contains(&promotion), "{promotion} is not in\n{told}");
+    let (code, output) = replay(&promoted, &[]).unwrap();
+    println!("{output}");
+    assert_eq!(code, 0, "{output}");
     assert!(
-        told.contains(&format!(
+        output.contains(&promotion),
+        "{promotion} is not in\n{output}"
+    );
+    assert!(
+        output.contains(&format!(
             "from pbx-{first}: handover under epoch {new_epoch}: AsteriskExited"
         )),
-        "{told}"
+        "{output}"
     );
-    assert!(told.contains("the replay went as recorded"), "{told}");
+    assert!(output.contains("the replay went as recorded"), "{output}");
 
-    let demoted = flight(&hosts, first, "-demoted.pbxflight");
-    let (code, told) = replay(&demoted, &["--json"]).unwrap();
-    assert_eq!(code, 0, "{told}");
+    let demoted = wait_flight_recording(&hosts, first, "-demoted.pbxflight");
+    let (code, output) = replay(&demoted, &["--json"]).unwrap();
+    assert_eq!(code, 0, "{output}");
     for part in ["the guard saw Asterisk's end", "left the socket", "DEMOTED"] {
-        assert!(told.contains(part), "{part} is not in\n{told}");
+        assert!(output.contains(part), "{part} is not in\n{output}");
     }
 
-    let (code, told) = replay(&hosts.take_flight(heir).unwrap(), &[]).unwrap();
-    assert!(code == 0 && told.contains(&promotion), "{told}");
-    hosts.sidecar(heir).unwrap().signal(Signal::USR1).unwrap();
-    wait_until("the flight that was asked for", SOON, || {
+    let (code, output) = replay(&hosts.take_flight(successor).unwrap(), &[]).unwrap();
+    assert!(code == 0 && output.contains(&promotion), "{output}");
+    hosts
+        .sidecar(successor)
+        .unwrap()
+        .signal(Signal::USR1)
+        .unwrap();
+    wait_until("the flight that was asked for", SHORT_TIMEOUT, || {
         Ok(hosts
-            .flights(heir)?
+            .flights(successor)?
             .iter()
             .any(|path| path.to_string_lossy().ends_with("-asked.pbxflight")))
     })
@@ -165,15 +170,15 @@ fn flight_of_the_survivor_tells_why_it_was_promoted() {
 }
 
 #[test]
-fn two_links_bear_one_cut_and_a_slow_one_is_said() {
+fn redundant_links_survive_one_cut_and_slow_link_is_reported() {
     let hosts = BareHosts::start_linked("links", 3).unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     wait_for_all_links(&hosts, first);
     cut_one_link(&hosts, first);
 
     let began = Instant::now();
     hosts.cable(first).cut().unwrap();
-    wait_until("another active", SOON, || {
+    wait_until("another active", SHORT_TIMEOUT, || {
         Ok(hosts.actives().iter().any(|index| *index != first))
     })
     .unwrap();
@@ -181,7 +186,7 @@ fn two_links_bear_one_cut_and_a_slow_one_is_said() {
     hosts.host(first).heal().unwrap();
     hosts.cable(first).heal().unwrap();
 
-    let second = hosts.wait_whole(PATIENCE).unwrap();
+    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     wait_for_all_links(&hosts, second);
     slow_one_link(&hosts, second);
     let metrics = hosts.metrics(second).unwrap();
@@ -196,7 +201,7 @@ fn two_links_bear_one_cut_and_a_slow_one_is_said() {
 }
 
 fn wait_for_all_links(hosts: &BareHosts, index: usize) {
-    wait_until("all links", SOON, || {
+    wait_until("all links", SHORT_TIMEOUT, || {
         Ok(hosts.links(index, LinkState::Up)?.len() == 4)
     })
     .unwrap();
@@ -207,7 +212,7 @@ fn cut_one_link(hosts: &BareHosts, active: usize) -> Duration {
     let epoch = hosts.report(active).unwrap().epoch;
     let began = Instant::now();
     hosts.host(active).cut().unwrap();
-    wait_until("the cut link to be told", SOON, || {
+    wait_until("the cut link to be reported", SHORT_TIMEOUT, || {
         let down = hosts.links(active, LinkState::Down)?;
         Ok(down.len() == 2 && down.iter().all(|name| name.ends_with("/lan")))
     })
@@ -244,7 +249,7 @@ fn slow_one_link(hosts: &BareHosts, active: usize) {
 /// Availability over safety: the isolated node keeps serving and the others elect a new active. When the partition heals, the node
 /// promoted first steps down.
 #[test]
-fn hosts_told_to_continue_serve_on_alone_and_agree_when_they_meet_again() {
+fn on_quorum_loss_continue_serves_in_partition_and_converges_after_it() {
     let hosts = BareHosts::start_with(BareSettings {
         failover: FailoverSpec {
             on_quorum_loss: OnQuorumLoss::Continue,
@@ -253,35 +258,42 @@ fn hosts_told_to_continue_serve_on_alone_and_agree_when_they_meet_again() {
         ..BareSettings::plain("goeson", 3)
     })
     .unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
-    let alone = hosts.asterisk(first).unwrap().pid;
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let isolated_pid = hosts.asterisk(first).unwrap().pid;
     hosts.host(first).cut().unwrap();
-    wait_until("two actives", SOON, || Ok(hosts.actives().len() == 2)).unwrap();
+    wait_until("two actives", SHORT_TIMEOUT, || {
+        Ok(hosts.actives().len() == 2)
+    })
+    .unwrap();
     let second = hosts.actives().into_iter().find(|index| *index != first);
-    wait_until("the one alone to say so", SOON, || {
+    wait_until("the one alone to say so", SHORT_TIMEOUT, || {
         let problem = hosts.report(first)?.problem;
         Ok(problem.is_some_and(|problem| problem.reason == WITHOUT_QUORUM))
     })
     .unwrap();
-    assert_eq!(hosts.asterisk(first).unwrap().pid, alone, "it serves on");
+    assert_eq!(
+        hosts.asterisk(first).unwrap().pid,
+        isolated_pid,
+        "it serves on"
+    );
 
     hosts.host(first).heal().unwrap();
-    wait_until("one to give way", SOON, || {
+    wait_until("one to give way", SHORT_TIMEOUT, || {
         Ok(Some(hosts.actives()) == second.map(|second| vec![second]))
     })
     .unwrap();
-    assert_eq!(Some(hosts.wait_whole(PATIENCE).unwrap()), second);
-    assert_ne!(hosts.asterisk(first).unwrap().pid, alone);
+    assert_eq!(Some(hosts.wait_healthy(WAIT_TIMEOUT).unwrap()), second);
+    assert_ne!(hosts.asterisk(first).unwrap().pid, isolated_pid);
 }
 
 #[test]
-fn broken_file_is_refused_with_every_problem_and_exit_code_2() {
-    let (code, said) = check_file(
+fn invalid_sidecar_config_is_rejected_with_all_errors_and_exit_code_2() {
+    let (code, output) = check_file(
         "cluster: office\nnode: c\nnodes: [{name: a}, {name: a}]\nheartbeat: {keyFile: /nonexistent}\n\
          asterisk: {userDirs: []}\nfailover: {keepalive: 1s, warntime: 400ms}\n",
     )
     .unwrap();
-    assert_eq!(code, 2, "{said}");
+    assert_eq!(code, 2, "{output}");
     for path in [
         "node:",
         "nodes[1].name",
@@ -289,7 +301,7 @@ fn broken_file_is_refused_with_every_problem_and_exit_code_2() {
         "heartbeat.keyFile",
         "failover.warntime",
     ] {
-        assert!(said.contains(path), "{path} is not in: {said}");
+        assert!(output.contains(path), "{path} is not in: {output}");
     }
 }
 
@@ -299,7 +311,7 @@ mod timing {
     #[test]
     fn a_cut_link_is_reported_within_a_second() {
         let hosts = BareHosts::start_linked("cutlink", 3).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         wait_for_all_links(&hosts, active);
         let took = cut_one_link(&hosts, active);
         assert!(took < Duration::from_secs(1), "{took:?}");

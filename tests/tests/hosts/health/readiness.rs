@@ -6,20 +6,20 @@ use std::time::Duration;
 use pbx_crds::Cause;
 use pbx_crds::report::{FAULT_FOLLOWS, GUARD_MISSING, Report, SIP_SILENT};
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::care::{
-    begin_calls, end_calls, floating_settings, last_cause, settings, wait_for_other,
-};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{
+    begin_calls, end_calls, last_cause, settings, vip_settings, wait_for_other,
+};
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The time allowed to report a host that cannot serve.
-const TOLD: Duration = Duration::from_secs(10);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transport bound to an address that no test host has.
-const NOWHERE: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=192.0.2.1:5060\n";
-const ANYWHERE: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n";
+const UNBINDABLE_TRANSPORT: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=192.0.2.1:5060\n";
+const WORKING_TRANSPORT: &str = "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n";
 
 const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
 
@@ -28,71 +28,83 @@ fn reason(report: &Report) -> Option<&str> {
 }
 
 #[test]
-fn a_standby_without_its_guard_is_named_and_never_elected() {
+fn standby_without_guard_is_reported_and_never_elected() {
     let mut hosts = BareHosts::start_with(settings("noguard")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    let (dead, well) = ((active + 1) % 3, (active + 2) % 3);
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let (dead, healthy) = ((active + 1) % 3, (active + 2) % 3);
     hosts.kill_guard(dead).unwrap();
-    wait_until("the standby not to be ready", SOON, || {
+    wait_until("the standby not to be ready", SHORT_TIMEOUT, || {
         Ok(!hosts.report(dead)?.ready)
     })
     .unwrap();
-    wait_until("the guard to be missed", TOLD, || {
+    wait_until("the guard to be missed", REPORT_TIMEOUT, || {
         Ok(reason(&hosts.report(dead)?) == Some(GUARD_MISSING))
     })
     .unwrap();
     hosts.crash(active).unwrap();
-    assert_eq!(wait_for_other(&hosts, active, SOON).unwrap(), well);
-    assert_eq!(end_calls(begin_calls(&hosts, well, 1).unwrap()), 0);
+    assert_eq!(
+        wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap(),
+        healthy
+    );
+    assert_eq!(end_calls(begin_calls(&hosts, healthy, 1).unwrap()), 0);
     hosts.revive_guard(dead).unwrap();
-    wait_until("the standby to be ready again", PATIENCE, || {
+    wait_until("the standby to be ready again", WAIT_TIMEOUT, || {
         let report = hosts.report(dead)?;
         Ok(report.ready && report.problem.is_none())
     })
     .unwrap();
-    assert_eq!(hosts.actives(), [well]);
+    assert_eq!(hosts.actives(), [healthy]);
 }
 
 #[test]
-fn an_active_without_its_guard_hands_over_and_guards_restarted_in_turn_end_no_service() {
+fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
     let mut hosts = BareHosts::start_with(settings("guards")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_guard(active).unwrap();
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    assert_eq!(end_calls(begin_calls(&hosts, heir, 1).unwrap()), 0);
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
     hosts.revive_guard(active).unwrap();
-    hosts.wait_whole(PATIENCE).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
 
-    for index in [(heir + 1) % 3, heir] {
+    for index in [(successor + 1) % 3, successor] {
         hosts.kill_guard(index).unwrap();
         hosts.revive_guard(index).unwrap();
-        let serving = hosts.wait_whole(PATIENCE).unwrap();
+        let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(end_calls(begin_calls(&hosts, serving, 1).unwrap()), 0);
     }
 }
 
 #[test]
 fn asterisk_waits_for_its_addresses_when_networking_is_restarted() {
-    let hosts = BareHosts::start_with(floating_settings("netagain")).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let hosts = BareHosts::start_with(vip_settings("netagain")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts
         .restart_networking(active, Duration::from_secs(8))
         .unwrap();
-    let serving = hosts.wait_whole(PATIENCE).unwrap();
+    let serving = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     if serving != active {
-        hosts.ask_for(serving, &format!("pbx-{active}")).unwrap();
-        assert_eq!(wait_for_other(&hosts, serving, SOON).unwrap(), active);
+        hosts
+            .request_switchover(serving, &format!("pbx-{active}"))
+            .unwrap();
+        assert_eq!(
+            wait_for_other(&hosts, serving, SHORT_TIMEOUT).unwrap(),
+            active
+        );
     }
     assert_eq!(end_calls(begin_calls(&hosts, active, 1).unwrap()), 0);
 }
 
 #[test]
-fn an_asterisk_without_sip_serves_only_while_no_other_is_heard() {
-    of_hosts_without_sip_the_mended_one_serves("nosip", 1, ("pjsip.conf", NOWHERE, ANYWHERE));
+fn asterisk_without_sip_transport_is_active_only_until_another_is_ready() {
+    assert_repaired_host_serves(
+        "nosip",
+        1,
+        ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
+    );
 }
 
 /// Starts all hosts with `broken` as `file`, which disables SIP, then writes `good` on the host at offset `after_active` from the active.
-fn of_hosts_without_sip_the_mended_one_serves(
+fn assert_repaired_host_serves(
     name: &str,
     after_active: usize,
     (file, broken, good): (&str, &str, &str),
@@ -101,7 +113,7 @@ fn of_hosts_without_sip_the_mended_one_serves(
     settings.files.push((file.into(), broken.into()));
     let hosts = BareHosts::start_with(settings).unwrap();
     let mut serving = None;
-    wait_until("an active that says what it lacks", PATIENCE, || {
+    wait_until("an active that says what it lacks", WAIT_TIMEOUT, || {
         let actives = hosts.actives();
         let [active] = actives[..] else {
             return Ok(false);
@@ -111,29 +123,29 @@ fn of_hosts_without_sip_the_mended_one_serves(
         Ok(!report.ready && reason(&report) == Some(SIP_SILENT))
     })
     .unwrap();
-    let mended = (serving.unwrap() + after_active) % hosts.count();
-    hosts.write_file(mended, file, good).unwrap();
-    wait_until("the one that answers to serve", PATIENCE, || {
-        Ok(hosts.actives() == [mended] && hosts.report(mended)?.ready)
+    let repaired = (serving.unwrap() + after_active) % hosts.count();
+    hosts.write_file(repaired, file, good).unwrap();
+    wait_until("the one that answers to serve", WAIT_TIMEOUT, || {
+        Ok(hosts.actives() == [repaired] && hosts.report(repaired)?.ready)
     })
     .unwrap();
-    assert_eq!(end_calls(begin_calls(&hosts, mended, 1).unwrap()), 0);
+    assert_eq!(end_calls(begin_calls(&hosts, repaired, 1).unwrap()), 0);
 }
 
 #[test]
-fn a_fault_that_follows_the_role_is_not_moved_on() {
+fn crash_on_every_active_stops_failovers_and_restarts_in_place() {
     let hosts = BareHosts::start_with(settings("follows")).unwrap();
-    let mut active = hosts.wait_whole(PATIENCE).unwrap();
+    let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     for _ in 0..2 {
         hosts
             .asterisk(active)
             .unwrap()
             .signal(Signal::SEGV)
             .unwrap();
-        active = wait_for_other(&hosts, active, SOON).unwrap();
+        active = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
         let report = hosts.report(active).unwrap();
         assert_eq!(last_cause(&report), Some(Cause::AsteriskExited));
-        hosts.wait_whole(PATIENCE).unwrap();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     }
     let before = hosts.asterisk(active).unwrap().pid;
     hosts
@@ -142,7 +154,7 @@ fn a_fault_that_follows_the_role_is_not_moved_on() {
         .signal(Signal::SEGV)
         .unwrap();
     // Asterisk's startup time depends on the machine's load.
-    wait_until("it to be started again in place", PATIENCE, || {
+    wait_until("it to be started again in place", WAIT_TIMEOUT, || {
         let is_new = hosts.asterisk(active).is_ok_and(|now| now.pid != before);
         Ok(is_new && hosts.report(active)?.detail == "Serving")
     })
@@ -158,7 +170,7 @@ mod timing {
     #[test]
     fn an_active_without_its_guard_is_replaced_within_deadtime_and_a_second() {
         let mut hosts = BareHosts::start_with(settings("guardms")).unwrap();
-        let active = hosts.wait_whole(PATIENCE).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         hosts.kill_guard(active).unwrap();
         wait_for_other(&hosts, active, Duration::from_millis(1800)).unwrap();
     }
@@ -169,18 +181,18 @@ mod extended {
 
     /// Without the module, Asterisk does not even recognize the request to list transports.
     #[test]
-    fn an_asterisk_without_its_sip_module_answers_nobody() {
+    fn asterisk_without_res_pjsip_is_unready_and_hands_over() {
         let without = format!("{MODULES}noload => res_pjsip.so\n");
-        of_hosts_without_sip_the_mended_one_serves(
-            "nomodule",
-            1,
-            ("modules.conf", &without, MODULES),
-        );
+        assert_repaired_host_serves("nomodule", 1, ("modules.conf", &without, MODULES));
     }
 
     /// There is no standby that could try the file, and nothing to lose.
     #[test]
-    fn an_active_without_sip_takes_its_mended_file_at_once() {
-        of_hosts_without_sip_the_mended_one_serves("mended", 0, ("pjsip.conf", NOWHERE, ANYWHERE));
+    fn active_without_sip_applies_fixed_configuration_without_trial() {
+        assert_repaired_host_serves(
+            "mended",
+            0,
+            ("pjsip.conf", UNBINDABLE_TRANSPORT, WORKING_TRANSPORT),
+        );
     }
 }

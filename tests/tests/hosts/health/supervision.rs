@@ -9,16 +9,18 @@ use pbx_crds::health::{HealthLevel, HealthSpec};
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::HookSpec;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::care::{Hang, begin_calls, end_calls, hang, last_cause, settings, wait_for_other};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{
+    Hang, begin_calls, end_calls, hang, last_cause, settings, wait_for_other,
+};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The failover time allowed for a hung Asterisk with default settings.
 const HUNG_LIMIT: Duration = Duration::from_secs(2);
 
-/// Adds a sensor that fails while the host's address is listed in the file `sick`.
+/// Adds a sensor that fails while the host's address is listed in the file `unhealthy`.
 fn with_sensor(name: &str) -> BareSettings {
     let health = format!(
         "sensors: [{{name: mine, kind: Command, interval: 200ms, points: 100, command: [sh, -c, 'ip -4 addr show | grep -qf /tmp/pbxha-{name}/sick && exit 2; exit 0']}}]"
@@ -30,9 +32,9 @@ fn with_sensor(name: &str) -> BareSettings {
     }
 }
 
-/// Makes the hosts with the indexes in `sick` unhealthy, and all others healthy, by listing their addresses.
-fn make_sick(hosts: &BareHosts, name: &str, sick: &[usize]) {
-    let addresses: Vec<String> = sick
+/// Makes the hosts with the indexes in `unhealthy` unhealthy, and all others healthy, by listing their addresses.
+fn set_unhealthy(hosts: &BareHosts, name: &str, unhealthy: &[usize]) {
+    let addresses: Vec<String> = unhealthy
         .iter()
         .map(|index| format!("{}/", hosts.host(*index).address))
         .collect();
@@ -45,25 +47,25 @@ fn make_sick(hosts: &BareHosts, name: &str, sick: &[usize]) {
 }
 
 #[test]
-fn a_sick_active_gives_way_to_a_healthier_node_and_never_to_a_sicker_one() {
+fn unhealthy_active_fails_over_only_to_a_healthier_node() {
     let name = "sick";
     let hosts = BareHosts::start_with(with_sensor(name)).unwrap();
-    make_sick(&hosts, name, &[]);
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    set_unhealthy(&hosts, name, &[]);
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let others: Vec<usize> = (0..hosts.count())
         .filter(|index| *index != active)
         .collect();
     let level = |index: usize| hosts.report(index).map(|report| report.health.level);
 
-    make_sick(&hosts, name, &others);
-    wait_until("the standbys to be sick", PATIENCE, || {
+    set_unhealthy(&hosts, name, &others);
+    wait_until("the standbys to be unhealthy", WAIT_TIMEOUT, || {
         Ok(others
             .iter()
             .all(|index| level(*index).is_ok_and(|level| level == HealthLevel::Failure)))
     })
     .unwrap();
-    make_sick(&hosts, name, &[0, 1, 2]);
-    wait_until("the refusal to be counted", SOON, || {
+    set_unhealthy(&hosts, name, &[0, 1, 2]);
+    wait_until("the refusal to be counted", SHORT_TIMEOUT, || {
         Ok(hosts
             .metrics(active)?
             .contains("moves_suppressed_total{reason=\"HeirSicker\"}"))
@@ -71,23 +73,23 @@ fn a_sick_active_gives_way_to_a_healthier_node_and_never_to_a_sicker_one() {
     .unwrap();
     assert_eq!(hosts.actives(), [active], "a sicker one never takes over");
 
-    make_sick(&hosts, name, &[active]);
-    let heir = wait_for_other(&hosts, active, Duration::from_secs(20)).unwrap();
-    let report = hosts.report(heir).unwrap();
+    set_unhealthy(&hosts, name, &[active]);
+    let successor = wait_for_other(&hosts, active, Duration::from_secs(20)).unwrap();
+    let report = hosts.report(successor).unwrap();
     assert_eq!(last_cause(&report), Some(Cause::HealthFailed));
     assert_eq!(report.ledger.cluster_counts().suppressed, 1);
 }
 
 #[test]
-fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
+fn hooks_run_on_failover_and_slow_hook_does_not_delay_it() {
     let folder = std::env::temp_dir().join("pbxha-hooks-told");
     fs::remove_dir_all(&folder).ok();
     fs::create_dir_all(&folder).unwrap();
     let hook = |text: String| serde_yaml::from_str::<HookSpec>(&text).unwrap();
-    let told = folder.display();
+    let output_dir = folder.display();
     let hooks = vec![
         hook(format!(
-            "{{name: note, events: [Promote, Failover], command: [sh, -c, 'cat > {told}/$PBXHA_EVENT.$$']}}"
+            "{{name: note, events: [Promote, Failover], command: [sh, -c, 'cat > {output_dir}/$PBXHA_EVENT.$$']}}"
         )),
         hook("{name: slow, events: [Demote, Promote], command: [sleep, '60'], timeout: 6s}".into()),
     ];
@@ -96,11 +98,11 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
         ..settings("hooks")
     })
     .unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(active).unwrap();
     // Less than the slow hook's timeout.
-    wait_for_other(&hosts, active, SOON).unwrap();
-    wait_until("the hook to be told", PATIENCE, || {
+    wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_until("the hook to run", WAIT_TIMEOUT, || {
         let files = fs::read_dir(&folder)?.flatten();
         let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
         Ok(texts
@@ -108,7 +110,7 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
             .any(|text| text.contains("\"event\":\"Failover\"") && text.contains("AsteriskExited")))
     })
     .unwrap();
-    wait_until("the slow one to be given up", PATIENCE, || {
+    wait_until("the slow one to be given up", WAIT_TIMEOUT, || {
         Ok((0..hosts.count()).any(|index| {
             let metrics = hosts.metrics(index).unwrap_or_default();
             metrics.contains("hooks_total{reason=\"TimedOut\"}")
@@ -120,14 +122,14 @@ fn hooks_are_told_of_a_failover_and_a_slow_one_holds_nothing_up() {
 }
 
 #[test]
-fn a_cold_standby_runs_nothing_and_takes_over() {
+fn cold_standby_starts_asterisk_only_on_promotion() {
     let hosts = BareHosts::start_with(BareSettings {
         standby: StandbyMode::Cold,
         ..settings("cold")
     })
     .unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
-    wait_until("the active's Asterisk to run", PATIENCE, || {
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_until("the active's Asterisk to run", WAIT_TIMEOUT, || {
         Ok(hosts.report(active)?.asterisk.state == AsteriskState::Running)
     })
     .unwrap();
@@ -140,9 +142,9 @@ fn a_cold_standby_runs_nothing_and_takes_over() {
         assert!(hosts.asterisk(index).is_err());
     }
     hosts.kill_asterisk(active).unwrap();
-    let heir = wait_for_other(&hosts, active, SOON).unwrap();
-    wait_until("its Asterisk to answer", PATIENCE, || {
-        Ok(begin_calls(&hosts, heir, 1).is_ok_and(|calls| end_calls(calls) == 0))
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_until("its Asterisk to answer", WAIT_TIMEOUT, || {
+        Ok(begin_calls(&hosts, successor, 1).is_ok_and(|calls| end_calls(calls) == 0))
     })
     .unwrap();
     wait_until("the old one to be cold", Duration::from_secs(20), || {

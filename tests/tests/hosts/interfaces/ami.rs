@@ -8,58 +8,61 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use pbx_tests::ami::client::{Client, action_text};
-use pbx_tests::ami::{DIRECT, Door, HTTP, HUB, SECRET, Stand, TLS, crash, others, same, transact};
+use pbx_tests::ami::{
+    AmiEndpoint, AmiHubFixture, DIRECT, HTTP, HUB, SECRET, TLS, crash, differential,
+    third_party_clients, transact,
+};
 use pbx_tests::bare_hosts::BareHosts;
-use pbx_tests::care;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance;
 use pbx_tests::netns::run_in;
 use pbx_tests::progress::output_of;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn the_hub_does_all_that_asterisks_manager_does() {
-    let mut stand = Stand::start("amidoor").unwrap();
-    calls_are_made_moved_recorded_and_ended(&stand);
-    states_lists_and_commands_are_told(&stand);
-    an_originate_that_waits_blocks_nobody(&stand);
-    an_agi_uses_the_hub(&stand);
-    action_files_are_done_in_order_and_answered(&stand);
-    a_transaction_knows_its_channel(&stand);
-    a_call_is_known_while_it_rings_and_by_what_it_failed(&stand);
-    a_lacking_user_and_a_wrong_field_are_named(&stand);
-    tls_and_the_unix_socket_lead_to_the_same_hub(&stand);
-    bad_input_is_answered_and_costs_nobody_else(&stand);
-    fail2ban_finds_a_failed_login(&stand);
-    programs_see_no_difference(&stand);
-    clients_of_others_work_unmodified(&stand);
-    queued_actions_survive_a_kill(&mut stand);
-    a_repeated_transaction_is_one_even_over_a_kill(&mut stand);
+fn ami_hub_behaves_like_asterisk_manager() {
+    let mut fixture = AmiHubFixture::start("amidoor").unwrap();
+    check_call_control(&fixture);
+    check_status_actions(&fixture);
+    check_synchronous_originate_blocks_no_client(&fixture);
+    check_agi_client(&fixture);
+    check_action_files(&fixture);
+    check_transaction_reports_channel(&fixture);
+    check_originate_progress_and_failure_reason(&fixture);
+    check_configuration_errors(&fixture);
+    check_tls_and_unix_socket(&fixture);
+    check_malformed_actions(&fixture);
+    check_fail2ban_matches_failed_login(&fixture);
+    check_hub_matches_asterisk(&fixture);
+    check_third_party_clients(&fixture);
+    check_queued_actions_survive_kill(&mut fixture);
+    check_idempotency_across_kill(&mut fixture);
 }
 
 #[test]
-fn clients_of_the_hub_stay_and_reach_the_new_active() {
-    let hosts = BareHosts::start_with(care::settings("amihub")).unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+fn ami_clients_stay_connected_through_failover() {
+    let hosts = BareHosts::start_with(maintenance::settings("amihub")).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = (0..hosts.count()).find(|host| *host != first).unwrap();
-    let door = Door {
+    let endpoint = AmiEndpoint {
         address: std::net::SocketAddrV4::new(hosts.host(standby).address, 5038),
         ..HUB
     };
     let connect = || {
         run_in(&hosts.host(standby).path(), || {
-            Client::connect_with(door, "system")
+            Client::connect_with(endpoint, "system")
         })
     };
     let mut client = connect().unwrap().unwrap();
     let mut listener = connect().unwrap().unwrap();
-    ok(&mut listener, "Events", &[("EventMask", "call,dialplan")]);
-    let _calls = care::begin_calls(&hosts, first, 1).unwrap();
+    request_ok(&mut listener, "Events", &[("EventMask", "call,dialplan")]);
+    let _calls = maintenance::begin_calls(&hosts, first, 1).unwrap();
     listener
         .wait_event(&["Event: Newexten", "Application: Wait"])
         .unwrap();
     // The standby's hub forwards to the active's Asterisk. This AstDB family is not replicated.
-    ok(
+    request_ok(
         &mut client,
         "DBPut",
         &[("Family", "dundi"), ("Key", "node"), ("Val", "first")],
@@ -72,22 +75,22 @@ fn clients_of_the_hub_stay_and_reach_the_new_active() {
     client
         .wait_event(&["Event: PbxHaAsterisk", "Status: Lost"])
         .unwrap();
-    let asked = client
-        .ask("DBGet", &[("Family", "dundi"), ("Key", "node")])
+    let response = client
+        .request("DBGet", &[("Family", "dundi"), ("Key", "node")])
         .unwrap();
-    assert!(asked.contains("Database entry not found"), "{asked}");
-    let second = hosts.wait_whole(PATIENCE).unwrap();
+    assert!(response.contains("Database entry not found"), "{response}");
+    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     assert_ne!(first, second);
-    ok(&mut client, "Ping", &[]);
+    request_ok(&mut client, "Ping", &[]);
 }
 
-fn client(stand: &Stand, events: &str) -> Client {
-    let client = stand.run(|| Client::connect_with(HUB, events));
+fn client(fixture: &AmiHubFixture, events: &str) -> Client {
+    let client = fixture.run(|| Client::connect_with(HUB, events));
     client.unwrap().unwrap()
 }
 
-fn ok(client: &mut Client, action: &str, headers: &[(&str, &str)]) -> String {
-    let answer = client.ask(action, headers).unwrap();
+fn request_ok(client: &mut Client, action: &str, headers: &[(&str, &str)]) -> String {
+    let answer = client.request(action, headers).unwrap();
     assert!(
         answer.starts_with("Response: Success"),
         "{action} {headers:?}: {answer}"
@@ -104,7 +107,7 @@ fn call(client: &mut Client, listener: &mut Client, extension: &str) -> String {
         ("Data", "600"),
         ("Async", "true"),
     ];
-    ok(client, "Originate", &headers);
+    request_ok(client, "Originate", &headers);
     let marks = [
         format!("Channel: Local/{extension}@default-"),
         ";2\r\n".to_owned(),
@@ -117,8 +120,8 @@ fn call(client: &mut Client, listener: &mut Client, extension: &str) -> String {
     channel.unwrap().to_owned()
 }
 
-fn is_in(client: &mut Client, channel: &str, exten: &str) -> bool {
-    let status = ok(client, "Status", &[("Channel", channel)]);
+fn is_at_extension(client: &mut Client, channel: &str, exten: &str) -> bool {
+    let status = request_ok(client, "Status", &[("Channel", channel)]);
     status.contains(&format!("Exten: {exten}\r\n"))
 }
 
@@ -129,21 +132,26 @@ fn redirect(client: &mut Client, channel: &str, exten: &str) {
         ("Exten", exten),
         ("Priority", "1"),
     ];
-    ok(client, "Redirect", &to);
+    request_ok(client, "Redirect", &to);
 }
 
-fn calls_are_made_moved_recorded_and_ended(stand: &Stand) {
-    let (mut client, mut listener) = (client(stand, "off"), client(stand, "call"));
+fn check_call_control(fixture: &AmiHubFixture) {
+    let (mut client, mut listener) = (client(fixture, "off"), client(fixture, "call"));
     let caller = call(&mut client, &mut listener, "hold");
     let on = ("Channel", caller.as_str());
     // Redirect the call to music, to another extension and into a conference.
     for exten in ["music", "away", "meet"] {
         redirect(&mut client, &caller, exten);
-        wait_until(exten, PATIENCE, || Ok(is_in(&mut client, &caller, exten))).unwrap();
+        wait_until(exten, WAIT_TIMEOUT, || {
+            Ok(is_at_extension(&mut client, &caller, exten))
+        })
+        .unwrap();
     }
     let listed = || ("Conference", "room");
-    wait_until("the conference", PATIENCE, || {
-        Ok(client.ask("ConfbridgeList", &[listed()])?.contains(&caller))
+    wait_until("the conference", WAIT_TIMEOUT, || {
+        Ok(client
+            .request("ConfbridgeList", &[listed()])?
+            .contains(&caller))
     })
     .unwrap();
     let second = call(&mut client, &mut listener, "meet");
@@ -151,19 +159,19 @@ fn calls_are_made_moved_recorded_and_ended(stand: &Stand) {
     listener
         .wait_event(&["Event: BridgeEnter", &format!("Channel: {second}\r\n")])
         .unwrap();
-    wait_until("two in the conference", PATIENCE, || {
-        let list = client.ask("ConfbridgeList", &[listed()])?;
+    wait_until("two in the conference", WAIT_TIMEOUT, || {
+        let list = client.request("ConfbridgeList", &[listed()])?;
         Ok(list.contains(&caller) && list.contains(&second))
     })
     .unwrap();
     // Kick a single member. Asterisk 22 has ConfBridge instead of MeetMe.
-    ok(
+    request_ok(
         &mut client,
         "ConfbridgeKick",
         &[listed(), ("Channel", &second)],
     );
-    wait_until("one in the conference", PATIENCE, || {
-        let list = client.ask("ConfbridgeList", &[listed()])?;
+    wait_until("one in the conference", WAIT_TIMEOUT, || {
+        let list = client.request("ConfbridgeList", &[listed()])?;
         Ok(list.contains(&caller) && !list.contains(&second))
     })
     .unwrap();
@@ -173,35 +181,38 @@ fn calls_are_made_moved_recorded_and_ended(stand: &Stand) {
         .wait_event(&["Event: DialEnd", "DestChannel: Local/away@default-"])
         .unwrap();
     redirect(&mut client, &caller, "hold");
-    wait_until("back", PATIENCE, || Ok(is_in(&mut client, &caller, "hold"))).unwrap();
+    wait_until("back", WAIT_TIMEOUT, || {
+        Ok(is_at_extension(&mut client, &caller, "hold"))
+    })
+    .unwrap();
     let file = "/tmp/own-name.wav";
-    ok(&mut client, "MixMonitor", &[on, ("File", file)]);
-    let recording = stand.root().join(&file[1..]);
-    wait_until("a recording", PATIENCE, || Ok(recording.exists())).unwrap();
-    ok(&mut client, "StopMixMonitor", &[on]);
-    ok(&mut client, "Hangup", &[on]);
+    request_ok(&mut client, "MixMonitor", &[on, ("File", file)]);
+    let recording = fixture.root().join(&file[1..]);
+    wait_until("a recording", WAIT_TIMEOUT, || Ok(recording.exists())).unwrap();
+    request_ok(&mut client, "StopMixMonitor", &[on]);
+    request_ok(&mut client, "Hangup", &[on]);
     listener
         .wait_event(&["Event: Hangup", &format!("Channel: {caller}\r\n")])
         .unwrap();
 }
 
-fn states_lists_and_commands_are_told(stand: &Stand) {
-    let mut client = client(stand, "off");
-    let mailbox = ok(&mut client, "MailboxStatus", &[("Mailbox", "100@default")]);
+fn check_status_actions(fixture: &AmiHubFixture) {
+    let mut client = client(fixture, "off");
+    let mailbox = request_ok(&mut client, "MailboxStatus", &[("Mailbox", "100@default")]);
     assert!(mailbox.contains("Waiting: 0"), "{mailbox}");
-    let count = ok(&mut client, "MailboxCount", &[("Mailbox", "100@default")]);
+    let count = request_ok(&mut client, "MailboxCount", &[("Mailbox", "100@default")]);
     assert!(count.contains("NewMessages: 0"), "{count}");
-    let extension = ok(
+    let extension = request_ok(
         &mut client,
         "ExtensionState",
         &[("Context", "default"), ("Exten", "100")],
     );
     assert!(extension.contains("Hint: Custom:lamp"), "{extension}");
-    let queue = ok(&mut client, "QueueStatus", &[("Queue", "support")]);
+    let queue = request_ok(&mut client, "QueueStatus", &[("Queue", "support")]);
     assert!(queue.contains("Event: QueueMember"), "{queue}");
-    let peers = ok(&mut client, "IAXpeerlist", &[]);
+    let peers = request_ok(&mut client, "IAXpeerlist", &[]);
     assert!(peers.contains("ObjectName: branch"), "{peers}");
-    let command = ok(&mut client, "Command", &[("Command", "core show channels")]);
+    let command = request_ok(&mut client, "Command", &[("Command", "core show channels")]);
     assert!(command.contains("active channels"), "{command}");
     let (calls, hold) = (
         100,
@@ -213,19 +224,19 @@ fn states_lists_and_commands_are_told(stand: &Stand) {
         ],
     );
     for _ in 0..calls {
-        ok(&mut client, "Originate", &hold);
+        request_ok(&mut client, "Originate", &hold);
     }
-    wait_until("a hundred calls", PATIENCE, || {
-        let status = client.ask("Status", &[])?;
+    wait_until("a hundred calls", WAIT_TIMEOUT, || {
+        let status = client.request("Status", &[])?;
         Ok(status.matches("Event: Status\r\n").count() >= 2 * calls
             && status.lines().count() > 2000)
     })
     .unwrap();
-    ok(&mut client, "Hangup", &[("Channel", "/^Local/")]);
+    request_ok(&mut client, "Hangup", &[("Channel", "/^Local/")]);
 }
 
-fn an_originate_that_waits_blocks_nobody(stand: &Stand) {
-    let (mut waiting, mut other) = (client(stand, "off"), client(stand, "off"));
+fn check_synchronous_originate_blocks_no_client(fixture: &AmiHubFixture) {
+    let (mut waiting, mut other) = (client(fixture, "off"), client(fixture, "off"));
     let slow = action_text(
         "Originate",
         &[
@@ -238,8 +249,8 @@ fn an_originate_that_waits_blocks_nobody(stand: &Stand) {
     waiting.write(slow.as_bytes()).unwrap();
     let started_at = Instant::now();
     for _ in 0..10 {
-        ok(&mut other, "Ping", &[]);
-        ok(&mut waiting_peer(stand), "Ping", &[]);
+        request_ok(&mut other, "Ping", &[]);
+        request_ok(&mut new_client(fixture), "Ping", &[]);
     }
     assert!(
         started_at.elapsed() < Duration::from_secs(2),
@@ -253,26 +264,26 @@ fn an_originate_that_waits_blocks_nobody(stand: &Stand) {
     );
 }
 
-fn waiting_peer(stand: &Stand) -> Client {
-    client(stand, "off")
+fn new_client(fixture: &AmiHubFixture) -> Client {
+    client(fixture, "off")
 }
 
-fn an_agi_uses_the_hub(stand: &Stand) {
-    let (mut client, mut listener) = (client(stand, "off"), client(stand, "user"));
+fn check_agi_client(fixture: &AmiHubFixture) {
+    let (mut client, mut listener) = (client(fixture, "off"), client(fixture, "user"));
     let headers = [
         ("Channel", "Local/agi@default"),
         ("Application", "Wait"),
         ("Data", "600"),
         ("Async", "true"),
     ];
-    ok(&mut client, "Originate", &headers);
+    request_ok(&mut client, "Originate", &headers);
     let event = listener.wait_event(&["UserEvent: FromAgi"]).unwrap();
     let channel = event
         .lines()
         .find_map(|line| line.strip_prefix("Channel: "))
         .unwrap();
-    wait_until("the AGI's variable", PATIENCE, || {
-        let answer = client.ask(
+    wait_until("the AGI's variable", WAIT_TIMEOUT, || {
+        let answer = client.request(
             "Getvar",
             &[("Channel", channel), ("Variable", "HUB_ANSWERED")],
         )?;
@@ -281,19 +292,19 @@ fn an_agi_uses_the_hub(stand: &Stand) {
     .unwrap();
 }
 
-fn action_files_are_done_in_order_and_answered(stand: &Stand) {
+fn check_action_files(fixture: &AmiHubFixture) {
     let move_in = |name: &str, text: &str| {
-        let half = stand.spool().join(format!("{name}.half"));
+        let half = fixture.spool().join(format!("{name}.half"));
         fs::write(&half, text).unwrap();
-        fs::rename(half, stand.spool().join(name)).unwrap();
+        fs::rename(half, fixture.spool().join(name)).unwrap();
     };
     move_in(
         "sample.action",
         "\u{feff}# called by cron\nAction: Originate\nChannel: Local/hold@default\nApplication: Wait\nData: 1\n\n; and then\nAction: DBPut\nFamily: f\nKey: k\nVal: v\n\nAction: DBGet\nFamily: f\nKey: k\n",
     );
     move_in("bad.action", "Action: Ping\nno header\n");
-    let out = |name: &str| fs::read_to_string(stand.spool().join(name));
-    wait_until("the answers", PATIENCE, || {
+    let out = |name: &str| fs::read_to_string(fixture.spool().join(name));
+    wait_until("the answers", WAIT_TIMEOUT, || {
         Ok(out("sampleaction.out").is_ok() && out("badaction.out").is_ok())
     })
     .unwrap();
@@ -313,13 +324,14 @@ fn action_files_are_done_in_order_and_answered(stand: &Stand) {
             .contains("Line 2 is no header")
     );
     assert!(
-        !stand.spool().join("sample.action").exists() && !stand.spool().join("bad.action").exists()
+        !fixture.spool().join("sample.action").exists()
+            && !fixture.spool().join("bad.action").exists()
     );
 }
 
-fn a_transaction_knows_its_channel(stand: &Stand) {
+fn check_transaction_reports_channel(fixture: &AmiHubFixture) {
     let body = r#"{"action": "Originate", "headers": {"Channel": "Local/hold@default", "Application": "Wait", "Data": 1}}"#;
-    let record = transact::transact(stand, body).unwrap();
+    let record = transact::transact(fixture, body).unwrap();
     assert_eq!(record["state"], "done", "{record}");
     assert!(
         record["channel"]
@@ -329,7 +341,7 @@ fn a_transaction_knows_its_channel(stand: &Stand) {
     );
     assert!(!record["uniqueid"].as_str().unwrap().is_empty());
     let failed = transact::transact(
-        stand,
+        fixture,
         r#"{"action": "Hangup", "headers": {"Channel": "none"}}"#,
     )
     .unwrap();
@@ -339,79 +351,79 @@ fn a_transaction_knows_its_channel(stand: &Stand) {
     );
 }
 
-fn a_call_is_known_while_it_rings_and_by_what_it_failed(stand: &Stand) {
+fn check_originate_progress_and_failure_reason(fixture: &AmiHubFixture) {
     let call = |extension: &str| {
         format!(
             r#"{{"action": "Originate", "headers": {{"Channel": "Local/{extension}@default", "Application": "Wait", "Data": 1, "Timeout": 3000}}}}"#
         )
     };
-    let (_, taken) = transact::hand_in(stand, &call("ring"), None).unwrap();
-    let place = format!("/{}", taken["id"]);
-    wait_until("the call's channel", PATIENCE, || {
-        let record = transact::ask(stand, &place)?;
+    let (_, taken) = transact::submit(fixture, &call("ring"), None).unwrap();
+    let path = format!("/{}", taken["id"]);
+    wait_until("the call's channel", WAIT_TIMEOUT, || {
+        let record = transact::ask(fixture, &path)?;
         let channel = record["channel"].as_str().unwrap_or_default();
         Ok(record["state"] == "sent"
             && record["uniqueid"].is_string()
             && channel.starts_with("Local/ring@default-"))
     })
     .unwrap();
-    let unanswered = transact::ask(stand, &format!("{place}?wait=30")).unwrap();
+    let unanswered = transact::ask(fixture, &format!("{path}?wait=30")).unwrap();
     assert_eq!(unanswered["error"], "3: nobody answered");
-    let busy = transact::transact(stand, &call("busy")).unwrap();
+    let busy = transact::transact(fixture, &call("busy")).unwrap();
     assert_eq!(busy["error"], "5: busy");
-    let failed = transact::ask(stand, "?state=failed&action=Originate&limit=2").unwrap();
+    let failed = transact::ask(fixture, "?state=failed&action=Originate&limit=2").unwrap();
     assert_eq!(
         (&failed[0]["id"], &failed[1]["id"]),
         (&busy["id"], &taken["id"])
     );
 }
 
-fn a_lacking_user_and_a_wrong_field_are_named(stand: &Stand) {
+fn check_configuration_errors(fixture: &AmiHubFixture) {
     let file = |user: &str, field: &str| {
         format!(
             "asterisk: {{address: '{}', user: {user}, secretFile: {}}}\nhub: {{{field}: ['127.0.0.1:5099']}}\nhttp: 127.0.0.1:8098\n",
             DIRECT.address,
-            stand.spool().with_file_name("secret").display()
+            fixture.spool().with_file_name("secret").display()
         )
     };
-    let mut wrong = stand.hub_with(&file("hub", "listenOn")).unwrap();
+    let mut wrong = fixture.hub_with(&file("hub", "listenOn")).unwrap();
     let ended = wrong.env("RUST_BACKTRACE", "1").output().unwrap();
-    let said = String::from_utf8(ended.stderr).unwrap();
+    let stderr = String::from_utf8(ended.stderr).unwrap();
     assert!(
-        said.contains("unknown field `listenOn`") && said.lines().count() == 1,
-        "{said}"
+        stderr.contains("unknown field `listenOn`") && stderr.lines().count() == 1,
+        "{stderr}"
     );
-    let mut lacking = stand.hub_with(&file("calls", "listen")).unwrap();
-    let mut lacking = lacking.stderr(Stdio::piped()).spawn().unwrap();
-    let mut log = BufReader::new(lacking.stderr.take().unwrap()).lines();
+    let mut underprivileged = fixture.hub_with(&file("calls", "listen")).unwrap();
+    let mut underprivileged = underprivileged.stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(underprivileged.stderr.take().unwrap()).lines();
     let line = log.find(|line| {
         line.as_ref()
             .is_ok_and(|line| line.contains("user calls of manager.conf"))
     });
     let readiness = |port: u16| {
-        output_of(stand.command("curl").args([
+        output_of(fixture.command("curl").args([
             "-sS",
             "-m",
             "5",
             &format!("http://127.0.0.1:{port}/readyz"),
         ]))
     };
-    let told = wait_until("/readyz to name the user", PATIENCE, || {
+    let reported = wait_until("/readyz to name the user", WAIT_TIMEOUT, || {
         Ok(readiness(8098)?.contains("user calls of manager.conf"))
     });
-    lacking.kill().unwrap();
-    lacking.wait().unwrap();
-    told.unwrap();
+    underprivileged.kill().unwrap();
+    underprivileged.wait().unwrap();
+    reported.unwrap();
     assert_eq!(readiness(HTTP.port()).unwrap(), "ok\n");
     assert!(line.unwrap().unwrap().contains("read = all"));
 }
 
-fn tls_and_the_unix_socket_lead_to_the_same_hub(stand: &Stand) {
+fn check_tls_and_unix_socket(fixture: &AmiHubFixture) {
     let dialogue = format!(
         "Action: Login\r\nUsername: {}\r\nSecret: {SECRET}\r\nEvents: off\r\n\r\nAction: Ping\r\n\r\n",
         HUB.user
     );
-    let mut tls = stand.command("openssl");
+    let mut tls = fixture.command("openssl");
     tls.args(["s_client", "-quiet", "-connect", &TLS.to_string()]);
     tls.stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -425,8 +437,8 @@ fn tls_and_the_unix_socket_lead_to_the_same_hub(stand: &Stand) {
     read_pong(tls.stdout.take().unwrap());
     tls.kill().unwrap();
     tls.wait().unwrap();
-    let mut socket = UnixStream::connect(stand.socket()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut socket = UnixStream::connect(fixture.socket()).unwrap();
+    socket.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     socket.write_all(dialogue.as_bytes()).unwrap();
     read_pong(socket);
 }
@@ -437,8 +449,8 @@ fn read_pong(stream: impl Read) {
     assert!(lines.map(Result::unwrap).any(|line| line == "Ping: Pong"));
 }
 
-fn bad_input_is_answered_and_costs_nobody_else(stand: &Stand) {
-    let mut client = client(stand, "off");
+fn check_malformed_actions(fixture: &AmiHubFixture) {
+    let mut client = client(fixture, "off");
     let long = "x".repeat(1_000_000);
     for (headers, why) in [
         (format!("X: {long}"), "longer than 1000 bytes"),
@@ -456,75 +468,82 @@ fn bad_input_is_answered_and_costs_nobody_else(stand: &Stand) {
             answer.starts_with("Response: Error\r\nActionID: own\r\n") && answer.contains(why),
             "{answer}"
         );
-        ok(&mut client, "Ping", &[]);
+        request_ok(&mut client, "Ping", &[]);
     }
 }
 
-fn programs_see_no_difference(stand: &Stand) {
-    for (by_asterisk, by_the_hub) in same::answers(stand).unwrap() {
+fn check_hub_matches_asterisk(fixture: &AmiHubFixture) {
+    for (by_asterisk, by_the_hub) in differential::answers(fixture).unwrap() {
         assert_eq!(by_asterisk, by_the_hub);
     }
-    for (by_asterisk, by_the_hub) in same::events(stand).unwrap() {
+    for (by_asterisk, by_the_hub) in differential::events(fixture).unwrap() {
         assert!(!by_asterisk.is_empty());
         assert_eq!(by_asterisk, by_the_hub);
     }
 }
 
-fn clients_of_others_work_unmodified(stand: &Stand) {
-    let all = others::run(stand).unwrap();
+fn check_third_party_clients(fixture: &AmiHubFixture) {
+    let all = third_party_clients::run(fixture).unwrap();
     assert_eq!(all.len(), 8);
-    for told in all {
-        assert_eq!(told.by_asterisk, told.by_the_hub, "{}", told.program);
+    for output in all {
+        assert_eq!(output.by_asterisk, output.by_the_hub, "{}", output.program);
         for part in ["ping Pong", "list 12000 /same/key11999", "logoff"] {
-            assert!(told.by_the_hub.contains(part), "{told:?}");
+            assert!(output.by_the_hub.contains(part), "{output:?}");
         }
     }
 }
 
-fn queued_actions_survive_a_kill(stand: &mut Stand) {
-    let seen = crash::measure(stand, 200, 3).unwrap();
+fn check_queued_actions_survive_kill(fixture: &mut AmiHubFixture) {
+    let seen = crash::measure(fixture, 200, 3).unwrap();
     assert_eq!((seen.wrong, seen.failed), (0, 0), "{seen:?}");
     assert!(seen.done > 0 && seen.unknown > 0, "{seen:?}");
 }
 
-fn a_repeated_transaction_is_one_even_over_a_kill(stand: &mut Stand) {
+fn check_idempotency_across_kill(fixture: &mut AmiHubFixture) {
     let body = r#"{"action": "UserEvent", "headers": {"UserEvent": "Repeated"}}"#;
-    let mut listener = stand
+    let mut listener = fixture
         .run(|| Client::connect_with(DIRECT, "user"))
         .unwrap()
         .unwrap();
-    let (status, first) = transact::hand_in(stand, body, Some("own")).unwrap();
+    let (status, first) = transact::submit(fixture, body, Some("own")).unwrap();
     assert_eq!(status, 202, "{first}");
     listener.wait_event(&["UserEvent: Repeated"]).unwrap();
-    transact::ask(stand, &format!("/{}?wait=30", first["id"])).unwrap();
-    stand.kill_hub().unwrap();
-    stand.start_hub().unwrap();
-    stand.wait_ready(HUB, "the hub").unwrap();
-    let (status, again) = transact::hand_in(stand, body, Some("own")).unwrap();
+    transact::ask(fixture, &format!("/{}?wait=30", first["id"])).unwrap();
+    fixture.kill_hub().unwrap();
+    fixture.start_hub().unwrap();
+    fixture.wait_ready(HUB, "the hub").unwrap();
+    let (status, again) = transact::submit(fixture, body, Some("own")).unwrap();
     assert_eq!((status, &again["id"]), (200, &first["id"]), "{again}");
     let other = r#"{"action": "UserEvent", "headers": {"UserEvent": "Other"}}"#;
-    assert_eq!(transact::hand_in(stand, other, Some("own")).unwrap().0, 422);
+    assert_eq!(
+        transact::submit(fixture, other, Some("own")).unwrap().0,
+        422
+    );
     // The next event must come from the next action, which shows that the repeat was not executed.
-    transact::transact(stand, other).unwrap();
+    transact::transact(fixture, other).unwrap();
     let event = listener.wait_event(&["Event: UserEvent"]).unwrap();
     assert!(event.contains("UserEvent: Other"), "{event}");
 }
 
 /// Debian's fail2ban with its own filter, on the hub's real log.
-fn fail2ban_finds_a_failed_login(stand: &Stand) {
-    let stranger = Door {
+fn check_fail2ban_matches_failed_login(fixture: &AmiHubFixture) {
+    let unknown_user = AmiEndpoint {
         user: "stranger",
         ..HUB
     };
-    assert!(stand.run(|| Client::connect(stranger).is_err()).unwrap());
-    wait_until("the line in the log", PATIENCE, || {
-        Ok(stand.hub_log().contains("'stranger'"))
+    assert!(
+        fixture
+            .run(|| Client::connect(unknown_user).is_err())
+            .unwrap()
+    );
+    wait_until("the line in the log", WAIT_TIMEOUT, || {
+        Ok(fixture.hub_log().contains("'stranger'"))
     })
     .unwrap();
     let log = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&log, stand.hub_log()).unwrap();
+    fs::write(&log, fixture.hub_log()).unwrap();
     let package = pbx_tests::clients::debian("fail2ban").unwrap();
-    let mut check = stand.command(&package.join("usr/bin/fail2ban-regex").to_string_lossy());
+    let mut check = fixture.command(&package.join("usr/bin/fail2ban-regex").to_string_lossy());
     check.env("PYTHONPATH", package.join("usr/lib/python3/dist-packages"));
     check
         .args(["--out", "ip"])

@@ -1,4 +1,4 @@
-//! Sends malformed input to the doors of a real sidecar. Each door must return an error in its own protocol, or close the
+//! Sends malformed input to the interfaces of a real sidecar. Each one must return an error in its own protocol, or close the
 //! connection and count it. The node's state must not change, and the next client must be served.
 
 use std::io::{ErrorKind, Read, Write};
@@ -7,14 +7,14 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
-use pbx_tests::doors::raw;
+use pbx_tests::interfaces::raw;
 use pbx_tests::netns::run_in;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// After this much silence, no further response is expected.
-const QUIET: Duration = Duration::from_millis(400);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 const MEGABYTE: usize = 1 << 20;
 const HTTP: u16 = 8081;
 const DROONGA: u16 = 10031;
@@ -26,29 +26,29 @@ struct Case {
     /// Whether the input is sent byte by byte.
     is_split: bool,
     /// Text that the response must contain; empty if none is expected.
-    says: &'static str,
+    expected_text: &'static str,
     closes: bool,
     /// The `reason` label of the drop counter that must increase.
-    counts: Option<&'static str>,
+    drop_reason: Option<&'static str>,
 }
 
 /// A case that leaves the connection open.
-fn answered(name: &'static str, input: impl Into<Vec<u8>>, says: &'static str) -> Case {
+fn answered(name: &'static str, input: impl Into<Vec<u8>>, expected_text: &'static str) -> Case {
     Case {
         name,
         input: input.into(),
         is_split: false,
-        says,
+        expected_text,
         closes: false,
-        counts: None,
+        drop_reason: None,
     }
 }
 
 /// A case that is disconnected and counted, possibly after a response.
-fn closed(name: &'static str, input: impl Into<Vec<u8>>, counts: &'static str) -> Case {
+fn closed(name: &'static str, input: impl Into<Vec<u8>>, drop_reason: &'static str) -> Case {
     Case {
         closes: true,
-        counts: Some(counts),
+        drop_reason: Some(drop_reason),
         ..answered(name, input, "")
     }
 }
@@ -61,28 +61,28 @@ fn split(case: Case) -> Case {
 }
 
 trait Connection: Read + Write {
-    fn set_patience(&self, patience: Duration);
+    fn set_timeout(&self, timeout: Duration);
 }
 
 impl Connection for TcpStream {
-    fn set_patience(&self, patience: Duration) {
-        self.set_read_timeout(Some(patience)).unwrap();
+    fn set_timeout(&self, timeout: Duration) {
+        self.set_read_timeout(Some(timeout)).unwrap();
         self.set_nodelay(true).unwrap();
     }
 }
 
 impl Connection for UnixStream {
-    fn set_patience(&self, patience: Duration) {
-        self.set_read_timeout(Some(patience)).unwrap();
+    fn set_timeout(&self, timeout: Duration) {
+        self.set_read_timeout(Some(timeout)).unwrap();
     }
 }
 
 #[test]
-fn bad_input_is_refused_closed_and_counted_and_changes_nothing() {
+fn malformed_input_is_rejected_counted_and_changes_no_state() {
     let hosts = BareHosts::start("badinput", 3).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let epoch = hosts.report(0).unwrap().epoch;
-    let half = half_a_request(&hosts);
+    let half = send_partial_request(&hosts);
     check(
         &hosts,
         "haast",
@@ -97,11 +97,11 @@ fn bad_input_is_refused_closed_and_counted_and_changes_nothing() {
     let address = SocketAddrV4::new(hosts.host(0).address, HTTP);
     let head = raw::websocket_head(address);
     check(&hosts, "sysadm", &sysadm(), &|| tcp(&hosts, HTTP), &head);
-    half_a_request_is_closed(half);
+    assert_partial_request_times_out(half);
     let report = hosts.report(0).unwrap();
     assert_eq!((report.epoch, hosts.actives()), (epoch, vec![active]));
     let list = answered("jobs", get("/v1/jobs"), "\r\n\r\n[");
-    let (_, jobs) = talk(&mut *tcp(&hosts, HTTP), &list);
+    let (_, jobs) = exchange(&mut *tcp(&hosts, HTTP), &list);
     assert!(
         String::from_utf8_lossy(&jobs).ends_with("\r\n\r\n[]"),
         "a job was begun"
@@ -121,29 +121,32 @@ fn tcp(hosts: &BareHosts, port: u16) -> Box<dyn Connection> {
 /// Runs each case on a new connection, sending `head` first.
 fn check(
     hosts: &BareHosts,
-    door: &str,
+    interface: &str,
     cases: &[Case],
     connect: &dyn Fn() -> Box<dyn Connection>,
     head: &[u8],
 ) {
     let actives = hosts.actives();
     for case in cases {
-        let name = format!("{door}: {}", case.name);
-        let before = case.counts.map(|reason| dropped(hosts, reason));
+        let name = format!("{interface}: {}", case.name);
+        let before = case.drop_reason.map(|reason| dropped(hosts, reason));
         let mut connection = connect();
-        connection.set_patience(SOON);
+        connection.set_timeout(SHORT_TIMEOUT);
         if !head.is_empty() {
             connection.write_all(head).unwrap();
             read_to(&mut *connection, b"\r\n\r\n");
         }
-        let (closes, said) = talk(&mut *connection, case);
-        let said = String::from_utf8_lossy(&said);
-        assert!(said.contains(case.says), "{name}: {said:?}");
-        assert_eq!(closes, case.closes, "{name}: {said:?}");
+        let (closes, response) = exchange(&mut *connection, case);
+        let response = String::from_utf8_lossy(&response);
+        assert!(
+            response.contains(case.expected_text),
+            "{name}: {response:?}"
+        );
+        assert_eq!(closes, case.closes, "{name}: {response:?}");
         drop(connection);
-        if let (Some(reason), Some(before)) = (case.counts, before) {
-            // The door closes the connection before it updates the counter.
-            let deadline = Instant::now() + PATIENCE;
+        if let (Some(reason), Some(before)) = (case.drop_reason, before) {
+            // The server closes the connection before it updates the counter.
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             while dropped(hosts, reason) == before && Instant::now() < deadline {
                 std::thread::sleep(Duration::from_millis(10));
             }
@@ -154,29 +157,29 @@ fn check(
 }
 
 /// Sends the input and reads until the silence after the expected outcome. Returns whether the connection was closed, and the response.
-fn talk(connection: &mut dyn Connection, case: &Case) -> (bool, Vec<u8>) {
-    let (input, deadline) = (&case.input, Instant::now() + SOON);
-    connection.set_patience(QUIET);
+fn exchange(connection: &mut dyn Connection, case: &Case) -> (bool, Vec<u8>) {
+    let (input, deadline) = (&case.input, Instant::now() + SHORT_TIMEOUT);
+    connection.set_timeout(IDLE_TIMEOUT);
     let piece = if case.is_split { 1 } else { input.len().max(1) };
     for piece in input.chunks(piece) {
-        // The door may close the connection mid-write.
+        // The server may close the connection mid-write.
         if connection.write_all(piece).is_err() {
             break;
         }
     }
-    let (mut said, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut response, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         match connection.read(&mut piece) {
-            Ok(0) => return (true, said),
-            Ok(bytes) => said.extend_from_slice(&piece[..bytes]),
+            Ok(0) => return (true, response),
+            Ok(bytes) => response.extend_from_slice(&piece[..bytes]),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                 let is_expected =
-                    !case.closes && String::from_utf8_lossy(&said).contains(case.says);
+                    !case.closes && String::from_utf8_lossy(&response).contains(case.expected_text);
                 if is_expected || Instant::now() > deadline {
-                    return (false, said);
+                    return (false, response);
                 }
             }
-            Err(_) => return (true, said),
+            Err(_) => return (true, response),
         }
     }
 }
@@ -221,11 +224,11 @@ fn haast() -> Vec<Case> {
             "id: 2\nresult: ok",
         ),
         Case {
-            says: "longer than 1000 bytes",
+            expected_text: "longer than 1000 bytes",
             ..closed("a line of a megabyte", long_line, "HaastRefused")
         },
         Case {
-            says: refused,
+            expected_text: refused,
             ..closed("many lines", "a: b\n".repeat(64), "HaastRefused")
         },
     ]
@@ -241,7 +244,7 @@ fn heartbeat() -> Vec<Case> {
     };
     let bad = "HeartbeatMalformed";
     let refused = "HeartbeatRefused";
-    let lie = raw::request("signon", "pid=1\nfrom_id=1\nuid=4711\ngid=0\n");
+    let false_credentials = raw::request("signon", "pid=1\nfrom_id=1\nuid=4711\ngid=0\n");
     vec![
         answered("half a frame", &signon[..20], ""),
         closed("a length above all bounds", framed(u32::MAX, 0xabcd), bad),
@@ -254,8 +257,8 @@ fn heartbeat() -> Vec<Case> {
         ),
         closed("no signon", question.clone(), refused),
         Case {
-            says: "result=badreq",
-            ..closed("false credentials", lie, refused)
+            expected_text: "result=badreq",
+            ..closed("false credentials", false_credentials, refused)
         },
         split(answered("split", signon.clone(), "result=OK")),
         answered("joined", [&signon[..], &question].concat(), "numnodes=3"),
@@ -372,7 +375,7 @@ fn sysadm() -> Vec<Case> {
     ]
 }
 
-fn half_a_request(hosts: &BareHosts) -> (Box<dyn Connection>, Instant) {
+fn send_partial_request(hosts: &BareHosts) -> (Box<dyn Connection>, Instant) {
     let mut connection = tcp(hosts, HTTP);
     connection
         .write_all(b"GET /v1/status HTTP/1.1\r\nHo")
@@ -381,9 +384,9 @@ fn half_a_request(hosts: &BareHosts) -> (Box<dyn Connection>, Instant) {
 }
 
 /// The server closes a connection whose request headers take longer than ten seconds.
-fn half_a_request_is_closed((mut connection, begun_at): (Box<dyn Connection>, Instant)) {
-    connection.set_patience(Duration::from_secs(15));
-    let mut said = Vec::new();
-    connection.read_to_end(&mut said).unwrap();
-    assert!(begun_at.elapsed() >= Duration::from_secs(9), "{said:?}");
+fn assert_partial_request_times_out((mut connection, begun_at): (Box<dyn Connection>, Instant)) {
+    connection.set_timeout(Duration::from_secs(15));
+    let mut response = Vec::new();
+    connection.read_to_end(&mut response).unwrap();
+    assert!(begun_at.elapsed() >= Duration::from_secs(9), "{response:?}");
 }

@@ -8,79 +8,79 @@ use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::certificate::{SelfSigned, self_signed};
-use pbx_tests::clients::{Subscriber, asset, node, python, said};
+use pbx_tests::clients::{Subscriber, asset, node, output_lines, python};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::doors::crowd::effects::failover_ms;
+use pbx_tests::interfaces::client_load::impact::failover_ms;
 use pbx_tests::linux_ha;
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
-const PATIENCE: Duration = Duration::from_mins(2);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[test]
 fn unmodified_clients_see_a_switchover_and_a_failover() {
     // Installs `socat`.
     linux_ha::ensure().unwrap();
     let hosts = BareHosts::start("doors", 3).unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let watcher = hosts_other_than(&hosts, first)[0];
     let sysadm = start_sysadm(&hosts, watcher, "sysadm", 40);
     let events = start_events(&hosts, watcher);
-    reports_of_peers_are_known(&hosts, watcher);
+    wait_peer_reports(&hosts, watcher);
 
-    refused_without_the_token(&hosts, first);
+    check_invalid_actions_are_rejected(&hosts, first);
     // Send the request to a standby; the active carries it out.
     let (status, begun) = post(&hosts, watcher, "switchover", Some(TOKEN), "");
     assert_eq!(status, 202, "{begun}");
-    wait_until("another active", SOON, || {
+    wait_until("another active", SHORT_TIMEOUT, || {
         let actives = hosts.actives();
         Ok(actives.len() == 1 && actives[0] != first)
     })
     .unwrap();
-    let second = hosts.wait_whole(PATIENCE).unwrap();
-    droonga_tells(&hosts, second);
+    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    check_droonga_status(&hosts, second);
 
     let survivor = hosts_other_than(&hosts, second)[0];
     hosts.kill_asterisk(second).unwrap();
-    wait_until("a third active", SOON, || {
+    wait_until("a third active", SHORT_TIMEOUT, || {
         Ok(hosts.actives().iter().any(|index| *index != second))
     })
     .unwrap();
-    let third = hosts.wait_whole(PATIENCE).unwrap();
-    droonga_tells(&hosts, third);
-    fluentd_loggers_are_answered(&hosts, survivor);
-    sysadms_own_client_is_served(&hosts, survivor);
-    sysadm_was_told(&lines_of(sysadm));
-    events_were_told(events, third);
-    a_bridge_reaches_the_others(&hosts, watcher, survivor);
-    a_fenced_host_is_kept_out(&hosts, third);
+    let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    check_droonga_status(&hosts, third);
+    check_fluentd_loggers(&hosts, survivor);
+    check_sysadm_client(&hosts, survivor);
+    check_sysadm_events(&lines_of(sysadm));
+    check_event_stream(events, third);
+    check_sysadm_bridge(&hosts, watcher, survivor);
+    check_fenced_host_is_not_elected(&hosts, third);
 }
 
-fn start_crowd(hosts: &BareHosts, index: usize, count: u32) -> Child {
+fn start_stalled_clients(hosts: &BareHosts, index: usize, count: u32) -> Child {
     let [interpreter, script] = python("crowd.py").unwrap();
     let address = hosts.host(index).address.to_string();
     let mut client = hosts.host(index).command(&interpreter.to_string_lossy());
     client
         .arg(script)
         .args([&address, "8081", TOKEN, &count.to_string()]);
-    let mut crowd = client
+    let mut stalled = client
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut said = String::new();
-    let output = crowd.stdout.as_mut().unwrap();
-    BufReader::new(output).read_line(&mut said).unwrap();
-    assert_eq!(said, "ready\n");
-    crowd
+    let mut line = String::new();
+    let output = stalled.stdout.as_mut().unwrap();
+    BufReader::new(output).read_line(&mut line).unwrap();
+    assert_eq!(line, "ready\n");
+    stalled
 }
 
 /// A fenced active hands over and stays ineligible until unfenced, even across a sidecar restart.
-fn a_fenced_host_is_kept_out(hosts: &BareHosts, fenced: usize) {
-    hosts.wait_whole(PATIENCE).unwrap();
+fn check_fenced_host_is_not_elected(hosts: &BareHosts, fenced: usize) {
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let (status, begun) = post(hosts, fenced, "fence", Some(TOKEN), "");
     assert_eq!(status, 202, "{begun}");
     let is_out = || {
@@ -88,31 +88,34 @@ fn a_fenced_host_is_kept_out(hosts: &BareHosts, fenced: usize) {
         let reason = report.problem.map(|problem| problem.reason);
         Ok(!report.ready && reason.as_deref() == Some("Fenced"))
     };
-    wait_until("the fenced host to be out", PATIENCE, is_out).unwrap();
+    wait_until("the fenced host to be out", WAIT_TIMEOUT, is_out).unwrap();
     hosts.sidecar(fenced).unwrap().signal(Signal::KILL).unwrap();
     let is_back = || Ok(hosts.report(fenced).is_ok());
-    wait_until("its sidecar", PATIENCE, is_back).unwrap();
-    wait_until("the fenced host to be out", PATIENCE, is_out).unwrap();
+    wait_until("its sidecar", WAIT_TIMEOUT, is_back).unwrap();
+    wait_until("the fenced host to be out", WAIT_TIMEOUT, is_out).unwrap();
     let (status, refused) = post(hosts, fenced, "start", Some(TOKEN), "");
     assert_eq!(status, 409, "{refused}");
 
     let active = hosts.actives()[0];
     hosts.kill_asterisk(active).unwrap();
-    let heir = hosts_other_than(hosts, fenced).into_iter();
-    let heir: Vec<usize> = heir.filter(|index| *index != active).collect();
-    wait_until("the other one", PATIENCE, || Ok(hosts.actives() == heir)).unwrap();
+    let successor = hosts_other_than(hosts, fenced).into_iter();
+    let successor: Vec<usize> = successor.filter(|index| *index != active).collect();
+    wait_until("the other one", WAIT_TIMEOUT, || {
+        Ok(hosts.actives() == successor)
+    })
+    .unwrap();
     let (status, begun) = post(hosts, fenced, "unfence", Some(TOKEN), "");
     assert_eq!(status, 202, "{begun}");
-    hosts.wait_whole(PATIENCE).unwrap();
-    assert_eq!(hosts.actives(), heir);
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    assert_eq!(hosts.actives(), successor);
 }
 
 fn hosts_other_than(hosts: &BareHosts, index: usize) -> Vec<usize> {
     (0..hosts.count()).filter(|other| *other != index).collect()
 }
 
-fn reports_of_peers_are_known(hosts: &BareHosts, index: usize) {
-    wait_until("reports of all peers", SOON, || {
+fn wait_peer_reports(hosts: &BareHosts, index: usize) {
+    wait_until("reports of all peers", SHORT_TIMEOUT, || {
         let cluster = cluster_event(hosts, index);
         let nodes = cluster["nodes"].as_array().unwrap();
         Ok(nodes.len() == 3 && nodes.iter().all(|node| node["ready"] == true))
@@ -158,7 +161,7 @@ fn post(
     (status.parse().unwrap(), serde_json::from_str(body).unwrap())
 }
 
-fn refused_without_the_token(hosts: &BareHosts, active: usize) {
+fn check_invalid_actions_are_rejected(hosts: &BareHosts, active: usize) {
     let epoch = hosts.report(active).unwrap().epoch;
     for (token, action, body, expected) in [
         (None, "demote", "", (401, "Unauthorized")),
@@ -207,7 +210,7 @@ fn lines_of(client: Subscriber) -> Vec<Value> {
         .collect()
 }
 
-fn sysadm_was_told(texts: &[Value]) {
+fn check_sysadm_events(texts: &[Value]) {
     let error = |text: &Value| text["args"]["code"].as_u64();
     assert_eq!(
         (error(&texts[0]), &texts[0]["id"]),
@@ -254,7 +257,7 @@ fn sysadm_was_told(texts: &[Value]) {
     );
 }
 
-fn events_were_told(mut events: Child, active: usize) {
+fn check_event_stream(mut events: Child, active: usize) {
     events.kill().unwrap();
     let output = events.wait_with_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -264,7 +267,7 @@ fn events_were_told(mut events: Child, active: usize) {
 }
 
 /// Checks that every host reports `active` as the node in service.
-fn droonga_tells(hosts: &BareHosts, active: usize) {
+fn check_droonga_status(hosts: &BareHosts, active: usize) {
     for index in 0..hosts.count() {
         for path in ["/droonga/system/status", "/droonga/system/status/"] {
             let mut curl = hosts.host(index).command("curl");
@@ -289,55 +292,56 @@ fn check_status(hosts: &BareHosts, body: &Value, reporter: usize, active: usize)
             "{body}"
         );
     }
-    let told = body["reporter"].as_str().unwrap();
+    let reply = body["reporter"].as_str().unwrap();
     assert!(
-        told.ends_with(&format!(" @ {}", identifier(reporter))),
-        "{told}"
+        reply.ends_with(&format!(" @ {}", identifier(reporter))),
+        "{reply}"
     );
 }
 
-fn fluentd_loggers_are_answered(hosts: &BareHosts, index: usize) {
+fn check_fluentd_loggers(hosts: &BareHosts, index: usize) {
     let active = hosts.actives()[0];
     let address = hosts.host(index).address.to_string();
     let [interpreter, script] = python("ask_droonga.py").unwrap();
-    for own in [&address, &name_of(hosts.host(index).address)] {
+    for own in [&address, &as_host_name(hosts.host(index).address)] {
         let mut client = hosts.host(index).command(&interpreter.to_string_lossy());
-        let lines = said(client.arg(&script).args([&address, "10031", own])).unwrap();
-        let told: Value = serde_json::from_str(&lines[0]).unwrap();
-        assert_eq!(told["tag"], "client.message");
-        assert_eq!(told["record"]["type"], "system.status.result");
-        assert_eq!(told["record"]["inReplyTo"], "request-1");
-        check_status(hosts, &told["record"]["body"], index, active);
+        let lines = output_lines(client.arg(&script).args([&address, "10031", own])).unwrap();
+        let reply: Value = serde_json::from_str(&lines[0]).unwrap();
+        assert_eq!(reply["tag"], "client.message");
+        assert_eq!(reply["record"]["type"], "system.status.result");
+        assert_eq!(reply["record"]["inReplyTo"], "request-1");
+        check_status(hosts, &reply["record"]["body"], index, active);
     }
 
     let [script, packages] = node("ask_droonga.js").unwrap();
     let mut client = hosts.host(index).command("node");
     client.env("NODE_PATH", packages).arg(script);
-    let lines = said(client.args([&address, "10031", &address])).unwrap();
+    let lines = output_lines(client.args([&address, "10031", &address])).unwrap();
     let last: Value = serde_json::from_str(lines.last().unwrap()).unwrap();
     assert_eq!(last["seen"], json!(["Message", "Forward", "PackedForward"]));
 
     let [script, packages] = node("log_with_ack.js").unwrap();
     let mut client = hosts.host(index).command("node");
     client.env("NODE_PATH", packages).arg(script);
-    let lines = said(client.args([&address, "10031"])).unwrap();
+    let lines = output_lines(client.args([&address, "10031"])).unwrap();
     assert_eq!(lines.len(), 4, "{lines:?}");
 }
 
 /// Writes `address` in the three-part form, which is not an IP literal but which the system resolver accepts: a host name that needs no DNS.
-fn name_of(address: Ipv4Addr) -> String {
+fn as_host_name(address: Ipv4Addr) -> String {
     let [a, b, c, d] = address.octets();
     format!("{a}.{b}.{}", u16::from_be_bytes([c, d]))
 }
 
 /// Serves SysAdm's own client on its usual ports, with TLS terminated in front of the sidecar.
-fn sysadms_own_client_is_served(hosts: &BareHosts, index: usize) {
+fn check_sysadm_client(hosts: &BareHosts, index: usize) {
     let [interpreter, script] = python("sysadm_own.py").unwrap();
     let address = hosts.host(index).address;
     let talk = |port: u16, password: &str| {
         let mut client = hosts.host(index).command(&interpreter.to_string_lossy());
         client.arg(&script);
-        let lines = said(client.args([&format!("wss://{address}:{port}"), password, "1"])).unwrap();
+        let lines =
+            output_lines(client.args([&format!("wss://{address}:{port}"), password, "1"])).unwrap();
         let steps = lines.iter().map(|line| {
             let step: Value = serde_json::from_str(line).unwrap();
             (
@@ -348,7 +352,7 @@ fn sysadms_own_client_is_served(hosts: &BareHosts, index: usize) {
         steps.collect::<Vec<_>>()
     };
     let files = self_signed(&hosts.folder(index), address.into()).unwrap();
-    let mut tls = [12150, 12149].map(|port| end_tls(hosts, index, port, &files));
+    let mut tls = [12150, 12149].map(|port| start_tls_proxy(hosts, index, port, &files));
     let steps = talk(12150, TOKEN);
     assert_eq!(steps[0], ("identify".into(), json!("server")));
     assert_eq!(steps[1], ("auth".into(), json!("response")));
@@ -372,7 +376,7 @@ fn sysadms_own_client_is_served(hosts: &BareHosts, index: usize) {
 }
 
 /// Terminates TLS on a host's `port` and forwards to the sidecar's HTTP port.
-fn end_tls(hosts: &BareHosts, index: usize, port: u16, files: &SelfSigned) -> Child {
+fn start_tls_proxy(hosts: &BareHosts, index: usize, port: u16, files: &SelfSigned) -> Child {
     let address = hosts.host(index).address;
     let (certificate, key) = (files.certificate.display(), files.key.display());
     let mut socat = hosts.host(index).command("socat");
@@ -384,12 +388,12 @@ fn end_tls(hosts: &BareHosts, index: usize, port: u16, files: &SelfSigned) -> Ch
     socat.arg(format!("TCP:{address}:8081")).spawn().unwrap()
 }
 
-fn a_bridge_reaches_the_others(hosts: &BareHosts, bridge: usize, far: usize) {
+fn check_sysadm_bridge(hosts: &BareHosts, bridge: usize, remote: usize) {
     let [interpreter, script] = python("bridge.py").unwrap();
     let url = format!("ws://{}:8081/sysadm/bridge", hosts.host(bridge).address);
-    let name = format!("pbx-{far}");
+    let name = format!("pbx-{remote}");
     let mut client: Command = hosts.host(bridge).command(&interpreter.to_string_lossy());
-    let lines = said(client.arg(script).args([&*url, TOKEN, &*name, "2"])).unwrap();
+    let lines = output_lines(client.arg(script).args([&*url, TOKEN, &*name, "2"])).unwrap();
     let connections: Value = serde_json::from_str(&lines[0]).unwrap();
     assert_eq!(connections["id"], "");
     let known = &connections["args"]["available_connections"];
@@ -410,39 +414,41 @@ mod timing {
     use super::*;
 
     #[test]
-    fn a_crowd_that_never_reads_slows_no_failover_and_costs_little() {
-        const CROWD: u32 = 100;
+    fn stalled_clients_do_not_slow_failover_and_use_bounded_memory() {
+        const STALLED_CLIENTS: u32 = 100;
         /// A few time slices of the scheduler.
         const NOISE_MS: f64 = 10.0;
         let hosts = BareHosts::start("crowd", 3).unwrap();
         // The least of some runs: a busy machine only ever adds time, and a crowd that holds a failover up does so each time.
-        let least_ms = || {
+        let fastest_ms = || {
             let runs = (0..3).map(|_| failover_ms(&hosts).unwrap());
             runs.fold(f64::INFINITY, f64::min)
         };
-        let quiet_ms = least_ms();
-        hosts.wait_whole(PATIENCE).unwrap();
+        let baseline_ms = fastest_ms();
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let memory_kib = |index: usize| hosts.sidecar(index).unwrap().memory_kib("VmRSS").unwrap();
         let before: Vec<f64> = (0..hosts.count()).map(memory_kib).collect();
-        let crowds: Vec<Child> = (0..hosts.count())
-            .map(|index| start_crowd(&hosts, index, CROWD))
+        let stalled_groups: Vec<Child> = (0..hosts.count())
+            .map(|index| start_stalled_clients(&hosts, index, STALLED_CLIENTS))
             .collect();
-        let crowded_ms = least_ms();
-        println!("failover in {quiet_ms:.1} ms without a crowd, {crowded_ms:.1} ms with one");
+        let loaded_ms = fastest_ms();
+        println!("failover in {baseline_ms:.1} ms without a crowd, {loaded_ms:.1} ms with one");
         // The noise grows with the load, as the baseline does.
-        assert!(crowded_ms < 2.0 * quiet_ms + NOISE_MS);
-        let third = hosts.wait_whole(PATIENCE).unwrap();
+        assert!(loaded_ms < 2.0 * baseline_ms + NOISE_MS);
+        let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         for (index, before) in before.into_iter().enumerate() {
             let grown = memory_kib(index) - before;
-            println!("{grown} KiB for {CROWD} stalled websockets and as many half requests");
+            println!(
+                "{grown} KiB for {STALLED_CLIENTS} stalled websockets and as many half requests"
+            );
             assert!(
-                grown < f64::from(2 * CROWD * 64),
+                grown < f64::from(2 * STALLED_CLIENTS * 64),
                 "64 KiB for each stalled client"
             );
         }
-        for mut crowd in crowds {
-            drop(crowd.stdin.take());
-            assert!(crowd.wait().unwrap().success());
+        for mut stalled in stalled_groups {
+            drop(stalled.stdin.take());
+            assert!(stalled.wait().unwrap().success());
         }
         assert_eq!(hosts.actives(), [third]);
     }
@@ -455,11 +461,11 @@ mod extended {
         use super::*;
 
         #[test]
-        fn fluentd_itself_gets_each_chunk_acknowledged() {
+        fn real_fluentd_gets_each_chunk_acknowledged() {
             let program = std::env::var("FLUENTD").expect("FLUENTD names an installed fluentd");
             let hosts = BareHosts::start("fluentd", 3).unwrap();
             let mut fluentd = hosts
-                .host(hosts.wait_whole(PATIENCE).unwrap())
+                .host(hosts.wait_healthy(WAIT_TIMEOUT).unwrap())
                 .command("timeout");
             fluentd
                 .args(["12", &program, "--no-supervisor", "-vv", "-c"])

@@ -13,8 +13,8 @@ use pbx_tests::progress::output_of;
 use serde::Deserialize as _;
 use serde_yaml::{Deserializer, Value};
 
-const PATIENCE: Duration = Duration::from_mins(2);
-const STEP: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const ARI: &str = "[general]\nenabled = yes\n[desk]\ntype = user\npassword = s3cret\n";
 const EXAMPLE: &str = include_str!("../../../../examples/webrtc.yaml");
 /// The supplied image's modules.conf, which excludes [`ARI_MODULES`].
@@ -22,7 +22,7 @@ const MODULES: &str = include_str!("../../../../docker/asterisk-modules.conf");
 const ARI_MODULES: [&str; 3] = ["res_ari", "res_stasis", "res_websocket_client"];
 
 #[test]
-fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
+fn webrtc_call_survives_switchover_and_failover() {
     let hosts = BareHosts::start_with(BareSettings {
         has_vip: true,
         clients: 1,
@@ -32,7 +32,7 @@ fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
         ..BareSettings::plain("webrtc", 3)
     })
     .unwrap();
-    let first = hosts.wait_whole(PATIENCE).unwrap();
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let client = hosts.lan().hosts().last().unwrap();
     let account = Account {
         server: &format!("wss://{VIP}:8089/ws"),
@@ -42,22 +42,22 @@ fn a_phone_in_a_browser_registers_calls_and_follows_the_role() {
     };
     let phone = BrowserPhone::start(client, account, &hosts.certificate()).unwrap();
     for step in ["registered", "answered", "heard", "ended", "heard"] {
-        phone.wait_for(step, STEP).unwrap();
+        phone.wait_for(step, STEP_TIMEOUT).unwrap();
     }
     assert_unlisted_paths_are_refused(client, &VIP.to_string());
     assert_listed_paths_reach_asterisk(client, &VIP.to_string());
     let standby = (0..hosts.count()).find(|index| *index != first).unwrap();
-    let refused = ask(client, &hosts.host(standby).address.to_string(), "/ws");
+    let refused = https_get(client, &hosts.host(standby).address.to_string(), "/ws");
     assert!(
         refused.starts_with("503 this node is not active"),
         "{refused}"
     );
 
-    hosts.ask_for(first, "any").unwrap();
-    assert_eq!(phone.wait_recovered(STEP).unwrap(), "600");
-    let second = hosts.wait_whole(PATIENCE).unwrap();
+    hosts.request_switchover(first, "any").unwrap();
+    assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
+    let second = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(second).unwrap();
-    assert_eq!(phone.wait_recovered(STEP).unwrap(), "600");
+    assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
 }
 
 /// The files of Asterisk that the example brings, and ARI with a user.
@@ -81,7 +81,7 @@ fn files() -> Vec<(String, String)> {
 /// Asterisk has these paths too, for programs on the host itself.
 fn assert_unlisted_paths_are_refused(client: &Host, address: &str) {
     for path in ["/ari", "/ari/channels", "/httpstatus", "/static/", "/"] {
-        let refused = ask(client, address, path);
+        let refused = https_get(client, address, path);
         assert!(
             refused.starts_with("404 nothing is served"),
             "{path}: {refused}"
@@ -91,17 +91,17 @@ fn assert_unlisted_paths_are_refused(client: &Host, address: &str) {
 
 /// Listed paths reach Asterisk, which authenticates with ARI's own users.
 fn assert_listed_paths_reach_asterisk(client: &Host, address: &str) {
-    let info = |key: &str| ask(client, address, &format!("{ARI_PATH}/info?api_key={key}"));
+    let info = |key: &str| https_get(client, address, &format!("{ARI_PATH}/info?api_key={key}"));
     assert!(info("desk:wrong").starts_with("401 "));
-    let told = info("desk:s3cret");
+    let response = info("desk:s3cret");
     assert!(
-        told.starts_with("200 ") && told.contains("\"version\""),
-        "{told}"
+        response.starts_with("200 ") && response.contains("\"version\""),
+        "{response}"
     );
 }
 
 /// Status and text of an answer.
-fn ask(client: &Host, address: &str, path: &str) -> String {
+fn https_get(client: &Host, address: &str, path: &str) -> String {
     let mut curl = client.command("curl");
     curl.args(["-sk", "--max-time", "10", "-w", "\n%{http_code}"]);
     curl.arg(format!("https://{address}:8089{path}"));

@@ -15,13 +15,13 @@ fn the_curl_commands_of_the_manual_work() {
         curl() { command curl --noproxy '*' --connect-to ::127.0.0.1: --dump-header head "$@" && grep -q '^HTTP/1.1 20' head; }
         echo '{"action": "Ping"}' > call.json
     "#;
-    const PATIENCE: Duration = Duration::from_mins(1);
+    const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
     packages::ensure(&[packages::MANUAL]).unwrap();
     let hosts = BareHosts::start("curl", 3).unwrap();
-    let active = hosts.wait_whole(PATIENCE).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let mut hash = None;
-    wait_until("a configuration to be listed", PATIENCE, || {
-        let listed = hosts.ask(active, "/v1/configurations")?;
+    wait_until("a configuration to be listed", WAIT_TIMEOUT, || {
+        let listed = hosts.http_get(active, "/v1/configurations")?;
         hash = listed
             .split('"')
             .skip_while(|word| *word != "hash")

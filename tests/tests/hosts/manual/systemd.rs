@@ -13,14 +13,14 @@ use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::images::Profile;
 use pbx_tests::netns::{HOST_LINK, Host, Lan};
-use pbx_tests::office::repository;
 use pbx_tests::progress::{output_of, tail};
+use pbx_tests::test_cluster::repository;
 use pbx_tests::{asterisk_chroot, http, packages, programs};
 use tempfile::TempDir;
 
 const PAGE: &str = include_str!("../../../../docs/standalone.md");
-const PATIENCE: Duration = Duration::from_mins(1);
-const FLOATING: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 67, 50), 5060);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 67, 50), 5060);
 
 struct Server {
     machine: Child,
@@ -31,10 +31,10 @@ struct Server {
 impl Server {
     /// A server on which the page's steps 1 to 3 are done, with `yaml` as the sidecar's file.
     fn boot(host: &Host, yaml: &str) -> Self {
-        let six = format!("2001:db8::{}/64", host.address.octets()[3]);
+        let ipv6 = format!("2001:db8::{}/64", host.address.octets()[3]);
         output_of(
             host.command("ip")
-                .args(["addr", "add", &six, "dev", HOST_LINK, "nodad"]),
+                .args(["addr", "add", &ipv6, "dev", HOST_LINK, "nodad"]),
         )
         .unwrap();
         let folder = tempfile::tempdir().unwrap();
@@ -42,9 +42,8 @@ impl Server {
         let yaml = yaml
             .replace("192.0.2.1", "198.18.67.")
             .replace("192.0.2.", "198.18.67.");
-        let pjsip = format!(
-            "[udp]\ntype=transport\nbind={FLOATING}\n[anonymous]\ntype=endpoint\nallow=ulaw\n"
-        );
+        let pjsip =
+            format!("[udp]\ntype=transport\nbind={VIP}\n[anonymous]\ntype=endpoint\nallow=ulaw\n");
         for part in ["etc/pbx-ha/asterisk", "usr/bin"] {
             fs::create_dir_all(files.join(part)).unwrap();
         }
@@ -81,7 +80,7 @@ impl Server {
             host: host.clone(),
         };
         // The folder tells the server's root from this machine's, which its first process has for a moment.
-        wait_until("systemd", PATIENCE, || {
+        wait_until("systemd", WAIT_TIMEOUT, || {
             Ok(server
                 .run("test -d /examples/systemd && systemctl is-system-running")
                 .is_ok())
@@ -125,9 +124,9 @@ impl Drop for Server {
 }
 
 /// The active, once the other server is ready and a call is answered.
-fn wait_whole(servers: &[Server; 2], client: &Host) -> usize {
+fn wait_healthy(servers: &[Server; 2], client: &Host) -> usize {
     let mut active = None;
-    wait_until("an active and a standby", PATIENCE, || {
+    wait_until("an active and a standby", WAIT_TIMEOUT, || {
         let reports: Vec<Report> = servers
             .iter()
             .filter_map(Server::report)
@@ -137,7 +136,7 @@ fn wait_whole(servers: &[Server; 2], client: &Host) -> usize {
         Ok(reports.len() == 2 && active.is_some())
     })
     .unwrap();
-    Call::begin(&client.path(), client.address, FLOATING, "100")
+    Call::begin(&client.path(), client.address, VIP, "100")
         .unwrap()
         .hang_up()
         .unwrap();
@@ -145,7 +144,7 @@ fn wait_whole(servers: &[Server; 2], client: &Host) -> usize {
 }
 
 #[test]
-fn servers_that_are_set_up_by_the_manual_serve_and_come_back_after_each_restart() {
+fn documented_systemd_setup_serves_and_survives_unit_restarts() {
     packages::ensure(&[packages::MANUAL]).unwrap();
     let lan = Lan::create("systemd", Ipv4Addr::new(198, 18, 67, 0), 4).unwrap();
     let hosts = lan.hosts();
@@ -168,7 +167,7 @@ fn servers_that_are_set_up_by_the_manual_serve_and_come_back_after_each_restart(
     for server in &servers {
         server.run(&steps).unwrap();
     }
-    let mut active = wait_whole(&servers, &hosts[3]);
+    let mut active = wait_healthy(&servers, &hosts[3]);
     assert_eq!(voter.report().unwrap().detail, "Voter");
     for command in [
         "systemctl restart pbx-ha-sidecar",
@@ -178,12 +177,12 @@ fn servers_that_are_set_up_by_the_manual_serve_and_come_back_after_each_restart(
     ] {
         servers[active].run(command).unwrap();
         active = 1 - active;
-        wait_until(command, PATIENCE, || {
+        wait_until(command, WAIT_TIMEOUT, || {
             Ok(servers[active]
                 .report()
                 .is_some_and(|report| report.detail == "Serving"))
         })
         .unwrap();
-        assert_eq!(wait_whole(&servers, &hosts[3]), active, "{command}");
+        assert_eq!(wait_healthy(&servers, &hosts[3]), active, "{command}");
     }
 }

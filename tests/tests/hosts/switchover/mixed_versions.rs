@@ -46,7 +46,7 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
         ..BareSettings::plain("mixed", 3)
     })
     .unwrap();
-    if hosts.wait_whole(TIMEOUT).unwrap() != OLD {
+    if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {
         switch_over(&hosts, OLD);
     }
     let program = |index| fs::read_link(format!("/proc/{}/exe", hosts.sidecar(index).unwrap().pid));
@@ -87,14 +87,14 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
 
 fn dial(hosts: &BareHosts, extension: &str) -> Call {
     let caller = hosts.host(hosts.count() + 1);
-    Call::begin_talk(&caller.path(), caller.address, PBX, extension).unwrap()
+    Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap()
 }
 
 /// Asks the successor itself, which forwards the action to the active.
 fn switch_over(hosts: &BareHosts, to: usize) {
-    hosts.wait_whole(TIMEOUT).unwrap();
+    hosts.wait_healthy(TIMEOUT).unwrap();
     let details = format!(r#"{{"to":"pbx-{to}","strategy":"Move"}}"#);
-    hosts.act(to, "switchover", &details).unwrap();
+    hosts.post_action(to, "switchover", &details).unwrap();
     wait_until("the role to move", TIMEOUT, || Ok(hosts.actives() == [to])).unwrap();
 }
 
@@ -133,7 +133,7 @@ fn wait_replicated(hosts: &BareHosts, round: usize, from: usize, to: usize) {
 
 /// Both parties hear each other through `active`, and every node's history has the recovery.
 fn assert_recovered(hosts: &BareHosts, active: usize, call: &mut Call, phone: &Phone) {
-    call.wait_moved(TIMEOUT).unwrap();
+    call.wait_reinvite(TIMEOUT).unwrap();
     let successor = format!("pbx-{active}");
     wait_until("every node to count the recovered call", TIMEOUT, || {
         let is_counted = |index| {
@@ -148,7 +148,7 @@ fn assert_recovered(hosts: &BareHosts, active: usize, call: &mut Call, phone: &P
     let recovered_at = Instant::now();
     wait_until("audio at both parties", TIMEOUT, || {
         let elapsed = recovered_at.elapsed();
-        let silences = [call.take_pause(), phone.take_pause()];
+        let silences = [call.take_audio_gap(), phone.take_audio_gap()];
         Ok(silences
             .iter()
             .all(|silence| silence.is_some_and(|silence| silence < elapsed)))

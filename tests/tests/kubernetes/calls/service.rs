@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::office::{NAME, SIP_PORT, create_namespace, is_whole, remove_namespace};
+use pbx_tests::test_cluster::{NAME, SIP_PORT, create_namespace, is_healthy, remove_namespace};
 use pbx_tests::watcher::Watcher;
 use rustix::process::Signal;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
-const PATIENCE: Duration = Duration::from_mins(1);
-const SOON: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
-fn calls_through_the_service_go_on_at_the_other_pod() {
+fn calls_through_the_service_survive_failover() {
     const NAMESPACE: &str = "pbx-calls";
-    let cluster = &office().cluster;
+    let cluster = &test_cluster().cluster;
     remove_namespace(cluster, NAMESPACE).unwrap();
     create_namespace(cluster, NAMESPACE).unwrap();
     let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
@@ -28,15 +28,17 @@ fn calls_through_the_service_go_on_at_the_other_pod() {
     cluster
         .apply_text(&["--namespace", NAMESPACE], &example)
         .unwrap();
-    let wait_whole = || {
+    let wait_healthy = || {
         watcher
-            .wait_until("a whole system", PATIENCE, |view| is_whole(&view.status))
+            .wait_until("a healthy cluster", WAIT_TIMEOUT, |view| {
+                is_healthy(&view.status)
+            })
             .unwrap()
             .status
             .active
             .unwrap()
     };
-    let active = cluster.running_pod(NAMESPACE, &wait_whole()).unwrap();
+    let active = cluster.running_pod(NAMESPACE, &wait_healthy()).unwrap();
     let service = cluster
         .kubectl(&[
             "--namespace",
@@ -51,8 +53,8 @@ fn calls_through_the_service_go_on_at_the_other_pod() {
     let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
     let node_port = SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
     let pod = (
-        office().active_pod().unwrap().network_namespace(),
-        office().serving_address().unwrap(),
+        test_cluster().active_pod().unwrap().network_namespace(),
+        test_cluster().serving_address().unwrap(),
     );
     let other = *cluster
         .nodes()
@@ -73,27 +75,30 @@ fn calls_through_the_service_go_on_at_the_other_pod() {
             node_port,
         ),
     ]
-    .map(|(way, (place, address), target)| {
-        let call = Call::begin_talk(place, *address, target, "100").expect(way);
-        wait_until("the echo", SOON, || Ok(call.take_pause().is_some())).expect(way);
-        (way, call)
+    .map(|(route, (netns, address), target)| {
+        let call = Call::begin_with_audio(netns, *address, target, "100").expect(route);
+        wait_until("the echo", SHORT_TIMEOUT, || {
+            Ok(call.take_audio_gap().is_some())
+        })
+        .expect(route);
+        (route, call)
     });
     std::thread::sleep(Duration::from_millis(500));
     active.processes_of("asterisk").unwrap()[0]
         .signal(Signal::KILL)
         .unwrap();
-    for (way, call) in &mut calls {
-        call.wait_moved(SOON).expect(way);
+    for (route, call) in &mut calls {
+        call.wait_reinvite(SHORT_TIMEOUT).expect(route);
     }
     std::thread::sleep(Duration::from_secs(2));
-    for (way, call) in calls {
-        let pause = call.take_pause().unwrap();
-        println!("{way}: the sound paused for {pause:?}");
+    for (route, call) in calls {
+        let pause = call.take_audio_gap().unwrap();
+        println!("{route}: the sound paused for {pause:?}");
         assert!(
             pause < Duration::from_secs(2),
-            "{way}: the echo has not come back"
+            "{route}: the echo has not come back"
         );
-        call.hang_up().expect(way);
+        call.hang_up().expect(route);
     }
     remove_namespace(cluster, NAMESPACE).unwrap();
 }

@@ -5,24 +5,24 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use pbx_tests::call::Call;
-use pbx_tests::care::kubernetes::{Exchange, write_files};
-use pbx_tests::care::ports::move_sip_port;
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::office::{NAME, NAMESPACE, Office, SIP_PORT, apply};
+use pbx_tests::maintenance::kubernetes::{ForwardingPbx, write_files};
+use pbx_tests::maintenance::sip_port::move_sip_port;
 use pbx_tests::scenario::kills::kill_asterisk;
-use pbx_tests::scenario::pods::{delete_all, lives, wait_for_other_lives_within};
+use pbx_tests::scenario::pods::{delete_all, pod_uids, wait_pods_replaced_within};
+use pbx_tests::test_cluster::{NAME, NAMESPACE, SIP_PORT, TestCluster, apply};
 use pbx_tests::watcher::Change;
 use serde_json::json;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 /// Time for kubelet to sync the files, both nodes to try them and the operator to report.
-const REJECTED_WITHIN: Duration = Duration::from_mins(3);
+const REJECTION_TIMEOUT: Duration = Duration::from_mins(3);
 /// The timeout for saving a configuration as last good, which happens after it has served for ten seconds.
-const KEPT_WITHIN: Duration = Duration::from_secs(40);
+const LAST_GOOD_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time for both pods to terminate gracefully and their replacements to start.
-const REPLACED_WITHIN: Duration = Duration::from_secs(90);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(90);
 const BROKEN: &str = "[modules]\nautoload = yes\nrequire = no_such_module.so\n";
 
 fn reason(view: &pbx_tests::watcher::View) -> Option<(String, String)> {
@@ -34,14 +34,14 @@ fn reason(view: &pbx_tests::watcher::View) -> Option<(String, String)> {
 }
 
 #[test]
-fn changed_files_reach_the_active_by_a_reload_and_no_pod_is_replaced() {
-    let exchange = Exchange::open(office(), false).unwrap();
-    let (carried, took) = exchange.reload(10).unwrap();
-    println!("the active answers by the new files after {took:?}: {carried:?}");
-    assert_eq!((carried.held.failed, carried.fresh.failed), (0, 0));
+fn configuration_change_is_reloaded_without_replacing_pods() {
+    let pbx = ForwardingPbx::open(test_cluster(), false).unwrap();
+    let (outcome, took) = pbx.reload(10).unwrap();
+    println!("the active answers by the new files after {took:?}: {outcome:?}");
+    assert_eq!((outcome.held.failed, outcome.fresh.failed), (0, 0));
 }
 
-fn kept_hash(office: &Office) -> anyhow::Result<String> {
+fn last_good_hash(office: &TestCluster) -> anyhow::Result<String> {
     let secret = format!("{NAME}-last-good");
     let template = "go-template={{with .data}}{{with .hash}}{{. | base64decode}}{{end}}{{end}}";
     let get = [
@@ -58,56 +58,57 @@ fn kept_hash(office: &Office) -> anyhow::Result<String> {
 
 /// The only remaining copy of the good files is the one that the active's sidecar saved.
 #[test]
-fn a_cluster_that_lost_all_pods_while_its_files_are_spoilt_serves_with_the_last_good_ones() {
-    let office = office();
-    let good = office.wait_whole().unwrap().status.config_hash.unwrap();
-    wait_until("the configuration to be kept", KEPT_WITHIN, || {
-        Ok(kept_hash(office)? == good)
+fn last_good_configuration_serves_after_all_pods_are_lost_with_invalid_files() {
+    let office = test_cluster();
+    let good = office.wait_healthy().unwrap().status.config_hash.unwrap();
+    wait_until("the configuration to be kept", LAST_GOOD_TIMEOUT, || {
+        Ok(last_good_hash(office)? == good)
     })
     .unwrap();
     write_files(office, &json!({ "pjsip.conf": "[udp\ntype=transport\n" })).unwrap();
     delete_all(office).unwrap();
-    let told =
-        office
-            .watcher
-            .wait_until("an active with the kept files", REPLACED_WITHIN, |view| {
-                // The first pod gets the files from the Secret; the second may get them from the first.
-                let is_told = reason(view).is_some_and(|(reason, message)| {
-                    reason == "ConfigRejected" && message.contains("the last good configuration")
-                });
-                view.status.active.is_some() && is_told
+    let reported = office.watcher.wait_until(
+        "an active with the kept files",
+        REPLACEMENT_TIMEOUT,
+        |view| {
+            // The first pod gets the files from the Secret; the second may get them from the first.
+            let is_reported = reason(view).is_some_and(|(reason, message)| {
+                reason == "ConfigRejected" && message.contains("the last good configuration")
             });
-    let has_them_of_the_secret = ["office-0", "office-1"].into_iter().any(|pod| {
+            view.status.active.is_some() && is_reported
+        },
+    );
+    let is_restored_from_secret = ["office-0", "office-1"].into_iter().any(|pod| {
         let log = ["logs", pod, "--container=sidecar", "--namespace", NAMESPACE];
         let log = office.cluster.kubectl(&log);
         log.is_ok_and(|log| log.contains("of the Secret office-last-good"))
     });
     // Restore valid files for the next test before asserting.
     apply(&office.cluster).unwrap();
-    let status = told.unwrap().status;
-    assert!(has_them_of_the_secret);
+    let status = reported.unwrap().status;
+    assert!(is_restored_from_secret);
     assert_eq!(status.config_hash, Some(good));
     office
         .watcher
-        .wait_until("the mended files", REJECTED_WITHIN, |view| {
+        .wait_until("the fixed files", REJECTION_TIMEOUT, |view| {
             reason(view).is_some_and(|(reason, _)| reason == "Complete")
         })
         .unwrap();
-    office.wait_whole().unwrap();
+    office.wait_healthy().unwrap();
 }
 
 mod extended {
     use super::*;
 
     /// Sixteen `ConfigMap`s of 960 kB each, so that the image's files still fit into 16 MiB. The first three are dialplan, and the others stand for sounds.
-    fn large_files(turn: usize) -> serde_json::Value {
+    fn large_files(revision: usize) -> serde_json::Value {
         let map = |part: usize| {
             let mut text = String::new();
             for line in 0..12_000 {
                 if line % 100 == 0 {
                     writeln!(text, "[c{part}-{line}]").unwrap();
                 }
-                writeln!(text, "exten => {line:05},1,NoOp({turn:056})").unwrap();
+                writeln!(text, "exten => {line:05},1,NoOp({revision:056})").unwrap();
             }
             let file = format!("{part}.{}", if part < 3 { "conf" } else { "ulaw" });
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("part-{part}")}, "data": {file: text}})
@@ -116,25 +117,25 @@ mod extended {
     }
 
     #[test]
-    fn the_largest_configuration_is_changed_four_times_and_a_failover_follows() {
-        let office = office();
-        let write = |turn| {
+    fn largest_configuration_survives_four_reloads_and_a_failover() {
+        let office = test_cluster();
+        let write = |revision| {
             let options = ["--server-side", "--namespace", NAMESPACE];
             office
                 .cluster
-                .apply_text(&options, &large_files(turn).to_string())
+                .apply_text(&options, &large_files(revision).to_string())
                 .unwrap();
         };
         let set_sources = |sources: serde_json::Value| {
             let (old, patch) = (
-                lives(office),
+                pod_uids(office),
                 json!({"spec": {"asterisk": {"config": {"sources": sources}}}}),
             );
             office
                 .patch("pbxcluster", NAME, &patch.to_string())
                 .unwrap();
-            wait_for_other_lives_within(office, &old, REJECTED_WITHIN).unwrap();
-            office.wait_whole().unwrap().status.epoch
+            wait_pods_replaced_within(office, &old, REJECTION_TIMEOUT).unwrap();
+            office.wait_healthy().unwrap().status.epoch
         };
         write(0);
         let epoch = set_sources(
@@ -142,31 +143,34 @@ mod extended {
                 .map(|part| json!({"configMap": format!("part-{part}"), "folder": "parts"}))
                 .collect(),
         );
-        let (old, (place, client), service) = (
-            lives(office),
+        let (old, (netns, client), service) = (
+            pod_uids(office),
             office.client().unwrap(),
             office.service().unwrap(),
         );
-        for turn in 1..=4 {
-            write(turn);
+        for revision in 1..=4 {
+            write(revision);
             let dialplan = format!(
-                "[default]\nexten => {turn},1,Answer()\n same => n,Echo()\n#include parts/*.conf\n"
+                "[default]\nexten => {revision},1,Answer()\n same => n,Echo()\n#include parts/*.conf\n"
             );
             write_files(office, &json!({"extensions.conf": dialplan})).unwrap();
-            wait_until("the new dialplan", REJECTED_WITHIN, || {
+            wait_until("the new dialplan", REJECTION_TIMEOUT, || {
                 std::thread::sleep(Duration::from_millis(500));
-                Ok(Call::begin(&place, client, service, &turn.to_string())
+                Ok(Call::begin(&netns, client, service, &revision.to_string())
                     .and_then(Call::hang_up)
                     .is_ok())
             })
             .unwrap();
         }
         assert_eq!(
-            (office.wait_whole().unwrap().status.epoch, lives(office)),
+            (
+                office.wait_healthy().unwrap().status.epoch,
+                pod_uids(office)
+            ),
             (epoch, old)
         );
         kill_asterisk(office).unwrap();
-        Call::begin(&place, client, service, "4")
+        Call::begin(&netns, client, service, "4")
             .unwrap()
             .hang_up()
             .unwrap();
@@ -175,28 +179,28 @@ mod extended {
     }
 
     #[test]
-    fn broken_files_never_reach_the_active_and_the_condition_says_why() {
-        let office = office();
+    fn invalid_configuration_never_reaches_the_active_and_sets_a_condition() {
+        let office = test_cluster();
         let before = office.watcher.view().status;
-        let (old, active) = (lives(office), office.active_pod().unwrap());
+        let (old, active) = (pod_uids(office), office.active_pod().unwrap());
         let asterisk = office.asterisk_of(&active).unwrap().pid;
         let begun_at = Moment::now();
         write_files(office, &json!({ "modules.conf": BROKEN })).unwrap();
-        let told =
+        let reported =
             office
                 .watcher
-                .wait_until("the refusal in the conditions", REJECTED_WITHIN, |view| {
+                .wait_until("the refusal in the conditions", REJECTION_TIMEOUT, |view| {
                     reason(view).is_some_and(|(reason, _)| reason == "ConfigRejected")
                 });
         // Restore valid files for the next test before asserting.
         write_files(office, &json!({ "modules.conf": null })).unwrap();
         apply(&office.cluster).unwrap();
-        let (_, message) = reason(&told.unwrap()).unwrap();
+        let (_, message) = reason(&reported.unwrap()).unwrap();
         println!("{message}");
         assert!(message.contains("is not applied"), "{message}");
-        let after = office.wait_whole().unwrap().status;
+        let after = office.wait_healthy().unwrap().status;
         assert_eq!((after.active, after.epoch), (before.active, before.epoch));
-        assert_eq!(lives(office), old, "a pod was replaced");
+        assert_eq!(pod_uids(office), old, "a pod was replaced");
         assert_eq!(office.asterisk_of(&active).unwrap().pid, asterisk);
         let seen = office.watcher.seen_since(begun_at);
         let is_down =
@@ -205,14 +209,14 @@ mod extended {
     }
 
     #[test]
-    fn the_traffic_follows_a_changed_port_when_the_role_is_where_asterisk_listens_on_it() {
+    fn service_follows_sip_port_change_with_a_short_outage() {
         // Change the port, then change it back.
         for port in [5070, SIP_PORT] {
-            let gap_ms = move_sip_port(office(), port).unwrap();
+            let gap_ms = move_sip_port(test_cluster(), port).unwrap();
             println!("to port {port}: {gap_ms:.0} ms without an answer");
             assert!(gap_ms < 2500.0, "{gap_ms} ms without an answer");
         }
         let default = r#"{"spec":{"network":null}}"#;
-        office().patch("pbxcluster", NAME, default).unwrap();
+        test_cluster().patch("pbxcluster", NAME, default).unwrap();
     }
 }

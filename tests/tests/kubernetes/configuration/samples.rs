@@ -1,12 +1,12 @@
 //! The sample files of the supplied image open no port.
 
-use pbx_tests::care::listeners::{SIP_ONLY, listeners};
+use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 #[test]
 fn the_asterisk_of_a_pod_listens_only_for_sip() {
-    let office = office();
+    let office = test_cluster();
     let asterisk = office.asterisk_of(&office.active_pod().unwrap()).unwrap();
     assert_eq!(listeners(asterisk.pid).unwrap(), SIP_ONLY);
 }

@@ -5,45 +5,45 @@ use std::time::Duration;
 
 use pbx_crds::Cause;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::office::{NAME, NAMESPACE};
 use pbx_tests::scenario::{kills, nodes, pods};
+use pbx_tests::test_cluster::{NAME, NAMESPACE};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 fn last_cause() -> Option<Cause> {
-    office().watcher.view().status.last_cause
+    test_cluster().watcher.view().status.last_cause
 }
 
 #[test]
 fn killed_asterisk_is_replaced_by_the_standby() {
     for _ in 0..2 {
-        kills::kill_asterisk(office()).unwrap();
+        kills::kill_asterisk(test_cluster()).unwrap();
         assert_eq!(last_cause(), Some(Cause::AsteriskExited));
     }
 }
 
 #[test]
-fn killed_sidecar_comes_back_to_its_role_and_its_asterisk() {
+fn killed_sidecar_resumes_its_role_without_restarting_asterisk() {
     for _ in 0..2 {
-        kills::kill_sidecar(office()).unwrap();
+        kills::kill_sidecar(test_cluster()).unwrap();
     }
 }
 
 #[test]
 fn deleted_pod_hands_over_before_it_ends() {
-    pods::delete_active(office()).unwrap();
+    pods::delete_active(test_cluster()).unwrap();
     assert_eq!(last_cause(), Some(Cause::PodDeleted));
 }
 
 #[test]
 fn silent_node_is_replaced_after_deadtime() {
-    nodes::power_off(office()).unwrap();
+    nodes::power_off(test_cluster()).unwrap();
     assert_eq!(last_cause(), Some(Cause::NodeSilent));
 }
 
 #[test]
-fn a_deleted_endpoint_slice_points_at_the_active_again_and_the_role_stays() {
-    let office = office();
+fn deleted_endpoint_slice_is_recreated_without_failover() {
+    let office = test_cluster();
     let before = office.watcher.view();
     let selector = format!("--selector=kubernetes.io/service-name={NAME}");
     let slices = ["endpointslices", &selector, "--namespace", NAMESPACE];
@@ -64,7 +64,7 @@ fn a_deleted_endpoint_slice_points_at_the_active_again_and_the_role_stays() {
         Ok(!now.contains(uid) && now.ends_with(&address))
     })
     .unwrap();
-    let after = office.wait_whole().unwrap();
+    let after = office.wait_healthy().unwrap();
     assert_eq!(after.status.epoch, before.status.epoch);
 }
 
@@ -74,11 +74,11 @@ mod extended {
     #[test]
     fn changed_pod_template_rolls_all_pods_and_moves_the_role_once() {
         let mark = format!("test {:?}", std::time::SystemTime::now());
-        pods::roll(office(), &mark).unwrap();
+        pods::roll(test_cluster(), &mark).unwrap();
     }
 
     #[test]
     fn drained_node_hands_over_before_it_is_empty() {
-        pods::drain(office()).unwrap();
+        pods::drain(test_cluster()).unwrap();
     }
 }

@@ -8,13 +8,13 @@ use pbx_crds::names::{HEARTBEAT_PORT, HTTP_PORT};
 use pbx_tests::http::get;
 use pbx_tests::netns::run_in;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 const FORGED: usize = 200;
 
 #[test]
 fn forged_heartbeats_are_dropped_counted_and_change_nothing() {
-    let office = office();
+    let office = test_cluster();
     let before = office.watcher.view();
     let pod = office.serving_address().unwrap();
     let (namespace, _) = office.client().unwrap();
@@ -33,7 +33,7 @@ fn forged_heartbeats_are_dropped_counted_and_change_nothing() {
         Ok(dropped(&namespace, pod) >= dropped_before + FORGED)
     })
     .unwrap();
-    let after = office.wait_whole().unwrap();
+    let after = office.wait_healthy().unwrap();
     assert_eq!(before.status.epoch, after.status.epoch);
     assert_eq!(before.status.active, after.status.active);
 }

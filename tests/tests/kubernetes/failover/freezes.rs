@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use pbx_tests::scenario::freezes::{Hold, freeze_active};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(3);
 
 #[test]
-fn short_freeze_by_the_freezer_moves_nothing() {
-    let found = freeze_active(office(), Hold::Freezer, SHORT).unwrap();
+fn short_cgroup_freeze_causes_no_failover() {
+    let found = freeze_active(test_cluster(), Hold::Freezer, SHORT).unwrap();
     assert_eq!((found.moved, found.dual), (false, 0));
 }
 
 #[test]
-fn long_freeze_by_the_freezer_moves_the_role_and_thaws_silent() {
-    let found = freeze_active(office(), Hold::Freezer, LONG).unwrap();
+fn long_cgroup_freeze_fails_over_without_split_brain() {
+    let found = freeze_active(test_cluster(), Hold::Freezer, LONG).unwrap();
     assert_eq!((found.moved, found.dual), (true, 0));
 }
 
@@ -26,14 +26,14 @@ mod extended {
     use super::*;
 
     #[test]
-    fn short_stop_by_a_signal_moves_nothing() {
-        let found = freeze_active(office(), Hold::Signal, SHORT).unwrap();
+    fn short_sigstop_causes_no_failover() {
+        let found = freeze_active(test_cluster(), Hold::Signal, SHORT).unwrap();
         assert_eq!((found.moved, found.dual), (false, 0));
     }
 
     #[test]
-    fn long_stop_by_a_signal_moves_the_role_and_thaws_silent() {
-        let found = freeze_active(office(), Hold::Signal, LONG).unwrap();
+    fn long_sigstop_fails_over_without_split_brain() {
+        let found = freeze_active(test_cluster(), Hold::Signal, LONG).unwrap();
         assert_eq!((found.moved, found.dual), (true, 0));
     }
 }

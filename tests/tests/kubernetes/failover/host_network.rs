@@ -13,24 +13,24 @@ use pbx_crds::status::NodeState;
 use pbx_crds::{Cause, PbxClusterStatus, names};
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::{Cluster, NodeId, wait_until};
-use pbx_tests::failover::probe::{AskSettings, Asking};
+use pbx_tests::failover::probe::{VipProbe, VipProbeSettings};
 use pbx_tests::http;
 use pbx_tests::netns::run_in;
-use pbx_tests::office::{self, SIP_PORT, repository};
+use pbx_tests::test_cluster::{self, SIP_PORT, repository};
 use pbx_tests::watcher::Watcher;
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 const NAMESPACE: &str = "pbx-host";
 const NAME: &str = "desk";
 const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 200);
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 /// Bare hosts take milliseconds; this limit allows for a busy machine.
-const BUSY_MS: f64 = 500.0;
+const MAX_GAP_MS: f64 = 500.0;
 /// 30 February: this drill schedule is reported as a problem, which proves that it was read.
-const NEVER: &str = "0 3 30 2 *";
+const IMPOSSIBLE_SCHEDULE: &str = "0 3 30 2 *";
 
 fn apply(cluster: &Cluster) {
     let example = repository().join("examples/floating-address.yaml");
@@ -47,10 +47,10 @@ fn node_of(cluster: &Cluster, pod: &str) -> NodeId {
 }
 
 /// Starts a probe on the node without a PBX pod. Answering nodes are identified by MAC address.
-fn ask(cluster: &Cluster, pods: &[NodeId]) -> Asking {
+fn start_vip_probe(cluster: &Cluster, pods: &[NodeId]) -> VipProbe {
     let client = cluster.nodes().iter().find(|node| !pods.contains(node));
     let client = cluster.netns_of_node(*client.expect("three nodes, two pods"));
-    Asking::start(AskSettings {
+    VipProbe::start(VipProbeSettings {
         target: SocketAddrV4::new(VIP, SIP_PORT),
         observer: client.clone(),
         client,
@@ -58,19 +58,19 @@ fn ask(cluster: &Cluster, pods: &[NodeId]) -> Asking {
             .iter()
             .map(|node| cluster.netns_of_node(*node))
             .collect(),
-        hardware: pods.iter().map(|node| cluster.hardware_of(*node)).collect(),
-        limit: PATIENCE,
+        hardware: pods.iter().map(|node| cluster.mac_of(*node)).collect(),
+        limit: WAIT_TIMEOUT,
     })
     .unwrap()
 }
 
 /// The PBX under test, accessed as an administrator would.
-struct Desk<'a> {
+struct PbxFixture<'a> {
     cluster: &'a Cluster,
     watcher: Watcher,
 }
 
-impl Desk<'_> {
+impl PbxFixture<'_> {
     fn patch(&self, spec: &serde_json::Value) {
         let patch = json!({ "spec": spec }).to_string();
         self.kubectl(&[
@@ -104,22 +104,22 @@ impl Desk<'_> {
         http::get(&self.cluster.netns_of_node(node), address, "/status")
     }
 
-    fn wait(&self, what: &str, is_so: impl Fn(&PbxClusterStatus) -> bool) -> PbxClusterStatus {
+    fn wait(&self, what: &str, predicate: impl Fn(&PbxClusterStatus) -> bool) -> PbxClusterStatus {
         let found = self
             .watcher
-            .wait_until(what, PATIENCE, |view| is_so(&view.status));
+            .wait_until(what, WAIT_TIMEOUT, |view| predicate(&view.status));
         found.unwrap().status
     }
 }
 
 /// Starts a one-shot webhook server on a node. The request is delivered over the returned channel.
-fn listen(cluster: &Cluster) -> (mpsc::Receiver<String>, SocketAddr) {
+fn start_webhook_server(cluster: &Cluster) -> (mpsc::Receiver<String>, SocketAddr) {
     let node = cluster.nodes()[0];
     let own = SocketAddrV4::new(cluster.address_of(node), 0);
     let listener = run_in(&cluster.netns_of_node(node), || TcpListener::bind(own));
     let listener = listener.unwrap().unwrap();
     let address = listener.local_addr().unwrap();
-    let (tell, told) = mpsc::channel();
+    let (sender, received) = mpsc::channel();
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut request = Vec::new();
@@ -133,9 +133,9 @@ fn listen(cluster: &Cluster) -> (mpsc::Receiver<String>, SocketAddr) {
         stream
             .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
             .unwrap();
-        tell.send(String::from_utf8(request).unwrap()).unwrap();
+        sender.send(String::from_utf8(request).unwrap()).unwrap();
     });
-    (told, address)
+    (received, address)
 }
 
 /// The active, and how often its Asterisk was started again in place.
@@ -147,20 +147,20 @@ fn restarts(status: &PbxClusterStatus) -> (String, u64) {
 }
 
 #[test]
-fn a_floating_address_moves_between_the_nodes_of_kubernetes() {
-    let cluster = &office().cluster;
+fn vip_fails_over_and_spec_changes_apply_in_host_mode() {
+    let cluster = &test_cluster().cluster;
     // Remove leftovers of a failed run, which may use outdated images.
-    office::remove_namespace(cluster, NAMESPACE).unwrap();
-    office::create_namespace(cluster, NAMESPACE).unwrap();
+    test_cluster::remove_namespace(cluster, NAMESPACE).unwrap();
+    test_cluster::create_namespace(cluster, NAMESPACE).unwrap();
     let privileged = "pod-security.kubernetes.io/enforce=privileged";
     cluster
         .kubectl(&["label", "namespace", NAMESPACE, "--overwrite", privileged])
         .unwrap();
     let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
     apply(cluster);
-    let is_whole = |view: &pbx_tests::watcher::View| office::is_whole(&view.status);
+    let is_healthy = |view: &pbx_tests::watcher::View| test_cluster::is_healthy(&view.status);
     let view = watcher
-        .wait_until("a whole system", PATIENCE, is_whole)
+        .wait_until("a healthy cluster", WAIT_TIMEOUT, is_healthy)
         .unwrap();
     let first = view.status.active.unwrap();
     assert!(
@@ -170,8 +170,8 @@ fn a_floating_address_moves_between_the_nodes_of_kubernetes() {
     );
 
     let pods = ["desk-0", "desk-1"].map(|pod| node_of(cluster, pod));
-    let asking = ask(cluster, &pods);
-    wait_until("answers", PATIENCE, || Ok(asking.answered() > 100)).unwrap();
+    let probe = start_vip_probe(cluster, &pods);
+    wait_until("answers", WAIT_TIMEOUT, || Ok(probe.answered() > 100)).unwrap();
     let pod = cluster.running_pod(NAMESPACE, &first).unwrap();
     let asterisk = pod.processes_of("asterisk").unwrap().remove(0);
     let killed_at = Moment::now();
@@ -183,20 +183,23 @@ fn a_floating_address_moves_between_the_nodes_of_kubernetes() {
             .is_some_and(|active| *active != first)
     };
     let view = watcher
-        .wait_until("another active", PATIENCE, has_moved)
+        .wait_until("another active", WAIT_TIMEOUT, has_moved)
         .unwrap();
     assert_eq!(view.status.last_cause, Some(Cause::AsteriskExited));
     assert_eq!(view.status.counts.failovers, 1);
     watcher
-        .wait_until("a whole system", PATIENCE, is_whole)
+        .wait_until("a healthy cluster", WAIT_TIMEOUT, is_healthy)
         .unwrap();
-    let log = asking.finish().unwrap();
+    let log = probe.finish().unwrap();
     let gap_ms = log.longest_gap_ms(killed_at);
-    println!("kill to answer: {gap_ms:.1} ms, by two: {}", log.by_two());
-    assert_eq!(log.by_two(), 0);
-    let heir = usize::from(first == "desk-0");
-    assert_eq!(log.answerers(killed_at).last(), Some(&heir));
-    assert!(gap_ms < BUSY_MS, "{gap_ms} ms");
+    println!(
+        "kill to answer: {gap_ms:.1} ms, by two: {}",
+        log.interleaved_answers()
+    );
+    assert_eq!(log.interleaved_answers(), 0);
+    let successor = usize::from(first == "desk-0");
+    assert_eq!(log.answerers(killed_at).last(), Some(&successor));
+    assert!(gap_ms < MAX_GAP_MS, "{gap_ms} ms");
     let states = watcher
         .view()
         .status
@@ -205,67 +208,67 @@ fn a_floating_address_moves_between_the_nodes_of_kubernetes() {
         .map(|node| node.state);
     let states: Vec<NodeState> = states.collect();
     assert!(states.contains(&NodeState::Active) && states.contains(&NodeState::Standby));
-    heeds_its_resource(&Desk { cluster, watcher });
-    office::remove_namespace(cluster, NAMESPACE).unwrap();
+    check_spec_changes_apply(&PbxFixture { cluster, watcher });
+    test_cluster::remove_namespace(cluster, NAMESPACE).unwrap();
 }
 
 /// Checks that changes to a running cluster's resource have the same effect as in mode Pod.
-fn heeds_its_resource(desk: &Desk) {
-    let (told, address) = listen(desk.cluster);
-    desk.patch(&json!({
-        "drills": { "schedule": NEVER },
+fn check_spec_changes_apply(pbx: &PbxFixture) {
+    let (received, address) = start_webhook_server(pbx.cluster);
+    pbx.patch(&json!({
+        "drills": { "schedule": IMPOSSIBLE_SCHEDULE },
         "health": { "warning": 1, "sensors": [{ "name": "ours", "kind": "Command", "command": ["/no/such/program"], "failures": 1 }] },
         "hooks": [{ "name": "ours", "events": ["Promote"], "url": format!("http://{address}/") }],
     }));
-    desk.wait("health: the sensor in the status", |status| {
+    pbx.wait("health: the sensor in the status", |status| {
         let levels = status.nodes.iter().filter_map(|node| node.health.as_ref());
         levels
             .filter(|health| health.sensors.contains(&"ours".to_owned()))
             .count()
             == 2
     });
-    wait_until("drills: the schedule's problem", PATIENCE, || {
-        Ok(desk.report()?.contains("ScheduleInvalid"))
+    wait_until("drills: the schedule's problem", WAIT_TIMEOUT, || {
+        Ok(pbx.report()?.contains("ScheduleInvalid"))
     })
     .unwrap();
 
-    let before = desk.watcher.view().status;
-    desk.annotate("any #1");
-    desk.wait("the annotation: another active", |status| {
+    let before = pbx.watcher.view().status;
+    pbx.annotate("any #1");
+    pbx.wait("the annotation: another active", |status| {
         status.active.is_some() && status.active != before.active
     });
-    let after = desk.wait("a whole system", office::is_whole);
+    let after = pbx.wait("a healthy cluster", test_cluster::is_healthy);
     assert_eq!(after.last_cause, Some(Cause::Switchover));
-    let posted = told.recv_timeout(PATIENCE).unwrap();
+    let posted = received.recv_timeout(WAIT_TIMEOUT).unwrap();
     assert!(posted.contains("Promote"), "hooks: {posted}");
 
     // The status shows the newest switchover that any node reports, and its timestamps have one-second resolution.
     let moved_at = after.switchover.unwrap().since.0;
-    wait_until("the next second", PATIENCE, || {
+    wait_until("the next second", WAIT_TIMEOUT, || {
         Ok(Timestamp::now().as_second() > moved_at.as_second())
     })
     .unwrap();
 
-    desk.patch(&json!({ "paused": true }));
-    desk.annotate("any #2");
-    let status = desk.wait("paused: a refused switchover", |status| {
-        let told = status.switchover.as_ref();
-        told.is_some_and(|told| told.requested_by == "any #2")
+    pbx.patch(&json!({ "paused": true }));
+    pbx.annotate("any #2");
+    let status = pbx.wait("paused: a refused switchover", |status| {
+        let received = status.switchover.as_ref();
+        received.is_some_and(|received| received.requested_by == "any #2")
     });
-    let told = status.switchover.as_ref().unwrap();
-    assert!(told.message.contains("paused"), "{told:?}");
+    let received = status.switchover.as_ref().unwrap();
+    assert!(received.message.contains("paused"), "{received:?}");
 
-    desk.patch(&json!({ "paused": false, "failover": { "mode": "Manual" } }));
-    wait_until("the mode to be heeded", PATIENCE, || {
-        let logs = ["desk-0", "desk-1"].map(|pod| desk.log_of(pod));
+    pbx.patch(&json!({ "paused": false, "failover": { "mode": "Manual" } }));
+    wait_until("the mode to be applied", WAIT_TIMEOUT, || {
+        let logs = ["desk-0", "desk-1"].map(|pod| pbx.log_of(pod));
         Ok(logs.iter().all(|log| log.contains("\"mode\":\"Manual\"")))
     })
     .unwrap();
     let (active, restarts) = restarts(&status);
-    let pod = desk.cluster.running_pod(NAMESPACE, &active).unwrap();
+    let pod = pbx.cluster.running_pod(NAMESPACE, &active).unwrap();
     let asterisk = pod.processes_of("asterisk").unwrap().remove(0);
     asterisk.signal(Signal::KILL).unwrap();
-    let status = desk.wait("mode Manual: a restart in place", |status| {
+    let status = pbx.wait("mode Manual: a restart in place", |status| {
         status.active.is_some() && self::restarts(status).1 > restarts
     });
     assert_eq!(status.active, Some(active));

@@ -3,10 +3,10 @@
 
 use anyhow::ensure;
 use pbx_tests::cluster::Cluster;
-use pbx_tests::office::{NAME, NAMESPACE};
+use pbx_tests::test_cluster::{NAME, NAMESPACE};
 use serde_json::{Value, json};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 /// A Lease of the test's own.
 struct Lease<'a> {
@@ -77,8 +77,8 @@ fn version(lease: &Value) -> &str {
 }
 
 #[test]
-fn a_lease_is_stored_read_and_refused_as_the_protocol_assumes() {
-    let lease = Lease::create(&office().cluster);
+fn lease_updates_and_conflicts_match_protocol_assumptions() {
+    let lease = Lease::create(&test_cluster().cluster);
     let renewed_at =
         |time: &str| json!({"spec": {"holderIdentity": "office-0", "renewTime": time}});
     let taken = lease
@@ -108,11 +108,11 @@ fn a_lease_is_stored_read_and_refused_as_the_protocol_assumes() {
         "six decimals"
     );
 
-    let mut late = renewed_at("2026-01-01T00:00:00.000003Z");
-    late["metadata"] = json!({"resourceVersion": version(&taken)});
-    assert!(lease.patch(&late).is_err(), "an older version was read");
-    late["metadata"] = json!({"uid": "00000000-0000-0000-0000-000000000001"});
-    assert!(lease.patch(&late).is_err(), "another object was read");
+    let mut stale = renewed_at("2026-01-01T00:00:00.000003Z");
+    stale["metadata"] = json!({"resourceVersion": version(&taken)});
+    assert!(lease.patch(&stale).is_err(), "an older version was read");
+    stale["metadata"] = json!({"uid": "00000000-0000-0000-0000-000000000001"});
+    assert!(lease.patch(&stale).is_err(), "another object was read");
     assert_eq!(
         version(&lease.read()),
         version(&renewed),
@@ -121,18 +121,18 @@ fn a_lease_is_stored_read_and_refused_as_the_protocol_assumes() {
 }
 
 #[test]
-fn another_api_server_shows_each_answered_write_and_refuses_the_version_before_it() {
-    let cluster = &office().cluster;
+fn second_api_server_reads_latest_write_and_rejects_stale_version() {
+    let cluster = &test_cluster().cluster;
     let lease = Lease::create(cluster);
     let compared = cluster.with_second_apiserver(|second| {
-        let there = |verb, more: &[&str]| cluster.kubectl(&[&[second, verb, "lease", Lease::NAME, "-n", NAMESPACE], more].concat());
+        let kubectl_at_second = |verb, more: &[&str]| cluster.kubectl(&[&[second, verb, "lease", Lease::NAME, "-n", NAMESPACE], more].concat());
         let mut before = lease.read();
         for turn in 1..=5 {
             let written = lease.patch(&json!({"spec": {"leaseTransitions": turn}}))?;
-            let read = there("get", &["-o=jsonpath={.metadata.resourceVersion}"])?;
+            let read = kubectl_at_second("get", &["-o=jsonpath={.metadata.resourceVersion}"])?;
             ensure!(read == version(&written), "{read} was read after {written}");
-            let late = json!({"metadata": {"resourceVersion": version(&before)}, "spec": {"holderIdentity": "rival"}});
-            let answer = there("patch", &["--type=merge", "-p", &late.to_string()]);
+            let stale = json!({"metadata": {"resourceVersion": version(&before)}, "spec": {"holderIdentity": "rival"}});
+            let answer = kubectl_at_second("patch", &["--type=merge", "-p", &stale.to_string()]);
             ensure!(format!("{answer:?}").contains("Conflict"), "{answer:?}");
             before = written;
         }
@@ -143,10 +143,10 @@ fn another_api_server_shows_each_answered_write_and_refuses_the_version_before_i
 
 /// A uid in a status patch is not enforced, so the operator makes its writes conditional on `resourceVersion`.
 #[test]
-fn a_patch_of_a_status_is_refused_on_an_older_version() {
+fn status_patch_with_stale_resource_version_conflicts() {
     let patch =
         json!({"metadata": {"resourceVersion": "1"}, "status": {"active": "nobody"}}).to_string();
-    let refused = office().cluster.kubectl(&[
+    let refused = test_cluster().cluster.kubectl(&[
         "patch",
         "pbx",
         NAME,

@@ -3,26 +3,30 @@
 
 use std::time::Duration;
 
-use pbx_tests::office::{NAMESPACE, apply, remove};
-use pbx_tests::scenario::blocked::{Harm, Lost, heartbeats_alone};
+use pbx_tests::scenario::firewall::{Impact, Lost, heartbeats_alone};
 use pbx_tests::scenario::resize::resize;
 use pbx_tests::scenario::{kills, nodes};
+use pbx_tests::test_cluster::{NAMESPACE, apply, remove};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 /// The delay that kube-proxy may add when it has just synced.
 const BUSY_PROXY_MS: f64 = 1500.0;
 /// The pod that is removed when scaling down.
-const LAST: &str = "office-2";
+const LAST_POD: &str = "office-2";
 
 #[test]
-fn two_nodes_become_three_and_two_again_while_they_serve() {
-    let more = resize(office(), 3).unwrap();
-    assert_eq!((more.dual, more.moves), (0, 0), "{more:?}");
-    kills::kill_asterisk(office()).unwrap();
-    let fewer = resize(office(), 2).unwrap();
-    let moves = u64::from(fewer.active.0 == LAST);
-    assert_eq!((fewer.dual, fewer.moves), (0, moves), "{fewer:?}");
+fn scaling_from_two_to_three_nodes_and_back_keeps_serving() {
+    let scaled_up = resize(test_cluster(), 3).unwrap();
+    assert_eq!((scaled_up.dual, scaled_up.moves), (0, 0), "{scaled_up:?}");
+    kills::kill_asterisk(test_cluster()).unwrap();
+    let scaled_down = resize(test_cluster(), 2).unwrap();
+    let moves = u64::from(scaled_down.active.0 == LAST_POD);
+    assert_eq!(
+        (scaled_down.dual, scaled_down.moves),
+        (0, moves),
+        "{scaled_down:?}"
+    );
 }
 
 mod extended {
@@ -31,7 +35,7 @@ mod extended {
     /// Five pods share three machines, so two of them may be gone at once.
     #[test]
     fn one_of_five_nodes_gets_its_seat_back_after_an_eviction() {
-        let office = office();
+        let office = test_cluster();
         // Two nodes cannot be resized to five.
         remove(&office.cluster).unwrap();
         let five = include_str!("../../../../examples/office.yaml")
@@ -56,26 +60,31 @@ mod extended {
     }
 
     #[test]
-    fn when_both_machines_were_off_until_their_pods_were_deleted_the_service_returns() {
-        nodes::return_of_all_after_eviction(office()).unwrap();
+    fn service_returns_after_both_nodes_were_off_until_eviction() {
+        nodes::return_of_all_after_eviction(test_cluster()).unwrap();
     }
 
     #[test]
-    fn a_third_node_bears_lost_heartbeats_and_an_eviction_before_it_is_removed() {
-        let more = resize(office(), 3).unwrap();
-        let unheard = heartbeats_alone(office(), Lost::BothWays, Duration::from_secs(10));
-        let returned = nodes::return_after_eviction(office());
-        let failed_over = kills::kill_asterisk(office());
-        let fewer = resize(office(), 2);
-        assert_eq!((more.dual, more.moves), (0, 0), "{more:?}");
-        assert!(more.gap_ms <= BUSY_PROXY_MS, "{more:?}");
-        assert_eq!(unheard.unwrap(), Harm::default());
+    fn three_nodes_survive_heartbeat_loss_and_eviction_then_scale_down() {
+        let scaled_up = resize(test_cluster(), 3).unwrap();
+        let heartbeat_loss =
+            heartbeats_alone(test_cluster(), Lost::BothWays, Duration::from_secs(10));
+        let returned = nodes::return_after_eviction(test_cluster());
+        let failed_over = kills::kill_asterisk(test_cluster());
+        let scaled_down = resize(test_cluster(), 2);
+        assert_eq!((scaled_up.dual, scaled_up.moves), (0, 0), "{scaled_up:?}");
+        assert!(scaled_up.gap_ms <= BUSY_PROXY_MS, "{scaled_up:?}");
+        assert_eq!(heartbeat_loss.unwrap(), Impact::default());
         returned.unwrap();
         failed_over.unwrap();
-        let fewer = fewer.unwrap();
-        let moves = u64::from(fewer.active.0 == LAST);
-        assert_eq!((fewer.dual, fewer.moves), (0, moves), "{fewer:?}");
-        assert!(fewer.gap_ms <= BUSY_PROXY_MS, "{fewer:?}");
-        kills::kill_asterisk(office()).unwrap();
+        let scaled_down = scaled_down.unwrap();
+        let moves = u64::from(scaled_down.active.0 == LAST_POD);
+        assert_eq!(
+            (scaled_down.dual, scaled_down.moves),
+            (0, moves),
+            "{scaled_down:?}"
+        );
+        assert!(scaled_down.gap_ms <= BUSY_PROXY_MS, "{scaled_down:?}");
+        kills::kill_asterisk(test_cluster()).unwrap();
     }
 }

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use pbx_tests::cluster::{Cluster, wait_until};
-use pbx_tests::office::{
+use pbx_tests::scenario::{kills, pods};
+use pbx_tests::test_cluster::{
     NAMESPACE, OPERATOR_NAMESPACE, RELEASE, chart, helm, helm_in, install_chart,
 };
-use pbx_tests::scenario::{kills, pods};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 /// Release and namespace of another operator.
 const OTHER: &str = "telephony";
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The other tests need the usual operator, and no second one.
 struct RestoreOnFailure<'a>(&'a Cluster);
@@ -35,22 +35,22 @@ impl Drop for RestoreOnFailure<'_> {
 }
 
 #[test]
-fn upgrade_and_removal_leave_the_telephone_system_alone() {
-    let office = office();
-    let lives = pods::lives(office);
+fn helm_upgrade_and_uninstall_leave_the_pbx_running() {
+    let office = test_cluster();
+    let original_uids = pods::pod_uids(office);
     let cluster = &office.cluster;
     let _restore = RestoreOnFailure(cluster);
     let set = ["--wait", "--timeout", "2m", "--set", "replicas=2"];
     helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &set).unwrap();
-    assert_eq!(pods::lives(office), lives);
+    assert_eq!(pods::pod_uids(office), original_uids);
 
-    let of_office = |kind: &str, name: &str, path: &str| {
+    let get_field = |kind: &str, name: &str, path: &str| {
         let output = format!("jsonpath={path}");
         let get = ["get", kind, name, "--namespace", NAMESPACE, "-o", &output];
         cluster.kubectl(&get)
     };
-    let written = || of_office("statefulset", "office", "{.metadata.generation}").unwrap();
-    let before = written();
+    let generation = || get_field("statefulset", "office", "{.metadata.generation}").unwrap();
+    let before = generation();
     let options = ["--create-namespace", "--set", "crds.install=false"];
     let options = [&options[..], &["--wait", "--timeout", "2m"]].concat();
     helm_in(
@@ -60,31 +60,31 @@ fn upgrade_and_removal_leave_the_telephone_system_alone() {
         &options,
     )
     .unwrap();
-    wait_until("word that the first operator leads", PATIENCE, || {
+    wait_until("the Event that the first operator leads", WAIT_TIMEOUT, || {
         Ok(events(cluster).contains("operator pbx-ha-system/pbx-ha-operator leads this cluster"))
     })
     .unwrap();
-    assert_eq!(written(), before, "one operator writes");
+    assert_eq!(generation(), before, "one operator writes");
 
     let waiting = ["--wait", "--timeout", "2m"];
     helm(cluster, &["uninstall", RELEASE], &waiting).unwrap();
-    wait_until("the other operator to lead", PATIENCE, || {
-        let role = of_office("rolebinding", "office-heartbeat-key", "{.roleRef.name}");
+    wait_until("the other operator to lead", WAIT_TIMEOUT, || {
+        let role = get_field("rolebinding", "office-heartbeat-key", "{.roleRef.name}");
         // The binding is deleted and made anew, since its `roleRef` cannot change.
         Ok(role.is_ok_and(|role| role.starts_with(OTHER)))
     })
     .unwrap();
     kills::kill_asterisk(office).unwrap();
-    office.wait_whole().unwrap();
-    assert_eq!(pods::lives(office), lives);
+    office.wait_healthy().unwrap();
+    assert_eq!(pods::pod_uids(office), original_uids);
 
     helm_in(OTHER, cluster, &["uninstall", OTHER], &waiting).unwrap();
     cluster
         .kubectl(&["delete", "namespace", OTHER, "--wait=false"])
         .unwrap();
     install_chart(cluster).unwrap();
-    office.wait_whole().unwrap();
-    assert_eq!(pods::lives(office), lives);
+    office.wait_healthy().unwrap();
+    assert_eq!(pods::pod_uids(office), original_uids);
     kills::kill_asterisk(office).unwrap();
 }
 
@@ -106,7 +106,7 @@ fn events(cluster: &Cluster) -> String {
 
 #[test]
 fn both_namespaces_enforce_restricted_pods() {
-    let cluster = &office().cluster;
+    let cluster = &test_cluster().cluster;
     for namespace in [NAMESPACE, OPERATOR_NAMESPACE] {
         let run = [
             "run",

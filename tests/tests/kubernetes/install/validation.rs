@@ -5,15 +5,15 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use pbx_tests::cluster::wait_until;
-use pbx_tests::office::{NAMESPACE, repository};
+use pbx_tests::test_cluster::{NAMESPACE, repository};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn broken_rules_are_refused_with_their_remedy() {
-    let cluster = &office().cluster;
+fn invalid_resources_are_rejected_with_a_remedy() {
+    let cluster = &test_cluster().cluster;
     let folder = repository().join("operator/tests/cases");
     let mut cases: Vec<_> = fs::read_dir(folder)
         .unwrap()
@@ -33,17 +33,17 @@ fn broken_rules_are_refused_with_their_remedy() {
             .stdin(Stdio::null())
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() || !said.contains(expected) {
-            wrong.push(format!("{}: {said}", case.display()));
+        let message = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() || !message.contains(expected) {
+            wrong.push(format!("{}: {message}", case.display()));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn explain_is_the_manual() {
-    let cluster = &office().cluster;
+fn kubectl_explain_describes_the_fields() {
+    let cluster = &test_cluster().cluster;
     for field in [
         "pbx",
         "pbx.spec.asterisk.config.configMap",
@@ -59,8 +59,8 @@ fn explain_is_the_manual() {
 }
 
 #[test]
-fn list_shows_active_readiness_epoch_and_failovers() {
-    let office = office();
+fn kubectl_get_shows_active_readiness_epoch_and_failovers() {
+    let office = test_cluster();
     let text = office
         .cluster
         .kubectl(&["get", "pbx", "--namespace", NAMESPACE])
@@ -74,8 +74,8 @@ fn list_shows_active_readiness_epoch_and_failovers() {
 }
 
 #[test]
-fn scale_changes_the_number_of_nodes_or_says_what_to_do() {
-    let cluster = &office().cluster;
+fn kubectl_scale_accepts_valid_sizes_and_explains_invalid_ones() {
+    let cluster = &test_cluster().cluster;
     let scale = |nodes: &str| {
         let to = format!("--replicas={nodes}");
         let scale = ["scale", "pbx", "office", "--namespace", NAMESPACE];
@@ -93,8 +93,8 @@ fn scale_changes_the_number_of_nodes_or_says_what_to_do() {
 
 /// A cluster with an invalid name may predate the rule. It never served, and its owner must be able to change and delete it.
 #[test]
-fn a_name_that_was_allowed_once_keeps_nothing_from_being_edited() {
-    let cluster = &office().cluster;
+fn resource_with_formerly_valid_name_can_still_be_edited() {
+    let cluster = &test_cluster().cluster;
     let crd = ["crd", "pbxclusters.pbxha.dev"];
     let rules_at = "/spec/versions/0/schema/openAPIV3Schema/x-kubernetes-validations";
     let get = "jsonpath={.spec.versions[0].schema.openAPIV3Schema.x-kubernetes-validations}";
@@ -108,7 +108,7 @@ fn a_name_that_was_allowed_once_keeps_nothing_from_being_edited() {
     patch(&format!(r#"{{"op": "remove", "path": "{rules_at}"}}"#)).unwrap();
     let text =
         fs::read_to_string(repository().join("operator/tests/cases/name_with_digit_first.yaml"));
-    let made = wait_until("the rules to be gone", PATIENCE, || {
+    let created = wait_until("the rules to be gone", WAIT_TIMEOUT, || {
         Ok(cluster
             .apply_text(&["--namespace", NAMESPACE], text.as_ref().unwrap())
             .is_ok())
@@ -117,9 +117,9 @@ fn a_name_that_was_allowed_once_keeps_nothing_from_being_edited() {
         r#"{{"op": "add", "path": "{rules_at}", "value": {rules}}}"#
     ))
     .unwrap();
-    made.unwrap();
+    created.unwrap();
     let own = ["pbx", "2nd-office", "--namespace", NAMESPACE];
-    wait_until("the rules to be back", PATIENCE, || {
+    wait_until("the rules to be back", WAIT_TIMEOUT, || {
         let bad = r#"{"spec": {"failover": {"warntime": "790ms"}}}"#;
         let patch = [
             &["patch"],
@@ -137,7 +137,7 @@ fn a_name_that_was_allowed_once_keeps_nothing_from_being_edited() {
 }
 
 #[test]
-fn a_resource_as_people_save_it_is_read_alike_or_refused_with_the_cause() {
+fn manifest_in_any_encoding_is_parsed_or_rejected_with_the_cause() {
     const CLEAN: &str = "apiVersion: pbxha.dev/v1alpha1\nkind: PbxCluster\nmetadata:\n  name: saved # Büro\nspec:\n  nodes: 3\n  asterisk: {config: {configMap: saved}}\n";
     let marked = format!("\u{feff}{CLEAN}");
     let variants: [(Vec<u8>, &str); 6] = [
@@ -171,10 +171,10 @@ fn a_resource_as_people_save_it_is_read_alike_or_refused_with_the_cause() {
             "-f",
             path,
         ];
-        let said = office()
+        let message = test_cluster()
             .cluster
             .kubectl(&apply)
             .unwrap_or_else(|error| error.to_string());
-        assert!(said.contains(expected), "{expected}: {said}");
+        assert!(message.contains(expected), "{expected}: {message}");
     }
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use pbx_tests::browser_phone::{Account, BrowserPhone};
 use pbx_tests::certificate::self_signed;
-use pbx_tests::office::{create_namespace, is_whole, remove_namespace};
+use pbx_tests::test_cluster::{create_namespace, is_healthy, remove_namespace};
 use pbx_tests::watcher::{View, Watcher};
 use rustix::process::Signal;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
-const PATIENCE: Duration = Duration::from_mins(2);
-const STEP: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const EXAMPLE: &str = include_str!("../../../../examples/webrtc.yaml");
 
 #[test]
-fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
+fn webrtc_call_through_the_service_survives_failover() {
     const NAMESPACE: &str = "pbx-webrtc";
     const NAME: &str = "webrtc";
-    let cluster = &office().cluster;
+    let cluster = &test_cluster().cluster;
     let kubectl = |arguments: &[&str]| {
         let all = [&["--namespace", NAMESPACE], arguments].concat();
         cluster.kubectl(&all).unwrap()
@@ -30,8 +30,9 @@ fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
     create_namespace(cluster, NAMESPACE).unwrap();
     let folder = std::env::temp_dir().join("pbxha-webrtc-certificate");
     fs::create_dir_all(&folder).unwrap();
-    let made = self_signed(&folder, Ipv4Addr::LOCALHOST.into()).unwrap();
-    let [certificate, key] = [&made.certificate, &made.key].map(|file| file.to_str().unwrap());
+    let tls_files = self_signed(&folder, Ipv4Addr::LOCALHOST.into()).unwrap();
+    let [certificate, key] =
+        [&tls_files.certificate, &tls_files.key].map(|file| file.to_str().unwrap());
     let [certificate, key] = [format!("--cert={certificate}"), format!("--key={key}")];
     kubectl(&["create", "secret", "tls", "webrtc-tls", &certificate, &key]);
     let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
@@ -41,12 +42,12 @@ fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
             &format!("{EXAMPLE}  calls: {{recover: true}}\n"),
         )
         .unwrap();
-    let wait_whole = || {
-        let whole = |view: &View| is_whole(&view.status);
-        let view = watcher.wait_until("a whole system", PATIENCE, whole);
+    let wait_healthy = || {
+        let is_ready = |view: &View| is_healthy(&view.status);
+        let view = watcher.wait_until("a healthy cluster", WAIT_TIMEOUT, is_ready);
         view.unwrap().status.active.unwrap()
     };
-    let active = wait_whole();
+    let active = wait_healthy();
 
     let address = kubectl(&[
         "get",
@@ -61,15 +62,15 @@ fn a_phone_in_a_browser_calls_through_the_service_of_a_cluster() {
         echo: "600",
     };
     let client = cluster.nodes()[0].host();
-    let phone = BrowserPhone::start(&client, account, &made.certificate).unwrap();
+    let phone = BrowserPhone::start(&client, account, &tls_files.certificate).unwrap();
     for step in ["registered", "answered", "heard", "ended", "heard"] {
-        phone.wait_for(step, STEP).unwrap();
+        phone.wait_for(step, STEP_TIMEOUT).unwrap();
     }
     let pod = cluster.running_pod(NAMESPACE, &active).unwrap();
     let asterisk = pod.processes_of("asterisk").unwrap().remove(0);
     asterisk.signal(Signal::KILL).unwrap();
-    assert_eq!(phone.wait_recovered(STEP).unwrap(), "600");
-    assert_ne!(wait_whole(), active);
+    assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
+    assert_ne!(wait_healthy(), active);
     drop(phone);
     remove_namespace(cluster, NAMESPACE).unwrap();
     fs::remove_dir_all(folder).unwrap();

@@ -1,16 +1,16 @@
 //! Runs the manual's kubectl and helm commands, as they are printed. A command that changes Kubernetes is a dry run at
-//! the API server. Leaves out commands that never end or need the reader's own objects and files: see `LEFT_OUT`.
+//! the API server. Leaves out commands that never end or need the reader's own objects and files: see `EXCLUDED`.
 
 use std::process::Command;
 
 use pbx_tests::manual::commands_of;
-use pbx_tests::office::{NAMESPACE, repository};
 use pbx_tests::progress::output_of;
+use pbx_tests::test_cluster::{NAMESPACE, repository};
 use pbx_tests::tools::{helm, kubectl};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
-const LEFT_OUT: [&str; 11] = [
+const EXCLUDED: [&str; 11] = [
     "--watch",
     " -it ",
     " edit ",
@@ -50,7 +50,7 @@ fn the_helm_commands_of_the_manual_work() {
         output_of(
             command
                 .current_dir(repository())
-                .env("KUBECONFIG", office().cluster.kubeconfig()),
+                .env("KUBECONFIG", test_cluster().cluster.kubeconfig()),
         )
         .unwrap();
     }
@@ -58,7 +58,7 @@ fn the_helm_commands_of_the_manual_work() {
 
 #[test]
 fn the_kubectl_commands_of_the_manual_work() {
-    let office = office();
+    let office = test_cluster();
     let node = office.active_pod().unwrap().node.to_string();
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(
@@ -69,7 +69,7 @@ fn the_kubectl_commands_of_the_manual_work() {
     let commands: Vec<String> = commands_of("kubectl")
         .unwrap()
         .into_iter()
-        .filter(|line| !LEFT_OUT.iter().any(|word| line.contains(word)))
+        .filter(|line| !EXCLUDED.iter().any(|word| line.contains(word)))
         // The last step of a key rotation needs the first to be stored.
         .filter(|line| !line.contains(r#""op":"move""#))
         .collect();

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use pbx_tests::scenario::blocked::{self, Harm, Lost};
+use pbx_tests::scenario::firewall::{self, Impact, Lost};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 #[test]
-fn blocked_heartbeats_are_named_and_move_nothing() {
-    blocked::heartbeats(office()).unwrap();
+fn blocked_heartbeat_port_is_reported_without_failover() {
+    firewall::heartbeats(test_cluster()).unwrap();
 }
 
 mod extended {
@@ -16,15 +16,16 @@ mod extended {
 
     /// Regression test: witness renewals that did not change the Lease caused ten failovers in 20 s.
     #[test]
-    fn a_loss_of_the_heartbeats_alone_moves_nothing_and_ends_no_call() {
+    fn heartbeat_loss_alone_causes_no_failover_and_drops_no_call() {
         for lost in [Lost::BothWays, Lost::OneWay] {
-            let harm = blocked::heartbeats_alone(office(), lost, Duration::from_secs(12)).unwrap();
-            assert_eq!(harm, Harm::default(), "{lost:?}");
+            let impact =
+                firewall::heartbeats_alone(test_cluster(), lost, Duration::from_secs(12)).unwrap();
+            assert_eq!(impact, Impact::default(), "{lost:?}");
         }
     }
 
     #[test]
-    fn a_sidecar_out_of_the_operators_reach_is_named_and_its_role_told() {
-        blocked::reports(office()).unwrap();
+    fn sidecar_unreachable_from_operator_is_reported_with_its_role() {
+        firewall::reports(test_cluster()).unwrap();
     }
 }

@@ -7,46 +7,46 @@ use std::time::Duration;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_tests::cluster::{Cluster, Process, freeze, wait_until};
-use pbx_tests::office::{NAMESPACE, OPERATOR_NAMESPACE};
 use pbx_tests::scenario::storage::{SharedClaim, write_file};
+use pbx_tests::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE};
 use pbx_tests::watcher::{View, Watcher};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::office;
+use crate::support::test_cluster;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const GOOD_CONFIG: &str =
     r#"{"pjsip.conf": "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n"}"#;
 /// Asterisk ends when a required module cannot be loaded.
-const DEADLY_CONFIG: &str =
+const CRASHING_CONFIG: &str =
     r#"{"modules.conf": "[modules]\nautoload=no\nrequire=res_no_such.so\n"}"#;
 
 /// A telephone system of a test's own, taken away when the test ends.
-struct Lab<'a> {
+struct PbxFixture<'a> {
     cluster: &'a Cluster,
     name: &'static str,
     watcher: Watcher,
     operator_restarts: String,
 }
 
-impl<'a> Lab<'a> {
+impl<'a> PbxFixture<'a> {
     fn apply(cluster: &'a Cluster, name: &'static str, asterisk: &str) -> Self {
         Self::apply_spec(cluster, name, &format!(r#"{{"asterisk": {asterisk}}}"#))
     }
 
     fn apply_spec(cluster: &'a Cluster, name: &'static str, spec: &str) -> Self {
-        let lab = Self {
+        let pbx = Self {
             cluster,
             name,
             watcher: Watcher::start(cluster, NAMESPACE, name).unwrap(),
             operator_restarts: operator_restarts(cluster),
         };
-        lab.apply_text(&format!(
+        pbx.apply_text(&format!(
             r#"{{"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {{"name": "{name}"}},
                 "spec": {spec}}}"#
         ));
-        lab
+        pbx
     }
 
     fn apply_config(&self, data: &str) {
@@ -83,19 +83,21 @@ impl<'a> Lab<'a> {
             view.status.active.is_some() && view.status.ready.as_deref() == Some("1/1")
         };
         self.watcher
-            .wait_until("a standby", PATIENCE, is_ready)
+            .wait_until("a standby", WAIT_TIMEOUT, is_ready)
             .unwrap()
             .status
     }
 
     fn wait_condition(&self, type_: &str, reason: &str) {
-        let is_told = |view: &View| {
+        let is_reported = |view: &View| {
             view.status
                 .conditions
                 .iter()
                 .any(|one| one.type_ == type_ && one.reason == reason)
         };
-        self.watcher.wait_until(reason, PATIENCE, is_told).unwrap();
+        self.watcher
+            .wait_until(reason, WAIT_TIMEOUT, is_reported)
+            .unwrap();
     }
 
     fn asterisk(&self, pod: &str) -> Process {
@@ -104,15 +106,15 @@ impl<'a> Lab<'a> {
     }
 
     /// Asserts that an Event and a condition that is not True both have `reason` and name `object`.
-    fn assert_told(&self, reason: &str, object: &str) {
+    fn assert_reported(&self, reason: &str, object: &str) {
         self.watcher
-            .wait_until(&format!("{reason} naming {object}"), PATIENCE, |view| {
+            .wait_until(&format!("{reason} naming {object}"), WAIT_TIMEOUT, |view| {
                 view.status.conditions.iter().any(|one| {
                     one.status != "True" && one.reason == reason && one.message.contains(object)
                 })
             })
             .unwrap();
-        wait_until("an Event", PATIENCE, || {
+        wait_until("an Event", WAIT_TIMEOUT, || {
             Ok(self
                 .events()
                 .lines()
@@ -138,7 +140,7 @@ impl<'a> Lab<'a> {
     }
 }
 
-impl Drop for Lab<'_> {
+impl Drop for PbxFixture<'_> {
     fn drop(&mut self) {
         for kind in ["pbxclusters", "configmap"] {
             let own = ["--namespace", NAMESPACE, "--ignore-not-found"];
@@ -157,35 +159,37 @@ fn operator_restarts(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn missing_config_map_is_named_and_its_arrival_is_noticed() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply(
+fn missing_config_map_is_reported_until_it_is_created() {
+    let cluster = &test_cluster().cluster;
+    let pbx = PbxFixture::apply(
         cluster,
         "lab-config",
         r#"{"config": {"configMap": "lab-config"}}"#,
     );
-    lab.assert_told("ConfigMapMissing", "lab-config");
-    lab.apply_config(GOOD_CONFIG);
-    lab.watcher
-        .wait_until("Available", PATIENCE, |view| view.status.active.is_some())
+    pbx.assert_reported("ConfigMapMissing", "lab-config");
+    pbx.apply_config(GOOD_CONFIG);
+    pbx.watcher
+        .wait_until("Available", WAIT_TIMEOUT, |view| {
+            view.status.active.is_some()
+        })
         .unwrap();
 }
 
 #[test]
-fn image_that_cannot_be_pulled_is_named() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply(
+fn image_pull_failure_is_reported() {
+    let cluster = &test_cluster().cluster;
+    let pbx = PbxFixture::apply(
         cluster,
         "lab-image",
         r#"{"image": "localhost/pbx-ha/no-such:1", "config": {"configMap": "lab-image"}}"#,
     );
-    lab.apply_config(GOOD_CONFIG);
-    lab.assert_told("ImageUnavailable", "localhost/pbx-ha/no-such:1");
+    pbx.apply_config(GOOD_CONFIG);
+    pbx.assert_reported("ImageUnavailable", "localhost/pbx-ha/no-such:1");
 }
 
 #[test]
-fn a_shared_claim_is_not_copied_and_loses_the_locks_of_a_dead_asterisk() {
-    let cluster = &office().cluster;
+fn shared_claim_is_not_replicated_and_stale_locks_are_removed() {
+    let cluster = &test_cluster().cluster;
     let claim = SharedClaim::provide(cluster).unwrap();
     let asterisk = json!({
         "config": {"configMap": "lab-shared"},
@@ -199,21 +203,21 @@ fn a_shared_claim_is_not_copied_and_loses_the_locks_of_a_dead_asterisk() {
         "[message]\n",
     )
     .unwrap();
-    let lab = Lab::apply(cluster, "lab-shared", &asterisk.to_string());
-    lab.apply_config(GOOD_CONFIG);
-    let is_told = |view: &View| {
+    let pbx = PbxFixture::apply(cluster, "lab-shared", &asterisk.to_string());
+    pbx.apply_config(GOOD_CONFIG);
+    let is_reported = |view: &View| {
         view.status.nodes.iter().any(|node| {
             names_at(&node.copies, CopyLevel::NotCopied).as_deref() == Some("voicemail")
         })
     };
-    lab.watcher
-        .wait_until("the shared voicemail", PATIENCE, is_told)
+    pbx.watcher
+        .wait_until("the shared voicemail", WAIT_TIMEOUT, is_reported)
         .unwrap();
-    let active = lab.wait_standby().active.unwrap();
+    let active = pbx.wait_standby().active.unwrap();
     let inbox = claim.folder.join(inbox);
     write_file(&inbox, ".lock", "").unwrap();
-    lab.asterisk(&active).signal(Signal::KILL).unwrap();
-    wait_until("the mailbox to be free", PATIENCE / 4, || {
+    pbx.asterisk(&active).signal(Signal::KILL).unwrap();
+    wait_until("the mailbox to be free", WAIT_TIMEOUT / 4, || {
         Ok(!inbox.join(".lock").exists())
     })
     .unwrap();
@@ -222,15 +226,15 @@ fn a_shared_claim_is_not_copied_and_loses_the_locks_of_a_dead_asterisk() {
 
 /// Uses the commands in `docs/heartbeat_key.md`.
 #[test]
-fn the_heartbeat_key_is_rotated_without_a_move() {
-    let cluster = &office().cluster;
-    let lab = Lab::apply(
+fn heartbeat_secret_rotates_without_failover() {
+    let cluster = &test_cluster().cluster;
+    let pbx = PbxFixture::apply(
         cluster,
         "lab-key",
         r#"{"config": {"configMap": "lab-key"}}"#,
     );
-    lab.apply_config(GOOD_CONFIG);
-    let before = lab.wait_standby();
+    pbx.apply_config(GOOD_CONFIG);
+    let before = pbx.wait_standby();
     let kubectl = |arguments: &[&str]| {
         cluster
             .kubectl(&[arguments, &["-n", NAMESPACE]].concat())
@@ -246,7 +250,7 @@ fn the_heartbeat_key_is_rotated_without_a_move() {
         "--for=condition=HeartbeatKeyRotated",
         "--timeout=3m",
     ]);
-    let after = lab.wait_standby();
+    let after = pbx.wait_standby();
     assert_eq!(
         (after.active, after.active_since),
         (before.active, before.active_since)
@@ -257,78 +261,80 @@ mod extended {
     use super::*;
 
     #[test]
-    fn asterisk_that_dies_at_once_is_named() {
-        let cluster = &office().cluster;
-        let lab = Lab::apply(
+    fn asterisk_crash_loop_is_reported() {
+        let cluster = &test_cluster().cluster;
+        let pbx = PbxFixture::apply(
             cluster,
             "lab-dying",
             r#"{"config": {"configMap": "lab-dying"}}"#,
         );
-        lab.apply_config(DEADLY_CONFIG);
-        lab.assert_told("AsteriskCrashLoop", "lab-dying-");
+        pbx.apply_config(CRASHING_CONFIG);
+        pbx.assert_reported("AsteriskCrashLoop", "lab-dying-");
     }
 
     /// As with a quota or a limit range: the API server refuses the pods, and only an Event of the StatefulSet says so.
     #[test]
-    fn pods_that_kubernetes_refuses_are_named_with_its_reason() {
-        let cluster = &office().cluster;
-        let lab = Lab::apply(
+    fn pod_admission_failure_is_reported_with_its_reason() {
+        let cluster = &test_cluster().cluster;
+        let pbx = PbxFixture::apply(
             cluster,
             "lab-refused",
             r#"{"priorityClassName": "no-such-class", "config": {"configMap": "lab-refused"}}"#,
         );
-        lab.apply_config(GOOD_CONFIG);
-        lab.assert_told("PodRefused", "no PriorityClass with name no-such-class");
-        lab.patch(r#"{"asterisk": {"priorityClassName": null}}"#);
-        lab.watcher
-            .wait_until("Available", PATIENCE, |view| view.status.active.is_some())
+        pbx.apply_config(GOOD_CONFIG);
+        pbx.assert_reported("PodRefused", "no PriorityClass with name no-such-class");
+        pbx.patch(r#"{"asterisk": {"priorityClassName": null}}"#);
+        pbx.watcher
+            .wait_until("Available", WAIT_TIMEOUT, |view| {
+                view.status.active.is_some()
+            })
             .unwrap();
     }
 
     /// The pod's one-hour grace period for draining calls must not apply to a hung sidecar.
     #[test]
     fn a_hung_sidecar_is_replaced_within_a_minute() {
-        let cluster = &office().cluster;
-        let lab = Lab::apply_spec(
+        let cluster = &test_cluster().cluster;
+        let pbx = PbxFixture::apply_spec(
             cluster,
             "lab-hung",
             r#"{"failover": {"switchover": {"strategy": "Drain", "timeout": "1h"}}, "asterisk": {"config": {"configMap": "lab-hung"}}}"#,
         );
-        lab.apply_config(GOOD_CONFIG);
-        let active = lab.wait_standby().active.unwrap();
+        pbx.apply_config(GOOD_CONFIG);
+        let active = pbx.wait_standby().active.unwrap();
         let standby = ["lab-hung-0", "lab-hung-1"];
         let standby = standby.into_iter().find(|name| **name != active).unwrap();
         let pod = cluster.running_pod(NAMESPACE, standby).unwrap();
         let hung = pod.processes_of("pbx-sidecar").unwrap();
         let _stopped = freeze::stop(&hung).unwrap();
-        wait_until("another life of the sidecar", PATIENCE, || {
+        wait_until("a new sidecar process", WAIT_TIMEOUT, || {
             let now = cluster.running_pod(NAMESPACE, standby)?;
-            let lives = now.processes_of("pbx-sidecar").unwrap_or_default();
+            let sidecars = now.processes_of("pbx-sidecar").unwrap_or_default();
             Ok(now.uid == pod.uid
-                && !lives.is_empty()
-                && lives.iter().all(|one| !hung.contains(one)))
+                && !sidecars.is_empty()
+                && sidecars.iter().all(|one| !hung.contains(one)))
         })
         .unwrap();
     }
 
     #[test]
-    fn one_machine_is_no_redundancy_and_a_cluster_made_again_has_no_old_counts() {
-        let cluster = &office().cluster;
+    fn single_machine_is_not_redundant_and_recreated_cluster_resets_counts() {
+        let cluster = &test_cluster().cluster;
         let asterisk = r#"{"nodeSelector": {"kubernetes.io/hostname": "node-1"}, "config": {"configMap": "lab-again"}}"#;
-        let lab = Lab::apply(cluster, "lab-again", asterisk);
-        lab.apply_config(GOOD_CONFIG);
-        let active = lab.wait_standby().active.unwrap();
-        lab.wait_condition("Redundant", "OneMachine");
-        lab.asterisk(&active).signal(Signal::KILL).unwrap();
-        lab.watcher
-            .wait_until("the count", PATIENCE, |view| {
+        let pbx = PbxFixture::apply(cluster, "lab-again", asterisk);
+        pbx.apply_config(GOOD_CONFIG);
+        let active = pbx.wait_standby().active.unwrap();
+        pbx.wait_condition("Redundant", "OneMachine");
+        pbx.asterisk(&active).signal(Signal::KILL).unwrap();
+        pbx.watcher
+            .wait_until("the count", WAIT_TIMEOUT, |view| {
                 view.status.counts.failovers == 1
             })
             .unwrap();
-        drop(lab);
-        let lab = Lab::apply(cluster, "lab-again", asterisk);
-        lab.apply_config(GOOD_CONFIG);
-        let status = lab.wait_standby();
+        drop(pbx);
+        let pbx = PbxFixture::apply(cluster, "lab-again", asterisk);
+        pbx.apply_config(GOOD_CONFIG);
+        let status = pbx.wait_standby();
         assert_eq!(status.counts.failovers, 0, "{status:?}");
     }
 }

@@ -2,31 +2,32 @@
 
 use pbx_crds::Cause;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_tests::care::kubernetes::{ask, wait_state};
-use pbx_tests::scenario::moves::{Steps, observe};
+use pbx_tests::maintenance::kubernetes::{request_switchover, wait_state};
+use pbx_tests::scenario::role_change::{Steps, observe};
 
-use crate::support::office;
+use crate::support::test_cluster;
 
 #[test]
-fn the_annotation_moves_the_role_and_the_status_tells_how() {
+fn annotation_triggers_switchover_and_status_reports_it() {
     for strategy in [SwitchoverStrategy::Immediate, SwitchoverStrategy::Drain] {
-        let asked = std::cell::RefCell::new(String::new());
-        let cause = |office: &pbx_tests::office::Office| {
-            let (text, at) = ask(office, &format!("any {strategy:?}"))?;
-            *asked.borrow_mut() = text;
+        let request = std::cell::RefCell::new(String::new());
+        let cause = |office: &pbx_tests::test_cluster::TestCluster| {
+            let (text, at) = request_switchover(office, &format!("any {strategy:?}"))?;
+            *request.borrow_mut() = text;
             Ok(at)
         };
-        let nothing = |_: &pbx_tests::office::Office| Ok(());
+        let nothing = |_: &pbx_tests::test_cluster::TestCluster| Ok(());
         let steps = Steps {
             cause: &cause,
             repair: &nothing,
         };
-        let before = office().watcher.view().status;
-        let found = observe(office(), &steps).unwrap();
+        let before = test_cluster().watcher.view().status;
+        let found = observe(test_cluster(), &steps).unwrap();
         println!("{strategy:?}: {found:?}");
-        let told = wait_state(office(), &asked.borrow(), SwitchoverState::Done).unwrap();
-        assert_eq!(told.strategy, strategy);
-        let after = office().watcher.view().status;
+        let switchover =
+            wait_state(test_cluster(), &request.borrow(), SwitchoverState::Done).unwrap();
+        assert_eq!(switchover.strategy, strategy);
+        let after = test_cluster().watcher.view().status;
         assert_eq!(after.last_cause, Some(Cause::Switchover));
         assert_eq!(after.counts.switchovers, before.counts.switchovers + 1);
         assert_eq!(after.counts.failovers, before.counts.failovers);

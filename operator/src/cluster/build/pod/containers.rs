@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use pbx_crds::names;
 
 use super::{ValidatedCluster, grace_seconds, non_empty, resources, volumes};
-use crate::cluster::build::doors;
+use crate::cluster::build::interfaces;
 
 const GUARD: &str = "/pbx-ha/bin/pbx-guard";
 
@@ -17,7 +17,7 @@ const GUARD: &str = "/pbx-ha/bin/pbx-guard";
 pub fn seed(cluster: &ValidatedCluster) -> Container {
     Container {
         name: "seed".into(),
-        command: Some(words(&[
+        command: Some(to_strings(&[
             GUARD,
             "seed",
             "/etc/asterisk",
@@ -36,7 +36,7 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
     Container {
         name: "sidecar".into(),
         restart_policy: Some("Always".into()),
-        command: Some(words(&[
+        command: Some(to_strings(&[
             "/usr/bin/pbx-guard",
             "sidecar",
             "--",
@@ -52,8 +52,8 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
         liveness_probe: Some(liveness_probe()),
         resources: Some(resources::sidecar(cluster)),
         volume_mounts: Some(volumes::sidecar_mounts(cluster)),
-        security_context: Some(if cluster.floating.is_some() {
-            with_network_rights()
+        security_context: Some(if cluster.vip_config.is_some() {
+            with_network_capabilities()
         } else {
             restricted()
         }),
@@ -67,7 +67,11 @@ fn install_guard() -> Lifecycle {
     Lifecycle {
         post_start: Some(LifecycleHandler {
             exec: Some(ExecAction {
-                command: Some(words(&["/usr/bin/pbx-guard", "install", "/pbx-ha/bin"])),
+                command: Some(to_strings(&[
+                    "/usr/bin/pbx-guard",
+                    "install",
+                    "/pbx-ha/bin",
+                ])),
             }),
             ..LifecycleHandler::default()
         }),
@@ -79,7 +83,7 @@ fn install_guard() -> Lifecycle {
 pub fn asterisk(cluster: &ValidatedCluster) -> Container {
     Container {
         name: "asterisk".into(),
-        command: Some(words(&[
+        command: Some(to_strings(&[
             GUARD,
             "pbx",
             "--socket",
@@ -105,19 +109,23 @@ pub fn asterisk(cluster: &ValidatedCluster) -> Container {
 }
 
 /// The user's containers that start before Asterisk and end after it: Kubernetes has those among the init containers.
-pub fn around_asterisk(cluster: &ValidatedCluster) -> impl Iterator<Item = Container> {
-    users(cluster, true)
+pub fn user_sidecars(cluster: &ValidatedCluster) -> impl Iterator<Item = Container> {
+    select_user_containers(cluster, true)
 }
 
 /// The user's other containers, which are told to end when Asterisk is, and do not wait for its calls.
-pub fn beside_asterisk(cluster: &ValidatedCluster) -> impl Iterator<Item = Container> {
-    users(cluster, false)
+pub fn user_containers(cluster: &ValidatedCluster) -> impl Iterator<Item = Container> {
+    select_user_containers(cluster, false)
 }
 
-fn users(cluster: &ValidatedCluster, is_around: bool) -> impl Iterator<Item = Container> {
-    let asked = cluster.containers.iter().cloned();
-    let asked = asked.filter(move |container| container.restart_policy.is_some() == is_around);
-    asked.map(|container| Container {
+fn select_user_containers(
+    cluster: &ValidatedCluster,
+    is_native_sidecar: bool,
+) -> impl Iterator<Item = Container> {
+    let selected = cluster.containers.iter().cloned();
+    let selected =
+        selected.filter(move |container| container.restart_policy.is_some() == is_native_sidecar);
+    selected.map(|container| Container {
         security_context: container.security_context.or_else(|| Some(unprivileged())),
         ..container
     })
@@ -161,11 +169,11 @@ fn unprivileged() -> SecurityContext {
 
 /// Floating addresses and their fence need `NET_ADMIN`, their announcements `NET_RAW`. Kubernetes gives capabilities only to root. With all other
 /// capabilities dropped, root has no more access to the pod's files than their group has.
-fn with_network_rights() -> SecurityContext {
+fn with_network_capabilities() -> SecurityContext {
     SecurityContext {
         capabilities: Some(Capabilities {
             drop: Some(vec!["ALL".into()]),
-            add: Some(words(&["NET_ADMIN", "NET_RAW"])),
+            add: Some(to_strings(&["NET_ADMIN", "NET_RAW"])),
         }),
         run_as_user: Some(0),
         run_as_non_root: Some(false),
@@ -233,11 +241,11 @@ fn ports(cluster: &ValidatedCluster) -> Vec<ContainerPort> {
         port("heartbeat", names::HEARTBEAT_PORT, "UDP"),
         port("peers", names::HEARTBEAT_PORT, "TCP"),
     ];
-    let doors = doors::ports(&cluster.doors);
+    let doors = interfaces::ports(&cluster.doors);
     ports.extend(doors.map(|(name, number)| port(name, number, "TCP")));
     ports
 }
 
-fn words(command: &[&str]) -> Vec<String> {
+fn to_strings(command: &[&str]) -> Vec<String> {
     command.iter().map(|word| (*word).to_owned()).collect()
 }

@@ -2,8 +2,8 @@
 //!
 //! No liveness probe and no preStop hook for Asterisk: the sidecar knows better than kubelet when to stop or restart it.
 
+mod affinity;
 mod containers;
-mod placement;
 mod resources;
 mod volumes;
 
@@ -22,19 +22,19 @@ pub const USER_ID: i64 = 101;
 /// The pod's termination grace period; the guard gets the same value.
 const GRACE_SECONDS: i64 = 30;
 /// The longest that the guard accepts.
-const LONGEST_GRACE_SECONDS: i64 = 86_400;
+const MAX_GRACE_SECONDS: i64 = 86_400;
 
 pub fn build(cluster: &ValidatedCluster) -> PodSpec {
     PodSpec {
         init_containers: Some(
             [containers::sidecar(cluster), containers::seed(cluster)]
                 .into_iter()
-                .chain(containers::around_asterisk(cluster))
+                .chain(containers::user_sidecars(cluster))
                 .collect(),
         ),
         containers: [containers::asterisk(cluster)]
             .into_iter()
-            .chain(containers::beside_asterisk(cluster))
+            .chain(containers::user_containers(cluster))
             .collect(),
         volumes: Some(volumes::all(cluster)),
         service_account_name: Some(names::sidecar_account(&cluster.name)),
@@ -42,17 +42,17 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(grace_seconds(cluster)),
         security_context: Some(security_context()),
-        host_network: cluster.floating.is_some().then_some(true),
+        host_network: cluster.vip_config.is_some().then_some(true),
         dns_policy: cluster
-            .floating
+            .vip_config
             .is_some()
             .then(|| "ClusterFirstWithHostNet".into()),
-        dns_config: Some(short_dns()),
-        host_aliases: Some(vec![own_names(cluster)]),
+        dns_config: Some(fast_failing_dns()),
+        host_aliases: Some(vec![ipv6_host_alias(cluster)]),
         image_pull_secrets: non_empty(&cluster.image_pull_secrets),
         node_selector: (!cluster.node_selector.is_empty()).then(|| cluster.node_selector.clone()),
         tolerations: non_empty(&cluster.tolerations),
-        affinity: Some(placement::affinity(cluster)),
+        affinity: Some(affinity::affinity(cluster)),
         priority_class_name: cluster.priority_class_name.clone(),
         topology_spread_constraints: non_empty(&cluster.topology_spread_constraints),
         ..PodSpec::default()
@@ -66,10 +66,8 @@ pub(super) fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
         SwitchoverStrategy::Immediate | SwitchoverStrategy::Move => return GRACE_SECONDS,
         SwitchoverStrategy::Drain | SwitchoverStrategy::WhenIdle => {}
     }
-    let patience = i64::try_from(switchover.timeout.get().as_secs()).unwrap_or(i64::MAX);
-    patience
-        .saturating_add(GRACE_SECONDS)
-        .min(LONGEST_GRACE_SECONDS)
+    let timeout = i64::try_from(switchover.timeout.get().as_secs()).unwrap_or(i64::MAX);
+    timeout.saturating_add(GRACE_SECONDS).min(MAX_GRACE_SECONDS)
 }
 
 fn non_empty<T: Clone>(list: &[T]) -> Option<Vec<T>> {
@@ -93,7 +91,7 @@ fn security_context() -> PodSecurityContext {
 /// Asterisk looks up the IPv6 address of its own host name at startup and for every INVITE. Kubelet writes only the IPv4 address into /etc/hosts, so
 /// the lookup would go to DNS: 20 s with a dead resolver, 3.4 s with short DNS options, no delay with this alias. All possible pod names are listed,
 /// so that scaling replaces no other pod.
-fn own_names(cluster: &ValidatedCluster) -> HostAlias {
+fn ipv6_host_alias(cluster: &ValidatedCluster) -> HostAlias {
     let pods = (0..names::MAX_NODES).map(|seat| names::pod(&cluster.name, seat));
     HostAlias {
         ip: "::1".into(),
@@ -102,7 +100,7 @@ fn own_names(cluster: &ValidatedCluster) -> HostAlias {
 }
 
 /// Short timeouts, so that a dead resolver does not stall Asterisk's other lookups, such as a trunk's name.
-fn short_dns() -> PodDNSConfig {
+fn fast_failing_dns() -> PodDNSConfig {
     let option = |name: &str| PodDNSConfigOption {
         name: Some(name.into()),
         value: Some("1".into()),

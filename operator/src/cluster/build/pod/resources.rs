@@ -18,22 +18,22 @@ const SIDECAR_MIB: u32 = 256;
 type Amounts = BTreeMap<String, Quantity>;
 
 pub fn asterisk(cluster: &ValidatedCluster) -> ResourceRequirements {
-    with_weight(cluster.resources.clone().unwrap_or_default())
+    with_cpu_request(cluster.resources.clone().unwrap_or_default())
 }
 
 /// Files that the sidecar writes to in-memory volumes count against its memory limit. No CPU limit: throttling would pause the heartbeats.
 pub fn sidecar(cluster: &ValidatedCluster) -> ResourceRequirements {
     let memory = SIDECAR_MIB + volumes::SIDECAR_MIB;
     let ours = defaults(SIDECAR_CPU, &format!("{memory}Mi"));
-    over(ours, cluster.sidecar_resources.as_ref())
+    with_overrides(ours, cluster.sidecar_resources.as_ref())
 }
 
 /// Resources of the container that copies the image's files.
 pub fn seed(cluster: &ValidatedCluster) -> ResourceRequirements {
-    over(defaults("50m", "128Mi"), cluster.seed_resources.as_ref())
+    with_overrides(defaults("50m", "128Mi"), cluster.seed_resources.as_ref())
 }
 
-fn defaults(cpu: &str, most_memory: &str) -> ResourceRequirements {
+fn defaults(cpu: &str, memory_limit: &str) -> ResourceRequirements {
     let amounts = |list: &[(&str, &str)]| -> Amounts {
         list.iter()
             .map(|(name, amount)| ((*name).to_owned(), Quantity((*amount).to_owned())))
@@ -41,20 +41,23 @@ fn defaults(cpu: &str, most_memory: &str) -> ResourceRequirements {
     };
     ResourceRequirements {
         requests: Some(amounts(&[("cpu", cpu), ("memory", "32Mi")])),
-        limits: Some(amounts(&[("memory", most_memory)])),
+        limits: Some(amounts(&[("memory", memory_limit)])),
         claims: None,
     }
 }
 
-/// Overrides `ours` with `asked`. Kubernetes refuses a request above its limit, so the value that the user did not set is adjusted.
-fn over(ours: ResourceRequirements, asked: Option<&ResourceRequirements>) -> ResourceRequirements {
-    let asked = asked.cloned().unwrap_or_default();
-    let asked_requests = asked.requests.unwrap_or_default();
-    let asked_limits = asked.limits.unwrap_or_default();
+/// Overrides `ours` with `overrides`. Kubernetes refuses a request above its limit, so the value that the user did not set is adjusted.
+fn with_overrides(
+    ours: ResourceRequirements,
+    overrides: Option<&ResourceRequirements>,
+) -> ResourceRequirements {
+    let overrides = overrides.cloned().unwrap_or_default();
+    let user_requests = overrides.requests.unwrap_or_default();
+    let user_limits = overrides.limits.unwrap_or_default();
     let mut requests = ours.requests.unwrap_or_default();
     let mut limits = ours.limits.unwrap_or_default();
-    requests.extend(asked_requests.clone());
-    limits.extend(asked_limits.clone());
+    requests.extend(user_requests.clone());
+    limits.extend(user_limits.clone());
     for (name, limit) in &mut limits {
         let Some(request) = requests.get_mut(name) else {
             continue;
@@ -62,25 +65,25 @@ fn over(ours: ResourceRequirements, asked: Option<&ResourceRequirements>) -> Res
         if amount(&request.0) <= amount(&limit.0) {
             continue;
         }
-        if !asked_requests.contains_key(name) {
+        if !user_requests.contains_key(name) {
             request.clone_from(limit);
-        } else if !asked_limits.contains_key(name) {
+        } else if !user_limits.contains_key(name) {
             limit.clone_from(request);
         }
     }
     ResourceRequirements {
         requests: Some(requests),
         limits: Some(limits),
-        claims: asked.claims,
+        claims: overrides.claims,
     }
 }
 
 /// Adds a CPU request unless the user set one, or a limit, which implies a request. Without a request a container has the kernel's lowest weight (2,
 /// against a task's 1024), so its calls would stall whenever the machine is busy.
-fn with_weight(resources: ResourceRequirements) -> ResourceRequirements {
-    let says_cpu =
+fn with_cpu_request(resources: ResourceRequirements) -> ResourceRequirements {
+    let has_cpu =
         |list: &Option<Amounts>| list.as_ref().is_some_and(|list| list.contains_key("cpu"));
-    if says_cpu(&resources.requests) || says_cpu(&resources.limits) {
+    if has_cpu(&resources.requests) || has_cpu(&resources.limits) {
         return resources;
     }
     let mut requests = resources.requests.unwrap_or_default();
@@ -100,12 +103,12 @@ mod tests {
     }
 
     fn cpu_request(resources: &str) -> Option<String> {
-        let requests = with_weight(parse(resources)).requests?;
+        let requests = with_cpu_request(parse(resources)).requests?;
         requests.get("cpu").map(|cpu| cpu.0.clone())
     }
 
     #[test]
-    fn a_container_never_has_the_least_weight() {
+    fn container_always_has_a_cpu_request() {
         let ours = Some(ASTERISK_CPU.to_owned());
         assert_eq!(cpu_request("{}"), ours);
         assert_eq!(cpu_request("{requests: {memory: 1Gi}}"), ours);
@@ -116,7 +119,7 @@ mod tests {
     #[test]
     fn the_users_resources_replace_the_default_and_no_request_is_above_its_limit() {
         let ours = || defaults("250m", "128Mi");
-        for (asked, expected) in [
+        for (overrides, expected) in [
             (
                 "{limits: {cpu: 1}}",
                 "{requests: {cpu: 250m, memory: 32Mi}, limits: {cpu: 1, memory: 128Mi}}",
@@ -131,11 +134,11 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                over(ours(), Some(&parse(asked))),
+                with_overrides(ours(), Some(&parse(overrides))),
                 parse(expected),
-                "{asked}"
+                "{overrides}"
             );
         }
-        assert_eq!(over(ours(), None), ours());
+        assert_eq!(with_overrides(ours(), None), ours());
     }
 }

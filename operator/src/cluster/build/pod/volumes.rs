@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use pbx_crds::{copied_folders, last_good, names};
 
 use super::ValidatedCluster;
-use crate::cluster::build::{config_map, doors, files};
+use crate::cluster::build::{config_map, interfaces, user_files};
 
 /// The sidecar's file.
 pub const SIDECAR_FILE: &str = "/etc/pbx-ha/sidecar.yaml";
@@ -50,12 +50,12 @@ pub fn all(cluster: &ValidatedCluster) -> Vec<Volume> {
         token(),
     ];
     volumes.extend(
-        files::all(&cluster.files)
+        user_files::all(&cluster.files)
             .into_iter()
             .map(|files| files.volume),
     );
-    let doors = doors::secrets(&cluster.doors);
-    volumes.extend(doors.map(|door| secret(door.volume, door.name.clone())));
+    let doors = interfaces::secrets(&cluster.doors);
+    volumes.extend(doors.map(|interface| secret(interface.volume, interface.name.clone())));
     volumes.extend(cluster.volumes.iter().cloned());
     volumes
 }
@@ -110,19 +110,19 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
     ];
     // Voicemail, recordings and sounds are replicated in these folders. With floating addresses the sidecar runs as a different user than Asterisk
     // and cannot write there.
-    if cluster.floating.is_none() {
+    if cluster.vip_config.is_none() {
         mounts.push(mount(SPOOL_VOLUME, SPOOL_DIR));
         mounts.push(mount(LIB_VOLUME, LIB_DIR));
         mounts.extend(user_mounts_of_copied_folders(cluster));
     }
     mounts.extend(
-        files::all(&cluster.files)
+        user_files::all(&cluster.files)
             .into_iter()
             .map(|files| files.mount),
     );
     // Whole folders: the files in them change with the Secret.
-    let doors = doors::secrets(&cluster.doors);
-    mounts.extend(doors.map(|door| read_only(door.volume, door.dir)));
+    let doors = interfaces::secrets(&cluster.doors);
+    mounts.extend(doors.map(|interface| read_only(interface.volume, interface.dir)));
     mounts
 }
 

@@ -17,7 +17,7 @@ pub(super) enum Method {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Criteria {
     /// Whether matching events are included. If `None`, a leading `!` in the filter's text decides.
-    pub(super) is_wanted: Option<bool>,
+    pub(super) is_include: Option<bool>,
     /// The event's name.
     pub(super) name: Option<String>,
     /// A header, without its colon.
@@ -52,8 +52,8 @@ impl Criteria {
             return Err(format!("{option}({value}): has no value"));
         }
         match (option, value) {
-            ("action", "include") => self.is_wanted = Some(true),
-            ("action", "exclude") => self.is_wanted = Some(false),
+            ("action", "include") => self.is_include = Some(true),
+            ("action", "exclude") => self.is_include = Some(false),
             ("action", _) => return Err(format!("action({value}): is include or exclude")),
             ("name", _) => self.name = Some(value.to_owned()),
             ("header", _) => {
@@ -106,11 +106,11 @@ pub(super) fn split(filter: &str) -> (Option<&str>, &str) {
     }
     let (criteria, text) = filter.split_once('=').unwrap_or((filter, ""));
     let is_option = |option: &&str| criteria.trim_start().starts_with(option);
-    let looks_so = ["action(", "name(", "header(", "method("]
+    let has_criteria = ["action(", "name(", "header(", "method("]
         .iter()
         .any(is_option)
         && criteria.trim_end().ends_with(')');
-    if looks_so {
+    if has_criteria {
         (Some(criteria), text.trim())
     } else {
         (None, filter)
@@ -125,7 +125,7 @@ mod tests {
     fn options_stand_in_any_order() {
         let text = "method(starts_with), header(Channel:),action(exclude) ,name(Hangup)";
         let expected = Criteria {
-            is_wanted: Some(false),
+            is_include: Some(false),
             name: Some("Hangup".into()),
             header: Some("Channel".into()),
             method: Method::StartsWith,
@@ -145,8 +145,8 @@ mod tests {
             ("method(coains)", "is regex"),
             ("(", "write it as"),
         ] {
-            let said = Criteria::parse(text).unwrap_err();
-            assert!(said.contains(reason), "{text}: {said}");
+            let error = Criteria::parse(text).unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
         }
     }
 

@@ -38,8 +38,8 @@ pub enum FilterError {
 /// Filters of a user or a session.
 #[derive(Clone, Debug, Default)]
 pub struct Filters {
-    wanted: Vec<Filter>,
-    unwanted: Vec<Filter>,
+    includes: Vec<Filter>,
+    excludes: Vec<Filter>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,11 +47,11 @@ struct Filter {
     /// The event name.
     name: Option<String>,
     header: Option<String>,
-    test: Test,
+    matcher: Matcher,
 }
 
 #[derive(Clone, Debug)]
-enum Test {
+enum Matcher {
     Always,
     Regex(Regex),
     Text(Method, Vec<u8>),
@@ -70,12 +70,12 @@ impl Filters {
 
     /// Adds a filter with these criteria and this text.
     pub(crate) fn add_by(&mut self, criteria: Option<&str>, text: &str) -> Result<(), FilterError> {
-        let (has_mark, text) = match text.strip_prefix('!') {
+        let (is_negated, text) = match text.strip_prefix('!') {
             Some(rest) => (true, rest),
             None => (false, text),
         };
         let criteria = match criteria {
-            Some(criteria) => Criteria::parse(criteria).and_then(|read| checked(read, text)),
+            Some(criteria) => Criteria::parse(criteria).and_then(|read| validate(read, text)),
             None if text.is_empty() => Err("it is empty".to_owned()),
             None => Ok(Criteria {
                 method: Method::Regex,
@@ -83,10 +83,10 @@ impl Filters {
             }),
         };
         let criteria = criteria.map_err(|problem| FilterError::Format { problem })?;
-        let list = if criteria.is_wanted.unwrap_or(!has_mark) {
-            &mut self.wanted
+        let list = if criteria.is_include.unwrap_or(!is_negated) {
+            &mut self.includes
         } else {
-            &mut self.unwanted
+            &mut self.excludes
         };
         if list.len() == FILTERS_LIMIT {
             return Err(FilterError::TooMany);
@@ -94,10 +94,10 @@ impl Filters {
         list.push(Filter {
             name: criteria.name,
             header: criteria.header,
-            test: match criteria.method {
-                Method::None => Test::Always,
-                Method::Regex => Test::Regex(compile(text)?),
-                method => Test::Text(method, text.into()),
+            matcher: match criteria.method {
+                Method::None => Matcher::Always,
+                Method::Regex => Matcher::Regex(compile(text)?),
+                method => Matcher::Text(method, text.into()),
             },
         });
         Ok(())
@@ -105,13 +105,14 @@ impl Filters {
 
     /// Whether an event matches an include filter (if there are any) and no exclude filter.
     pub fn pass(&self, event: &[u8]) -> bool {
-        let is_wanted = self.wanted.is_empty() || self.wanted.iter().any(|one| one.matches(event));
-        is_wanted && !self.unwanted.iter().any(|one| one.matches(event))
+        let is_included =
+            self.includes.is_empty() || self.includes.iter().any(|one| one.matches(event));
+        is_included && !self.excludes.iter().any(|one| one.matches(event))
     }
 }
 
 /// Checks that criteria and text are consistent.
-fn checked(criteria: Criteria, text: &str) -> Result<Criteria, String> {
+fn validate(criteria: Criteria, text: &str) -> Result<Criteria, String> {
     let is_bare = criteria.name.is_none() && criteria.header.is_none();
     match criteria.method {
         Method::None if !text.is_empty() => {
@@ -151,7 +152,7 @@ impl Filter {
             }
         }
         let Some(header) = &self.header else {
-            return self.test.holds(event);
+            return self.matcher.matches(event);
         };
         // Asterisk matches the header name case-sensitively here.
         let values = lines(event).filter_map(|line| {
@@ -160,12 +161,12 @@ impl Filter {
         });
         values
             .filter(|value| !value.is_empty())
-            .any(|value| self.test.holds(value))
+            .any(|value| self.matcher.matches(value))
     }
 }
 
-impl Test {
-    fn holds(&self, text: &[u8]) -> bool {
+impl Matcher {
+    fn matches(&self, text: &[u8]) -> bool {
         match self {
             Self::Always => true,
             Self::Regex(regex) => regex.is_match(text),
@@ -182,7 +183,7 @@ pub(crate) fn fuzz_one(text: &str) {
     let (criteria, text) = criteria::split(text);
     if let Some(criteria) = criteria {
         Criteria::parse(criteria)
-            .and_then(|read| checked(read, text))
+            .and_then(|read| validate(read, text))
             .ok();
     }
 }
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn wanted_and_unwanted_together_as_asterisk_has_it() {
+    fn includes_and_excludes_combine_as_in_asterisk() {
         assert!(filters(&[]).pass(CALL));
         assert!(filters(&["Event: Newchannel", "Event: Hangup"]).pass(CALL));
         assert!(!filters(&["Event: Hangup"]).pass(CALL));

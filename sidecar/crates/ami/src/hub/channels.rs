@@ -7,7 +7,7 @@ use crate::wire::{Message, lines, value_of};
 /// The most channels that are remembered.
 const CHANNELS_LIMIT: usize = 20_000;
 /// The events and list entries that carry a channel's state.
-const TELLING: [&[u8]; 7] = [
+const STATE_EVENTS: [&[u8]; 7] = [
     b"Newchannel",
     b"Newstate",
     b"Newexten",
@@ -22,21 +22,21 @@ const TELLING: [&[u8]; 7] = [
 pub(super) struct Channels {
     known: HashMap<Vec<u8>, Channel>,
     /// Counts connections to Asterisk.
-    life: u64,
+    generation: u64,
 }
 
 #[derive(Debug)]
 struct Channel {
     /// The connection on which the channel was last seen.
-    life: u64,
+    generation: u64,
     /// Its headers, from `Channel` to `Linkedid`.
     headers: Vec<u8>,
 }
 
 impl Channels {
     /// Starts a new connection: known channels count as gone unless they are seen again.
-    pub(super) fn begin_life(&mut self) {
-        self.life += 1;
+    pub(super) fn next_generation(&mut self) {
+        self.generation += 1;
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -44,14 +44,14 @@ impl Channels {
     }
 
     /// Updates the known channels from an event.
-    pub(super) fn note(&mut self, event: &Message<'_>) {
+    pub(super) fn on_event(&mut self, event: &Message<'_>) {
         if event.name == b"Hangup" {
             if let Some(id) = event.get("Uniqueid") {
                 self.known.remove(id);
             }
         } else if event.name == b"Rename" {
             self.rename(event);
-        } else if TELLING.contains(&event.name)
+        } else if STATE_EVENTS.contains(&event.name)
             && let Some((id, headers)) = headers_of(event.bytes)
         {
             self.remember(id, headers);
@@ -60,12 +60,12 @@ impl Channels {
 
     fn remember(&mut self, id: &[u8], headers: &[u8]) {
         if let Some(known) = self.known.get_mut(id) {
-            known.life = self.life;
+            known.generation = self.generation;
             known.headers.clear();
             known.headers.extend_from_slice(headers);
         } else if self.known.len() < CHANNELS_LIMIT {
             let channel = Channel {
-                life: self.life,
+                generation: self.generation,
                 headers: headers.to_vec(),
             };
             self.known.insert(id.to_vec(), channel);
@@ -84,19 +84,21 @@ impl Channels {
 
     /// Removes the channels not seen on this connection, and returns their Hangup events.
     pub(super) fn take_gone(&mut self) -> Vec<Vec<u8>> {
-        let life = self.life;
-        let gone = self.known.extract_if(|_, channel| channel.life < life);
-        as_events(gone.collect())
+        let generation = self.generation;
+        let gone = self
+            .known
+            .extract_if(|_, channel| channel.generation < generation);
+        hangup_events(gone.collect())
     }
 
     /// Removes all channels, and returns their Hangup events.
     pub(super) fn take_all(&mut self) -> Vec<Vec<u8>> {
-        as_events(self.known.drain().collect())
+        hangup_events(self.known.drain().collect())
     }
 }
 
 /// Builds Hangup events in the order of the unique IDs, which is the order of creation.
-fn as_events(mut channels: Vec<(Vec<u8>, Channel)>) -> Vec<Vec<u8>> {
+fn hangup_events(mut channels: Vec<(Vec<u8>, Channel)>) -> Vec<Vec<u8>> {
     channels.sort_unstable_by(|one, other| one.0.cmp(&other.0));
     let event = |(_, channel): (Vec<u8>, Channel)| {
         [

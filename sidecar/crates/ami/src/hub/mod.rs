@@ -1,24 +1,24 @@
 //! The hub as a state machine: bytes of clients and of Asterisk in, bytes for them out. No sockets, no clock, no randomness.
 //!
-//! Reading order: this file (inputs and outputs), `session.rs` (a client), `upstream.rs` (the connection to Asterisk), `turn.rs` (scheduling and
-//! checking actions), `local.rs` (actions that the hub answers itself), `answer.rs` (routing Asterisk's messages), `channels.rs` (Hangup events
-//! after a crash), `begun.rs` (the channels of queued Originates).
+//! Reading order: this file (inputs and outputs), `session.rs` (a client), `upstream.rs` (the connection to Asterisk), `dispatch.rs` (scheduling and
+//! checking actions), `session_actions.rs` (actions that the hub answers itself), `routing.rs` (routing Asterisk's messages), `channels.rs` (Hangup events
+//! after a crash), `originated.rs` (the channels of queued Originates).
 //!
 //! After each input the shell asks which clients have output ([`Hub::take_dirty`]), writes it, and reports how many bytes were written.
 
-mod answer;
-mod aside;
-mod begun;
 mod channels;
-mod local;
+mod dedicated;
+mod dispatch;
+mod failed_login;
 mod originate;
+mod originated;
 mod output;
+mod routing;
 mod session;
+mod session_actions;
 mod sessions;
-mod stranger;
 #[cfg(test)]
 mod tests;
-mod turn;
 mod upstream;
 
 use std::collections::{HashMap, VecDeque};
@@ -27,19 +27,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub use answer::first_in;
-use aside::Asides;
-pub use aside::{Aside, AsideEnd};
-pub use begun::Begun;
-use begun::Expected;
 use channels::Channels;
+use dedicated::DedicatedActions;
+pub use dedicated::{DedicatedAction, DedicatedOutcome};
+pub use failed_login::FailedLogin;
+use originated::ExpectedChannels;
+pub use originated::OriginatedChannel;
 pub use output::OUTPUT_LIMIT_BYTES;
+pub use routing::first_header;
 pub use session::SessionId;
-use session::{Dirt, Phase, Session};
+use session::{Phase, Session, Urgency};
 use sessions::Sessions;
-pub use stranger::Stranger;
-pub use upstream::{Account, Standing};
-use upstream::{Asked, Asker, Upstream};
+pub use upstream::{Account, Readiness};
+use upstream::{InFlight, Requester, Upstream};
 
 use crate::class::Classes;
 use crate::user::Users;
@@ -50,19 +50,19 @@ pub const CLIENTS_LIMIT: usize = 1024;
 pub const INPUT_LIMIT_BYTES: usize = 64 << 10;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// A client that reads none of its pending output for this long is dropped.
-const STUCK_LIMIT: Duration = Duration::from_secs(10);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Clients' actions wait this long for an unavailable Asterisk; then they are refused.
-const HOLD: Duration = Duration::from_secs(10);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// If Asterisk is not back this long after a lost connection, its calls count as ended.
-const GONE_AFTER: Duration = Duration::from_secs(3);
+const RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// The error message for an action that was sent and whose answer was lost.
-const UNKNOWN: &str = "Outcome unknown: the connection to Asterisk ended before the answer; the action is not repeated";
+const OUTCOME_UNKNOWN: &str = "Outcome unknown: the connection to Asterisk ended before the answer; the action is not repeated";
 /// Events are batched for this long: a write per event would cost more than all other work.
-const EVENTS_PACE: Duration = Duration::from_millis(1);
+const EVENT_BATCH_INTERVAL: Duration = Duration::from_millis(1);
 /// How often timeouts are checked.
 const TICK: Duration = Duration::from_millis(250);
 /// The tick of an idle hub: still often enough to ping a silent Asterisk.
-const CALM_TICK: Duration = Duration::from_secs(10);
+const IDLE_TICK: Duration = Duration::from_secs(10);
 /// How much of the answer to a queued action is kept.
 const ANSWER_LIMIT_BYTES: usize = 1 << 20;
 
@@ -80,12 +80,12 @@ pub struct Counters {
     /// Actions forwarded.
     pub actions: AtomicU64,
     /// Pings that shared the answer to another one.
-    pub joined: AtomicU64,
+    pub merged_pings: AtomicU64,
     /// Actions refused: malformed, unknown or without right.
     pub actions_refused: AtomicU64,
     /// Actions whose outcome is unknown.
     pub unknown: AtomicU64,
-    /// Events heard from Asterisk.
+    /// Events received from Asterisk.
     pub events: AtomicU64,
     /// Messages from Asterisk that are neither an event nor the response to a pending action.
     pub stray: AtomicU64,
@@ -99,7 +99,7 @@ pub(crate) fn count(counter: &AtomicU64) {
 
 /// How an action of the queue ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum Completion {
     /// Asterisk answered.
     Answered {
         /// The response was `Success`; for an Originate, the call was answered.
@@ -117,7 +117,7 @@ pub struct Outcome {
     /// Its number.
     pub number: u64,
     /// How the action ended.
-    pub end: End,
+    pub completion: Completion,
     /// Every message that belongs to the answer, as Asterisk sent it; cut beyond 1 MiB.
     pub answer: Vec<u8>,
 }
@@ -142,45 +142,45 @@ pub struct Hub {
     sessions: Sessions,
     upstream: Upstream,
     /// Clients whose next action waits for Asterisk, each once.
-    line: VecDeque<SessionId>,
+    waiting_clients: VecDeque<SessionId>,
     submissions: VecDeque<Submission>,
     answers: HashMap<u64, Vec<u8>>,
-    asides: Asides,
+    dedicated: DedicatedActions,
     channels: Channels,
-    expected: Expected,
+    expected: ExpectedChannels,
     /// Clients that can continue because an earlier action was answered or they have read their output.
     resumed: Vec<SessionId>,
-    strangers: Vec<Stranger>,
+    failed_logins: Vec<FailedLogin>,
     outcomes: Vec<Outcome>,
     dirty: Vec<SessionId>,
     lazily_dirty: Vec<SessionId>,
     events_sent_at: Instant,
     ticked_at: Instant,
-    give_up: Option<String>,
+    fatal_error: Option<String>,
     counters: Arc<Counters>,
 }
 
 impl Hub {
-    /// Creates a hub for these users. `mark`, some random letters or digits, makes its action and channel IDs unique.
-    pub fn new(users: Users, mark: &str, now: Instant) -> Self {
+    /// Creates a hub for these users. `hub_id`, some random letters or digits, makes its action and channel IDs unique.
+    pub fn new(users: Users, hub_id: &str, now: Instant) -> Self {
         Self {
             users,
             sessions: Sessions::default(),
-            upstream: Upstream::new(mark, now),
-            line: VecDeque::new(),
+            upstream: Upstream::new(hub_id, now),
+            waiting_clients: VecDeque::new(),
             submissions: VecDeque::new(),
             answers: HashMap::new(),
-            asides: Asides::default(),
+            dedicated: DedicatedActions::default(),
             channels: Channels::default(),
-            expected: Expected::new(mark),
+            expected: ExpectedChannels::new(hub_id),
             resumed: Vec::new(),
-            strangers: Vec::new(),
+            failed_logins: Vec::new(),
             outcomes: Vec::new(),
             dirty: Vec::new(),
             lazily_dirty: Vec::new(),
             events_sent_at: now,
             ticked_at: now,
-            give_up: None,
+            fatal_error: None,
             counters: Arc::new(Counters::default()),
         }
     }
@@ -221,19 +221,19 @@ impl Hub {
         let Some(session) = self.sessions.get_mut(id) else {
             return;
         };
-        if session.is_listened_to() {
+        if session.accepts_input() {
             session.reader.push(bytes);
-            self.examine(id, now);
-            self.take_turns(now);
+            self.serve_client(id, now);
+            self.run_round_robin(now);
         }
     }
 
     /// A client has closed its sending side. Its session ends once all its actions are answered.
     pub fn end_of_input(&mut self, id: SessionId, now: Instant) {
         if let Some(session) = self.sessions.get_mut(id) {
-            session.is_input_over = true;
-            self.examine(id, now);
-            self.take_turns(now);
+            session.is_input_closed = true;
+            self.serve_client(id, now);
+            self.run_round_robin(now);
         }
     }
 
@@ -248,9 +248,9 @@ impl Hub {
     /// Whether a client should be read from.
     pub fn wants_input(&self, id: SessionId) -> bool {
         self.sessions.get(id).is_some_and(|session| {
-            session.is_listened_to()
-                && !session.is_input_over
-                && session.reader.held() < INPUT_LIMIT_BYTES
+            session.accepts_input()
+                && !session.is_input_closed
+                && session.reader.buffered() < INPUT_LIMIT_BYTES
         })
     }
 
@@ -262,7 +262,7 @@ impl Hub {
         session.map_or(&[], |session| session.output.unsent())
     }
 
-    /// Records bytes written to a client. Afterwards call [`Self::go_on`] if [`Self::may_go_on`] is true.
+    /// Records bytes written to a client. Afterwards call [`Self::resume_clients`] if [`Self::can_resume`] is true.
     pub fn sent(&mut self, id: SessionId, bytes: usize) {
         if let Some(session) = self.sessions.get_mut(id) {
             let was_full = session.output.is_full_of_answers();
@@ -275,18 +275,18 @@ impl Hub {
     }
 
     /// Whether a client that was blocked by unread answers can continue.
-    pub fn may_go_on(&self) -> bool {
+    pub fn can_resume(&self) -> bool {
         !self.resumed.is_empty()
     }
 
     /// Processes the actions of clients that are no longer blocked.
-    pub fn go_on(&mut self, now: Instant) {
+    pub fn resume_clients(&mut self, now: Instant) {
         self.resume(now);
-        self.take_turns(now);
+        self.run_round_robin(now);
     }
 
     /// Whether a client's connection is to be closed now.
-    pub fn is_over(&self, id: SessionId) -> bool {
+    pub fn should_close(&self, id: SessionId) -> bool {
         self.sessions
             .get(id)
             .is_none_or(|session| match session.phase {
@@ -296,16 +296,16 @@ impl Hub {
             })
     }
 
-    /// Collects the clients to write to or close. Clients with only events pending are returned once per `EVENTS_PACE`.
+    /// Collects the clients to write to or close. Clients with only events pending are returned once per `EVENT_BATCH_INTERVAL`.
     pub fn take_dirty(&mut self, now: Instant, into: &mut Vec<SessionId>) {
-        if !self.lazily_dirty.is_empty() && now >= self.events_sent_at + EVENTS_PACE {
+        if !self.lazily_dirty.is_empty() && now >= self.events_sent_at + EVENT_BATCH_INTERVAL {
             self.events_sent_at = now;
             self.dirty.append(&mut self.lazily_dirty);
         }
         for id in self.dirty.drain(..) {
             if let Some(session) = self.sessions.get_mut(id) {
                 // A client in both lists is returned once.
-                if std::mem::replace(&mut session.dirt, Dirt::None) != Dirt::None {
+                if std::mem::replace(&mut session.urgency, Urgency::None) != Urgency::None {
                     into.push(id);
                 }
             }
@@ -318,56 +318,56 @@ impl Hub {
     }
 
     /// Takes the channels that queued Originates have created since the last call.
-    pub fn take_begun(&mut self) -> Vec<Begun> {
-        std::mem::take(&mut self.expected.begun)
+    pub fn take_originated(&mut self) -> Vec<OriginatedChannel> {
+        std::mem::take(&mut self.expected.originated)
     }
 
     /// Clients that failed to log in.
-    pub fn take_strangers(&mut self) -> Vec<Stranger> {
-        std::mem::take(&mut self.strangers)
+    pub fn take_failed_logins(&mut self) -> Vec<FailedLogin> {
+        std::mem::take(&mut self.failed_logins)
     }
 
     /// The hub's readiness, if a message from Asterisk has changed it.
-    pub fn take_standing(&mut self) -> Option<Standing> {
-        self.upstream.standing.take()
+    pub fn take_readiness(&mut self) -> Option<Readiness> {
+        self.upstream.readiness.take()
     }
 
     /// Accepts an action from the queue.
     pub fn submit(&mut self, submission: Submission, now: Instant) {
         self.submissions.push_back(submission);
-        self.take_turns(now);
+        self.run_round_robin(now);
     }
 
     /// The connection to Asterisk's manager is open; the hub logs in on it with this account.
     pub fn upstream_connected(&mut self, account: Account, now: Instant) {
-        self.give_up = None;
-        self.channels.begin_life();
+        self.fatal_error = None;
+        self.channels.next_generation();
         self.upstream.connected(account, now);
     }
 
     /// The connection to Asterisk is lost. Actions in flight get an unknown outcome, and none is sent again.
     pub fn upstream_lost(&mut self, now: Instant) {
         let was_ready = self.upstream.is_ready();
-        self.give_up = None;
-        for asked in self.upstream.lost(now) {
-            self.tell_unknown(&asked);
+        self.fatal_error = None;
+        for in_flight in self.upstream.lost(now) {
+            self.report_unknown(&in_flight);
         }
         if was_ready {
             self.announce("Lost");
-            self.close_those_who_want_it();
+            self.close_sessions_on_crash();
         }
         self.resume(now);
-        self.look_at_line(now);
+        self.serve_waiting_clients(now);
     }
 
     /// Asterisk has certainly ended: sends a Hangup event for each of its channels.
     pub fn asterisk_is_gone(&mut self) {
         let ended = self.channels.take_all();
-        self.tell_all(&ended);
+        self.broadcast_generated(&ended);
     }
 
     /// Closes the sessions of users with `close_on_crash`: some clients notice a crash only when their connection closes.
-    fn close_those_who_want_it(&mut self) {
+    fn close_sessions_on_crash(&mut self) {
         let wants = |session: &&mut Session| session.user().is_some_and(|user| user.close_on_crash);
         let ending: Vec<SessionId> = self
             .sessions
@@ -388,12 +388,12 @@ impl Hub {
     /// Records bytes written to Asterisk.
     pub fn upstream_sent(&mut self, bytes: usize, now: Instant) {
         self.upstream.written(bytes);
-        self.take_turns(now);
+        self.run_round_robin(now);
     }
 
     /// Why the connection to Asterisk is to be closed, if it is.
     pub fn upstream_fault(&self) -> Option<&str> {
-        self.give_up.as_deref()
+        self.fatal_error.as_deref()
     }
 
     /// Whether actions can be forwarded to Asterisk now.
@@ -403,22 +403,22 @@ impl Hub {
 
     /// When [`Self::tick`] is due.
     pub fn next_deadline(&self) -> Instant {
-        let tick = self.ticked_at + self.pace();
+        let tick = self.ticked_at + self.tick_interval();
         if self.lazily_dirty.is_empty() {
             tick
         } else {
-            tick.min(self.events_sent_at + EVENTS_PACE)
+            tick.min(self.events_sent_at + EVENT_BATCH_INTERVAL)
         }
     }
 
     /// Handles timeouts.
     pub fn tick(&mut self, now: Instant) {
-        if now < self.ticked_at + self.pace() {
+        if now < self.ticked_at + self.tick_interval() {
             return;
         }
         self.ticked_at = now;
         if let Err(why) = self.upstream.tick(now) {
-            self.give_up = Some(why);
+            self.fatal_error = Some(why);
         }
         let mut due = Vec::new();
         for session in self.sessions.iter_mut() {
@@ -427,65 +427,69 @@ impl Hub {
             }
         }
         for id in due {
-            self.mark(id);
+            self.mark_dirty(id);
         }
         let unready = self.upstream.unready_since();
-        let is_gone = |since| now.saturating_duration_since(since) > GONE_AFTER;
+        let is_gone = |since| now.saturating_duration_since(since) > RECONNECT_GRACE;
         if !self.channels.is_empty() && unready.is_some_and(is_gone) {
             self.asterisk_is_gone();
         }
-        if self.is_given_up(now) {
-            self.look_at_line(now);
+        if self.is_hold_expired(now) {
+            self.serve_waiting_clients(now);
         }
     }
 
-    fn pace(&self) -> Duration {
-        let is_calm = self.sessions.count() == 0
-            && self.line.is_empty()
+    fn tick_interval(&self) -> Duration {
+        let is_idle = self.sessions.count() == 0
+            && self.waiting_clients.is_empty()
             && self.submissions.is_empty()
             && self.upstream.is_idle();
-        if is_calm { CALM_TICK } else { TICK }
+        if is_idle { IDLE_TICK } else { TICK }
     }
 
     /// Whether Asterisk has been away for so long that actions are refused.
-    fn is_given_up(&self, now: Instant) -> bool {
+    fn is_hold_expired(&self, now: Instant) -> bool {
         let since = self.upstream.unready_since();
-        since.is_some_and(|since| now.saturating_duration_since(since) > HOLD)
+        since.is_some_and(|since| now.saturating_duration_since(since) > HOLD_TIMEOUT)
     }
 
     /// Marks a client for the shell's immediate attention.
-    fn mark(&mut self, id: SessionId) {
+    fn mark_dirty(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.get_mut(id)
-            && std::mem::replace(&mut session.dirt, Dirt::Now) != Dirt::Now
+            && std::mem::replace(&mut session.urgency, Urgency::Now) != Urgency::Now
         {
             self.dirty.push(id);
         }
     }
 
-    fn tell_unknown(&mut self, asked: &Asked) {
-        match asked.by {
-            Asker::Hub(_) => {}
-            Asker::Client(id) => {
+    fn report_unknown(&mut self, in_flight: &InFlight) {
+        match in_flight.requester {
+            Requester::Hub(_) => {}
+            Requester::Client(id) => {
                 count(&self.counters.unknown);
                 if let Some(session) = self.sessions.get_mut(id) {
-                    session.respond("Error", &asked.action_id, &[("Message", UNKNOWN)]);
-                    self.mark(id);
+                    session.respond(
+                        "Error",
+                        &in_flight.action_id,
+                        &[("Message", OUTCOME_UNKNOWN)],
+                    );
+                    self.mark_dirty(id);
                 }
-                self.answered(id);
+                self.on_answered(id);
             }
-            Asker::Queue(number) => {
+            Requester::Queue(number) => {
                 count(&self.counters.unknown);
-                self.end_submission(number, End::Unknown(UNKNOWN.to_owned()));
+                self.end_submission(number, Completion::Unknown(OUTCOME_UNKNOWN.to_owned()));
             }
         }
     }
 
-    fn end_submission(&mut self, number: u64, end: End) {
+    fn end_submission(&mut self, number: u64, completion: Completion) {
         self.expected.forget(number);
         let answer = self.answers.remove(&number).unwrap_or_default();
         self.outcomes.push(Outcome {
             number,
-            end,
+            completion,
             answer,
         });
     }
@@ -510,7 +514,7 @@ fn tick_session(session: &mut Session, counters: &Counters, now: Instant) -> boo
         return false;
     }
     let since = *session.stuck_since.get_or_insert(now);
-    if now.saturating_duration_since(since) > STUCK_LIMIT {
+    if now.saturating_duration_since(since) > WRITE_STALL_TIMEOUT {
         count(&counters.dropped_slow);
         session.phase = Phase::Dropped;
         session.output.clear();

@@ -6,31 +6,31 @@ use crate::wire::Frame;
 
 /// How a call is to be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum OriginateRoute {
     /// On the hub's connection.
-    Here(Stage),
+    Shared(Stage),
     /// On a separate connection: with `Async`, Asterisk ignores `PreDialGoSub`.
-    Beside,
+    Dedicated,
     /// The Originate has no target.
-    Nowhere,
+    NoTarget,
 }
 
 /// Asterisk's error message for an Originate without a target.
-pub(super) const NOWHERE: &str = "Originate with 'Exten' requires 'Context' and 'Priority'";
+pub(super) const NO_TARGET: &str = "Originate with 'Exten' requires 'Context' and 'Priority'";
 
-/// Chooses how to send an Originate. `is_waited_for`: the sender wants the outcome, whatever `Async` says.
-pub(super) fn way(frame: &Frame<'_>, is_waited_for: bool) -> Way {
-    if frame.is_true("Async") && !is_waited_for {
-        return Way::Here(Stage::Response);
+/// Chooses how to send an Originate. `awaits_outcome`: the sender wants the outcome, whatever `Async` says.
+pub(super) fn route(frame: &Frame<'_>, awaits_outcome: bool) -> OriginateRoute {
+    if frame.is_true("Async") && !awaits_outcome {
+        return OriginateRoute::Shared(Stage::Response);
     }
     let has_application = frame.get("Application").is_some();
     if !has_application && is_zero(frame.get("Priority").unwrap_or_default()) {
-        return Way::Nowhere;
+        return OriginateRoute::NoTarget;
     }
     if !has_application && frame.get("PreDialGoSub").is_some() {
-        return Way::Beside;
+        return OriginateRoute::Dedicated;
     }
-    Way::Here(Stage::Calling)
+    OriginateRoute::Shared(Stage::OriginateAck)
 }
 
 /// Whether a priority is empty or zero. Labels are left for Asterisk to resolve.
@@ -43,38 +43,44 @@ fn is_zero(priority: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn way_of(headers: &str) -> Way {
+    fn route_of(headers: &str) -> OriginateRoute {
         let text = format!("Action: Originate\r\nChannel: a/b\r\n{headers}\r\n\r\n");
-        way(&Frame::parse(text.as_bytes()).unwrap(), false)
+        route(&Frame::parse(text.as_bytes()).unwrap(), false)
     }
 
     #[test]
-    fn each_call_has_its_way() {
+    fn each_originate_gets_its_route() {
         let exten = "Context: c\r\nExten: e\r\nPriority: 1";
-        assert_eq!(way_of(exten), Way::Here(Stage::Calling));
-        assert_eq!(way_of("Application: Wait"), Way::Here(Stage::Calling));
+        assert_eq!(route_of(exten), OriginateRoute::Shared(Stage::OriginateAck));
         assert_eq!(
-            way_of(&format!("{exten}\r\nPreDialGoSub: s,s,1")),
-            Way::Beside
+            route_of("Application: Wait"),
+            OriginateRoute::Shared(Stage::OriginateAck)
+        );
+        assert_eq!(
+            route_of(&format!("{exten}\r\nPreDialGoSub: s,s,1")),
+            OriginateRoute::Dedicated
         );
         // With an application, Asterisk ignores `PreDialGoSub` even without `Async`.
         assert_eq!(
-            way_of("Application: Wait\r\nPreDialGoSub: s,s,1"),
-            Way::Here(Stage::Calling)
+            route_of("Application: Wait\r\nPreDialGoSub: s,s,1"),
+            OriginateRoute::Shared(Stage::OriginateAck)
         );
-        assert_eq!(way_of("Context: c"), Way::Nowhere);
+        assert_eq!(route_of("Context: c"), OriginateRoute::NoTarget);
         assert_eq!(
-            way_of("Context: c\r\nExten: e\r\nPriority: 0"),
-            Way::Nowhere
+            route_of("Context: c\r\nExten: e\r\nPriority: 0"),
+            OriginateRoute::NoTarget
         );
         assert_eq!(
-            way_of("Exten: e\r\nPriority: start"),
-            Way::Here(Stage::Calling)
+            route_of("Exten: e\r\nPriority: start"),
+            OriginateRoute::Shared(Stage::OriginateAck)
         );
-        assert_eq!(way_of("Async: true"), Way::Here(Stage::Response));
         assert_eq!(
-            way_of("Async:\r\nAsync: true\r\nApplication: Wait"),
-            Way::Here(Stage::Calling)
+            route_of("Async: true"),
+            OriginateRoute::Shared(Stage::Response)
+        );
+        assert_eq!(
+            route_of("Async:\r\nAsync: true\r\nApplication: Wait"),
+            OriginateRoute::Shared(Stage::OriginateAck)
         );
     }
 }

@@ -63,7 +63,7 @@ impl Output {
     }
 
     /// Whether more events wait than a client may leave unread.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_overflowing(&self) -> bool {
         self.events > OUTPUT_LIMIT_BYTES
     }
 
@@ -75,7 +75,7 @@ impl Output {
     /// `count` bytes were written.
     pub(super) fn advance(&mut self, count: usize) {
         self.sent += count;
-        self.forget_runs(count);
+        self.consume_runs(count);
         if self.is_empty() {
             self.bytes.clear();
             self.sent = 0;
@@ -90,7 +90,7 @@ impl Output {
         }
     }
 
-    fn forget_runs(&mut self, mut count: usize) {
+    fn consume_runs(&mut self, mut count: usize) {
         while let Some(first) = self.runs.front_mut()
             && count > 0
         {

@@ -13,14 +13,14 @@ use crate::wire::{ActionReader, Message};
 /// A client's slot and generation. A slot is reused with a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionId {
-    pub(super) place: u32,
-    pub(super) life: u32,
+    pub(super) slot: u32,
+    pub(super) generation: u32,
 }
 
 impl SessionId {
     /// The slot: a small index for the shell's tables.
-    pub fn place(self) -> usize {
-        self.place as usize
+    pub fn slot(self) -> usize {
+        self.slot as usize
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) enum Phase {
 
 /// When the shell must attend to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dirt {
+pub(super) enum Urgency {
     /// Nothing is pending.
     None,
     /// With the next batch of events.
@@ -58,11 +58,11 @@ pub(super) enum Dirt {
 
 /// A client's actions in flight.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
+pub(super) struct InFlightActions {
     /// Actions sent and not answered yet.
     pub(super) count: usize,
     /// The last action is a synchronous Originate: as with Asterisk, the client's later actions wait for its outcome.
-    pub(super) is_calling: bool,
+    pub(super) awaits_originate: bool,
 }
 
 /// A client.
@@ -82,13 +82,13 @@ pub(super) struct Session {
     pub(super) events: Classes,
     /// The user's filters and those that the client added: as with Asterisk, they form one list.
     pub(super) filters: Filters,
-    pub(super) asking: Asking,
+    pub(super) in_flight: InFlightActions,
     /// The client has closed its sending side, and is served until all its actions are answered.
-    pub(super) is_input_over: bool,
+    pub(super) is_input_closed: bool,
     /// The client is waiting for its turn.
-    pub(super) is_in_line: bool,
+    pub(super) is_queued: bool,
     /// Whether the client is on one of the hub's dirty lists.
-    pub(super) dirt: Dirt,
+    pub(super) urgency: Urgency,
     /// Since when output has been pending without any progress.
     pub(super) stuck_since: Option<Instant>,
 }
@@ -111,10 +111,10 @@ impl Session {
             is_challenged: false,
             events: Classes::NONE,
             filters: Filters::default(),
-            asking: Asking::default(),
-            is_input_over: false,
-            is_in_line: false,
-            dirt: Dirt::None,
+            in_flight: InFlightActions::default(),
+            is_input_closed: false,
+            is_queued: false,
+            urgency: Urgency::None,
             stuck_since: None,
         }
     }
@@ -127,7 +127,7 @@ impl Session {
     }
 
     /// Whether the client's permissions, mask and filters allow this event.
-    pub(super) fn hears(&self, classes: Classes, message: &Message<'_>) -> bool {
+    pub(super) fn receives(&self, classes: Classes, message: &Message<'_>) -> bool {
         let Phase::LoggedIn(user) = &self.phase else {
             return false;
         };
@@ -137,7 +137,7 @@ impl Session {
     }
 
     /// Whether the client's input is still processed.
-    pub(super) fn is_listened_to(&self) -> bool {
+    pub(super) fn accepts_input(&self) -> bool {
         matches!(self.phase, Phase::Anonymous | Phase::LoggedIn(_))
     }
 

@@ -1,6 +1,6 @@
 //! The shared connection to Asterisk: its phases, and the actions in flight with their senders. Pure.
 //!
-//! Each action gets the `ActionID` `<mark>.<number>.<the client's ID>`. Asterisk echoes it in responses and events, which identifies both the
+//! Each action gets the `ActionID` `<prefix>.<number>.<the client's ID>`. Asterisk echoes it in responses and events, which identifies both the
 //! sender and the client's original ID.
 
 use std::collections::{HashMap, VecDeque};
@@ -23,26 +23,26 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A silent Asterisk is pinged after this long.
 const PING_AFTER: Duration = Duration::from_secs(10);
 /// The connection is closed after this much silence while an action is unanswered.
-const SILENCE_LIMIT: Duration = Duration::from_secs(30);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// If FullyBooted has not arrived this long after the login, the hub queries its own user's permissions.
-const BOOT_PATIENCE: Duration = Duration::from_millis(1500);
+const BOOT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// When the oldest action is unanswered for this long, the hub sends a ping to find out whether Asterisk has skipped the answer.
-const PASSED_AFTER: Duration = Duration::from_secs(2);
+const SKIP_PROBE_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the connection.
 ///
 /// ```text
-///  Down ─► Greeting ─► Challenging ─► LoggingIn ─► Booting ─► Learning ─► Ready
+///  Down ─► AwaitingBanner ─► Challenging ─► LoggingIn ─► Booting ─► ListingCommands ─► Ready
 ///   ▲          (each ends there when the connection does, or the hub gives it up)
-///   └───────────────────────────────────────────────────────────────────────┘
+///   └───────────────────────────────────────────────────────────────────────────────────┘
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// No connection.
     Down,
     /// Waits for the banner.
-    Greeting,
+    AwaitingBanner,
     /// Waits for the challenge.
     Challenging,
     /// Waits for the login's answer.
@@ -50,33 +50,33 @@ pub(super) enum Phase {
     /// Waits for FullyBooted.
     Booting,
     /// Waits for the list of actions and their required classes.
-    Learning,
+    ListingCommands,
     /// Takes actions.
     Ready,
 }
 
 /// The sender of an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum Requester {
     Client(SessionId),
     /// The queue, with the submission's number.
     Queue(u64),
-    Hub(Own),
+    Hub(HubAction),
 }
 
 /// The hub's own actions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Own {
+pub(super) enum HubAction {
     Challenge,
     Login,
     /// Lists the actions and their required classes.
     Commands,
     /// Queries the permissions of the hub's user.
-    Rights,
+    Permissions,
     /// Lists the current channels.
     Channels,
     /// A keepalive ping.
-    Life,
+    Ping,
 }
 
 /// The message that an action is waiting for.
@@ -85,30 +85,30 @@ pub(super) enum Stage {
     /// The response.
     Response,
     /// The response, to be delivered as bare text: the client sent a legacy action that answers that way.
-    Unwrapped,
+    BareText,
     /// The response to an Originate whose sender waits for the call's outcome.
-    Calling,
+    OriginateAck,
     /// The outcome of the call.
-    Called,
+    OriginateResponse,
     /// Entries of a list, and its end.
     List,
 }
 
 /// An action under way.
 #[derive(Debug)]
-pub(super) struct Asked {
-    pub(super) by: Asker,
+pub(super) struct InFlight {
+    pub(super) requester: Requester,
     pub(super) stage: Stage,
     /// The sender's original `ActionID`.
     pub(super) action_id: Vec<u8>,
     /// Other clients that share the answer.
-    joined: Vec<Joined>,
+    merged: Vec<MergedPing>,
 }
 
 /// A client whose ping was merged with another ping that was not yet written. That ping leaves after both were requested, so its answer is valid for both.
 #[derive(Debug)]
-pub(super) struct Joined {
-    pub(super) by: SessionId,
+pub(super) struct MergedPing {
+    pub(super) requester: SessionId,
     /// The client's `ActionID`.
     pub(super) action_id: Vec<u8>,
 }
@@ -121,16 +121,16 @@ struct OpenPing {
     begins_at: usize,
 }
 
-impl Asked {
+impl InFlight {
     /// Splits into one entry for the sender and one for each client that joined.
-    pub(super) fn into_each(mut self) -> impl Iterator<Item = Self> {
-        let joined = std::mem::take(&mut self.joined);
+    pub(super) fn split(mut self) -> impl Iterator<Item = Self> {
+        let merged = std::mem::take(&mut self.merged);
         let stage = self.stage;
-        let others = joined.into_iter().map(move |one| Self {
-            by: Asker::Client(one.by),
+        let others = merged.into_iter().map(move |one| Self {
+            requester: Requester::Client(one.requester),
             stage,
             action_id: one.action_id,
-            joined: Vec::new(),
+            merged: Vec::new(),
         });
         std::iter::once(self).chain(others)
     }
@@ -147,11 +147,11 @@ pub struct Account {
 
 /// The hub's readiness.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Readiness {
     /// Actions reach Asterisk.
     Ready,
     /// Actions reach Asterisk, but the hub's user lacks classes.
-    Lacking(String),
+    Degraded(String),
     /// Actions do not reach Asterisk, for this reason.
     Unready(String),
 }
@@ -159,17 +159,17 @@ pub enum Standing {
 #[derive(Debug)]
 pub(super) struct Upstream {
     account: Option<Account>,
-    mark: String,
-    lives: u64,
+    id_prefix: String,
+    connections: u64,
     phase: Phase,
     since: Instant,
-    heard_at: Instant,
+    last_received_at: Instant,
     pinged_at: Instant,
     pub(super) reader: MessageReader,
     output: Vec<u8>,
     next_number: u64,
     open_ping: Option<OpenPing>,
-    asked: HashMap<u64, Asked>,
+    in_flight: HashMap<u64, InFlight>,
     /// Action numbers in the order sent, which is the order in which Asterisk answers.
     order: VecDeque<u64>,
     /// The oldest unanswered action, and since when it has been the oldest.
@@ -179,27 +179,27 @@ pub(super) struct Upstream {
     /// The FullyBooted event, replayed to clients that log in later.
     pub(super) fully_booted: Option<Vec<u8>>,
     pub(super) banner: Option<Vec<u8>>,
-    /// When the login was accepted; cleared when `BOOT_PATIENCE` runs out.
+    /// When the login was accepted; cleared when `BOOT_TIMEOUT` runs out.
     accepted_at: Option<Instant>,
     /// A change of readiness that the shell has not taken yet.
-    pub(super) standing: Option<Standing>,
+    pub(super) readiness: Option<Readiness>,
 }
 
 impl Upstream {
-    pub(super) fn new(mark: &str, now: Instant) -> Self {
+    pub(super) fn new(id_prefix: &str, now: Instant) -> Self {
         Self {
             account: None,
-            mark: format!("{mark}-0"),
-            lives: 0,
+            id_prefix: format!("{id_prefix}-0"),
+            connections: 0,
             phase: Phase::Down,
             since: now,
-            heard_at: now,
+            last_received_at: now,
             pinged_at: now,
             reader: MessageReader::default(),
             output: Vec::new(),
             next_number: 0,
             open_ping: None,
-            asked: HashMap::new(),
+            in_flight: HashMap::new(),
             order: VecDeque::new(),
             oldest: None,
             calls: 0,
@@ -207,7 +207,7 @@ impl Upstream {
             fully_booted: None,
             banner: None,
             accepted_at: None,
-            standing: None,
+            readiness: None,
         }
     }
 
@@ -226,7 +226,7 @@ impl Upstream {
     /// Whether another action can be sent.
     pub(super) fn has_room(&self) -> bool {
         self.is_ready()
-            && self.asked.len() - self.calls < UNANSWERED_LIMIT
+            && self.in_flight.len() - self.calls < UNANSWERED_LIMIT
             && self.calls < CALLS_LIMIT
             && self.output.len() < UNWRITTEN_LIMIT_BYTES
     }
@@ -242,18 +242,18 @@ impl Upstream {
 
     pub(super) fn connected(&mut self, account: Account, now: Instant) {
         self.account = Some(account);
-        self.lives += 1;
-        let stem = self.mark.split('-').next().unwrap_or_default();
-        self.mark = format!("{stem}-{}", self.lives);
+        self.connections += 1;
+        let stem = self.id_prefix.split('-').next().unwrap_or_default();
+        self.id_prefix = format!("{stem}-{}", self.connections);
         self.reader = MessageReader::default();
         self.output = Vec::new();
         self.open_ping = None;
-        self.heard_at = now;
-        self.enter(Phase::Greeting, now);
+        self.last_received_at = now;
+        self.enter(Phase::AwaitingBanner, now);
     }
 
     /// Resets the lost connection, and returns the actions in flight, whose outcome is unknown.
-    pub(super) fn lost(&mut self, now: Instant) -> Vec<Asked> {
+    pub(super) fn lost(&mut self, now: Instant) -> Vec<InFlight> {
         let was_unready = self.unready_since();
         self.phase = Phase::Down;
         self.since = was_unready.unwrap_or(now);
@@ -262,14 +262,14 @@ impl Upstream {
         self.open_ping = None;
         self.fully_booted = None;
         self.accepted_at = None;
-        self.standing = None;
+        self.readiness = None;
         self.order.clear();
         self.oldest = None;
         self.calls = 0;
-        let mut lost: Vec<(u64, Asked)> = self.asked.drain().collect();
+        let mut lost: Vec<(u64, InFlight)> = self.in_flight.drain().collect();
         lost.sort_unstable_by_key(|(number, _)| *number);
         lost.into_iter()
-            .flat_map(|(_, asked)| asked.into_each())
+            .flat_map(|(_, in_flight)| in_flight.split())
             .collect()
     }
 
@@ -281,47 +281,50 @@ impl Upstream {
         self.phase = phase;
     }
 
-    pub(super) fn heard(&mut self, now: Instant) {
-        self.heard_at = now;
+    pub(super) fn on_received(&mut self, now: Instant) {
+        self.last_received_at = now;
     }
 
     /// Checks the banner and starts the login. The error says why the connection is unusable.
-    pub(super) fn greet(&mut self, banner: &[u8], now: Instant) -> Result<(), String> {
+    pub(super) fn on_banner(&mut self, banner: &[u8], now: Instant) -> Result<(), String> {
         if !banner.starts_with(b"Asterisk Call Manager/") {
             let banner = String::from_utf8_lossy(&banner[..banner.len().min(80)]);
             return Err(format!("the banner is not AMI's: {banner:?}"));
         }
         self.banner = Some(banner.to_vec());
         self.enter(Phase::Challenging, now);
-        self.ask_own(Own::Challenge, "Action: Challenge\r\nAuthType: MD5\r\n\r\n");
+        self.send_hub_action(
+            HubAction::Challenge,
+            "Action: Challenge\r\nAuthType: MD5\r\n\r\n",
+        );
         Ok(())
     }
 
     /// Handles the response to one of the hub's own actions. The error says why the connection is unusable.
-    pub(super) fn on_own(
+    pub(super) fn on_hub_response(
         &mut self,
-        own: Own,
+        own: HubAction,
         message: &Message<'_>,
         now: Instant,
     ) -> Result<(), String> {
         let is_success = message.name == b"Success";
         let account = self.account.as_ref().expect("a connection has an account");
         match own {
-            Own::Challenge if is_success => {
+            HubAction::Challenge if is_success => {
                 let challenge = message.get("Challenge").unwrap_or_default();
                 let challenge = String::from_utf8_lossy(challenge).into_owned();
                 let key = md5_key(&challenge, account.secret.text());
                 let user = account.user.clone();
                 self.enter(Phase::LoggingIn, now);
-                self.ask_own(Own::Login, &format!(
+                self.send_hub_action(HubAction::Login, &format!(
                     "Action: Login\r\nAuthType: MD5\r\nUsername: {user}\r\nKey: {key}\r\nEvents: on\r\n\r\n"
                 ));
             }
-            Own::Login if is_success => {
+            HubAction::Login if is_success => {
                 self.accepted_at = Some(now);
                 self.enter(Phase::Booting, now);
             }
-            Own::Challenge | Own::Login => {
+            HubAction::Challenge | HubAction::Login => {
                 let why = message.get("Message").unwrap_or_default();
                 return Err(format!(
                     "asterisk refused the login of {}: {}: compare its name, secret and permit in manager.conf",
@@ -329,36 +332,36 @@ impl Upstream {
                     String::from_utf8_lossy(why)
                 ));
             }
-            Own::Commands => {
+            HubAction::Commands => {
                 self.commands = commands_in(message);
                 self.enter(Phase::Ready, now);
-                self.standing = Some(Standing::Ready);
-                self.ask_rights();
-                self.ask_own(Own::Channels, "Action: CoreShowChannels\r\n\r\n");
+                self.readiness = Some(Readiness::Ready);
+                self.query_permissions();
+                self.send_hub_action(HubAction::Channels, "Action: CoreShowChannels\r\n\r\n");
             }
-            Own::Rights => return self.on_rights(message),
-            Own::Channels | Own::Life => {}
+            HubAction::Permissions => return self.on_permissions(message),
+            HubAction::Channels | HubAction::Ping => {}
         }
         Ok(())
     }
 
-    fn ask_rights(&mut self) {
+    fn query_permissions(&mut self) {
         let account = self.account.as_ref().expect("a connection has an account");
         let text = format!(
             "Action: Command\r\nCommand: manager show user {}\r\n\r\n",
             account.user
         );
-        self.ask_own(Own::Rights, &text);
+        self.send_hub_action(HubAction::Permissions, &text);
     }
 
     /// Checks the permissions of the hub's user. Without the read class `system` it never receives FullyBooted.
-    fn on_rights(&mut self, message: &Message<'_>) -> Result<(), String> {
+    fn on_permissions(&mut self, message: &Message<'_>) -> Result<(), String> {
         let user = self.account.as_ref().map_or("", |account| &account.user);
         let text = String::from_utf8_lossy(message.bytes);
         let printed = text
             .lines()
             .find_map(|line| line.split_once("read perm:").map(|(_, list)| list));
-        let (problem, is_deaf) = match printed.map(Classes::missing_in) {
+        let (problem, blocks_boot_event) = match printed.map(Classes::missing_in) {
             Some(missing) if missing.is_empty() => (None, false),
             Some(missing) => (
                 Some(format!(
@@ -377,10 +380,10 @@ impl Upstream {
             ),
         };
         match (problem, self.phase) {
-            (Some(problem), Phase::Booting) if is_deaf => return Err(problem),
-            (Some(problem), Phase::Ready) => self.standing = Some(Standing::Lacking(problem)),
+            (Some(problem), Phase::Booting) if blocks_boot_event => return Err(problem),
+            (Some(problem), Phase::Ready) => self.readiness = Some(Readiness::Degraded(problem)),
             (_, Phase::Booting) => {
-                self.standing = Some(Standing::Unready("asterisk is still booting".to_owned()));
+                self.readiness = Some(Readiness::Unready("asterisk is still booting".to_owned()));
             }
             _ => {}
         }
@@ -392,22 +395,22 @@ impl Upstream {
         self.fully_booted
             .get_or_insert_with(|| message.bytes.to_vec());
         if self.phase == Phase::Booting {
-            self.enter(Phase::Learning, now);
-            self.ask_own(Own::Commands, "Action: ListCommands\r\n\r\n");
+            self.enter(Phase::ListingCommands, now);
+            self.send_hub_action(HubAction::Commands, "Action: ListCommands\r\n\r\n");
         }
     }
 
-    fn ask_own(&mut self, own: Own, text: &str) {
+    fn send_hub_action(&mut self, own: HubAction, text: &str) {
         let frame = Frame::parse(text.as_bytes()).expect("the hub writes its own actions well");
-        self.ask(&frame, Asker::Hub(own), Stage::Response);
+        self.send(&frame, Requester::Hub(own), Stage::Response);
     }
 
     /// Removes an action older than `number` that is still unanswered. Asterisk works in order, so it will never answer that action.
-    pub(super) fn take_passed(&mut self, number: u64) -> Option<Asked> {
+    pub(super) fn take_skipped(&mut self, number: u64) -> Option<InFlight> {
         while let Some(first) = self.order.front().copied().filter(|first| *first < number) {
             self.order.pop_front();
             if self.is_awaited(first) {
-                return self.asked.remove(&first);
+                return self.in_flight.remove(&first);
             }
         }
         None
@@ -415,18 +418,18 @@ impl Upstream {
 
     /// Whether Asterisk must answer this action before any later one.
     fn is_awaited(&self, number: u64) -> bool {
-        let asked = self.asked.get(&number);
-        asked.is_some_and(|asked| asked.stage != Stage::Called)
+        let in_flight = self.in_flight.get(&number);
+        in_flight.is_some_and(|in_flight| in_flight.stage != Stage::OriginateResponse)
     }
 
     /// Whether the oldest action has waited so long that Asterisk may have skipped its answer.
-    fn seems_passed_over(&mut self, now: Instant) -> bool {
+    fn seems_skipped(&mut self, now: Instant) -> bool {
         while let Some(first) = self.order.front().copied() {
             if self.is_awaited(first) {
                 let (oldest, since) = self.oldest.unwrap_or((first, now));
                 let since = if oldest == first { since } else { now };
                 self.oldest = Some((first, since));
-                return now.saturating_duration_since(since) > PASSED_AFTER;
+                return now.saturating_duration_since(since) > SKIP_PROBE_DELAY;
             }
             self.order.pop_front();
         }
@@ -436,30 +439,30 @@ impl Upstream {
 
     /// Merges a client's ping with an unwritten ping at the end of the output, so no client's actions are reordered. Returns `false` if the
     /// action must be sent separately.
-    pub(super) fn join(&mut self, frame: &Frame<'_>, by: SessionId) -> bool {
+    pub(super) fn merge_ping(&mut self, frame: &Frame<'_>, requester: SessionId) -> bool {
         let Some(open) = self.open_ping.as_ref().filter(|_| is_bare_ping(frame)) else {
             return false;
         };
-        let asked = self.asked.get_mut(&open.number);
-        let asked = asked.expect("a ping that is not written is not answered");
-        asked.joined.push(Joined {
-            by,
+        let in_flight = self.in_flight.get_mut(&open.number);
+        let in_flight = in_flight.expect("a ping that is not written is not answered");
+        in_flight.merged.push(MergedPing {
+            requester,
             action_id: frame.action_id.to_vec(),
         });
         true
     }
 
     /// Takes the clients that share the answer to this action.
-    pub(super) fn take_joined(&mut self, number: u64) -> Vec<Joined> {
-        let asked = self.asked.get_mut(&number);
-        asked.map_or_else(Vec::new, |asked| std::mem::take(&mut asked.joined))
+    pub(super) fn take_merged(&mut self, number: u64) -> Vec<MergedPing> {
+        let in_flight = self.in_flight.get_mut(&number);
+        in_flight.map_or_else(Vec::new, |in_flight| std::mem::take(&mut in_flight.merged))
     }
 
     /// Writes an action under an identifier of the hub's own.
-    pub(super) fn ask(&mut self, frame: &Frame<'_>, by: Asker, stage: Stage) {
+    pub(super) fn send(&mut self, frame: &Frame<'_>, requester: Requester, stage: Stage) {
         let number = self.next_number;
         self.next_number += 1;
-        let is_open = matches!(by, Asker::Client(_)) && is_bare_ping(frame);
+        let is_open = matches!(requester, Requester::Client(_)) && is_bare_ping(frame);
         self.open_ping = is_open.then_some(OpenPing {
             number,
             begins_at: self.output.len(),
@@ -467,56 +470,56 @@ impl Upstream {
         let out = &mut self.output;
         for line in frame.lines() {
             let is_left_out = value_of(line, b"ActionID").is_some()
-                || (stage == Stage::Calling && value_of(line, b"Async").is_some());
+                || (stage == Stage::OriginateAck && value_of(line, b"Async").is_some());
             if !is_left_out {
                 out.extend_from_slice(line);
                 out.extend_from_slice(b"\r\n");
             }
         }
-        if stage == Stage::Calling {
+        if stage == Stage::OriginateAck {
             out.extend_from_slice(b"Async: true\r\n");
         }
         out.extend_from_slice(b"ActionID: ");
-        out.extend_from_slice(self.mark.as_bytes());
+        out.extend_from_slice(self.id_prefix.as_bytes());
         out.push(b'.');
         write_number(out, number);
         out.push(b'.');
         out.extend_from_slice(frame.action_id);
         out.extend_from_slice(b"\r\n\r\n");
-        let asked = Asked {
-            by,
+        let in_flight = InFlight {
+            requester,
             stage,
             action_id: frame.action_id.to_vec(),
-            joined: Vec::new(),
+            merged: Vec::new(),
         };
-        self.asked.insert(number, asked);
+        self.in_flight.insert(number, in_flight);
         self.order.push_back(number);
     }
 
     /// Splits an echoed `ActionID` into the action's number and the client's ID, if the hub generated it.
-    pub(super) fn own_number<'a>(&self, echoed: &'a [u8]) -> Option<(u64, &'a [u8])> {
-        let rest = echoed.strip_prefix(self.mark.as_bytes())?;
+    pub(super) fn parse_action_id<'a>(&self, echoed: &'a [u8]) -> Option<(u64, &'a [u8])> {
+        let rest = echoed.strip_prefix(self.id_prefix.as_bytes())?;
         let rest = rest.strip_prefix(b".")?;
         let dot = memchr::memchr(b'.', rest)?;
         let digits = std::str::from_utf8(&rest[..dot]).ok()?;
         Some((digits.parse().ok()?, &rest[dot + 1..]))
     }
 
-    pub(super) fn asked(&self, number: u64) -> Option<(Asker, Stage)> {
-        let asked = self.asked.get(&number)?;
-        Some((asked.by, asked.stage))
+    pub(super) fn in_flight(&self, number: u64) -> Option<(Requester, Stage)> {
+        let in_flight = self.in_flight.get(&number)?;
+        Some((in_flight.requester, in_flight.stage))
     }
 
     pub(super) fn set_stage(&mut self, number: u64, stage: Stage) {
-        if let Some(asked) = self.asked.get_mut(&number) {
-            self.calls += usize::from(stage == Stage::Called);
-            asked.stage = stage;
+        if let Some(in_flight) = self.in_flight.get_mut(&number) {
+            self.calls += usize::from(stage == Stage::OriginateResponse);
+            in_flight.stage = stage;
         }
     }
 
     pub(super) fn finish(&mut self, number: u64) {
-        if let Some(asked) = self.asked.remove(&number) {
-            self.calls -= usize::from(asked.stage == Stage::Called);
+        if let Some(in_flight) = self.in_flight.remove(&number) {
+            self.calls -= usize::from(in_flight.stage == Stage::OriginateResponse);
         }
     }
 
@@ -536,35 +539,37 @@ impl Upstream {
     pub(super) fn is_idle(&self) -> bool {
         match self.phase {
             Phase::Down => true,
-            Phase::Ready => self.asked.is_empty(),
+            Phase::Ready => self.in_flight.is_empty(),
             _ => false,
         }
     }
 
     /// Checks timeouts and pings a silent Asterisk. The error says why the connection must be closed.
     pub(super) fn tick(&mut self, now: Instant) -> Result<(), String> {
-        let silence = now.saturating_duration_since(self.heard_at);
+        let silence = now.saturating_duration_since(self.last_received_at);
         let since_ping = now.saturating_duration_since(self.pinged_at);
         match self.phase {
             Phase::Down => {}
-            Phase::Greeting | Phase::Challenging | Phase::LoggingIn if silence > LOGIN_TIMEOUT => {
+            Phase::AwaitingBanner | Phase::Challenging | Phase::LoggingIn
+                if silence > LOGIN_TIMEOUT =>
+            {
                 return Err(format!("no login within {LOGIN_TIMEOUT:?}"));
             }
-            _ if silence > SILENCE_LIMIT && !self.asked.is_empty() => {
-                return Err(format!("nothing heard for {SILENCE_LIMIT:?}"));
+            _ if silence > SILENCE_TIMEOUT && !self.in_flight.is_empty() => {
+                return Err(format!("nothing heard for {SILENCE_TIMEOUT:?}"));
             }
             Phase::Booting => {
-                let is_due = |at: Instant| now.saturating_duration_since(at) > BOOT_PATIENCE;
+                let is_due = |at: Instant| now.saturating_duration_since(at) > BOOT_TIMEOUT;
                 if self.accepted_at.is_some_and(is_due) {
                     self.accepted_at = None;
-                    self.ask_rights();
+                    self.query_permissions();
                 }
             }
             Phase::Ready => {
                 let is_due = silence > PING_AFTER && since_ping > PING_AFTER;
-                if (self.seems_passed_over(now) && since_ping > PASSED_AFTER) || is_due {
+                if (self.seems_skipped(now) && since_ping > SKIP_PROBE_DELAY) || is_due {
                     self.pinged_at = now;
-                    self.ask_own(Own::Life, "Action: Ping\r\n\r\n");
+                    self.send_hub_action(HubAction::Ping, "Action: Ping\r\n\r\n");
                 }
             }
             _ => {}

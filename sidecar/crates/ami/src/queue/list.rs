@@ -42,7 +42,7 @@ pub struct Entry {
 
 /// The filters of a list request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct ListFilter {
     /// The owner of the records.
     user: String,
     state: Option<State>,
@@ -52,10 +52,10 @@ pub struct Wanted {
     pub(super) limit: usize,
 }
 
-impl Wanted {
+impl ListFilter {
     /// Parses a URL query such as `state=failed&limit=10`. The error says how to correct it.
     pub fn parse(user: &str, query: &str) -> Result<Self, String> {
-        let mut wanted = Self {
+        let mut filter = Self {
             user: user.to_owned(),
             state: None,
             action: None,
@@ -69,10 +69,10 @@ impl Wanted {
                 digits.map_err(|_| format!("{name}={value}: write a whole number"))
             };
             match name {
-                "state" => wanted.state = Some(state_of(value)?),
-                "action" => wanted.action = Some(value.to_owned()),
-                "since" => wanted.since_ms = in_ms(number()?),
-                "limit" => wanted.limit = LIMITS.1.min(number()? as usize),
+                "state" => filter.state = Some(state_of(value)?),
+                "action" => filter.action = Some(value.to_owned()),
+                "since" => filter.since_ms = in_ms(number()?),
+                "limit" => filter.limit = LIMITS.1.min(number()? as usize),
                 _ => {
                     return Err(format!(
                         "{name}: is no filter: write state, action, since or limit"
@@ -80,11 +80,11 @@ impl Wanted {
                 }
             }
         }
-        Ok(wanted)
+        Ok(filter)
     }
 
     /// Whether an entry passes the filters.
-    pub(super) fn fits(&self, entry: &Entry) -> bool {
+    pub(super) fn matches(&self, entry: &Entry) -> bool {
         let is_action = |action: &String| entry.action.eq_ignore_ascii_case(action);
         entry.user.as_ref() == Some(&self.user)
             && self.state.is_none_or(|state| entry.state == state)
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn each_filter_leaves_out_what_it_is_not_for() {
-        let wanted = |query| Wanted::parse("desk", query).unwrap();
+        let filter = |query| ListFilter::parse("desk", query).unwrap();
         let failed = entry(State::Failed, "Originate", 1_766_000_000_500);
         for query in [
             "",
@@ -146,29 +146,29 @@ mod tests {
             "since=1766000000",
             "since=1766000000500&",
         ] {
-            assert!(wanted(query).fits(&failed), "{query}");
+            assert!(filter(query).matches(&failed), "{query}");
         }
         for query in ["state=done", "action=Ping", "since=1766000001"] {
-            assert!(!wanted(query).fits(&failed), "{query}");
+            assert!(!filter(query).matches(&failed), "{query}");
         }
-        assert!(!Wanted::parse("other", "").unwrap().fits(&failed));
+        assert!(!ListFilter::parse("other", "").unwrap().matches(&failed));
         let of_nobody = Entry {
             user: None,
             ..failed
         };
-        assert!(!wanted("").fits(&of_nobody));
-        assert_eq!((wanted("").limit, wanted("limit=5000").limit), (100, 1000));
+        assert!(!filter("").matches(&of_nobody));
+        assert_eq!((filter("").limit, filter("limit=5000").limit), (100, 1000));
     }
 
     #[test]
-    fn a_filter_that_is_none_is_told() {
+    fn an_invalid_filter_is_reported() {
         for (query, part) in [
             ("stat=done", "stat: is no filter"),
             ("state=lost", "one of new, ready"),
             ("since=yesterday", "since=yesterday: write a whole number"),
             ("limit", "limit=: write a whole number"),
         ] {
-            let problem = Wanted::parse("desk", query).unwrap_err();
+            let problem = ListFilter::parse("desk", query).unwrap_err();
             assert!(problem.contains(part), "{problem}");
         }
     }

@@ -1,7 +1,7 @@
 //! The durable queue: each action is done once, or reported unknown.
 //!
 //! Reading order: `record.rs` (an action and its states), `scheduler.rs` (scheduling; pure), `store.rs` (the file), `list.rs` (listing), then this
-//! file, the thread that joins them. Orders that arrive during a write are committed together, so a thousand actions cost a few commits.
+//! file, the thread that joins them. Requests that arrive during a write are committed together, so a thousand actions cost a few commits.
 
 mod list;
 mod record;
@@ -16,23 +16,23 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use tokio::sync::{mpsc, oneshot};
 
-pub use list::{Entry, Wanted};
-pub use record::{Arrival, Record, State, actions_in};
+pub use list::{Entry, ListFilter};
+pub use record::{NewAction, Record, State, parse_actions};
 use scheduler::Scheduler;
 use store::Store;
 pub use store::StoreError;
 
 use crate::hub::Submission;
-use crate::shell::{Handle, Told};
+use crate::shell::{Handle, HubEvent};
 
 /// The capacity of the thread's inbox.
-const ORDERS: usize = 256;
-/// Orders in one transaction.
-const BATCH: usize = 256;
+const INBOX_CAPACITY: usize = 256;
+/// Requests in one transaction.
+const BATCH_SIZE: usize = 256;
 /// The most requests that may wait for an action to end.
 const WAITERS_LIMIT: usize = 1024;
 
-/// Why an order was not carried out.
+/// Why a request was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueError {
     /// Too many actions are waiting.
@@ -48,7 +48,7 @@ pub enum QueueError {
     },
     /// The file cannot be used.
     #[error("the queue is out of order: {0}")]
-    OutOfOrder(String),
+    Unavailable(String),
 }
 
 impl QueueError {
@@ -57,18 +57,18 @@ impl QueueError {
         match self {
             Self::Full => "QueueFull",
             Self::KeyInUse { .. } => "KeyInUse",
-            Self::OutOfOrder(_) => "QueueOutOfOrder",
+            Self::Unavailable(_) => "QueueOutOfOrder",
         }
     }
 }
 
 type Reply<T> = oneshot::Sender<Result<T, QueueError>>;
 
-enum Order {
-    Arrive {
-        arrivals: Vec<Arrival>,
+enum Request {
+    Enqueue {
+        arrivals: Vec<NewAction>,
         lane: Option<String>,
-        reply: Reply<Taken>,
+        reply: Reply<Enqueued>,
     },
     Get {
         id: u64,
@@ -79,12 +79,12 @@ enum Order {
         lane: String,
         reply: Reply<Lane>,
     },
-    Told(Told),
+    Hub(HubEvent),
 }
 
 /// Actions that the queue has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct Enqueued {
     /// Their numbers.
     pub ids: Vec<u64>,
     /// The state of the existing record, if the idempotency key was already known.
@@ -94,13 +94,13 @@ pub struct Taken {
 /// A handle to the queue.
 #[derive(Clone, Debug)]
 pub struct Queue {
-    orders: mpsc::Sender<Order>,
+    requests: mpsc::Sender<Request>,
     store: Arc<Store>,
 }
 
-impl std::fmt::Debug for Order {
+impl std::fmt::Debug for Request {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str("Order")
+        formatter.write_str("Request")
     }
 }
 
@@ -109,9 +109,9 @@ impl Queue {
     pub fn start(path: &Path, hub: Handle) -> Result<Self, StoreError> {
         let store = Arc::new(Store::open(path)?);
         let (mut scheduler, unknown) = Scheduler::load(store.all()?, now_ms());
-        scheduler.number_from(store.first_unused()?);
+        scheduler.skip_ids_below(store.first_unused()?);
         store.write(&unknown, &[])?;
-        let (orders, inbox) = mpsc::channel(ORDERS);
+        let (requests, inbox) = mpsc::channel(INBOX_CAPACITY);
         let worker = Worker {
             scheduler,
             is_ready: false,
@@ -120,39 +120,39 @@ impl Queue {
             replies: Vec::new(),
             submissions: hub.submissions,
         };
-        let ends = orders.downgrade();
-        let mut told = hub.told;
+        let ends = requests.downgrade();
+        let mut notifications = hub.notifications;
         spawn("ami-queue", move || worker.run(inbox))?;
         spawn("ami-queue-ends", move || {
-            while let Some(told) = told.blocking_recv() {
-                let Some(orders) = ends.upgrade() else {
+            while let Some(notifications) = notifications.blocking_recv() {
+                let Some(requests) = ends.upgrade() else {
                     return;
                 };
-                if orders.blocking_send(Order::Told(told)).is_err() {
+                if requests.blocking_send(Request::Hub(notifications)).is_err() {
                     return;
                 }
             }
         })?;
-        Ok(Self { orders, store })
+        Ok(Self { requests, store })
     }
 
     /// Queues all of the actions or none; they are on disk when this returns. Actions of one lane run in sequence.
-    pub async fn arrive(
+    pub async fn enqueue(
         &self,
-        arrivals: Vec<Arrival>,
+        arrivals: Vec<NewAction>,
         lane: Option<String>,
     ) -> Result<Vec<u64>, QueueError> {
-        let taken = self.order(|reply| Order::Arrive {
+        let enqueued = self.request(|reply| Request::Enqueue {
             arrivals,
             lane,
             reply,
         });
-        Ok(taken.await?.ids)
+        Ok(enqueued.await?.ids)
     }
 
     /// Queues one action, or returns the existing record with the same user and key. The action is on disk when this returns.
-    pub async fn arrive_once(&self, arrival: Arrival) -> Result<Taken, QueueError> {
-        self.order(|reply| Order::Arrive {
+    pub async fn enqueue_once(&self, arrival: NewAction) -> Result<Enqueued, QueueError> {
+        self.request(|reply| Request::Enqueue {
             arrivals: vec![arrival],
             lane: None,
             reply,
@@ -161,16 +161,16 @@ impl Queue {
     }
 
     /// One user's records, newest first. They are read on another thread, so the queue is not blocked.
-    pub async fn list(&self, wanted: Wanted) -> Result<Vec<Entry>, QueueError> {
+    pub async fn list(&self, filter: ListFilter) -> Result<Vec<Entry>, QueueError> {
         let store = self.store.clone();
-        let read = tokio::task::spawn_blocking(move || store.list(&wanted));
+        let read = tokio::task::spawn_blocking(move || store.list(&filter));
         let read = read.await.expect("reading the list does not panic");
-        read.map_err(|error| QueueError::OutOfOrder(error.to_string()))
+        read.map_err(|error| QueueError::Unavailable(error.to_string()))
     }
 
     /// The record of an action; `until_end` waits for a final state.
     pub async fn get(&self, id: u64, until_end: bool) -> Result<Option<Record>, QueueError> {
-        self.order(|reply| Order::Get {
+        self.request(|reply| Request::Get {
             id,
             until_end,
             reply,
@@ -181,28 +181,28 @@ impl Queue {
     /// The progress of a lane. Blocks the calling thread.
     pub fn lane(&self, lane: &str) -> Result<Lane, QueueError> {
         let lane = lane.to_owned();
-        block(&self.orders, |reply| Order::Lane { lane, reply })
+        request_blocking(&self.requests, |reply| Request::Lane { lane, reply })
     }
 
-    /// The blocking form of [`Self::arrive`].
-    pub fn arrive_blocking(
+    /// The blocking form of [`Self::enqueue`].
+    pub fn enqueue_blocking(
         &self,
-        arrivals: Vec<Arrival>,
+        arrivals: Vec<NewAction>,
         lane: Option<String>,
     ) -> Result<Vec<u64>, QueueError> {
-        let taken = block(&self.orders, |reply| Order::Arrive {
+        let enqueued = request_blocking(&self.requests, |reply| Request::Enqueue {
             arrivals,
             lane,
             reply,
         });
-        Ok(taken?.ids)
+        Ok(enqueued?.ids)
     }
 
-    async fn order<T>(&self, order: impl FnOnce(Reply<T>) -> Order) -> Result<T, QueueError> {
-        let gone = || QueueError::OutOfOrder("its thread has ended".to_owned());
+    async fn request<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, QueueError> {
+        let gone = || QueueError::Unavailable("its thread has ended".to_owned());
         let (reply, answer) = oneshot::channel();
-        self.orders
-            .send(order(reply))
+        self.requests
+            .send(request(reply))
             .await
             .map_err(|_closed| gone())?;
         answer.await.map_err(|_closed| gone())?
@@ -220,14 +220,14 @@ pub enum Lane {
     Ended(Vec<Record>),
 }
 
-fn block<T>(
-    orders: &mpsc::Sender<Order>,
-    order: impl FnOnce(Reply<T>) -> Order,
+fn request_blocking<T>(
+    requests: &mpsc::Sender<Request>,
+    request: impl FnOnce(Reply<T>) -> Request,
 ) -> Result<T, QueueError> {
-    let gone = || QueueError::OutOfOrder("its thread has ended".to_owned());
+    let gone = || QueueError::Unavailable("its thread has ended".to_owned());
     let (reply, answer) = oneshot::channel();
-    orders
-        .blocking_send(order(reply))
+    requests
+        .blocking_send(request(reply))
         .map_err(|_closed| gone())?;
     answer.blocking_recv().map_err(|_closed| gone())?
 }
@@ -244,79 +244,83 @@ struct Worker {
     store: Arc<Store>,
     waiters: Vec<(u64, Reply<Option<Record>>)>,
     /// Replies held back until their actions are on disk.
-    replies: Vec<(Reply<Taken>, Taken)>,
+    replies: Vec<(Reply<Enqueued>, Enqueued)>,
     submissions: mpsc::Sender<Submission>,
 }
 
 impl Worker {
-    fn run(mut self, mut inbox: mpsc::Receiver<Order>) {
+    fn run(mut self, mut inbox: mpsc::Receiver<Request>) {
         // The first batch is empty, so restored records are settled without waiting for an order.
         let mut batch = Vec::new();
         loop {
-            for order in batch.drain(..) {
-                self.carry_out(order);
+            for request in batch.drain(..) {
+                self.handle(request);
             }
-            if let Err(error) = self.settle() {
-                tracing::error!(error = %error, "the AMI queue cannot be written: nothing more is taken or sent");
+            if let Err(error) = self.commit() {
+                tracing::error!(error = %error, "the AMI queue cannot be written: no more actions are accepted or sent");
                 return;
             }
-            if inbox.blocking_recv_many(&mut batch, BATCH) == 0 {
+            if inbox.blocking_recv_many(&mut batch, BATCH_SIZE) == 0 {
                 return;
             }
         }
     }
 
-    fn carry_out(&mut self, order: Order) {
-        match order {
-            Order::Arrive {
+    fn handle(&mut self, request: Request) {
+        match request {
+            Request::Enqueue {
                 arrivals,
                 lane,
                 reply,
-            } => match self.take_in(&arrivals, lane.as_deref()) {
-                Ok(taken) => self.replies.push((reply, taken)),
+            } => match self.accept(&arrivals, lane.as_deref()) {
+                Ok(enqueued) => self.replies.push((reply, enqueued)),
                 Err(error) => answer(reply, Err(error)),
             },
-            Order::Get {
+            Request::Get {
                 id,
                 until_end,
                 reply,
             } => self.look_up(id, until_end, reply),
-            Order::Lane { lane, reply } => answer(reply, self.lane(&lane)),
-            Order::Told(Told::Ready(is_ready)) => self.is_ready = is_ready,
-            Order::Told(Told::Begun(begun)) => {
-                for begun in &begun {
-                    self.scheduler.begin(begun);
+            Request::Lane { lane, reply } => answer(reply, self.lane(&lane)),
+            Request::Hub(HubEvent::Ready(is_ready)) => self.is_ready = is_ready,
+            Request::Hub(HubEvent::Originated(originated)) => {
+                for originated in &originated {
+                    self.scheduler.on_channel(originated);
                 }
             }
-            Order::Told(Told::Ended(outcomes)) => {
+            Request::Hub(HubEvent::Ended(outcomes)) => {
                 for outcome in &outcomes {
-                    self.scheduler.end(outcome, now_ms());
+                    self.scheduler.on_outcome(outcome, now_ms());
                 }
             }
         }
     }
 
-    fn take_in(&mut self, arrivals: &[Arrival], lane: Option<&str>) -> Result<Taken, QueueError> {
+    fn accept(
+        &mut self,
+        arrivals: &[NewAction],
+        lane: Option<&str>,
+    ) -> Result<Enqueued, QueueError> {
         for arrival in arrivals {
-            if let Some(known) = self.known(arrival)? {
+            if let Some(known) = self.find_by_key(arrival)? {
                 return Ok(known);
             }
         }
-        let ids = self.scheduler.arrive(arrivals, lane, now_ms());
+        let ids = self.scheduler.enqueue(arrivals, lane, now_ms());
         let ids = ids.ok_or(QueueError::Full)?;
-        Ok(Taken { ids, known: None })
+        Ok(Enqueued { ids, known: None })
     }
 
     /// Looks for an earlier action with the same idempotency key.
-    fn known(&self, arrival: &Arrival) -> Result<Option<Taken>, QueueError> {
-        let Some(id) = self.scheduler.named(arrival) else {
+    fn find_by_key(&self, arrival: &NewAction) -> Result<Option<Enqueued>, QueueError> {
+        let Some(id) = self.scheduler.by_key(arrival) else {
             return Ok(None);
         };
         let record = match self.scheduler.open(id) {
             Some(record) => Some(record.clone()),
             None => self.read(id)?,
         };
-        let Some(record) = record.filter(|record| record.is_of(arrival)) else {
+        let Some(record) = record.filter(|record| record.has_same_action(arrival)) else {
             return Err(QueueError::KeyInUse { id });
         };
         // A record from the same batch is on disk before this reply is sent.
@@ -324,7 +328,7 @@ impl Worker {
             State::New => State::Ready,
             state => state,
         };
-        Ok(Some(Taken {
+        Ok(Some(Enqueued {
             ids: vec![id],
             known: Some(known),
         }))
@@ -332,7 +336,7 @@ impl Worker {
 
     fn read(&self, id: u64) -> Result<Option<Record>, QueueError> {
         let found = self.store.get(id);
-        found.map_err(|error| QueueError::OutOfOrder(error.to_string()))
+        found.map_err(|error| QueueError::Unavailable(error.to_string()))
     }
 
     fn lane(&self, lane: &str) -> Result<Lane, QueueError> {
@@ -340,7 +344,7 @@ impl Worker {
             return Ok(Lane::Open);
         }
         let all = self.store.all();
-        let mut records = all.map_err(|error| QueueError::OutOfOrder(error.to_string()))?;
+        let mut records = all.map_err(|error| QueueError::Unavailable(error.to_string()))?;
         records.retain(|record| record.lane.as_deref() == Some(lane));
         Ok(if records.is_empty() {
             Lane::Unknown
@@ -366,13 +370,13 @@ impl Worker {
     }
 
     /// Writes the changes to disk; only then submits actions to the hub and answers waiting requests.
-    fn settle(&mut self) -> Result<(), StoreError> {
-        let changes = self.scheduler.settle(self.is_ready, now_ms());
-        if !changes.records.is_empty() || !changes.forgotten.is_empty() {
-            self.store.write(&changes.records, &changes.forgotten)?;
+    fn commit(&mut self) -> Result<(), StoreError> {
+        let changes = self.scheduler.take_changes(self.is_ready, now_ms());
+        if !changes.records.is_empty() || !changes.expired.is_empty() {
+            self.store.write(&changes.records, &changes.expired)?;
         }
-        for (reply, taken) in self.replies.drain(..) {
-            answer(reply, Ok(taken));
+        for (reply, enqueued) in self.replies.drain(..) {
+            answer(reply, Ok(enqueued));
         }
         for submission in changes.submissions {
             // The hub ends only with the process.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::class::Classes;
-use crate::hub::{Begun, End, Outcome, first_in};
+use crate::hub::{Completion, OriginatedChannel, Outcome, first_header};
 use crate::user::User;
 use crate::wire::{Frame, lines};
 
@@ -95,7 +95,7 @@ pub struct Record {
 
 impl Record {
     /// Whether a user may read the record: its answer may hold secrets, such as those of a `GetConfig`.
-    pub fn is_for(&self, user: &User) -> bool {
+    pub fn is_readable_by(&self, user: &User) -> bool {
         match &self.user {
             Some(owner) => *owner == user.name,
             None => user.write.includes(Classes::SYSTEM),
@@ -103,12 +103,12 @@ impl Record {
     }
 
     /// Whether the record holds exactly this action.
-    pub(super) fn is_of(&self, arrival: &Arrival) -> bool {
+    pub(super) fn has_same_action(&self, arrival: &NewAction) -> bool {
         self.lines == arrival.lines
     }
 
     /// The user and idempotency key, if the record has both.
-    pub(super) fn name(&self) -> Option<Name> {
+    pub(super) fn scoped_key(&self) -> Option<ScopedKey> {
         self.user.clone().zip(self.idempotency_key.clone())
     }
 
@@ -119,7 +119,7 @@ impl Record {
         text.into_bytes()
     }
 
-    pub(super) fn new(id: u64, arrival: &Arrival, lane: Option<&str>, now_ms: u64) -> Self {
+    pub(super) fn new(id: u64, arrival: &NewAction, lane: Option<&str>, now_ms: u64) -> Self {
         let wire = arrival.wire();
         let frame = Frame::parse(&wire).ok();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -147,35 +147,39 @@ impl Record {
     }
 
     /// Records the channel that the Originate has created.
-    pub(super) fn begin(&mut self, begun: &Begun) {
-        self.channel = Some(begun.channel.clone());
-        self.uniqueid = Some(begun.uniqueid.clone());
+    pub(super) fn set_channel(&mut self, originated: &OriginatedChannel) {
+        self.channel = Some(originated.channel.clone());
+        self.uniqueid = Some(originated.uniqueid.clone());
     }
 
     /// Records the outcome and enters a final state.
-    pub(super) fn close(&mut self, outcome: &Outcome, now_ms: u64) {
+    pub(super) fn complete(&mut self, outcome: &Outcome, now_ms: u64) {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let said = |name: &str| first_in(&outcome.answer, name).filter(|value| !value.is_empty());
+        let header =
+            |name: &str| first_header(&outcome.answer, name).filter(|value| !value.is_empty());
         self.answer = split(&outcome.answer);
         // For a failed call Asterisk echoes the requested channel, even if it never existed.
-        let is_told = matches!(outcome.end, End::Answered { is_success: true });
-        if self.uniqueid.is_none() && is_told {
-            self.uniqueid = said("Uniqueid").map(text);
-            self.channel = said("Channel").map(text).or(self.channel.take());
+        let is_success = matches!(
+            outcome.completion,
+            Completion::Answered { is_success: true }
+        );
+        if self.uniqueid.is_none() && is_success {
+            self.uniqueid = header("Uniqueid").map(text);
+            self.channel = header("Channel").map(text).or(self.channel.take());
         }
-        let state = match &outcome.end {
-            End::Answered { is_success: true } => State::Done,
-            End::Answered { is_success: false } => {
-                let cause = said("Reason").map(|reason| cause(&text(reason)));
-                let why = said("Message").map(text).or(cause);
+        let state = match &outcome.completion {
+            Completion::Answered { is_success: true } => State::Done,
+            Completion::Answered { is_success: false } => {
+                let cause = header("Reason").map(|reason| cause(&text(reason)));
+                let why = header("Message").map(text).or(cause);
                 self.error = Some(why.unwrap_or_else(|| "no reason given".to_owned()));
                 State::Failed
             }
-            End::Refused(why) => {
+            Completion::Refused(why) => {
                 self.error = Some(why.clone());
                 State::Failed
             }
-            End::Unknown(why) => {
+            Completion::Unknown(why) => {
                 self.error = Some(why.clone());
                 State::Unknown
             }
@@ -185,21 +189,21 @@ impl Record {
 }
 
 /// A user name and an idempotency key.
-pub(super) type Name = (String, String);
+pub(super) type ScopedKey = (String, String);
 
 /// The longest `Idempotency-Key`.
 const KEY_LIMIT_BYTES: usize = 255;
 
 /// An action to be queued.
 #[derive(Clone, Debug)]
-pub struct Arrival {
+pub struct NewAction {
     lines: Vec<String>,
     write: u32,
     user: Option<String>,
     key: Option<String>,
 }
 
-impl Arrival {
+impl NewAction {
     /// Validates lines such as `Action: Ping`, to be run with these write classes. The error says what is wrong.
     pub fn new(lines: Vec<String>, write: Classes) -> Result<Self, String> {
         if let Some(at) = lines
@@ -223,7 +227,7 @@ impl Arrival {
 
     /// Sets the owner, the only user who may read the record.
     #[must_use]
-    pub fn of(self, user: &User) -> Self {
+    pub fn with_user(self, user: &User) -> Self {
         Self {
             user: Some(user.name.clone()),
             ..self
@@ -231,7 +235,7 @@ impl Arrival {
     }
 
     /// Sets the idempotency key. The error says what is wrong with the key.
-    pub fn under(self, key: &str) -> Result<Self, String> {
+    pub fn with_key(self, key: &str) -> Result<Self, String> {
         if key.is_empty() || key.len() > KEY_LIMIT_BYTES {
             return Err(format!(
                 "Idempotency-Key: has {} bytes: write 1 to {KEY_LIMIT_BYTES}, such as a UUID",
@@ -245,7 +249,7 @@ impl Arrival {
     }
 
     /// The user and idempotency key, if the action has both.
-    pub(super) fn name(&self) -> Option<Name> {
+    pub(super) fn scoped_key(&self) -> Option<ScopedKey> {
         self.user.clone().zip(self.key.clone())
     }
 
@@ -281,7 +285,7 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Parses a text into actions, each a list of lines; the error names the malformed action. As in Asterisk's own files, a leading byte-order mark
 /// and comment lines (beginning with `#` or `;`) are ignored.
-pub fn actions_in(text: &[u8]) -> Result<Vec<Vec<String>>, String> {
+pub fn parse_actions(text: &[u8]) -> Result<Vec<Vec<String>>, String> {
     let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
     let mut reader = crate::wire::ActionReader::default();
     for line in text.split_inclusive(|&byte| byte == b'\n') {
@@ -308,10 +312,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn comments_and_a_byte_order_mark_are_passed_over() {
+    fn comments_and_a_byte_order_mark_are_skipped() {
         let text = "\u{feff}# called by cron\r\nAction: Ping\r\n  ; a note\r\nX: a;2 # b\r\n\r\n#one\n\n# two\nAction: Status\n#end";
         let expected = [vec!["Action: Ping", "X: a;2 # b"], vec!["Action: Status"]];
-        assert_eq!(actions_in(text.as_bytes()).unwrap(), expected);
-        assert_eq!(actions_in(b"# nothing\n"), Ok(Vec::new()));
+        assert_eq!(parse_actions(text.as_bytes()).unwrap(), expected);
+        assert_eq!(parse_actions(b"# nothing\n"), Ok(Vec::new()));
     }
 }

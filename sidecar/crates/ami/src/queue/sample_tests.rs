@@ -5,7 +5,7 @@ use std::fs::File;
 use flate2::read::GzDecoder;
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
-use super::list::{Entry, Wanted};
+use super::list::{Entry, ListFilter};
 use super::record::Record;
 use super::store::Store;
 
@@ -23,6 +23,6 @@ fn queue_file() {
     std::io::copy(&mut sample, &mut File::create(&path).unwrap()).unwrap();
     let store = Store::open(&path).unwrap();
     assert_eq!(store.all().unwrap().len(), 2);
-    let listed = store.list(&Wanted::parse("desk", "").unwrap()).unwrap();
+    let listed = store.list(&ListFilter::parse("desk", "").unwrap()).unwrap();
     assert_serializes(include_str!("samples/0.1.0/ami-queue-listed.json"), &listed);
 }

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use super::record::{Arrival, Name, Record, State};
+use super::record::{NewAction, Record, ScopedKey, State};
 use crate::class::Classes;
-use crate::hub::{Begun, Outcome, Submission};
+use crate::hub::{OriginatedChannel, Outcome, Submission};
 
 /// Actions under way at a time.
-pub(super) const UNDER_WAY_LIMIT: usize = 64;
+pub(super) const IN_FLIGHT_LIMIT: usize = 64;
 /// The most unfinished actions; further ones are refused.
 pub(super) const WAITING_LIMIT: usize = 100_000;
 /// Ended records that are kept, and for how long.
-pub(super) const KEPT_LIMIT: usize = 10_000;
-const KEPT_MS: u64 = 24 * 3600 * 1000;
+pub(super) const RETAINED_LIMIT: usize = 10_000;
+const RETENTION_MS: u64 = 24 * 3600 * 1000;
 
 /// The unfinished records, and an index of the finished ones.
 #[derive(Debug, Default)]
@@ -21,11 +21,11 @@ pub(super) struct Scheduler {
     open: BTreeMap<u64, Record>,
     ready: BTreeSet<u64>,
     busy_lanes: HashSet<String>,
-    under_way: usize,
+    in_flight: usize,
     /// Finished records, oldest first.
     ended: BTreeMap<u64, Ended>,
     /// Record numbers by user and idempotency key.
-    named: HashMap<Name, u64>,
+    by_key: HashMap<ScopedKey, u64>,
     changed: HashSet<u64>,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Scheduler {
 #[derive(Debug)]
 struct Ended {
     at_ms: u64,
-    name: Option<Name>,
+    key: Option<ScopedKey>,
 }
 
 /// The changes that a batch has made.
@@ -42,7 +42,7 @@ pub(super) struct Changes {
     /// To be written before anything else.
     pub(super) records: Vec<Record>,
     /// Records to delete.
-    pub(super) forgotten: Vec<u64>,
+    pub(super) expired: Vec<u64>,
     /// Actions to send once `records` is on disk.
     pub(super) submissions: Vec<Submission>,
 }
@@ -54,14 +54,16 @@ impl Scheduler {
         let mut unknown = Vec::new();
         for mut record in records {
             scheduler.next_id = scheduler.next_id.max(record.id + 1);
-            scheduler.named.extend(record.name().zip(Some(record.id)));
+            scheduler
+                .by_key
+                .extend(record.scoped_key().zip(Some(record.id)));
             if record.state == State::Sent {
                 record.error = Some("the sidecar was restarted between the action and its answer; it is not repeated".into());
                 record.enter(State::Unknown, now_ms);
                 unknown.push(record.clone());
             }
             if record.state.is_final() {
-                scheduler.note_end(&record);
+                scheduler.record_end(&record);
             } else {
                 scheduler.ready.insert(record.id);
                 scheduler.open.insert(record.id, record);
@@ -70,14 +72,14 @@ impl Scheduler {
         (scheduler, unknown)
     }
 
-    pub(super) fn number_from(&mut self, lowest: u64) {
+    pub(super) fn skip_ids_below(&mut self, lowest: u64) {
         self.next_id = self.next_id.max(lowest);
     }
 
     /// Accepts all of the actions or none. `None` if the queue is full.
-    pub(super) fn arrive(
+    pub(super) fn enqueue(
         &mut self,
-        arrivals: &[Arrival],
+        arrivals: &[NewAction],
         lane: Option<&str>,
         now_ms: u64,
     ) -> Option<Vec<u64>> {
@@ -88,7 +90,7 @@ impl Scheduler {
         for arrival in arrivals {
             let id = self.next_id;
             self.next_id += 1;
-            self.named.extend(arrival.name().zip(Some(id)));
+            self.by_key.extend(arrival.scoped_key().zip(Some(id)));
             self.open.insert(id, Record::new(id, arrival, lane, now_ms));
             self.changed.insert(id);
             ids.push(id);
@@ -97,33 +99,33 @@ impl Scheduler {
     }
 
     /// The record with the same user and idempotency key.
-    pub(super) fn named(&self, arrival: &Arrival) -> Option<u64> {
-        self.named.get(&arrival.name()?).copied()
+    pub(super) fn by_key(&self, arrival: &NewAction) -> Option<u64> {
+        self.by_key.get(&arrival.scoped_key()?).copied()
     }
 
-    fn note_end(&mut self, record: &Record) {
+    fn record_end(&mut self, record: &Record) {
         let ended = Ended {
             at_ms: record.changed_ms,
-            name: record.name(),
+            key: record.scoped_key(),
         };
         self.ended.insert(record.id, ended);
     }
 
     /// Records the channel of an Originate.
-    pub(super) fn begin(&mut self, begun: &Begun) {
-        if let Some(record) = self.open.get_mut(&begun.number) {
-            record.begin(begun);
-            self.changed.insert(begun.number);
+    pub(super) fn on_channel(&mut self, originated: &OriginatedChannel) {
+        if let Some(record) = self.open.get_mut(&originated.number) {
+            record.set_channel(originated);
+            self.changed.insert(originated.number);
         }
     }
 
     /// Records the outcome of an action.
-    pub(super) fn end(&mut self, outcome: &Outcome, now_ms: u64) {
+    pub(super) fn on_outcome(&mut self, outcome: &Outcome, now_ms: u64) {
         let Some(record) = self.open.get_mut(&outcome.number) else {
             return;
         };
-        record.close(outcome, now_ms);
-        self.under_way -= 1;
+        record.complete(outcome, now_ms);
+        self.in_flight -= 1;
         if let Some(lane) = &record.lane {
             self.busy_lanes.remove(lane);
         }
@@ -131,7 +133,7 @@ impl Scheduler {
     }
 
     /// Picks the next actions to send if `may_send`, and returns all changes since the last call. Finished records leave memory.
-    pub(super) fn settle(&mut self, may_send: bool, now_ms: u64) -> Changes {
+    pub(super) fn take_changes(&mut self, may_send: bool, now_ms: u64) -> Changes {
         let mut changes = Changes::default();
         for id in &self.changed {
             if let Some(record) = self
@@ -144,7 +146,7 @@ impl Scheduler {
             }
         }
         while may_send
-            && self.under_way < UNDER_WAY_LIMIT
+            && self.in_flight < IN_FLIGHT_LIMIT
             && let Some(id) = self.next_ready()
         {
             changes.submissions.push(self.send(id, now_ms));
@@ -157,10 +159,10 @@ impl Scheduler {
             if record.state.is_final()
                 && let Some(record) = self.open.remove(&id)
             {
-                self.note_end(&record);
+                self.record_end(&record);
             }
         }
-        changes.forgotten = self.forget(now_ms);
+        changes.expired = self.expire(now_ms);
         changes
     }
 
@@ -178,7 +180,7 @@ impl Scheduler {
         let record = self.open.get_mut(&id).expect("what is ready is open");
         record.enter(State::Sent, now_ms);
         self.busy_lanes.extend(record.lane.clone());
-        self.under_way += 1;
+        self.in_flight += 1;
         self.changed.insert(id);
         Submission {
             number: id,
@@ -188,22 +190,22 @@ impl Scheduler {
         }
     }
 
-    fn forget(&mut self, now_ms: u64) -> Vec<u64> {
-        let mut forgotten = Vec::new();
+    fn expire(&mut self, now_ms: u64) -> Vec<u64> {
+        let mut expired = Vec::new();
         loop {
-            let is_over = self.ended.len() > KEPT_LIMIT;
+            let is_over = self.ended.len() > RETAINED_LIMIT;
             let Some(first) = self.ended.first_entry() else {
-                return forgotten;
+                return expired;
             };
-            let is_old = now_ms.saturating_sub(first.get().at_ms) > KEPT_MS;
+            let is_old = now_ms.saturating_sub(first.get().at_ms) > RETENTION_MS;
             if !is_old && !is_over {
-                return forgotten;
+                return expired;
             }
             let (id, ended) = first.remove_entry();
-            if let Some(name) = ended.name {
-                self.named.remove(&name);
+            if let Some(name) = ended.key {
+                self.by_key.remove(&name);
             }
-            forgotten.push(id);
+            expired.push(id);
         }
     }
 
@@ -224,32 +226,32 @@ impl Scheduler {
 mod tests {
     use super::*;
     use crate::filter::Filters;
-    use crate::hub::End;
+    use crate::hub::Completion;
     use crate::user::{Secret, User};
 
-    fn arrival(text: &str) -> Arrival {
-        Arrival::new(vec![text.to_owned()], Classes::ALL).unwrap()
+    fn arrival(text: &str) -> NewAction {
+        NewAction::new(vec![text.to_owned()], Classes::ALL).unwrap()
     }
 
     fn done(number: u64) -> Outcome {
         Outcome {
             number,
-            end: End::Answered { is_success: true },
+            completion: Completion::Answered { is_success: true },
             answer: b"Response: Success\r\nUniqueid: 1.2\r\n\r\n".to_vec(),
         }
     }
 
     #[test]
-    fn it_is_sent_on_disk_before_it_is_sent() {
+    fn the_sent_state_is_written_before_the_action_is_sent() {
         let mut scheduler = Scheduler::default();
         scheduler
-            .arrive(&[arrival("Action: Ping")], None, 5)
+            .enqueue(&[arrival("Action: Ping")], None, 5)
             .unwrap();
-        let changes = scheduler.settle(true, 6);
+        let changes = scheduler.take_changes(true, 6);
         assert_eq!(changes.submissions[0].action, b"Action: Ping\r\n\r\n");
         assert_eq!(changes.records[0].state, State::Sent);
-        scheduler.end(&done(0), 7);
-        let record = scheduler.settle(true, 8).records.remove(0);
+        scheduler.on_outcome(&done(0), 7);
+        let record = scheduler.take_changes(true, 8).records.remove(0);
         assert_eq!(
             (record.state, record.uniqueid.as_deref()),
             (State::Done, Some("1.2"))
@@ -261,70 +263,73 @@ mod tests {
     fn a_call_has_its_channel_before_it_ends_and_keeps_it_when_it_fails() {
         let mut scheduler = Scheduler::default();
         let lines = ["Action: Originate", "Channel: PJSIP/100"].map(str::to_owned);
-        let call = Arrival::new(lines.into(), Classes::ALL).unwrap();
-        scheduler.arrive(&[call], None, 5).unwrap();
-        scheduler.settle(true, 6);
-        let begun = Begun {
+        let call = NewAction::new(lines.into(), Classes::ALL).unwrap();
+        scheduler.enqueue(&[call], None, 5).unwrap();
+        scheduler.take_changes(true, 6);
+        let originated = OriginatedChannel {
             number: 0,
             channel: "PJSIP/100-1".into(),
             uniqueid: "6.1".into(),
         };
-        scheduler.begin(&begun);
+        scheduler.on_channel(&originated);
         let known = |record: Record| (record.channel, record.uniqueid, record.state, record.error);
-        let channel = (Some(begun.channel.clone()), Some(begun.uniqueid.clone()));
-        let record = known(scheduler.settle(true, 7).records.remove(0));
+        let channel = (
+            Some(originated.channel.clone()),
+            Some(originated.uniqueid.clone()),
+        );
+        let record = known(scheduler.take_changes(true, 7).records.remove(0));
         assert_eq!(
             record,
             (channel.0.clone(), channel.1.clone(), State::Sent, None)
         );
         let busy = Outcome {
             number: 0,
-            end: End::Answered { is_success: false },
+            completion: Completion::Answered { is_success: false },
             answer: b"Event: OriginateResponse\r\nResponse: Failure\r\nChannel: PJSIP/100\r\nReason: 5\r\nUniqueid: <unknown>\r\n\r\n".to_vec(),
         };
-        scheduler.end(&busy, 8);
-        let record = known(scheduler.settle(true, 8).records.remove(0));
+        scheduler.on_outcome(&busy, 8);
+        let record = known(scheduler.take_changes(true, 8).records.remove(0));
         let why = Some("5: busy".to_owned());
         assert_eq!(record, (channel.0, channel.1, State::Failed, why));
     }
 
     #[test]
-    fn a_lane_has_one_under_way_and_others_pass_it() {
+    fn a_lane_has_one_action_in_flight_and_blocks_no_other() {
         let mut scheduler = Scheduler::default();
         let two = [arrival("Action: One"), arrival("Action: Two")];
-        scheduler.arrive(&two, Some("a"), 0).unwrap();
+        scheduler.enqueue(&two, Some("a"), 0).unwrap();
         scheduler
-            .arrive(&[arrival("Action: Three")], None, 0)
+            .enqueue(&[arrival("Action: Three")], None, 0)
             .unwrap();
         let sent = |scheduler: &mut Scheduler| -> Vec<u64> {
             scheduler
-                .settle(true, 0)
+                .take_changes(true, 0)
                 .submissions
                 .iter()
                 .map(|one| one.number)
                 .collect()
         };
         assert_eq!(sent(&mut scheduler), [0, 2]);
-        scheduler.end(&done(0), 1);
+        scheduler.on_outcome(&done(0), 1);
         assert!(scheduler.is_lane_open("a"));
         assert_eq!(sent(&mut scheduler), [1]);
-        scheduler.end(&done(1), 1);
+        scheduler.on_outcome(&done(1), 1);
         sent(&mut scheduler);
         assert!(!scheduler.is_lane_open("a"));
     }
 
     #[test]
-    fn after_a_restart_what_may_have_left_is_unknown_and_the_rest_goes_once() {
+    fn after_a_restart_sent_actions_are_unknown_and_the_rest_are_sent_once() {
         let mut scheduler = Scheduler::default();
-        let many = vec![arrival("Action: Ping"); UNDER_WAY_LIMIT + 2];
-        scheduler.arrive(&many, None, 0).unwrap();
-        let records = scheduler.settle(true, 0).records;
+        let many = vec![arrival("Action: Ping"); IN_FLIGHT_LIMIT + 2];
+        scheduler.enqueue(&many, None, 0).unwrap();
+        let records = scheduler.take_changes(true, 0).records;
         assert_eq!(records.len(), many.len());
         let (mut scheduler, unknown) = Scheduler::load(records, 9);
-        assert_eq!(unknown.len(), UNDER_WAY_LIMIT);
+        assert_eq!(unknown.len(), IN_FLIGHT_LIMIT);
         assert!(unknown.iter().all(|record| record.state == State::Unknown));
-        assert_eq!(scheduler.settle(true, 9).submissions.len(), 2);
-        let id = scheduler.arrive(&many[..1], None, 9).unwrap()[0];
+        assert_eq!(scheduler.take_changes(true, 9).submissions.len(), 2);
+        let id = scheduler.enqueue(&many[..1], None, 9).unwrap()[0];
         assert_eq!(id, many.len() as u64);
     }
 
@@ -339,51 +344,61 @@ mod tests {
             filters: Filters::default(),
             close_on_crash: false,
         };
-        let keyed = |name: &str| arrival("Action: Ping").of(&user(name)).under("k").unwrap();
+        let keyed = |name: &str| {
+            arrival("Action: Ping")
+                .with_user(&user(name))
+                .with_key("k")
+                .unwrap()
+        };
         let mut scheduler = Scheduler::default();
-        assert_eq!(scheduler.named(&keyed("a")), None);
+        assert_eq!(scheduler.by_key(&keyed("a")), None);
         scheduler
-            .arrive(&[arrival("Action: Ping"), keyed("a")], None, 0)
+            .enqueue(&[arrival("Action: Ping"), keyed("a")], None, 0)
             .unwrap();
-        let mut records = scheduler.settle(false, 0).records;
+        let mut records = scheduler.take_changes(false, 0).records;
         records.sort_unstable_by_key(|record| record.id);
         for scheduler in [&scheduler, &Scheduler::load(records, 0).0] {
-            assert_eq!(scheduler.named(&keyed("a")), Some(1));
-            assert_eq!(scheduler.named(&keyed("b")), None);
-            assert_eq!(scheduler.named(&arrival("Action: Ping")), None);
+            assert_eq!(scheduler.by_key(&keyed("a")), Some(1));
+            assert_eq!(scheduler.by_key(&keyed("b")), None);
+            assert_eq!(scheduler.by_key(&arrival("Action: Ping")), None);
         }
-        scheduler.settle(true, 0);
-        scheduler.end(&done(1), 0);
-        assert!(scheduler.settle(true, KEPT_MS).forgotten.is_empty());
-        assert_eq!(scheduler.named(&keyed("a")), Some(1));
-        assert_eq!(scheduler.settle(true, KEPT_MS + 1).forgotten, [1]);
-        assert_eq!(scheduler.named(&keyed("a")), None);
+        scheduler.take_changes(true, 0);
+        scheduler.on_outcome(&done(1), 0);
+        assert!(
+            scheduler
+                .take_changes(true, RETENTION_MS)
+                .expired
+                .is_empty()
+        );
+        assert_eq!(scheduler.by_key(&keyed("a")), Some(1));
+        assert_eq!(scheduler.take_changes(true, RETENTION_MS + 1).expired, [1]);
+        assert_eq!(scheduler.by_key(&keyed("a")), None);
     }
 
     #[test]
-    fn ended_records_are_forgotten_by_number_and_age() {
+    fn ended_records_expire_by_count_and_age() {
         let mut scheduler = Scheduler::default();
-        for _ in 0..KEPT_LIMIT + 10 {
+        for _ in 0..RETAINED_LIMIT + 10 {
             let id = scheduler
-                .arrive(&[arrival("Action: Ping")], None, 0)
+                .enqueue(&[arrival("Action: Ping")], None, 0)
                 .unwrap()[0];
-            scheduler.settle(true, 0);
-            scheduler.end(&done(id), 0);
+            scheduler.take_changes(true, 0);
+            scheduler.on_outcome(&done(id), 0);
         }
-        assert!(!scheduler.settle(true, 1).forgotten.is_empty());
+        assert!(!scheduler.take_changes(true, 1).expired.is_empty());
         assert_eq!(
-            scheduler.settle(true, KEPT_MS + 2).forgotten.len(),
-            KEPT_LIMIT
+            scheduler.take_changes(true, RETENTION_MS + 2).expired.len(),
+            RETAINED_LIMIT
         );
     }
 
     #[test]
-    fn a_line_end_begins_no_action_of_its_own() {
-        let bad = Arrival::new(
+    fn a_line_end_cannot_inject_an_action() {
+        let bad = NewAction::new(
             vec!["Action: Ping\r\n\r\nAction: Logoff".into()],
             Classes::ALL,
         );
         assert!(bad.unwrap_err().contains("line end"));
-        assert!(Arrival::new(vec!["X: y".into()], Classes::ALL).is_err());
+        assert!(NewAction::new(vec!["X: y".into()], Classes::ALL).is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::list::{Entry, Wanted};
+use super::list::{Entry, ListFilter};
 use super::record::Record;
 
 const RECORDS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("records");
@@ -121,16 +121,16 @@ impl Store {
     }
 
     /// The entries that pass the filters, newest first.
-    pub(super) fn list(&self, wanted: &Wanted) -> Result<Vec<Entry>, StoreError> {
+    pub(super) fn list(&self, filter: &ListFilter) -> Result<Vec<Entry>, StoreError> {
         let read = || -> Result<Vec<Entry>, redb::Error> {
             let table = self.database.begin_read()?.open_table(RECORDS)?;
             let mut entries = Vec::new();
             for entry in table.iter()?.rev() {
-                if entries.len() >= wanted.limit {
+                if entries.len() >= filter.limit {
                     break;
                 }
                 let entry: Option<Entry> = serde_json::from_slice(entry?.1.value()).ok();
-                entries.extend(entry.filter(|entry| wanted.fits(entry)));
+                entries.extend(entry.filter(|entry| filter.matches(entry)));
             }
             Ok(entries)
         };
@@ -141,7 +141,7 @@ impl Store {
     pub(super) fn write<'a>(
         &self,
         records: impl IntoIterator<Item = &'a Record>,
-        forgotten: &[u64],
+        expired: &[u64],
     ) -> Result<(), StoreError> {
         let write = || -> Result<(), redb::Error> {
             let transaction = self.database.begin_write()?;
@@ -151,10 +151,10 @@ impl Store {
                     let bytes = serde_json::to_vec(record).expect("a record is JSON");
                     table.insert(record.id, bytes.as_slice())?;
                 }
-                for id in forgotten {
+                for id in expired {
                     table.remove(id)?;
                 }
-                if let Some(highest) = forgotten.iter().max() {
+                if let Some(highest) = expired.iter().max() {
                     let mut numbers = transaction.open_table(FORMATS)?;
                     let before = numbers.get(UNUSED_KEY)?.map_or(0, |number| number.value());
                     numbers.insert(UNUSED_KEY, before.max(highest + 1))?;
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_first_format_opens_whole() {
+    fn a_file_of_format_1_is_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("queue.redb");
         write_raw(&path, None, &FIRST_FORMAT);
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_the_second_format_opens_whole() {
+    fn a_file_of_format_2_is_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("queue.redb");
         write_raw(&path, Some(2), &SECOND_FORMAT);
@@ -262,7 +262,7 @@ mod tests {
         let records = store.all().unwrap();
         let users: Vec<_> = records.iter().map(|one| one.user.as_deref()).collect();
         assert_eq!(users, [Some("desk"), Some("weak")]);
-        let list = |user| store.list(&Wanted::parse(user, "").unwrap()).unwrap();
+        let list = |user| store.list(&ListFilter::parse(user, "").unwrap()).unwrap();
         assert_eq!((list("desk")[0].id, list("weak")[0].id), (3, 4));
         // A record in the current format can be stored beside the old ones.
         let keyed = Record {
@@ -274,7 +274,7 @@ mod tests {
         drop(store);
         let store = Store::open(&path).unwrap();
         assert_eq!(store.all().unwrap()[2], keyed);
-        let desk = store.list(&Wanted::parse("desk", "").unwrap()).unwrap();
+        let desk = store.list(&ListFilter::parse("desk", "").unwrap()).unwrap();
         assert_eq!((desk[0].id, desk[1].id), (5, 3));
         assert!(!path.with_extension("damaged").exists());
     }

@@ -31,21 +31,21 @@ fn poll<S>(
 where
     S: AsyncRead + AsyncWrite,
 {
-    shared.sleep_of(id, cx.waker());
+    shared.register_client_waker(id, cx.waker());
     poll_input(shared, id, stream.as_mut(), cx)?;
     let is_written = poll_output(shared, id, stream.as_mut(), cx)?;
-    if shared.hub.borrow().may_go_on() {
-        shared.apply(Hub::go_on);
-        shared.sleep_of(id, cx.waker());
+    if shared.hub.borrow().can_resume() {
+        shared.apply(Hub::resume_clients);
+        shared.register_client_waker(id, cx.waker());
         // There may be more to write to this very client.
         cx.waker().wake_by_ref();
     }
-    let is_over = shared.hub.borrow().is_over(id);
-    if is_over && is_written {
+    let should_close = shared.hub.borrow().should_close(id);
+    if should_close && is_written {
         // Best effort: do not wait for a shutdown that cannot complete at once.
         let _ = stream.poll_shutdown(cx);
     }
-    if is_over {
+    if should_close {
         Poll::Ready(Ok(()))
     } else {
         Poll::Pending
@@ -67,13 +67,13 @@ fn poll_input<S: AsyncRead>(
             Poll::Ready(()) if buffer.filled().is_empty() => {
                 // A program may close its sending side and go on reading.
                 shared.apply(|hub, now| hub.end_of_input(id, now));
-                shared.sleep_of(id, cx.waker());
+                shared.register_client_waker(id, cx.waker());
             }
             Poll::Ready(()) => {
                 let bytes = buffer.filled();
                 shared.apply(|hub, now| hub.client_bytes(id, bytes, now));
                 // `apply` may have consumed this client's waker.
-                shared.sleep_of(id, cx.waker());
+                shared.register_client_waker(id, cx.waker());
             }
         }
     }

@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::Shared;
-use crate::hub::{Account, Hub, Standing};
+use crate::hub::{Account, Hub, Readiness};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The initial and the longest pause between two attempts.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// Bytes to and from Asterisk's manager.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
@@ -33,7 +33,7 @@ pub trait Connector: Send + Sync {
     fn connect(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>>;
 
     /// Opens an extra connection for an Originate that blocks its session. Not every connector supports this.
-    fn connect_beside(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
+    fn connect_dedicated(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
         Box::pin(std::future::ready(Err(io::Error::new(
             io::ErrorKind::Unsupported,
             "ask the hub of the node that serves",
@@ -66,33 +66,33 @@ impl Connector for TcpConnector {
         })
     }
 
-    fn connect_beside(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
+    fn connect_dedicated(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
         self.connect()
     }
 }
 
 /// Keeps the hub connected for as long as it is polled.
-pub(super) async fn keep(shared: Rc<Shared>, mut route: Route) {
-    let mut pause = PAUSES.0;
+pub(super) async fn run(shared: Rc<Shared>, mut route: Route) {
+    let mut pause = BACKOFF.0;
     loop {
         let connector = route.borrow_and_update().clone();
         let Some(connector) = connector else {
-            shared.stand(Standing::Unready("no asterisk serves".to_owned()));
+            shared.set_readiness(Readiness::Unready("no asterisk serves".to_owned()));
             if route.changed().await.is_err() {
                 return std::future::pending().await;
             }
             continue;
         };
         let end = tokio::select! {
-            end = live(&shared, &*connector) => end,
+            end = run_connection(&shared, &*connector) => end,
             () = changed(&mut route) => Ok(()),
         };
         let was_ready = shared.hub.borrow().is_ready();
         shared.apply(Hub::upstream_lost);
         pause = if was_ready {
-            PAUSES.0
+            BACKOFF.0
         } else {
-            PAUSES.1.min(pause * 2)
+            BACKOFF.1.min(pause * 2)
         };
         let Err(error) = end else {
             continue;
@@ -101,7 +101,7 @@ pub(super) async fn keep(shared: Rc<Shared>, mut route: Route) {
             // Nothing listens on the port, so Asterisk's process has ended.
             shared.apply(|hub, _| hub.asterisk_is_gone());
         }
-        shared.stand(Standing::Unready(error.to_string()));
+        shared.set_readiness(Readiness::Unready(error.to_string()));
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = changed(&mut route) => {}
@@ -117,7 +117,7 @@ async fn changed(route: &mut Route) {
 }
 
 /// One connection, from its beginning to its end.
-async fn live(shared: &Shared, connector: &dyn Connector) -> io::Result<()> {
+async fn run_connection(shared: &Shared, connector: &dyn Connector) -> io::Result<()> {
     let connect = tokio::time::timeout(CONNECT_TIMEOUT, connector.connect());
     let connected = connect.await.map_err(|_| {
         let text = format!("no connection to asterisk's manager within {CONNECT_TIMEOUT:?}");
@@ -133,7 +133,7 @@ fn poll(
     mut stream: Pin<&mut dyn Stream>,
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<()>> {
-    shared.sleep_of_link(cx.waker());
+    shared.register_link_waker(cx.waker());
     loop {
         let mut scratch = shared.scratch.borrow_mut();
         let mut buffer = ReadBuf::new(&mut scratch);
@@ -152,7 +152,7 @@ fn poll(
                 let bytes = buffer.filled();
                 let is_more = bytes.len() == super::READ_BYTES;
                 shared.apply(|hub, now| hub.upstream_bytes(bytes, now));
-                shared.sleep_of_link(cx.waker());
+                shared.register_link_waker(cx.waker());
                 if is_more {
                     // Yield, so that the client tasks write their output before more is read.
                     cx.waker().wake_by_ref();
@@ -174,7 +174,7 @@ fn poll(
         };
         drop(hub);
         shared.apply(|hub, now| hub.upstream_sent(written, now));
-        shared.sleep_of_link(cx.waker());
+        shared.register_link_waker(cx.waker());
     }
     let _ = stream.poll_flush(cx)?;
     Poll::Pending

@@ -25,7 +25,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// TCP keepalive: idle time, probe interval and number of probes.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(30), Duration::from_secs(10), 3);
 /// How long written data may stay unacknowledged (`TCP_USER_TIMEOUT`).
-const UNACKNOWLEDGED_LIMIT: Duration = Duration::from_secs(30);
+const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The kernel's send buffer for a client (the kernel doubles this value).
 const SOCKET_BUFFER_BYTES: usize = 128 << 10;
 /// After an error of accept, such as too many open files.
@@ -55,7 +55,7 @@ pub enum BindError {
 }
 
 /// A socket that listens.
-pub(super) enum Door {
+pub(super) enum Listener {
     Tcp(StdTcpListener),
     Tls(StdTcpListener, Certificate),
     Unix(StdUnixListener),
@@ -72,7 +72,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<StdTcpListener, BindError> {
 /// Binds a unix socket, first removing any that an earlier run left at `path`.
 pub(super) fn bind_unix(path: &Path) -> Result<StdUnixListener, BindError> {
     let bind = || {
-        fs::remove_file(path).or_else(absent_is_fine)?;
+        fs::remove_file(path).or_else(ignore_not_found)?;
         let listener = StdUnixListener::bind(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
         listener.set_nonblocking(true)?;
@@ -84,7 +84,7 @@ pub(super) fn bind_unix(path: &Path) -> Result<StdUnixListener, BindError> {
     })
 }
 
-fn absent_is_fine(error: io::Error) -> io::Result<()> {
+fn ignore_not_found(error: io::Error) -> io::Result<()> {
     match error.kind() {
         io::ErrorKind::NotFound => Ok(()),
         _ => Err(error),
@@ -94,44 +94,44 @@ fn absent_is_fine(error: io::Error) -> io::Result<()> {
 /// Accepts for as long as it is polled.
 pub(super) async fn serve(
     shared: Rc<Shared>,
-    door: Door,
-    places: Arc<Semaphore>,
+    bound: Listener,
+    permits: Arc<Semaphore>,
 ) -> io::Result<()> {
-    match door {
-        Door::Tcp(listener) => {
+    match bound {
+        Listener::Tcp(listener) => {
             let listener = TcpListener::from_std(listener)?;
             loop {
                 let Some((stream, peer)) = accept(&listener).await else {
                     continue;
                 };
-                if let Ok(place) = places.clone().try_acquire_owned() {
-                    spawn(&shared, Some(peer), stream, place);
+                if let Ok(permit) = permits.clone().try_acquire_owned() {
+                    spawn(&shared, Some(peer), stream, permit);
                 }
             }
         }
-        Door::Tls(listener, mut certificate) => {
+        Listener::Tls(listener, mut certificate) => {
             let listener = TcpListener::from_std(listener)?;
             loop {
                 let Some((stream, peer)) = accept(&listener).await else {
                     continue;
                 };
-                if let Ok(place) = places.clone().try_acquire_owned() {
+                if let Ok(permit) = permits.clone().try_acquire_owned() {
                     let acceptor = TlsAcceptor::from(certificate.newest(Instant::now()));
                     let shared = shared.clone();
-                    tokio::task::spawn_local(shake_hands(shared, acceptor, peer, stream, place));
+                    tokio::task::spawn_local(tls_handshake(shared, acceptor, peer, stream, permit));
                 }
             }
         }
-        Door::Unix(listener) => {
+        Listener::Unix(listener) => {
             let listener = UnixListener::from_std(listener)?;
             loop {
                 let Ok((stream, _)) = listener.accept().await else {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
-                bound_buffers(&stream);
-                if let Ok(place) = places.clone().try_acquire_owned() {
-                    spawn(&shared, None, stream, place);
+                limit_send_buffer(&stream);
+                if let Ok(permit) = permits.clone().try_acquire_owned() {
+                    spawn(&shared, None, stream, permit);
                 }
             }
         }
@@ -139,14 +139,14 @@ pub(super) async fn serve(
 }
 
 /// Limits concurrent clients, including those still in the TLS handshake.
-pub(super) fn places() -> Arc<Semaphore> {
+pub(super) fn permits() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(CLIENTS_LIMIT))
 }
 
 async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
     match listener.accept().await {
         Ok((stream, peer)) => {
-            bound_buffers(&stream);
+            limit_send_buffer(&stream);
             if let Err(error) = prepare(&stream) {
                 tracing::debug!(%error, "an AMI client left at once");
                 return None;
@@ -169,32 +169,32 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
         .with_interval(interval)
         .with_retries(retries);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_LIMIT))?;
+    socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
     stream.set_nodelay(true)
 }
 
 /// Limits the send buffer. If that fails the default stays, which only costs memory.
-fn bound_buffers(stream: &impl AsFd) {
+fn limit_send_buffer(stream: &impl AsFd) {
     SockRef::from(stream)
         .set_send_buffer_size(SOCKET_BUFFER_BYTES)
         .ok();
 }
 
-async fn shake_hands(
+async fn tls_handshake(
     shared: Rc<Shared>,
     acceptor: TlsAcceptor,
     peer: IpAddr,
     stream: TcpStream,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) {
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, place),
-        Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS was not agreed with an AMI client"),
-        Err(_) => tracing::debug!(%peer, "TLS took an AMI client too long"),
+        Ok(Ok(stream)) => spawn(&shared, Some(peer), stream, permit),
+        Ok(Err(error)) => tracing::debug!(%peer, %error, "TLS handshake with an AMI client failed"),
+        Err(_) => tracing::debug!(%peer, "TLS handshake with an AMI client timed out"),
     }
 }
 
-fn spawn<S>(shared: &Rc<Shared>, peer: Option<IpAddr>, stream: S, place: OwnedSemaphorePermit)
+fn spawn<S>(shared: &Rc<Shared>, peer: Option<IpAddr>, stream: S, permit: OwnedSemaphorePermit)
 where
     S: AsyncRead + AsyncWrite + Unpin + 'static,
 {
@@ -204,7 +204,7 @@ where
     if let Some(id) = opened {
         tokio::task::spawn_local(async move {
             client::serve(shared, id, stream).await;
-            drop(place);
+            drop(permit);
         });
     }
 }

@@ -1,10 +1,10 @@
 //! The sockets around the hub, all on one thread. All their traffic goes through [`Hub`].
 //!
-//! Reading order: this file (access to the hub), `client.rs` (a client's socket), `link.rs` (Asterisk's socket), `aside.rs` (Originates on
+//! Reading order: this file (access to the hub), `client.rs` (a client's socket), `link.rs` (Asterisk's socket), `dedicated.rs` (Originates on
 //! separate connections), `listen.rs` (the listeners), `start.rs` (the thread).
 
-mod aside;
 mod client;
+mod dedicated;
 mod link;
 mod listen;
 mod start;
@@ -19,13 +19,13 @@ pub use link::{Connection, Connector, Route, Stream, TcpConnector};
 pub use listen::BindError;
 pub use start::{Handle, StartError, start};
 
-use crate::hub::{Begun, Hub, Outcome, SessionId, Standing};
+use crate::hub::{Hub, OriginatedChannel, Outcome, Readiness, SessionId};
 
 /// A notification from the hub to the queue.
 #[derive(Debug)]
-pub enum Told {
+pub enum HubEvent {
     /// Originates have created their channels.
-    Begun(Vec<Begun>),
+    Originated(Vec<OriginatedChannel>),
     /// Actions have ended.
     Ended(Vec<Outcome>),
     /// Whether there is an Asterisk that takes actions.
@@ -43,17 +43,17 @@ pub(crate) struct Shared {
     dirty: RefCell<Vec<SessionId>>,
     scratch: RefCell<Vec<u8>>,
     deadline_moved: Notify,
-    asides_due: Notify,
-    standing: watch::Sender<Standing>,
+    dedicated_due: Notify,
+    readiness: watch::Sender<Readiness>,
     /// Bounded in practice by the queue's limit of actions in flight, and by the reconnection rate.
-    told: mpsc::UnboundedSender<Told>,
+    notifications: mpsc::UnboundedSender<HubEvent>,
 }
 
 impl Shared {
     pub(crate) fn new(
         hub: Hub,
-        told: mpsc::UnboundedSender<Told>,
-        standing: watch::Sender<Standing>,
+        notifications: mpsc::UnboundedSender<HubEvent>,
+        readiness: watch::Sender<Readiness>,
     ) -> Self {
         Self {
             hub: RefCell::new(hub),
@@ -62,9 +62,9 @@ impl Shared {
             dirty: RefCell::default(),
             scratch: RefCell::new(vec![0; READ_BYTES]),
             deadline_moved: Notify::new(),
-            asides_due: Notify::new(),
-            standing,
-            told,
+            dedicated_due: Notify::new(),
+            readiness,
+            notifications,
         }
     }
 
@@ -78,7 +78,7 @@ impl Shared {
         hub.take_dirty(now, &mut dirty);
         let mut clients = self.clients.borrow_mut();
         for id in dirty.drain(..) {
-            if let Some(waker) = clients.get_mut(id.place()).and_then(Option::take) {
+            if let Some(waker) = clients.get_mut(id.slot()).and_then(Option::take) {
                 waker.wake();
             }
         }
@@ -87,26 +87,28 @@ impl Shared {
         {
             waker.wake();
         }
-        if hub.has_asides() {
-            self.asides_due.notify_one();
+        if hub.has_dedicated() {
+            self.dedicated_due.notify_one();
         }
-        for stranger in hub.take_strangers() {
-            stranger.log();
+        for failed_login in hub.take_failed_logins() {
+            failed_login.log();
         }
-        if let Some(standing) = hub.take_standing() {
-            self.stand(standing);
+        if let Some(readiness) = hub.take_readiness() {
+            self.set_readiness(readiness);
         }
-        let begun = hub.take_begun();
-        if !begun.is_empty() {
-            self.told.send(Told::Begun(begun)).ok();
+        let originated = hub.take_originated();
+        if !originated.is_empty() {
+            self.notifications
+                .send(HubEvent::Originated(originated))
+                .ok();
         }
         let outcomes = hub.take_outcomes();
         if !outcomes.is_empty() {
             // There is no receiver when the queue is off, but then nothing is submitted either.
-            self.told.send(Told::Ended(outcomes)).ok();
+            self.notifications.send(HubEvent::Ended(outcomes)).ok();
         }
         if hub.is_ready() != was_ready {
-            self.told.send(Told::Ready(!was_ready)).ok();
+            self.notifications.send(HubEvent::Ready(!was_ready)).ok();
         }
         if hub.next_deadline() < deadline {
             self.deadline_moved.notify_one();
@@ -115,36 +117,36 @@ impl Shared {
     }
 
     /// Logs and publishes the hub's readiness, once per change.
-    fn stand(&self, standing: Standing) {
-        if *self.standing.borrow() == standing {
+    fn set_readiness(&self, readiness: Readiness) {
+        if *self.readiness.borrow() == readiness {
             return;
         }
-        match &standing {
-            Standing::Ready => tracing::info!("the AMI hub is connected to asterisk"),
-            Standing::Lacking(problem) => {
-                tracing::warn!(%problem, "the AMI hub serves, and its user lacks something");
+        match &readiness {
+            Readiness::Ready => tracing::info!("the AMI hub is connected to asterisk"),
+            Readiness::Degraded(problem) => {
+                tracing::warn!(%problem, "the AMI hub's user lacks permissions in manager.conf");
             }
-            Standing::Unready(problem) => {
+            Readiness::Unready(problem) => {
                 tracing::warn!(%problem, "the AMI hub is not ready: no action reaches asterisk");
             }
         }
-        self.standing.send_replace(standing);
+        self.readiness.send_replace(readiness);
     }
 
-    fn sleep_of(&self, id: SessionId, waker: &Waker) {
+    fn register_client_waker(&self, id: SessionId, waker: &Waker) {
         let mut clients = self.clients.borrow_mut();
-        if clients.len() <= id.place() {
-            clients.resize(id.place() + 1, None);
+        if clients.len() <= id.slot() {
+            clients.resize(id.slot() + 1, None);
         }
-        keep(&mut clients[id.place()], waker);
+        store_waker(&mut clients[id.slot()], waker);
     }
 
-    fn sleep_of_link(&self, waker: &Waker) {
-        keep(&mut self.link.borrow_mut(), waker);
+    fn register_link_waker(&self, waker: &Waker) {
+        store_waker(&mut self.link.borrow_mut(), waker);
     }
 
     /// Ticks the hub at its deadlines for as long as the future is polled.
-    pub(crate) async fn keep_time(&self) {
+    pub(crate) async fn run_timer(&self) {
         loop {
             let deadline = self.hub.borrow().next_deadline();
             tokio::select! {
@@ -155,9 +157,9 @@ impl Shared {
     }
 }
 
-fn keep(place: &mut Option<Waker>, waker: &Waker) {
-    match place {
+fn store_waker(slot: &mut Option<Waker>, waker: &Waker) {
+    match slot {
         Some(kept) if kept.will_wake(waker) => {}
-        place => *place = Some(waker.clone()),
+        slot => *slot = Some(waker.clone()),
     }
 }

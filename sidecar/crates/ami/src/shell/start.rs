@@ -9,10 +9,10 @@ use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::LocalSet;
 
-use super::listen::{self, BindError, Door};
-use super::{Route, Shared, Told, aside, link};
+use super::listen::{self, BindError, Listener};
+use super::{HubEvent, Route, Shared, dedicated, link};
 use crate::config::Settings;
-use crate::hub::{Counters, Hub, Standing, Submission};
+use crate::hub::{Counters, Hub, Readiness, Submission};
 
 /// The capacity of the channel to the hub: more than the queue ever has in flight.
 const SUBMISSIONS: usize = 256;
@@ -46,26 +46,26 @@ pub struct Handle {
     /// Submits queued actions to the hub.
     pub submissions: mpsc::Sender<Submission>,
     /// The progress and outcomes of submitted actions.
-    pub told: mpsc::UnboundedReceiver<Told>,
+    pub notifications: mpsc::UnboundedReceiver<HubEvent>,
     /// The hub's readiness.
-    pub standing: watch::Receiver<Standing>,
+    pub readiness: watch::Receiver<Readiness>,
 }
 
 /// Binds everything, then runs the hub on a thread of its own.
 pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
-    let doors = doors(settings)?;
-    let mark = listen::challenge();
-    let hub = Hub::new(settings.users.clone(), &mark, Instant::now());
+    let listeners = listeners(settings)?;
+    let hub_id = listen::challenge();
+    let hub = Hub::new(settings.users.clone(), &hub_id, Instant::now());
     let counters = hub.counters();
     let (submissions, inbox) = mpsc::channel(SUBMISSIONS);
-    let (outbox, told) = mpsc::unbounded_channel();
-    let (standing, stands) =
-        watch::channel(Standing::Unready("it has not connected yet".to_owned()));
+    let (outbox, notifications) = mpsc::unbounded_channel();
+    let (readiness, readiness_rx) =
+        watch::channel(Readiness::Unready("it has not connected yet".to_owned()));
     let runtime = Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(StartError::Thread)?;
     let run = move || {
-        let shared = Rc::new(Shared::new(hub, outbox, standing));
-        LocalSet::new().block_on(&runtime, serve(shared, doors, inbox, route));
+        let shared = Rc::new(Shared::new(hub, outbox, readiness));
+        LocalSet::new().block_on(&runtime, serve(shared, listeners, inbox, route));
     };
     std::thread::Builder::new()
         .name("ami".into())
@@ -74,49 +74,49 @@ pub fn start(settings: &Settings, route: Route) -> Result<Handle, StartError> {
     Ok(Handle {
         counters,
         submissions,
-        told,
-        standing: stands,
+        notifications,
+        readiness: readiness_rx,
     })
 }
 
-fn doors(settings: &Settings) -> Result<Vec<Door>, BindError> {
-    let mut doors = Vec::new();
+fn listeners(settings: &Settings) -> Result<Vec<Listener>, BindError> {
+    let mut listeners = Vec::new();
     for address in &settings.listen {
-        doors.push(Door::Tcp(listen::bind(*address)?));
+        listeners.push(Listener::Tcp(listen::bind(*address)?));
     }
     if let Some((addresses, certificate)) = &settings.tls {
         for address in addresses {
-            doors.push(Door::Tls(listen::bind(*address)?, certificate.clone()));
+            listeners.push(Listener::Tls(listen::bind(*address)?, certificate.clone()));
         }
     }
     if let Some(path) = &settings.socket {
-        doors.push(Door::Unix(listen::bind_unix(path)?));
+        listeners.push(Listener::Unix(listen::bind_unix(path)?));
     }
-    Ok(doors)
+    Ok(listeners)
 }
 
 async fn serve(
     shared: Rc<Shared>,
-    doors: Vec<Door>,
+    listeners: Vec<Listener>,
     mut inbox: mpsc::Receiver<Submission>,
     route: Route,
 ) {
-    let places = listen::places();
-    for door in doors {
-        let (shared, places) = (shared.clone(), places.clone());
+    let permits = listen::permits();
+    for listener in listeners {
+        let (shared, permits) = (shared.clone(), permits.clone());
         tokio::task::spawn_local(async move {
-            if let Err(error) = listen::serve(shared, door, places).await {
-                tracing::error!(%error, "an AMI listener has ended: clients cannot come in by it");
+            if let Err(error) = listen::serve(shared, listener, permits).await {
+                tracing::error!(%error, "an AMI listener has ended: it accepts no more clients");
             }
         });
     }
-    tokio::task::spawn_local(aside::keep(shared.clone(), route.clone()));
-    tokio::task::spawn_local(link::keep(shared.clone(), route));
+    tokio::task::spawn_local(dedicated::run(shared.clone(), route.clone()));
+    tokio::task::spawn_local(link::run(shared.clone(), route));
     let submissions = async {
         while let Some(submission) = inbox.recv().await {
             shared.apply(|hub, now| hub.submit(submission, now));
         }
         std::future::pending::<()>().await;
     };
-    tokio::join!(submissions, shared.keep_time());
+    tokio::join!(submissions, shared.run_timer());
 }

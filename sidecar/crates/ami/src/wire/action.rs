@@ -167,7 +167,7 @@ impl ActionReader {
     }
 
     /// How many bytes are held.
-    pub fn held(&self) -> usize {
+    pub fn buffered(&self) -> usize {
         self.buffer.len() - self.start
     }
 
@@ -220,12 +220,12 @@ impl ActionReader {
     fn read_line(&mut self) -> bool {
         let Some((end, next)) = line_at(&self.buffer, self.line, self.searched) else {
             self.searched = self.buffer.len();
-            self.bound_unended_line();
+            self.limit_unterminated_line();
             return self.front.is_some();
         };
         let is_rest = std::mem::take(&mut self.is_inside_long_line);
         let is_empty = end == self.line && !is_rest;
-        let (line, begun) = (
+        let (line, has_lines) = (
             self.line - self.start..end - self.start,
             self.scan.lines > 0,
         );
@@ -233,7 +233,7 @@ impl ActionReader {
         if let Some(fault) = &self.fault {
             let fault = fault.clone();
             self.discard(is_empty, fault);
-        } else if is_empty && begun {
+        } else if is_empty && has_lines {
             self.end_frame(next);
         } else if is_empty {
             // Asterisk answers an empty action with an error; clients send empty lines to stay alive.
@@ -265,7 +265,7 @@ impl ActionReader {
         }
     }
 
-    fn bound_unended_line(&mut self) {
+    fn limit_unterminated_line(&mut self) {
         if self.searched - self.line <= LINE_LIMIT_BYTES + 1 {
             return;
         }
@@ -313,7 +313,7 @@ impl Scan {
         }
         if let Some(value) = value_of(text, b"ActionID") {
             let range = line.end - value.len()..line.end;
-            return self.note_id(value, range, number);
+            return self.set_id(value, range, number);
         }
         if let Some(value) = value_of(text, b"Action") {
             if std::mem::replace(&mut self.has_action, true) {
@@ -324,7 +324,7 @@ impl Scan {
         Ok(())
     }
 
-    fn note_id(&mut self, value: &[u8], range: Range<usize>, number: usize) -> Result<(), Fault> {
+    fn set_id(&mut self, value: &[u8], range: Range<usize>, number: usize) -> Result<(), Fault> {
         if std::mem::replace(&mut self.has_action_id, true) {
             return Err(Fault::Repeated { line: number });
         }

@@ -20,7 +20,7 @@ fn read(pieces: &[&[u8]]) -> Vec<Result<String, (Fault, String)>> {
             );
             reader.pop();
         }
-        assert!(reader.held() <= FRAME_LIMIT_BYTES + piece.len());
+        assert!(reader.buffered() <= FRAME_LIMIT_BYTES + piece.len());
     }
     found
 }
@@ -88,7 +88,7 @@ fn a_bad_action_without_an_end_is_given_up_and_costs_no_memory() {
     while !reader.fetch() {
         reader.push(&piece);
         pieces += 1;
-        assert!(reader.held() <= piece.len() + LINE_LIMIT_BYTES + 2);
+        assert!(reader.buffered() <= piece.len() + LINE_LIMIT_BYTES + 2);
     }
     assert_eq!(reader.front(), Some(Err(&Fault::Endless)));
     assert!(pieces <= DISCARD_LIMIT_BYTES / piece.len() + 2);

@@ -121,7 +121,7 @@ impl MessageReader {
     }
 
     /// How many bytes are held.
-    pub fn held(&self) -> usize {
+    pub fn buffered(&self) -> usize {
         self.buffer.len() - self.start
     }
 
@@ -147,8 +147,8 @@ impl MessageReader {
         let is_empty = end == self.line;
         if !is_empty {
             let offset = self.line - self.start;
-            let (line, whole) = (&self.buffer[self.line..end], next - self.line);
-            self.scan.add_line(line, offset, whole);
+            let (line, full_length) = (&self.buffer[self.line..end], next - self.line);
+            self.scan.add_line(line, offset, full_length);
         } else if self.line == self.start {
             self.start = next;
         } else {
@@ -205,8 +205,8 @@ struct Scan {
 }
 
 impl Scan {
-    /// Scans a line that starts at `offset` in the message and is `whole` bytes long with its line end.
-    fn add_line(&mut self, line: &[u8], offset: usize, whole: usize) {
+    /// Scans a line that starts at `offset` in the message and is `full_length` bytes long with its line end.
+    fn add_line(&mut self, line: &[u8], offset: usize, full_length: usize) {
         let end = offset + line.len();
         let range = |value: &[u8]| end - value.len()..end;
         match line[0] {
@@ -227,7 +227,7 @@ impl Scan {
             }
             b'A' if self.action_id.is_none() => {
                 if let Some(value) = value_of(line, b"ActionID") {
-                    self.action_id = Some((range(value), offset..offset + whole));
+                    self.action_id = Some((range(value), offset..offset + full_length));
                 }
             }
             b'P' if self.privilege.is_none() => {
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_told_apart_and_their_identifier_is_replaced() {
+    fn messages_are_split_and_their_action_id_is_replaced() {
         let found = read(&[ANSWERS.as_bytes()]).unwrap();
         assert_eq!(
             found[0],
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_headers_that_decide_are_found() {
+    fn routing_headers_are_found() {
         let mut reader = MessageReader::default();
         reader.push(b"Asterisk Call Manager/11.0.0\r\nEvent: Hangup\r\nPrivilege: call,all\r\nChannel: x\r\n\r\n");
         assert_eq!(reader.banner().unwrap(), b"Asterisk Call Manager/11.0.0");

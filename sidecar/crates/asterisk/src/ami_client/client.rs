@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::super::raw_text;
 use super::codec::{self, CodecError, Decoder, Message};
-use super::connection::{self, Listener, REQUESTS_LIMIT, Request, Response, Wanted};
+use super::connection::{self, EventSinks, EventSubscription, REQUESTS_LIMIT, Request, Response};
 
 /// Failures of AMI.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +29,7 @@ pub enum AmiError {
     },
     /// The server does not speak AMI, or an action cannot be encoded.
     #[error("failed to speak the manager's protocol")]
-    Speak {
+    Protocol {
         /// The fault in the message.
         #[from]
         source: CodecError,
@@ -77,7 +77,7 @@ impl AmiError {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Connect { .. } => "AmiUnreachable",
-            Self::Speak { .. } => "AmiProtocol",
+            Self::Protocol { .. } => "AmiProtocol",
             Self::LogIn { .. } => "AmiLoginRefused",
             Self::TimedOut { .. } => "AmiTimeout",
             Self::Lost { .. } => "AmiLost",
@@ -111,14 +111,14 @@ pub struct Ami {
 }
 
 impl Ami {
-    /// Connects and logs in (user, secret) within `deadline`, which is also the timeout of each later action. Forwards the `wanted` events.
+    /// Connects and logs in (user, secret) within `deadline`, which is also the timeout of each later action. Forwards the `subscription` events.
     pub async fn connect(
         address: SocketAddr,
         login: (&str, &str),
         deadline: Duration,
-        wanted: Option<Wanted>,
+        subscription: Option<EventSubscription>,
     ) -> Result<Self, AmiError> {
-        let attempt = Self::connect_unbounded(address, login, deadline, wanted);
+        let attempt = Self::connect_unbounded(address, login, deadline, subscription);
         timeout(deadline, attempt)
             .await
             .map_err(|_elapsed| AmiError::TimedOut {
@@ -131,14 +131,14 @@ impl Ami {
         address: SocketAddr,
         (user, secret): (&str, &str),
         deadline: Duration,
-        wanted: Option<Wanted>,
+        subscription: Option<EventSubscription>,
     ) -> Result<Self, AmiError> {
-        let (socket, decoder) = greeted(address).await?;
+        let (socket, decoder) = connect_and_read_banner(address).await?;
         let (requests, queue) = mpsc::channel(REQUESTS_LIMIT);
         let (booted, fully_booted) = watch::channel(false);
-        let listener = Listener {
+        let listener = EventSinks {
             fully_booted: booted,
-            wanted,
+            subscription,
         };
         tokio::spawn(connection::serve(socket, decoder, queue, listener));
         let ami = Self {
@@ -152,7 +152,7 @@ impl Ami {
 
     async fn log_in(&self, user: &str, secret: &str) -> Result<(), AmiError> {
         let login = [("Username", user), ("Secret", secret)];
-        logged_in(user, self.ask("Login", &login).await)
+        check_login(user, self.send_action("Login", &login).await)
     }
 
     /// Whether FullyBooted has been seen.
@@ -203,10 +203,14 @@ impl Ami {
                 action: name.to_owned(),
             });
         }
-        self.ask(name, headers).await
+        self.send_action(name, headers).await
     }
 
-    async fn ask(&self, name: &str, headers: &[(&str, &str)]) -> Result<Response, AmiError> {
+    async fn send_action(
+        &self,
+        name: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Response, AmiError> {
         let id = codec::new_id();
         let bytes = codec::encode(name, &id, headers)?;
         let (answer, answered) = oneshot::channel();
@@ -228,23 +232,23 @@ impl Ami {
                     action: name.to_owned(),
                     deadline,
                 })??;
-        accepted(name, response)
+        check_response(name, response)
     }
 }
 
 /// The answer, unless it is a refusal.
-pub(super) fn accepted(action: &str, response: Response) -> Result<Response, AmiError> {
+pub(super) fn check_response(action: &str, response: Response) -> Result<Response, AmiError> {
     if response.message.get("Response") == Some("Error") {
         return Err(AmiError::Refused {
             action: action.to_owned(),
-            message: reason_given(&response.message),
+            message: error_message(&response.message),
         });
     }
     Ok(response)
 }
 
 /// Turns a refused login into its own error.
-pub(super) fn logged_in(user: &str, answer: Result<Response, AmiError>) -> Result<(), AmiError> {
+pub(super) fn check_login(user: &str, answer: Result<Response, AmiError>) -> Result<(), AmiError> {
     match answer {
         Err(AmiError::Refused { message, .. }) => Err(AmiError::LogIn {
             user: user.to_owned(),
@@ -255,19 +259,23 @@ pub(super) fn logged_in(user: &str, answer: Result<Response, AmiError>) -> Resul
 }
 
 /// Connects and reads the AMI banner. Bytes received after the banner stay in the decoder.
-pub(super) async fn greeted(address: SocketAddr) -> Result<(TcpStream, Decoder), AmiError> {
-    let broken = |source| AmiError::Connect { address, source };
-    let mut socket = TcpStream::connect(address).await.map_err(broken)?;
-    socket.set_nodelay(true).map_err(broken)?;
-    let decoder = greeting(&mut socket).await.map_err(|error| match error {
-        Greeting::Socket(source) => broken(source),
-        Greeting::Codec(source) => source.into(),
-    })?;
+pub(super) async fn connect_and_read_banner(
+    address: SocketAddr,
+) -> Result<(TcpStream, Decoder), AmiError> {
+    let connect_error = |source| AmiError::Connect { address, source };
+    let mut socket = TcpStream::connect(address).await.map_err(connect_error)?;
+    socket.set_nodelay(true).map_err(connect_error)?;
+    let decoder = read_banner(&mut socket)
+        .await
+        .map_err(|error| match error {
+            BannerError::Socket(source) => connect_error(source),
+            BannerError::Codec(source) => source.into(),
+        })?;
     Ok((socket, decoder))
 }
 
 /// A refused command says why in its output, everything else in its message.
-fn reason_given(refusal: &Message) -> String {
+fn error_message(refusal: &Message) -> String {
     let output: Vec<&str> = refusal
         .all("Output")
         .map(str::trim)
@@ -280,18 +288,22 @@ fn reason_given(refusal: &Message) -> String {
     }
 }
 
-enum Greeting {
+enum BannerError {
     Socket(std::io::Error),
     Codec(CodecError),
 }
 
 /// Reads up to the banner. What comes with it stays in the decoder.
-async fn greeting(socket: &mut TcpStream) -> Result<Decoder, Greeting> {
+async fn read_banner(socket: &mut TcpStream) -> Result<Decoder, BannerError> {
     let mut decoder = Decoder::default();
     let mut bytes = [0; 256];
-    while !decoder.read_banner().map_err(Greeting::Codec)? {
-        match socket.read(&mut bytes).await.map_err(Greeting::Socket)? {
-            0 => return Err(Greeting::Socket(std::io::ErrorKind::UnexpectedEof.into())),
+    while !decoder.read_banner().map_err(BannerError::Codec)? {
+        match socket.read(&mut bytes).await.map_err(BannerError::Socket)? {
+            0 => {
+                return Err(BannerError::Socket(
+                    std::io::ErrorKind::UnexpectedEof.into(),
+                ));
+            }
             length => decoder.push(&bytes[..length]),
         }
     }

@@ -16,12 +16,12 @@ const DEADLINE: Duration = Duration::from_millis(300);
 struct Peer(TcpStream);
 
 impl Peer {
-    async fn say(&mut self, text: &str) {
+    async fn send(&mut self, text: &str) {
         self.0.write_all(text.as_bytes()).await.unwrap();
     }
 
     /// The next action, and its identifier.
-    async fn hear(&mut self) -> (String, String) {
+    async fn receive(&mut self) -> (String, String) {
         let mut text = String::new();
         while !text.ends_with("\r\n\r\n") {
             text.push(char::from(self.0.read_u8().await.unwrap()));
@@ -35,10 +35,10 @@ impl Peer {
     }
 
     async fn accept(&mut self, more: &str) {
-        self.say(BANNER).await;
-        let (login, id) = self.hear().await;
+        self.send(BANNER).await;
+        let (login, id) = self.receive().await;
         assert!(login.starts_with("Action: Login\r\n") && login.contains("Secret: s\r\n"));
-        self.say(&format!(
+        self.send(&format!(
             "Response: Success\r\nActionID: {id}\r\n\r\n{more}"
         ))
         .await;
@@ -64,12 +64,12 @@ async fn nothing_is_sent_before_fully_booted() {
         ami.action("Ping", &[]).await.unwrap_err().reason(),
         "AsteriskNotBooted"
     );
-    peer.say(BOOTED).await;
+    peer.send(BOOTED).await;
     ami.fully_booted().await.unwrap();
     let answer = async {
-        let (ping, id) = peer.hear().await;
+        let (ping, id) = peer.receive().await;
         assert!(ping.starts_with("Action: Ping\r\n"), "{ping}");
-        peer.say(&format!(
+        peer.send(&format!(
             "Response: Success\r\nActionID: {id}\r\nPing: Pong\r\n\r\n"
         ))
         .await;
@@ -82,13 +82,13 @@ async fn a_list_is_collected_and_other_events_pass_by() {
     let (ami, mut peer) = connect(BOOTED).await;
     ami.fully_booted().await.unwrap();
     let answer = async {
-        let (_, id) = peer.hear().await;
-        peer.say(&format!(
+        let (_, id) = peer.receive().await;
+        peer.send(&format!(
             "Response: Success\r\nActionID: {id}\r\nEventList: start\r\n\r\nEvent: Hangup\r\n\r\n"
         ))
         .await;
         let entry = format!("Event: CoreShowChannel\r\nActionID: {id}\r\n\r\n");
-        peer.say(&format!("{entry}{entry}Event: CoreShowChannelsComplete\r\nActionID: {id}\r\nEventList: Complete\r\n\r\n")).await;
+        peer.send(&format!("{entry}{entry}Event: CoreShowChannelsComplete\r\nActionID: {id}\r\nEventList: Complete\r\n\r\n")).await;
     };
     let listed = tokio::join!(ami.action("CoreShowChannels", &[]), answer).0;
     assert_eq!(listed.unwrap().entries.len(), 2);
@@ -99,10 +99,10 @@ async fn messages_inside_a_callers_number_stay_in_their_list_entry() {
     let (ami, mut peer) = connect(BOOTED).await;
     ami.fully_booted().await.unwrap();
     let answer = async {
-        let (_, id) = peer.hear().await;
+        let (_, id) = peer.receive().await;
         // The second action of a connection.
         let number = "1\r\n\r\nEvent: X\r\nActionID: 2\r\nEventList: Complete\r\n\r\nA: b";
-        peer.say(&format!(
+        peer.send(&format!(
             "Response: Success\r\nActionID: {id}\r\nEventList: start\r\n\r\n\
              Event: CoreShowChannel\r\nActionID: {id}\r\nCallerIDNum: {number}\r\nUniqueid: 1.1\r\n\r\n\
              Event: CoreShowChannel\r\nActionID: {id}\r\nUniqueid: 1.2\r\n\r\n\
@@ -121,15 +121,15 @@ async fn a_value_does_not_turn_its_response_into_an_event() {
     let (ami, mut peer) = connect(BOOTED).await;
     ami.fully_booted().await.unwrap();
     let answer = async {
-        let (_, id) = peer.hear().await;
+        let (_, id) = peer.receive().await;
         let text = format!("Response: Success\r\nActionID: {id}\r\nValue: 1\nEvent: X\r\n\r\n");
-        peer.say(&text).await;
+        peer.send(&text).await;
     };
     assert!(tokio::join!(ami.action("Getvar", &[]), answer).0.is_ok());
 }
 
 #[tokio::test]
-async fn silence_and_loss_are_told_apart() {
+async fn timeout_and_disconnect_are_distinct_errors() {
     let (ami, peer) = connect(BOOTED).await;
     ami.fully_booted().await.unwrap();
     assert_eq!(
@@ -150,9 +150,9 @@ async fn a_refused_login_and_a_refused_action_carry_asterisks_words() {
     let address = listener.local_addr().unwrap();
     let refuse = async {
         let mut peer = Peer(listener.accept().await.unwrap().0);
-        peer.say(BANNER).await;
-        let (_, id) = peer.hear().await;
-        peer.say(&format!(
+        peer.send(BANNER).await;
+        let (_, id) = peer.receive().await;
+        peer.send(&format!(
             "Response: Error\r\nActionID: {id}\r\nMessage: Authentication failed\r\n\r\n"
         ))
         .await;
@@ -166,7 +166,7 @@ async fn a_refused_login_and_a_refused_action_carry_asterisks_words() {
 }
 
 #[tokio::test]
-async fn a_port_that_says_nothing_is_given_up() {
+async fn connect_times_out_without_banner() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let error = Ami::connect(listener.local_addr().unwrap(), ("u", "s"), DEADLINE, None)
         .await

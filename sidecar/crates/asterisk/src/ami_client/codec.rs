@@ -142,7 +142,7 @@ pub fn read_messages(text: &str) -> Vec<Message> {
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     reader: MessageReader,
-    is_greeted: bool,
+    has_banner: bool,
 }
 
 impl Decoder {
@@ -153,10 +153,10 @@ impl Decoder {
 
     /// Returns whether Asterisk's banner has arrived.
     pub(super) fn read_banner(&mut self) -> Result<bool, CodecError> {
-        if !self.is_greeted {
+        if !self.has_banner {
             match self.reader.banner() {
-                Some(line) if line.starts_with(b"Asterisk Call Manager/") => self.is_greeted = true,
-                None if self.reader.held() <= BANNER_LIMIT_BYTES => {}
+                Some(line) if line.starts_with(b"Asterisk Call Manager/") => self.has_banner = true,
+                None if self.reader.buffered() <= BANNER_LIMIT_BYTES => {}
                 other => {
                     let banner = String::from_utf8_lossy(&other.unwrap_or_default())
                         .chars()
@@ -166,7 +166,7 @@ impl Decoder {
                 }
             }
         }
-        Ok(self.is_greeted)
+        Ok(self.has_banner)
     }
 
     /// The next whole message, or nothing until more bytes are pushed. After an error the

@@ -37,14 +37,14 @@ pub(super) struct Request {
 }
 
 /// The receivers of unsolicited events.
-pub(super) struct Listener {
+pub(super) struct EventSinks {
     pub(super) fully_booted: watch::Sender<bool>,
-    pub(super) wanted: Option<Wanted>,
+    pub(super) subscription: Option<EventSubscription>,
 }
 
 /// A subscription to the events of one name.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct EventSubscription {
     /// Such as `Hangup`.
     pub events: &'static [&'static str],
     /// Events are dropped while this channel is full.
@@ -52,8 +52,8 @@ pub struct Wanted {
 }
 
 impl Response {
-    /// Takes the next message with this answer's `ActionID`, and says whether the answer is whole.
-    pub(super) fn take(&mut self, message: Message) -> io::Result<bool> {
+    /// Takes the next message with this answer's `ActionID`, and says whether the answer is complete.
+    pub(super) fn push(&mut self, message: Message) -> io::Result<bool> {
         if message.event().is_none() {
             self.message = message;
             return Ok(!self.is_list());
@@ -84,9 +84,9 @@ impl Response {
     }
 }
 
-struct Waiting {
+struct PendingAction {
     answer: oneshot::Sender<Response>,
-    so_far: Response,
+    partial: Response,
 }
 
 /// Serves the connection until it or the last handle is gone.
@@ -94,24 +94,24 @@ pub(super) async fn serve(
     mut socket: TcpStream,
     mut decoder: Decoder,
     mut requests: mpsc::Receiver<Request>,
-    listener: Listener,
+    sinks: EventSinks,
 ) {
-    let mut waiting: HashMap<String, Waiting> = HashMap::new();
+    let mut pending: HashMap<String, PendingAction> = HashMap::new();
     let mut bytes = vec![0; READ_BYTES];
     loop {
         let outcome = tokio::select! {
             request = requests.recv() => match request {
-                Some(request) => send(&mut socket, request, &mut waiting).await,
+                Some(request) => send(&mut socket, request, &mut pending).await,
                 None => return,
             },
             read = socket.read(&mut bytes) => match read {
                 Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(length) => receive(&mut decoder, &bytes[..length], &mut waiting, &listener),
+                Ok(length) => receive(&mut decoder, &bytes[..length], &mut pending, &sinks),
                 Err(error) => Err(error),
             },
         };
         if let Err(error) = outcome {
-            tracing::debug!(%error, unanswered = waiting.len(), "ami connection ended");
+            tracing::debug!(%error, unanswered = pending.len(), "ami connection ended");
             return;
         }
     }
@@ -122,9 +122,9 @@ pub(super) async fn serve(
 async fn send(
     socket: &mut TcpStream,
     request: Request,
-    waiting: &mut HashMap<String, Waiting>,
+    pending: &mut HashMap<String, PendingAction>,
 ) -> io::Result<()> {
-    waiting.retain(|_, waiting| !waiting.answer.is_closed());
+    pending.retain(|_, pending| !pending.answer.is_closed());
     if request.answer.is_closed() {
         return Ok(());
     }
@@ -137,11 +137,11 @@ async fn send(
         sent = socket.write_all(&bytes) => sent,
         () = answer.closed() => Err(io::ErrorKind::TimedOut.into()),
     };
-    waiting.insert(
+    pending.insert(
         id,
-        Waiting {
+        PendingAction {
             answer,
-            so_far: Response::default(),
+            partial: Response::default(),
         },
     );
     sent
@@ -150,43 +150,43 @@ async fn send(
 fn receive(
     decoder: &mut Decoder,
     bytes: &[u8],
-    waiting: &mut HashMap<String, Waiting>,
-    listener: &Listener,
+    pending: &mut HashMap<String, PendingAction>,
+    sinks: &EventSinks,
 ) -> io::Result<()> {
     decoder.push(bytes);
     while let Some(message) = decoder.next_message().map_err(io::Error::other)? {
-        dispatch(message, waiting, listener)?;
+        dispatch(message, pending, sinks)?;
     }
     Ok(())
 }
 
 fn dispatch(
     message: Message,
-    waiting: &mut HashMap<String, Waiting>,
-    listener: &Listener,
+    pending: &mut HashMap<String, PendingAction>,
+    sinks: &EventSinks,
 ) -> io::Result<()> {
     if message.event() == Some("FullyBooted") {
-        listener.fully_booted.send_replace(true);
+        sinks.fully_booted.send_replace(true);
     }
     let id = message.get("ActionID").unwrap_or_default().to_owned();
-    if let Some(waiter) = waiting.get_mut(&id) {
-        if waiter.so_far.take(message)? {
-            finish(&id, waiting);
+    if let Some(waiter) = pending.get_mut(&id) {
+        if waiter.partial.push(message)? {
+            finish(&id, pending);
         }
-    } else if let Some(waiter) = waiting.values_mut().find(|one| one.so_far.is_list()) {
-        waiter.so_far.append(&message);
-    } else if let Some(wanted) = &listener.wanted
-        && (message.event()).is_some_and(|event| wanted.events.contains(&event))
+    } else if let Some(waiter) = pending.values_mut().find(|one| one.partial.is_list()) {
+        waiter.partial.append(&message);
+    } else if let Some(subscription) = &sinks.subscription
+        && (message.event()).is_some_and(|event| subscription.events.contains(&event))
     {
         // A subscriber that falls this far behind has to fetch the full list.
-        let _ = wanted.to.try_send(message);
+        let _ = subscription.to.try_send(message);
     }
     Ok(())
 }
 
-fn finish(id: &str, waiting: &mut HashMap<String, Waiting>) {
-    if let Some(Waiting { answer, so_far }) = waiting.remove(id) {
+fn finish(id: &str, pending: &mut HashMap<String, PendingAction>) {
+    if let Some(PendingAction { answer, partial }) = pending.remove(id) {
         // The caller may have given up meanwhile.
-        let _ = answer.send(so_far);
+        let _ = answer.send(partial);
     }
 }

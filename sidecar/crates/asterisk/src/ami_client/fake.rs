@@ -1,5 +1,7 @@
 //! A scripted AMI server on loopback, for testing behaviour that a real Asterisk shows only rarely.
 
+#![allow(clippy::unwrap_used, reason = "only tests are compiled with this file")]
+
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +15,7 @@ use super::client::Ami;
 /// Stops when dropped.
 pub struct FakeManager {
     address: SocketAddr,
-    heard: Arc<Mutex<Vec<String>>>,
+    received: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
 
@@ -23,16 +25,16 @@ impl FakeManager {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        let heard = Arc::<Mutex<Vec<String>>>::default();
-        let notes = Arc::clone(&heard);
+        let received = Arc::<Mutex<Vec<String>>>::default();
+        let recorded = Arc::clone(&received);
         let task = tokio::spawn(async move {
             let listener = TcpListener::from_std(listener).unwrap();
             let (socket, _) = listener.accept().await.unwrap();
-            serve(socket, answer, &notes).await;
+            serve(socket, answer, &recorded).await;
         });
         Self {
             address,
-            heard,
+            received,
             task,
         }
     }
@@ -47,8 +49,8 @@ impl FakeManager {
     }
 
     /// The actions after the login, in order.
-    pub fn heard(&self) -> Vec<String> {
-        self.heard.lock().unwrap().clone()
+    pub fn received(&self) -> Vec<String> {
+        self.received.lock().unwrap().clone()
     }
 }
 
@@ -58,7 +60,11 @@ impl Drop for FakeManager {
     }
 }
 
-async fn serve(mut socket: TcpStream, answer: impl Fn(&str) -> String, heard: &Mutex<Vec<String>>) {
+async fn serve(
+    mut socket: TcpStream,
+    answer: impl Fn(&str) -> String,
+    received: &Mutex<Vec<String>>,
+) {
     let (reader, mut writer) = socket.split();
     let mut lines = BufReader::new(reader).lines();
     writer
@@ -75,14 +81,14 @@ async fn serve(mut socket: TcpStream, answer: impl Fn(&str) -> String, heard: &M
         if !line.is_empty() {
             continue;
         }
-        let said = if action == "Login" {
+        let response = if action == "Login" {
             "Response: Success\r\n\r\nEvent: FullyBooted\r\nStatus: Fully Booted\r\n\r\n".to_owned()
         } else {
-            heard.lock().unwrap().push(action.clone());
+            received.lock().unwrap().push(action.clone());
             answer(&action)
         };
-        let said = said.replace("\r\n\r\n", &format!("\r\nActionID: {id}\r\n\r\n"));
-        if writer.write_all(said.as_bytes()).await.is_err() {
+        let response = response.replace("\r\n\r\n", &format!("\r\nActionID: {id}\r\n\r\n"));
+        if writer.write_all(response.as_bytes()).await.is_err() {
             return;
         }
     }

@@ -1,22 +1,22 @@
 //! AMI, Asterisk's manager interface, as far as the sidecar itself needs it.
 //!
 //! Reading order: `codec.rs` (bytes, pure), `connection.rs` (the task that owns the socket),
-//! `client.rs` (`Ami`), `questions.rs` (what is asked), `quiet.rs` (the sensors' connections). Not here: other people's AMI clients, who
+//! `client.rs` (`Ami`), `commands.rs` (what is asked), `sequential.rs` (the sensors' connections). Not here: other people's AMI clients, who
 //! talk to the hub.
 
 mod client;
 mod codec;
+mod commands;
 mod connection;
 #[cfg(any(test, feature = "fixtures"))]
 mod fake;
-mod questions;
-mod quiet;
+mod sequential;
 
 pub use client::{Ami, AmiError};
 pub use codec::Message;
 #[cfg(any(test, feature = "fixtures"))]
 pub use codec::read_messages;
-pub use connection::{Response, Wanted};
+pub use connection::{EventSubscription, Response};
 #[cfg(any(test, feature = "fixtures"))]
 pub use fake::FakeManager;
-pub use quiet::QuietAmi;
+pub use sequential::SequentialAmi;

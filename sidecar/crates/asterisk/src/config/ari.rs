@@ -1,27 +1,27 @@
 //! Enables ARI for the sidecar. It is the only way to give a running Asterisk a phone's registration from another node.
 //!
 //! - ari.conf: our user `[pbx-ha]`, and ARI enabled;
-//! - http.conf: the HTTP server enabled, on the user's port or else on ours. `own.rs` binds it to loopback.
+//! - http.conf: the HTTP server enabled, on the user's port or else on ours. `overrides.rs` binds it to loopback.
 
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::databases::Databases;
-use super::dialect;
 use super::error::ConfigError;
-use super::own::{AMI_USER, append, general};
+use super::extconfig::RealtimeMappings;
+use super::overrides::{AMI_USER, append, general};
+use super::parser;
 use super::sources::Files;
-use super::tree::{Tree, Unseen};
+use super::tree::{OnUnresolved, Tree};
 
 /// Where Asterisk's HTTP server listens on loopback if the user has none: the usual port may be another program's.
 const OWN_PORT: u16 = 15088;
 /// Asterisk's own default.
-const USUAL_PORT: u16 = 8088;
+const DEFAULT_PORT: u16 = 8088;
 
 /// Where ARI is found on loopback.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AriPlace {
+pub struct AriEndpoint {
     /// The port of Asterisk's HTTP server.
     pub port: u16,
     /// The prefix of all its paths: empty, or `/` and a name.
@@ -32,11 +32,14 @@ pub struct AriPlace {
 pub(super) fn overlay(
     files: &mut Files,
     secret_file: &Path,
-) -> Result<Option<AriPlace>, ConfigError> {
-    if Databases::read(files)?.holds("ari.conf").is_some() {
+) -> Result<Option<AriEndpoint>, ConfigError> {
+    if RealtimeMappings::read(files)?
+        .mapping_for("ari.conf")
+        .is_some()
+    {
         return Ok(None);
     }
-    let tree = Tree::load(files, "ari.conf", Unseen::PassedOver)?;
+    let tree = Tree::load(files, "ari.conf", OnUnresolved::Ignore)?;
     let is_ours = |name: &str| name.eq_ignore_ascii_case(AMI_USER);
     if tree.sections.iter().any(|section| is_ours(&section.name)) {
         return Err(ConfigError::ReservedSection {
@@ -53,47 +56,47 @@ pub(super) fn overlay(
     overlay_http(files).map(Some)
 }
 
-fn overlay_http(files: &mut Files) -> Result<AriPlace, ConfigError> {
-    let tree = Tree::load(files, "http.conf", Unseen::Refused)?;
+fn overlay_http(files: &mut Files) -> Result<AriEndpoint, ConfigError> {
+    let tree = Tree::load(files, "http.conf", OnUnresolved::Fail)?;
     let last = |name: &str| tree.section("general")?.values(name).last();
     let prefix = last("prefix").filter(|prefix| !prefix.is_empty());
     let prefix = prefix.map_or_else(String::new, |prefix| format!("/{prefix}"));
-    let is_users = last("enabled").is_some_and(dialect::is_true);
+    let is_enabled_by_user = last("enabled").is_some_and(parser::is_true);
     let chosen = last("bindport").and_then(|port| port.parse().ok());
-    let port = if is_users {
-        chosen.unwrap_or(USUAL_PORT)
+    let port = if is_enabled_by_user {
+        chosen.unwrap_or(DEFAULT_PORT)
     } else {
         let head = general(&tree);
         let addition = format!("{head}enabled = yes\nbindport = {OWN_PORT}\n");
         append(files, "http.conf", &tree, &addition);
         OWN_PORT
     };
-    Ok(AriPlace { port, prefix })
+    Ok(AriEndpoint { port, prefix })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn overlaid(list: &[(&str, &str)]) -> (Files, Option<AriPlace>) {
+    fn overlaid(list: &[(&str, &str)]) -> (Files, Option<AriEndpoint>) {
         let files = list.iter();
         let mut files: Files = files
             .map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec()))
             .collect();
-        let place = overlay(&mut files, Path::new("/run/c/ari-secret.conf")).unwrap();
-        (files, place)
+        let endpoint = overlay(&mut files, Path::new("/run/c/ari-secret.conf")).unwrap();
+        (files, endpoint)
     }
 
-    fn at(port: u16, prefix: &str) -> AriPlace {
+    fn at(port: u16, prefix: &str) -> AriEndpoint {
         let prefix = prefix.to_owned();
-        AriPlace { port, prefix }
+        AriEndpoint { port, prefix }
     }
 
     #[test]
     fn the_users_http_server_stays_where_it_is() {
         let http = "[general]\nenabled=yes\nbindport=8090\nprefix=pbx\n";
-        let (files, place) = overlaid(&[("http.conf", http)]);
-        assert_eq!(place, Some(at(8090, "/pbx")));
+        let (files, endpoint) = overlaid(&[("http.conf", http)]);
+        assert_eq!(endpoint, Some(at(8090, "/pbx")));
         assert_eq!(files["http.conf"], http.as_bytes());
         assert_eq!(
             overlaid(&[("http.conf", "[general]\nenabled=yes\n")]).1,
@@ -103,9 +106,9 @@ mod tests {
 
     #[test]
     fn without_one_it_gets_a_port_of_its_own() {
-        let (files, place) = overlaid(&[("http.conf", "[general]\nbindport=8088\n")]);
-        assert_eq!(place, Some(at(OWN_PORT, "")));
-        let tree = Tree::load(&files, "http.conf", Unseen::Refused).unwrap();
+        let (files, endpoint) = overlaid(&[("http.conf", "[general]\nbindport=8088\n")]);
+        assert_eq!(endpoint, Some(at(OWN_PORT, "")));
+        let tree = Tree::load(&files, "http.conf", OnUnresolved::Fail).unwrap();
         let section = tree.section("general").unwrap();
         assert_eq!(section.values("bindport").last(), Some("15088"));
         assert_eq!(section.values("enabled").last(), Some("yes"));
@@ -118,7 +121,7 @@ mod tests {
         let text = String::from_utf8(files["ari.conf"].clone()).unwrap();
         assert!(text.starts_with(users), "{text}");
         assert!(text.contains("[pbx-ha]\ntype = user\n#include \"/run/c/ari-secret.conf\"\n"));
-        let (_, place) = overlaid(&[("extconfig.conf", "[settings]\nari.conf => odbc,x\n")]);
-        assert_eq!(place, None);
+        let (_, endpoint) = overlaid(&[("extconfig.conf", "[settings]\nari.conf => odbc,x\n")]);
+        assert_eq!(endpoint, None);
     }
 }

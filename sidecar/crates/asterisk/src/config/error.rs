@@ -25,7 +25,7 @@ pub enum ConfigError {
     },
     /// The secret of our AMI user could not be made.
     #[error("failed to draw a random secret: the system has no random source")]
-    DrawSecret,
+    GenerateSecret,
     /// The mounted directory was replaced again and again while it was read.
     #[error(
         "{path} changed during each of {attempts} readings: it is read again at its next change"
@@ -38,7 +38,7 @@ pub enum ConfigError {
     },
     /// A packed configuration is damaged, or in another release's format.
     #[error("a packed configuration is not understood: run the same release on all nodes")]
-    Parcel,
+    InvalidBundle,
     /// More files than allowed.
     #[error("more than {limit} configuration files: remove those that Asterisk does not read")]
     TooManyFiles {
@@ -78,7 +78,7 @@ pub enum ConfigError {
         "{file}:{line} includes {name}, which cannot be seen from here: put that file beside {file} and include it by its bare name{}",
         if *.trunks { ", or set asterisk.trunks to Untouched" } else { "" }
     )]
-    UnseenInclude {
+    UnresolvableInclude {
         /// The file with the include.
         file: String,
         /// Its line, from 1.
@@ -93,7 +93,7 @@ pub enum ConfigError {
         "{file}:{line} takes in what {command} prints, which cannot be seen from here: write it into a file and include that{}",
         if *.trunks { ", or set asterisk.trunks to Untouched" } else { "" }
     )]
-    UnseenOutput {
+    UnresolvableExec {
         /// The file with the command.
         file: String,
         /// Its line, from 1.
@@ -106,7 +106,7 @@ pub enum ConfigError {
     /// An include names a file that is not there; Asterisk would refuse the whole file.
     #[error(
         "{file}:{line} includes {name}, which does not exist: add it, or use #tryinclude{}",
-        without_folders(.name)
+        folder_hint(.name)
     )]
     MissingInclude {
         /// The file with the include.
@@ -118,7 +118,7 @@ pub enum ConfigError {
     },
     /// A line for which Asterisk refuses the whole file.
     #[error("{file}:{line}: {problem}; Asterisk would not read the file to its end")]
-    Refused {
+    Syntax {
         /// The file's name.
         file: String,
         /// Its line, from 1.
@@ -158,7 +158,7 @@ pub enum ConfigError {
     #[error(
         "{file} takes {object} from {source_name}, so a standby would register too: keep registrations in files, or set asterisk.trunks to Untouched"
     )]
-    RegistrationsElsewhere {
+    RegistrationsInRealtime {
         /// The file that says so.
         file: &'static str,
         /// `registration` or `outbound-publish`, or a whole file.
@@ -170,7 +170,7 @@ pub enum ConfigError {
     #[error(
         "extconfig.conf takes {object} from {source_name}, where the sidecar's part of {file} is missing: remove that line, and keep {file} a file"
     )]
-    OursElsewhere {
+    OverlayInRealtime {
         /// The file that the sidecar adds to.
         file: &'static str,
         /// The object that extconfig.conf names: the file, or all files.
@@ -191,9 +191,9 @@ pub enum ConfigError {
 }
 
 /// A hint for an include in a folder: on Kubernetes, folders must be declared in the spec.
-fn without_folders(name: &str) -> String {
-    let way = how_to_place(name).map(|way| format!("; on Kubernetes, {way}"));
-    way.unwrap_or_default()
+fn folder_hint(name: &str) -> String {
+    let hint = how_to_place(name).map(|hint| format!("; on Kubernetes, {hint}"));
+    hint.unwrap_or_default()
 }
 
 impl ConfigError {
@@ -202,20 +202,20 @@ impl ConfigError {
         match self {
             Self::Read { .. } => "ConfigUnreadable",
             Self::Write { .. } => "ConfigNotWritten",
-            Self::DrawSecret => "NoRandomSource",
-            Self::Parcel => "ConfigNotReceived",
+            Self::GenerateSecret => "NoRandomSource",
+            Self::InvalidBundle => "ConfigNotReceived",
             Self::KeepsChanging { .. } => "ConfigKeepsChanging",
             Self::TooManyFiles { .. } => "TooManyConfigFiles",
             Self::TooLarge { .. } => "ConfigTooLarge",
             Self::NotText { .. } | Self::NotUtf8 { .. } | Self::LineEnds { .. } => "ConfigNotText",
-            Self::UnseenInclude { .. } | Self::UnseenOutput { .. } => "UnseenInclude",
+            Self::UnresolvableInclude { .. } | Self::UnresolvableExec { .. } => "UnseenInclude",
             Self::MissingInclude { .. } => "MissingInclude",
-            Self::Refused { .. } => "ConfigRefused",
+            Self::Syntax { .. } => "ConfigRefused",
             Self::IncludeLoop { .. } => "IncludeLoop",
             Self::SharedInclude { .. } => "SharedInclude",
             Self::InheritsFromRegistration { .. } => "InheritsFromRegistration",
-            Self::RegistrationsElsewhere { .. } => "RegistrationsElsewhere",
-            Self::OursElsewhere { .. } => "ConfigInDatabase",
+            Self::RegistrationsInRealtime { .. } => "RegistrationsElsewhere",
+            Self::OverlayInRealtime { .. } => "ConfigInDatabase",
             Self::ReservedSection { .. } => "ReservedSection",
         }
     }

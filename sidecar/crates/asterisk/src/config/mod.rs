@@ -2,10 +2,10 @@
 //! ConfigMap (that changes under both nodes at once).
 //!
 //! **Precedence**, later over earlier:
-//! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`samples.rs`);
+//! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`sample_filter.rs`);
 //! 2. the user's files (`user_dirs`, in order): a file replaces the default of the same name as a
 //!    whole;
-//! 3. ours, added to what is there (`own.rs` says what; AMI and HTTP end up on loopback whatever
+//! 3. ours, added to what is there (`overrides.rs` says what; AMI and HTTP end up on loopback whatever
 //!    the user says).
 //!
 //! Anything that Asterisk ignores or reads from a database is ignored here too. The reference is its main/config.c and `res_sorcery_config.c`, whose
@@ -13,65 +13,65 @@
 //!
 //! **Trunks**: every snapshot has two copies, the active's and the standby's, which lacks the registrations (`trunks.rs`). Asterisk reads through one
 //! symlink; a promotion switches it and reloads the affected modules. The user's statements are never re-rendered. The active's copy is the user's
-//! text, with paths below /etc/asterisk rewritten (`references.rs`) and statements appended. The standby's copy has lines blanked, so that line
+//! text, with paths below /etc/asterisk rewritten (`path_rewrite.rs`) and statements appended. The standby's copy has lines blanked, so that line
 //! numbers in Asterisk's messages stay correct.
 //!
-//! Reading order: `sources.rs`, `dialect.rs` (one file), `tree.rs` (with includes), `databases.rs` (what is in no file), `trunks.rs`,
-//! `wanted.rs` (modules), `own.rs`, `copies.rs` (calls), `ari.rs` and `phones.rs` (registrations of phones), `reader.rs` (Asterisk's user), `snapshot.rs` (disk), `change.rs` (reload or start),
-//! `dialogs.rs` (what a drain keeps), `transports.rs` (what has to answer), `passed_over.rs` and `refused.rs` (what Asterisk tells its log alone),
-//! `named.rs` (what a trial has to find), `modules.rs` (what a reload has to load), `parcel.rs` (from one node to another). Not here: when to build, when
+//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (what is in no file), `trunks.rs`,
+//! `affected_modules.rs`, `overrides.rs`, `hep.rs` (calls), `ari.rs` and `contacts.rs` (registrations of phones), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart),
+//! `drain_check.rs` (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs),
+//! `expected.rs` (what a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another). Not here: when to build, when
 //! to switch, and the reload itself (`ami`).
 
+mod affected_modules;
 mod ari;
-mod change;
-mod copies;
-mod databases;
-mod dialect;
-mod dialogs;
+mod bundle;
+mod configured_modules;
+mod contacts;
+mod drain_check;
 mod error;
-mod modules;
-mod named;
-mod own;
-mod parcel;
-mod passed_over;
-mod phones;
-mod proven;
-mod reader;
-mod references;
-mod refused;
-mod samples;
+mod expected;
+mod extconfig;
+mod hep;
+mod ignored_settings;
+mod invalid_files;
+mod overrides;
+mod parser;
+mod path_rewrite;
+mod restart;
+mod run_user;
+mod sample_filter;
 mod secret;
 mod snapshot;
+mod source_archive;
 mod sources;
 mod transports;
 mod tree;
 mod trunks;
-mod wanted;
-mod written;
+mod verified;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-pub use ari::AriPlace;
-pub use change::{Start, needs_start};
-pub use copies::{COPIES_PORT, capture_server};
-pub use dialogs::why_calls_leave;
+pub use affected_modules::ChangedFiles;
+pub use ari::AriEndpoint;
+pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack};
+pub use drain_check::drain_blocker;
 pub use error::ConfigError;
-pub use modules::ChangedFiles;
-pub use named::{Named, named};
-pub use own::{AMI_PORT, AMI_USER, HTTP_PORT, SELF_ENDPOINT, WEB_CLIENTS};
-pub use parcel::{MAX_PARCEL_BYTES, compress, expand, pack, unpack};
-pub use proven::{note_proven, other_proven};
-use reader::Reader;
-pub use snapshot::{Snapshot, set_trunks};
+pub use expected::{ExpectedObjects, expected_objects};
+pub use hep::{HEP_PORT, capture_server};
+pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_ENDPOINT};
+pub use restart::{RestartReason, needs_restart};
+use run_user::RunUser;
+pub use snapshot::{Snapshot, activate};
+pub use source_archive::build_with_sources;
 pub use transports::Transport;
-use tree::{Tree, Unseen};
+use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;
-pub use written::build_with_sources;
+pub use verified::{load_other_verified, record_verified};
 
 /// Directories and options for building a snapshot.
 #[derive(Debug, Clone)]
-pub struct Inputs {
+pub struct BuildInputs {
     /// The image's own configuration, as the seeding init container left it.
     pub defaults_dir: PathBuf,
     /// The mounted `ConfigMaps` and Secrets; later ones win.
@@ -89,90 +89,93 @@ pub struct Inputs {
     pub has_webrtc: bool,
 }
 
-/// Builds a snapshot from the current inputs. Asterisk does not see it until `set_trunks` is called.
-pub fn build(inputs: &Inputs) -> Result<Snapshot, ConfigError> {
+/// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
+pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let mut sources = sources::read(&inputs.defaults_dir, &inputs.user_dirs)?;
-    references::lead(&mut sources, &config_dir);
-    samples::remove(&mut sources);
-    wanted::turn_on(&mut sources);
-    modules::keep_func_odbc_loadable(&mut sources.files);
-    let reader = reader(&sources.files)?;
-    let own = own::Own {
+    path_rewrite::rewrite_paths(&mut sources, &config_dir);
+    sample_filter::remove(&mut sources);
+    configured_modules::enable_configured(&mut sources);
+    affected_modules::keep_func_odbc_loadable(&mut sources.files);
+    let run_user = run_user(&sources.files)?;
+    let settings = overrides::OverrideSettings {
         config_dir,
-        secret_file: secret::file_of(&inputs.out_dir),
-        changes_user: matches!(reader, Reader::OfGroup(_)),
+        secret_file: secret::ami_path(&inputs.out_dir),
+        changes_user: matches!(run_user, RunUser::Group(_)),
         has_webrtc: inputs.has_webrtc,
     };
-    let mut remarks = own::overlay(&mut sources, &own)?;
-    remarks.extend(reader.remark());
-    copies::overlay(&mut sources.files);
-    let ari = ari::overlay(&mut sources.files, &secret::ari_file_of(&inputs.out_dir))?;
+    let mut warnings = overrides::overlay(&mut sources, &settings)?;
+    warnings.extend(run_user.warning());
+    hep::overlay(&mut sources.files);
+    let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
     let files = sources.files;
     // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.
     let (transports, ignored) = read_pjsip(&files).unwrap_or_default();
-    remarks.extend(ignored);
-    if transports.is_empty() && sources.of_user.contains("sip.conf") {
-        remarks.push(passed_over::OF_CHAN_SIP.into());
+    warnings.extend(ignored);
+    if transports.is_empty() && sources.user_files.contains("sip.conf") {
+        warnings.push(ignored_settings::CHAN_SIP_WARNING.into());
     }
-    let refused = refused::refused(&files);
-    remarks.extend(refused.iter().map(|file| file.why.clone()));
-    for remark in &remarks {
+    let invalid_files = invalid_files::invalid(&files);
+    warnings.extend(invalid_files.iter().map(|file| file.why.clone()));
+    for remark in &warnings {
         tracing::warn!(remark, "a part of the configuration has no effect");
     }
-    let way_to_phones = phones::way(&files, ari);
-    let held = trunks::hold_back(files, inputs.trunks, inputs.quick_registration)?;
+    let ari_endpoint = contacts::ari_endpoint(&files, ari);
+    let role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     ami_secret(&inputs.out_dir)?;
     let secrets = [
-        own.secret_file.clone(),
-        secret::ari_file_of(&inputs.out_dir),
+        settings.secret_file.clone(),
+        secret::ari_path(&inputs.out_dir),
     ];
-    let admitted = reader.admit(&inputs.out_dir, &secrets.each_ref().map(PathBuf::as_path));
-    admitted.map_err(|source| ConfigError::Write {
+    let granted = run_user.grant_access(&inputs.out_dir, &secrets.each_ref().map(PathBuf::as_path));
+    granted.map_err(|source| ConfigError::Write {
         path: inputs.out_dir.clone(),
         source,
     })?;
-    let known = snapshot::Known {
+    let analysis = snapshot::Analysis {
         transports,
-        remarks,
-        refused,
-        way_to_phones,
+        warnings,
+        invalid_files,
+        ari_endpoint,
     };
-    snapshot::write(held, known, &inputs.out_dir)
+    snapshot::write(role_files, analysis, &inputs.out_dir)
 }
 
 /// The user's files by their names, as they were written: for an archive.
 pub fn user_files(user_dirs: &[PathBuf]) -> Result<BTreeMap<String, Vec<u8>>, ConfigError> {
-    sources::as_written(user_dirs)
+    sources::read_verbatim(user_dirs)
 }
 
 /// The transports of pjsip.conf, and remarks on its ignored parts. The file may be large, so it is parsed once for both.
 fn read_pjsip(files: &sources::Files) -> Result<(Vec<Transport>, Vec<String>), ConfigError> {
-    let databases = databases::Databases::read(files)?;
-    if let Some((object, source)) = databases.holds("pjsip.conf") {
-        return Ok((Vec::new(), vec![passed_over::in_database(object, source)]));
+    let databases = extconfig::RealtimeMappings::read(files)?;
+    if let Some((object, source)) = databases.mapping_for("pjsip.conf") {
+        return Ok((
+            Vec::new(),
+            vec![ignored_settings::realtime_warning(object, source)],
+        ));
     }
-    let pjsip = Tree::load(files, "pjsip.conf", Unseen::PassedOver)?;
+    let pjsip = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
     Ok((
         transports::transports(&pjsip),
-        passed_over::of_pjsip(&pjsip),
+        ignored_settings::pjsip_warnings(&pjsip),
     ))
 }
 
 /// In a pod even root cannot become another user.
-fn reader(files: &sources::Files) -> Result<Reader, ConfigError> {
+fn run_user(files: &sources::Files) -> Result<RunUser, ConfigError> {
     let may_change = rustix::process::geteuid().is_root()
         && std::env::var_os("KUBERNETES_SERVICE_HOST").is_none();
     if !may_change {
-        return Ok(Reader::SidecarsUser);
+        return Ok(RunUser::Sidecar);
     }
-    let asterisk = Tree::load(files, "asterisk.conf", Unseen::PassedOver)?;
-    Ok(reader::reader(&asterisk))
+    let asterisk = Tree::load(files, "asterisk.conf", OnUnresolved::Ignore)?;
+    Ok(run_user::run_user(&asterisk))
 }
 
 /// The secret of the AMI user that every snapshot below `out_dir` has; drawn at the first call.
 pub fn ami_secret(out_dir: &std::path::Path) -> Result<String, ConfigError> {
-    secret::load_or_draw(out_dir)
+    secret::load_or_generate(out_dir)
 }
 
 #[cfg(test)]

@@ -18,29 +18,29 @@ const PREFIX: &str = "secret = ";
 const ARI_PREFIX: &str = "password = ";
 
 /// Where the secret of a configuration under `out_dir` is.
-pub(super) fn file_of(out_dir: &Path) -> PathBuf {
+pub(super) fn ami_path(out_dir: &Path) -> PathBuf {
     out_dir.join("ami-secret.conf")
 }
 
 /// Where ari.conf finds it.
-pub(super) fn ari_file_of(out_dir: &Path) -> PathBuf {
+pub(super) fn ari_path(out_dir: &Path) -> PathBuf {
     out_dir.join("ari-secret.conf")
 }
 
 /// The secret kept in `out_dir`, drawn and written if there is none.
-pub(super) fn load_or_draw(out_dir: &Path) -> Result<String, ConfigError> {
-    let secret = load_or_draw_for_ami(out_dir)?;
-    let path = ari_file_of(out_dir);
+pub(super) fn load_or_generate(out_dir: &Path) -> Result<String, ConfigError> {
+    let secret = load_or_generate_for_ami(out_dir)?;
+    let path = ari_path(out_dir);
     let line = format!("{ARI_PREFIX}{secret}\n");
-    if fs::read_to_string(&path).is_ok_and(|kept| kept == line) {
+    if fs::read_to_string(&path).is_ok_and(|stored| stored == line) {
         return Ok(secret);
     }
     write(&path, &line).map_err(|source| ConfigError::Write { path, source })?;
     Ok(secret)
 }
 
-fn load_or_draw_for_ami(out_dir: &Path) -> Result<String, ConfigError> {
-    let path = file_of(out_dir);
+fn load_or_generate_for_ami(out_dir: &Path) -> Result<String, ConfigError> {
+    let path = ami_path(out_dir);
     match fs::read_to_string(&path) {
         Ok(text) => {
             if let Some(secret) = text
@@ -54,17 +54,17 @@ fn load_or_draw_for_ami(out_dir: &Path) -> Result<String, ConfigError> {
         Err(source) if source.kind() == io::ErrorKind::NotFound => {}
         Err(source) => return Err(ConfigError::Read { path, source }),
     }
-    let secret = draw()?;
+    let secret = generate()?;
     write(&path, &format!("{PREFIX}{secret}\n"))
         .map_err(|source| ConfigError::Write { path, source })?;
     Ok(secret)
 }
 
-fn draw() -> Result<String, ConfigError> {
+fn generate() -> Result<String, ConfigError> {
     let mut bytes = [0; SECRET_BYTES];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_unspecified| ConfigError::DrawSecret)?;
+        .map_err(|_unspecified| ConfigError::GenerateSecret)?;
     Ok(super::snapshot::hex(&bytes))
 }
 
@@ -87,12 +87,12 @@ mod tests {
     #[test]
     fn the_secret_outlives_the_sidecar_and_a_torn_file_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let secret = load_or_draw(dir.path()).unwrap();
-        assert_eq!(load_or_draw(dir.path()).unwrap(), secret);
-        fs::write(file_of(dir.path()), "secret = 12").unwrap();
-        let next = load_or_draw(dir.path()).unwrap();
+        let secret = load_or_generate(dir.path()).unwrap();
+        assert_eq!(load_or_generate(dir.path()).unwrap(), secret);
+        fs::write(ami_path(dir.path()), "secret = 12").unwrap();
+        let next = load_or_generate(dir.path()).unwrap();
         assert_ne!(next, secret);
-        let for_ari = fs::read_to_string(ari_file_of(dir.path())).unwrap();
+        let for_ari = fs::read_to_string(ari_path(dir.path())).unwrap();
         assert_eq!(for_ari, format!("password = {next}\n"));
     }
 }

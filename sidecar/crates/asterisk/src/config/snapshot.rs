@@ -24,28 +24,28 @@ use memchr::memmem::Finder;
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
 use sha2::{Digest as _, Sha256};
 
-use super::ari::AriPlace;
+use super::ari::AriEndpoint;
+use super::contacts::ContactPlan;
 use super::error::ConfigError;
-use super::phones::PhonePlan;
-use super::refused::RefusedFile;
+use super::invalid_files::InvalidFile;
 use super::sources::Files;
 use super::transports::Transport;
-use super::trunks::{Held, TrunkPlan};
+use super::trunks::{RoleFiles, TrunkPlan};
 
 /// Out of SHA-256's 64 hex digits: enough to tell configurations apart, and short in names and logs.
 const HASH_DIGITS: usize = 12;
 /// The link that Asterisk reads through.
 const CURRENT: &str = "current";
 /// The link to the previous snapshot, which is restored if the new one is rejected.
-const BEFORE: &str = "before";
+const PREVIOUS: &str = "before";
 /// Suffix of a snapshot that is still being written.
 const PARTIAL: &str = ".partial";
 /// Limit of remarks in a status message; the log has all of them.
-const REMARKS_SHOWN: usize = 3;
+const MAX_WARNINGS_SHOWN: usize = 3;
 pub(super) const ACTIVE: &str = "active";
 pub(super) const STANDBY: &str = "standby";
 
-/// A configuration, built and on disk, not yet in use: `set_trunks` puts it to use.
+/// A configuration, built and on disk, not yet in use: `activate` puts it to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// Twelve hex digits over all names and contents, the AMI secret aside: equal on all nodes with
@@ -61,37 +61,42 @@ pub struct Snapshot {
     /// The SIP transports that Asterisk must have.
     pub transports: Vec<Transport>,
     /// How registrations of phones are copied.
-    pub phones: PhonePlan,
+    pub contacts: ContactPlan,
     /// Messages about settings of the user that have no effect.
-    pub remarks: Vec<String>,
+    pub warnings: Vec<String>,
     /// Files that Asterisk refuses.
-    pub refused: Vec<RefusedFile>,
+    pub invalid_files: Vec<InvalidFile>,
     /// The user's files as a tar.gz; none for a snapshot that a peer gave.
     pub sources: Option<Arc<[u8]>>,
 }
 
 /// Results of analysing the files, which are not stored on disk.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct Analysis {
     pub(super) transports: Vec<Transport>,
-    pub(super) remarks: Vec<String>,
-    pub(super) refused: Vec<RefusedFile>,
+    pub(super) warnings: Vec<String>,
+    pub(super) invalid_files: Vec<InvalidFile>,
     /// The ARI address for adding registrations, or a message saying why they are not copied.
-    pub(super) way_to_phones: Result<AriPlace, String>,
+    pub(super) ari_endpoint: Result<AriEndpoint, String>,
 }
 
 impl Snapshot {
     /// A file that Asterisk refuses now, and did not with the files before.
-    pub fn newly_refused(&self, before: &Self) -> Option<&RefusedFile> {
-        let was = |file: &&RefusedFile| before.refused.iter().any(|known| known.name == file.name);
-        self.refused.iter().find(|file| !was(file))
+    pub fn newly_invalid(&self, before: &Self) -> Option<&InvalidFile> {
+        let was = |file: &&InvalidFile| {
+            before
+                .invalid_files
+                .iter()
+                .any(|known| known.name == file.name)
+        };
+        self.invalid_files.iter().find(|file| !was(file))
     }
 
     /// The remarks as a problem for the status; `None` if there are none.
     pub fn problem(&self) -> Option<Problem> {
-        let shown = &self.remarks[..self.remarks.len().min(REMARKS_SHOWN)];
+        let shown = &self.warnings[..self.warnings.len().min(MAX_WARNINGS_SHOWN)];
         let mut message = shown.join("; ");
-        let more = self.remarks.len() - shown.len();
+        let more = self.warnings.len() - shown.len();
         if more > 0 {
             let _ = write!(message, "; and {more} more, which the log names");
         }
@@ -104,8 +109,8 @@ impl Snapshot {
 
 /// Lets Asterisk read this snapshot, with or without its trunks: one rename of one link. Asterisk
 /// notices at its next reload or start. Setting what is set already changes nothing.
-pub fn set_trunks(snapshot: &Snapshot, registered: bool) -> io::Result<()> {
-    let variant = if registered { ACTIVE } else { STANDBY };
+pub fn activate(snapshot: &Snapshot, is_active: bool) -> io::Result<()> {
+    let variant = if is_active { ACTIVE } else { STANDBY };
     let target = Path::new(&snapshot.hash).join(variant);
     let current = fs::read_link(&snapshot.config_dir).ok();
     if current.as_ref() == Some(&target) {
@@ -115,7 +120,7 @@ pub fn set_trunks(snapshot: &Snapshot, registered: bool) -> io::Result<()> {
     fs::metadata(snapshot.path.join(variant))?;
     let before = current.as_deref().and_then(Path::parent);
     if let Some(before) = before.filter(|before| *before != Path::new(&snapshot.hash)) {
-        set_link(&snapshot.config_dir.with_file_name(BEFORE), before)?;
+        set_link(&snapshot.config_dir.with_file_name(PREVIOUS), before)?;
     }
     set_link(&snapshot.config_dir, &target)
 }
@@ -135,15 +140,19 @@ pub(super) fn config_dir_of(out_dir: &Path) -> PathBuf {
 }
 
 /// Removes unused snapshots, then writes both copies below `out_dir` unless they already exist.
-pub(super) fn write(held: Held, known: Known, out_dir: &Path) -> Result<Snapshot, ConfigError> {
-    let hash = hash_of(&held, out_dir);
+pub(super) fn write(
+    role_files: RoleFiles,
+    analysis: Analysis,
+    out_dir: &Path,
+) -> Result<Snapshot, ConfigError> {
+    let hash = hash_of(&role_files, out_dir);
     let path = out_dir.join(&hash);
-    let written = make_room(out_dir, &hash).and_then(|()| {
-        let is_in_use = hash_behind(out_dir, CURRENT).as_deref() == Some(&*hash);
-        if is_in_use || is_as_built(&held, &path) {
+    let written = prune(out_dir, &hash).and_then(|()| {
+        let is_in_use = linked_hash(out_dir, CURRENT).as_deref() == Some(&*hash);
+        if is_in_use || matches_disk(&role_files, &path) {
             return Ok(());
         }
-        write_new(&held, out_dir, &hash)
+        write_new(&role_files, out_dir, &hash)
     });
     written.map_err(|source| ConfigError::Write {
         path: path.clone(),
@@ -152,14 +161,14 @@ pub(super) fn write(held: Held, known: Known, out_dir: &Path) -> Result<Snapshot
     Ok(Snapshot {
         hash,
         config_dir: config_dir_of(out_dir),
-        trunks: held.plan,
-        transports: known.transports,
-        remarks: known.remarks,
-        refused: known.refused,
+        trunks: role_files.plan,
+        transports: analysis.transports,
+        warnings: analysis.warnings,
+        invalid_files: analysis.invalid_files,
         sources: None,
-        phones: PhonePlan {
-            way: known.way_to_phones,
-            quiet: Arc::new(held.quiet),
+        contacts: ContactPlan {
+            ari_endpoint: analysis.ari_endpoint,
+            unqualified_aors: Arc::new(role_files.unqualified_aors),
         },
         path,
     })
@@ -174,13 +183,13 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 /// Excludes `out_dir`, which appears in some files and may differ between nodes, so that equal inputs give equal hashes.
-pub(super) fn hash_of(held: &Held, out_dir: &Path) -> String {
+pub(super) fn hash_of(role_files: &RoleFiles, out_dir: &Path) -> String {
     let mut hasher = Sha256::new();
-    let place = Finder::new(out_dir.as_os_str().as_bytes());
-    for files in [&held.active, &held.standby] {
+    let dir_finder = Finder::new(out_dir.as_os_str().as_bytes());
+    for files in [&role_files.active, &role_files.standby] {
         hasher.update((files.len() as u64).to_be_bytes());
         for (name, bytes) in files {
-            let bytes = without(bytes, &place);
+            let bytes = without(bytes, &dir_finder);
             for part in [name.as_bytes(), &bytes] {
                 hasher.update((part.len() as u64).to_be_bytes());
                 hasher.update(part);
@@ -203,20 +212,20 @@ fn without<'a>(text: &'a [u8], part: &Finder<'_>) -> Cow<'a, [u8]> {
     rest.into()
 }
 
-/// Whether the copies on disk match `held`.
-fn is_as_built(held: &Held, path: &Path) -> bool {
+/// Whether the copies on disk match `role_files`.
+fn matches_disk(role_files: &RoleFiles, path: &Path) -> bool {
     let is_same = |dir: &str, files: &Files| {
         let dir = path.join(dir);
         let mut files = files.iter();
         files.all(|(name, bytes)| fs::read(dir.join(name)).is_ok_and(|found| found == *bytes))
     };
-    is_same(ACTIVE, &held.active) && is_same(STANDBY, &held.standby)
+    is_same(ACTIVE, &role_files.active) && is_same(STANDBY, &role_files.standby)
 }
 
-fn write_new(held: &Held, out_dir: &Path, hash: &str) -> io::Result<()> {
+fn write_new(role_files: &RoleFiles, out_dir: &Path, hash: &str) -> io::Result<()> {
     let building = out_dir.join(format!(".{hash}{PARTIAL}"));
-    let in_use = hash_behind(out_dir, CURRENT).map(|hash| out_dir.join(hash));
-    let written = write_copies(held, &building, in_use.as_deref()).and_then(|()| {
+    let in_use = linked_hash(out_dir, CURRENT).map(|hash| out_dir.join(hash));
+    let written = write_copies(role_files, &building, in_use.as_deref()).and_then(|()| {
         remove(&out_dir.join(hash))?;
         fs::rename(&building, out_dir.join(hash))
     });
@@ -227,19 +236,23 @@ fn write_new(held: &Held, out_dir: &Path, hash: &str) -> io::Result<()> {
     written
 }
 
-fn write_copies(held: &Held, building: &Path, in_use: Option<&Path>) -> io::Result<()> {
+fn write_copies(role_files: &RoleFiles, building: &Path, in_use: Option<&Path>) -> io::Result<()> {
     make_dir(building)?;
     let (active, standby) = (building.join(ACTIVE), building.join(STANDBY));
     let before = |copy: &str| in_use.map(|in_use| in_use.join(copy));
-    write_files(&held.active, &active, before(ACTIVE).as_deref(), |_, _| {
-        None
-    })?;
     write_files(
-        &held.standby,
+        &role_files.active,
+        &active,
+        before(ACTIVE).as_deref(),
+        |_, _| None,
+    )?;
+    write_files(
+        &role_files.standby,
         &standby,
         before(STANDBY).as_deref(),
         |name, bytes| {
-            (held.active.get(name).map(Vec::as_slice) == Some(bytes)).then(|| active.join(name))
+            (role_files.active.get(name).map(Vec::as_slice) == Some(bytes))
+                .then(|| active.join(name))
         },
     )
 }
@@ -251,29 +264,29 @@ fn remove(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes the files, or hard-links those for which `twin` returns an identical file. A file unchanged from `before` keeps its mtime: Asterisk detects
+/// Writes the files, or hard-links those for which `identical` returns an identical file. A file unchanged from `before` keeps its mtime: Asterisk detects
 /// changes by size and mtime, and may hang if it needlessly restarts its TLS transports.
 fn write_files(
     files: &Files,
     dir: &Path,
     before: Option<&Path>,
-    twin: impl Fn(&str, &[u8]) -> Option<PathBuf>,
+    identical: impl Fn(&str, &[u8]) -> Option<PathBuf>,
 ) -> io::Result<()> {
     make_dir(dir)?;
     for (name, bytes) in files {
         let path = dir.join(name);
         make_dir(path.parent().unwrap_or(dir))?;
-        if let Some(twin) = twin(name, bytes) {
-            fs::hard_link(twin, &path)?;
+        if let Some(identical) = identical(name, bytes) {
+            fs::hard_link(identical, &path)?;
         } else {
             let mut file = fs::OpenOptions::new()
                 .write(true)
                 .create_new(true)
-                .mode(if is_program(bytes) { 0o750 } else { 0o640 })
+                .mode(if is_script(bytes) { 0o750 } else { 0o640 })
                 .open(&path)?;
             io::Write::write_all(&mut file, bytes)?;
             let same = before.map(|before| before.join(name));
-            if let Some(time) = same.and_then(|same| time_of(&same, bytes)) {
+            if let Some(time) = same.and_then(|same| mtime_if_equal(&same, bytes)) {
                 file.set_modified(time)?;
             }
         }
@@ -282,7 +295,7 @@ fn write_files(
 }
 
 /// The file's mtime, if its content equals `bytes`.
-fn time_of(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
+fn mtime_if_equal(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
     let metadata = fs::metadata(path).ok()?;
     let is_same =
         metadata.len() == bytes.len() as u64 && fs::read(path).is_ok_and(|found| found == bytes);
@@ -290,7 +303,7 @@ fn time_of(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
 }
 
 /// Scripts of the dialplan and of `#exec` lie among the files.
-fn is_program(bytes: &[u8]) -> bool {
+fn is_script(bytes: &[u8]) -> bool {
     bytes.starts_with(b"#!")
 }
 
@@ -302,13 +315,13 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Removes all snapshots but the one asked for, the one in use and the one before it, and all that were never finished.
-fn make_room(out_dir: &Path, asked_for: &str) -> io::Result<()> {
-    let kept = [CURRENT, BEFORE].map(|link| hash_behind(out_dir, link));
+fn prune(out_dir: &Path, keep_hash: &str) -> io::Result<()> {
+    let kept = [CURRENT, PREVIOUS].map(|link| linked_hash(out_dir, link));
     for entry in fs::read_dir(out_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let is_kept = name == asked_for || kept.iter().flatten().any(|hash| *hash == name);
+        let is_kept = name == keep_hash || kept.iter().flatten().any(|hash| *hash == name);
         let is_unfinished = name.starts_with('.') && name.ends_with(PARTIAL);
         if is_unfinished || (is_hash(&name) && !is_kept) {
             remove(&entry.path())?;
@@ -318,7 +331,7 @@ fn make_room(out_dir: &Path, asked_for: &str) -> io::Result<()> {
 }
 
 /// The snapshot that a link leads to, or into.
-fn hash_behind(out_dir: &Path, link: &str) -> Option<String> {
+fn linked_hash(out_dir: &Path, link: &str) -> Option<String> {
     let target = fs::read_link(out_dir.join(link)).ok()?;
     let hash = target.iter().next()?.to_str()?;
     is_hash(hash).then(|| hash.to_owned())

@@ -26,41 +26,41 @@ const TOTAL_LIMIT_BYTES: usize = 16 << 20;
 const DEPTH_LIMIT: usize = 4;
 /// Kubelet swaps `..data` at most every few seconds, so a retry succeeds.
 const READ_ATTEMPTS: usize = 3;
-const UTF_8_MARK: &[u8] = b"\xEF\xBB\xBF";
-const UTF_16_MARKS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
+const UTF_8_BOM: &[u8] = b"\xEF\xBB\xBF";
+const UTF_16_BOMS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
 
 #[derive(Debug, Default)]
 pub(super) struct Sources {
     /// The defaults with the user's files laid over them, later directories over earlier ones.
     pub(super) files: Files,
     /// Names of the files that the user brought.
-    pub(super) of_user: BTreeSet<String>,
+    pub(super) user_files: BTreeSet<String>,
     /// The image's own asterisk.conf, whether or not the user's has taken its place.
-    pub(super) images_options: Files,
+    pub(super) image_asterisk_conf: Files,
 }
 
 /// Reads all layers.
 pub(super) fn read(defaults_dir: &Path, user_dirs: &[PathBuf]) -> Result<Sources, ConfigError> {
     const OPTIONS: &str = "asterisk.conf";
     let mut files = read_dir(defaults_dir)?;
-    let images_options = files.get_key_value(OPTIONS);
-    let images_options = images_options.map(|(name, text)| (name.clone(), text.clone()));
-    let mut of_user = BTreeSet::new();
+    let image_asterisk_conf = files.get_key_value(OPTIONS);
+    let image_asterisk_conf = image_asterisk_conf.map(|(name, text)| (name.clone(), text.clone()));
+    let mut user_files = BTreeSet::new();
     for dir in user_dirs {
-        let found = read_mounted(dir, read_bounded)?;
-        of_user.extend(found.keys().cloned());
+        let found = read_mounted(dir, read_text)?;
+        user_files.extend(found.keys().cloned());
         files.extend(found);
         check_limits(&files)?;
     }
     Ok(Sources {
         files,
-        of_user,
-        images_options: images_options.into_iter().collect(),
+        user_files,
+        image_asterisk_conf: image_asterisk_conf.into_iter().collect(),
     })
 }
 
 /// The user's files as they were written, whether Asterisk can read them or not.
-pub(super) fn as_written(user_dirs: &[PathBuf]) -> Result<Files, ConfigError> {
+pub(super) fn read_verbatim(user_dirs: &[PathBuf]) -> Result<Files, ConfigError> {
     let mut files = Files::new();
     for dir in user_dirs {
         files.extend(read_mounted(dir, read_limited)?);
@@ -72,7 +72,7 @@ pub(super) fn as_written(user_dirs: &[PathBuf]) -> Result<Files, ConfigError> {
 /// Reads a directory that is not swapped concurrently.
 pub(super) fn read_dir(dir: &Path) -> Result<Files, ConfigError> {
     let mut files = Files::new();
-    collect(dir, "", DEPTH_LIMIT, read_bounded, &mut files)?;
+    collect(dir, "", DEPTH_LIMIT, read_text, &mut files)?;
     Ok(files)
 }
 
@@ -180,20 +180,20 @@ fn read_limited(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
     Ok(bytes)
 }
 
-fn read_bounded(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
+fn read_text(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
     let mut bytes = read_limited(path, name)?;
     if is_utf_16(&bytes, name) {
         return Err(ConfigError::NotUtf8 {
             file: name.to_owned(),
         });
     }
-    if is_of_one_line(&bytes, name) {
+    if has_cr_line_ends(&bytes, name) {
         return Err(ConfigError::LineEnds {
             file: name.to_owned(),
         });
     }
-    if bytes.starts_with(UTF_8_MARK) {
-        bytes.drain(..UTF_8_MARK.len());
+    if bytes.starts_with(UTF_8_BOM) {
+        bytes.drain(..UTF_8_BOM.len());
     }
     Ok(bytes)
 }
@@ -201,16 +201,16 @@ fn read_bounded(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
 /// Detects UTF-16 by its byte-order mark, or by a NUL byte in the first character.
 fn is_utf_16(bytes: &[u8], name: &str) -> bool {
     let is_half = |first: &[u8; 2]| (first[0] == 0) != (first[1] == 0);
-    UTF_16_MARKS.iter().any(|mark| bytes.starts_with(mark))
+    UTF_16_BOMS.iter().any(|mark| bytes.starts_with(mark))
         || (is_configuration(name) && bytes.first_chunk().is_some_and(is_half))
 }
 
 /// Whether a .conf file has only CR line ends (classic Mac OS), which Asterisk reads as a single line.
-fn is_of_one_line(bytes: &[u8], name: &str) -> bool {
-    let is_returned = bytes
+fn has_cr_line_ends(bytes: &[u8], name: &str) -> bool {
+    let has_cr = bytes
         .split_last()
         .is_some_and(|(_, text)| text.contains(&b'\r'));
-    is_returned && !bytes.contains(&b'\n') && is_configuration(name)
+    has_cr && !bytes.contains(&b'\n') && is_configuration(name)
 }
 
 fn is_configuration(name: &str) -> bool {
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(sources.files["pjsip.conf"], b"two");
         assert_eq!(sources.files["manager.d/a.conf"], b"kept");
         assert_eq!(sources.files.len(), 2);
-        assert_eq!(sources.of_user, ["pjsip.conf".to_owned()].into());
+        assert_eq!(sources.user_files, ["pjsip.conf".to_owned()].into());
     }
 
     #[test]
@@ -269,7 +269,7 @@ mod tests {
         write(&dir.path().join("user/..2026_01/pjsip.conf"), "mounted");
         symlink("..2026_01", dir.path().join("user/..data")).unwrap();
         symlink("..data/pjsip.conf", dir.path().join("user/pjsip.conf")).unwrap();
-        let files = read_mounted(&dir.path().join("user"), read_bounded).unwrap();
+        let files = read_mounted(&dir.path().join("user"), read_text).unwrap();
         assert_eq!(
             files,
             Files::from([("pjsip.conf".into(), b"mounted".to_vec())])
@@ -284,7 +284,7 @@ mod tests {
         symlink("..data/a.conf", dir.path().join("pjsip.d/a.conf")).unwrap();
         let inner = (dir.path().join("pjsip.d"), PathBuf::from("..2026_01"));
         assert_eq!(data_links(dir.path()).unwrap(), [inner]);
-        let files = read_mounted(dir.path(), read_bounded).unwrap();
+        let files = read_mounted(dir.path(), read_text).unwrap();
         assert_eq!(files["pjsip.d/a.conf"], b"mounted");
     }
 

@@ -20,7 +20,7 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
     let of_transports =
         sections.filter(|section| !section.is_template && section.is_of_type("transport"));
     let transports = of_transports.map(|section| Transport {
-        name: raw_text::shown(&section.name),
+        name: raw_text::to_lossy(&section.name),
         address: section.values("bind").last().and_then(address_of),
     });
     transports.collect()
@@ -39,7 +39,7 @@ fn address_of(bind: &str) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tree::Unseen;
+    use super::super::tree::OnUnresolved;
     use super::*;
 
     #[test]
@@ -47,7 +47,7 @@ mod tests {
         let pjsip = "[base](!)\ntype=transport\nbind=192.0.2.1:5060\n[udp](base)\nprotocol=udp\n\
                      [six]\ntype = transport\nbind = [2001:db8::1]:5060\n[any]\ntype=transport\nbind=0.0.0.0\n[100]\ntype=endpoint\n";
         let files = [("pjsip.conf".to_owned(), pjsip.as_bytes().to_vec())].into();
-        let found = transports(&Tree::load(&files, "pjsip.conf", Unseen::PassedOver).unwrap());
+        let found = transports(&Tree::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap());
         let found: Vec<_> = found
             .iter()
             .map(|one| (one.name.as_str(), one.address.map(|ip| ip.to_string())))

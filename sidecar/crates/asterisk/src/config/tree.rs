@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::raw_text;
-use super::dialect::{self, Header, Line, Statement, Text};
 use super::error::ConfigError;
+use super::parser::{self, Header, Line, Statement, Text};
 use super::sources::Files;
 
 /// Asterisk cuts longer names of sections.
@@ -40,7 +40,7 @@ impl Section {
     }
 
     /// Like `is_of_type`, for singleton kinds: a section named after the kind needs no `type`.
-    pub(super) fn is_single(&self, kind: &str) -> bool {
+    pub(super) fn is_singleton(&self, kind: &str) -> bool {
         self.is_of_type(kind) || (self.name == kind && self.values("type").next().is_none())
     }
 
@@ -50,7 +50,7 @@ impl Section {
         let Some((_, old)) = known.find(|(found, _)| found == name) else {
             return self
                 .variables
-                .push((name.clone(), dialect::strip(value).into()));
+                .push((name.clone(), parser::strip(value).into()));
         };
         let (old, whole) = (old.clone(), format!("{old}{value}"));
         // Asterisk replaces the first variable with this name and value, ignoring case.
@@ -58,7 +58,7 @@ impl Section {
             found.eq_ignore_ascii_case(name) && (old.is_empty() || held.eq_ignore_ascii_case(&old))
         };
         if let Some(replaced) = self.variables.iter_mut().find(is_replaced) {
-            *replaced = (name.clone(), dialect::strip(&whole).into());
+            *replaced = (name.clone(), parser::strip(&whole).into());
         }
     }
 
@@ -76,29 +76,29 @@ impl Section {
 
 /// The handling of an include that the sidecar cannot follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unseen {
+pub(super) enum OnUnresolved {
     /// An error, because the included content matters to the sidecar.
-    Refused,
+    Fail,
     /// An error because of the trunks; the message also suggests `trunks: Untouched`.
-    RefusedForTrunks,
+    FailForTrunks,
     /// Ignored, because only Asterisk needs the content.
-    PassedOver,
+    Ignore,
 }
 
 /// A line of one of the files, once for each time that the file is included.
 #[derive(Debug)]
-pub(super) struct Placement {
+pub(super) struct LineLocation {
     pub(super) file: Text,
     /// The line's index, from 0.
     pub(super) line: usize,
     /// The section that it opens or adds to.
     pub(super) section: Option<usize>,
-    pub(super) kind: Kind,
+    pub(super) kind: LineKind,
 }
 
 /// The kind of a placed line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum LineKind {
     Header,
     Variable,
     Include {
@@ -113,7 +113,7 @@ pub(super) struct Tree {
     /// In the order in which Asterisk knows them.
     pub(super) sections: Vec<Section>,
     /// In reading order.
-    pub(super) placements: Vec<Placement>,
+    pub(super) locations: Vec<LineLocation>,
     /// The lines of every file that was read.
     pub(super) lines: BTreeMap<String, Arc<[Line]>>,
     /// The section that was opened last.
@@ -124,13 +124,17 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Reads `root` and its includes. A root that is not there gives an empty tree.
-    pub(super) fn load(files: &Files, root: &str, unseen: Unseen) -> Result<Self, ConfigError> {
+    pub(super) fn load(
+        files: &Files,
+        root: &str,
+        on_unresolved: OnUnresolved,
+    ) -> Result<Self, ConfigError> {
         let mut tree = Self::default();
         if files.contains_key(root) {
             let mut reader = Reader {
                 files,
                 root,
-                unseen,
+                on_unresolved,
                 tree: &mut tree,
             };
             reader.file(root, 0, None)?;
@@ -144,10 +148,10 @@ impl Tree {
     }
 
     /// A `(+filter)` header that adds to this section; `None` unless this section is the filter's first match.
-    pub(super) fn head_of_addition(&self, section: usize, filter: &str) -> Option<String> {
+    pub(super) fn addition_header(&self, section: usize, filter: &str) -> Option<String> {
         let name = &self.sections[section].name;
         let is_hit = self.find(name, filter) == Some(section);
-        is_hit.then(|| format!("[{}](+{filter})\n", dialect::escaped(name)))
+        is_hit.then(|| format!("[{}](+{filter})\n", parser::escaped(name)))
     }
 
     /// The first section that `(+filter)` of this name would add to.
@@ -172,7 +176,7 @@ impl Tree {
             found.ok_or("the section that it adds to does not exist")?
         } else {
             let (variables, bases) = (Vec::new(), Vec::new());
-            let name = as_kept(&header.name);
+            let name = truncate_name(&header.name);
             self.sections.push(Section {
                 name,
                 is_template: false,
@@ -202,7 +206,7 @@ impl Tree {
     }
 }
 
-fn as_kept(name: &str) -> String {
+fn truncate_name(name: &str) -> String {
     let bytes = raw_text::encode(name);
     raw_text::decode(&bytes[..bytes.len().min(NAME_LIMIT_BYTES)]).into_owned()
 }
@@ -213,7 +217,7 @@ pub(super) fn matches(section: &Section, filter: &str) -> bool {
         return !section.is_template;
     }
     let mut template_allowed = false;
-    let fits = filter
+    let is_match = filter
         .split('&')
         .all(|expression| match expression.split_once('=') {
             Some((name, value)) if name.trim() == "TEMPLATES" => {
@@ -227,7 +231,7 @@ pub(super) fn matches(section: &Section, filter: &str) -> bool {
             }
             None => false,
         });
-    fits && (template_allowed || !section.is_template)
+    is_match && (template_allowed || !section.is_template)
 }
 
 fn contains(text: &str, expression: &str) -> bool {
@@ -245,7 +249,7 @@ fn contains(text: &str, expression: &str) -> bool {
 struct Reader<'a> {
     files: &'a Files,
     root: &'a str,
-    unseen: Unseen,
+    on_unresolved: OnUnresolved,
     tree: &'a mut Tree,
 }
 
@@ -267,7 +271,7 @@ impl Reader<'_> {
             .tree
             .lines
             .entry(name.to_owned())
-            .or_insert_with(|| dialect::parse(text).into())
+            .or_insert_with(|| parser::parse(text).into())
             .clone();
         let file = Text::from(name);
         for (index, line) in lines.iter().enumerate() {
@@ -278,17 +282,17 @@ impl Reader<'_> {
                     limit: STATEMENTS_LIMIT,
                 });
             }
-            let place = |section: usize, kind| placed(&file, index, Some(section), kind);
+            let place = |section: usize, kind| location(&file, index, Some(section), kind);
             match &line.statement {
-                Statement::Nothing => {}
-                Statement::Refused(problem) => return Err(refused(name, index, problem)),
+                Statement::Empty => {}
+                Statement::Invalid(problem) => return Err(syntax_error(name, index, problem)),
                 Statement::Header(header) => {
                     let opened = self
                         .tree
                         .open(header)
-                        .map_err(|problem| refused(name, index, problem))?;
+                        .map_err(|problem| syntax_error(name, index, problem))?;
                     section = Some(opened);
-                    self.tree.placements.push(place(opened, Kind::Header));
+                    self.tree.locations.push(place(opened, LineKind::Header));
                 }
                 Statement::Variable {
                     name: variable,
@@ -296,7 +300,7 @@ impl Reader<'_> {
                     is_appended,
                 } => {
                     let section = section.ok_or_else(|| {
-                        refused(name, index, "a variable stands before the first section")
+                        syntax_error(name, index, "a variable stands before the first section")
                     })?;
                     let known = &mut self.tree.sections[section];
                     if *is_appended {
@@ -304,19 +308,19 @@ impl Reader<'_> {
                     } else {
                         known.variables.push((variable.clone(), value.clone()));
                     }
-                    self.tree.placements.push(place(section, Kind::Variable));
+                    self.tree.locations.push(place(section, LineKind::Variable));
                 }
                 Statement::Include {
                     name: included,
                     optional,
                 } => self.included(&file, index, (included, *optional), section, depth)?,
                 Statement::Exec { command } => {
-                    if self.unseen != Unseen::PassedOver && self.is_executing() {
-                        return Err(ConfigError::UnseenOutput {
+                    if self.on_unresolved != OnUnresolved::Ignore && self.is_exec_enabled() {
+                        return Err(ConfigError::UnresolvableExec {
                             file: name.to_owned(),
                             line: index + 1,
                             command: command.clone(),
-                            trunks: self.unseen == Unseen::RefusedForTrunks,
+                            trunks: self.on_unresolved == OnUnresolved::FailForTrunks,
                         });
                     }
                 }
@@ -326,13 +330,13 @@ impl Reader<'_> {
     }
 
     /// By default Asterisk passes over `#exec`; in asterisk.conf itself it always does.
-    fn is_executing(&self) -> bool {
+    fn is_exec_enabled(&self) -> bool {
         const OPTIONS: &str = "asterisk.conf";
-        let options = Tree::load(self.files, OPTIONS, Unseen::PassedOver).unwrap_or_default();
+        let options = Tree::load(self.files, OPTIONS, OnUnresolved::Ignore).unwrap_or_default();
         let value = options
             .section("options")
             .and_then(|section| section.values("execincludes").last());
-        self.root != OPTIONS && value.is_some_and(dialect::is_true)
+        self.root != OPTIONS && value.is_some_and(parser::is_true)
     }
 
     /// Follows an include, and records whether the included text opens sections.
@@ -344,18 +348,18 @@ impl Reader<'_> {
         section: Option<usize>,
         depth: usize,
     ) -> Result<(), ConfigError> {
-        let before = self.tree.placements.len();
-        let kind = Kind::Include {
+        let before = self.tree.locations.len();
+        let kind = LineKind::Include {
             opens_sections: false,
         };
         self.tree
-            .placements
-            .push(placed(name, index, section, kind));
+            .locations
+            .push(location(name, index, section, kind));
         self.include(name, index, included, optional, depth)?;
-        let opens_sections = self.tree.placements[before..]
+        let opens_sections = self.tree.locations[before..]
             .iter()
-            .any(|brought| brought.kind == Kind::Header);
-        self.tree.placements[before].kind = Kind::Include { opens_sections };
+            .any(|brought| brought.kind == LineKind::Header);
+        self.tree.locations[before].kind = LineKind::Include { opens_sections };
         Ok(())
     }
 
@@ -373,20 +377,20 @@ impl Reader<'_> {
             || relative.split('/').any(|part| part == "..")
             || relative.contains('{')
         {
-            return match self.unseen {
-                Unseen::PassedOver => Ok(()),
-                unseen => Err(ConfigError::UnseenInclude {
+            return match self.on_unresolved {
+                OnUnresolved::Ignore => Ok(()),
+                on_unresolved => Err(ConfigError::UnresolvableInclude {
                     file: file.to_owned(),
                     line: line + 1,
                     name: name.to_owned(),
-                    trunks: unseen == Unseen::RefusedForTrunks,
+                    trunks: on_unresolved == OnUnresolved::FailForTrunks,
                 }),
             };
         }
         let found: Vec<String> = self
             .files
             .keys()
-            .filter(|known| fits(relative, known))
+            .filter(|known| glob_matches(relative, known))
             .cloned()
             .collect();
         if found.is_empty() && !optional {
@@ -405,8 +409,8 @@ impl Reader<'_> {
     }
 }
 
-fn placed(file: &Text, line: usize, section: Option<usize>, kind: Kind) -> Placement {
-    Placement {
+fn location(file: &Text, line: usize, section: Option<usize>, kind: LineKind) -> LineLocation {
+    LineLocation {
         file: file.clone(),
         line,
         section,
@@ -414,8 +418,8 @@ fn placed(file: &Text, line: usize, section: Option<usize>, kind: Kind) -> Place
     }
 }
 
-fn refused(file: &str, line: usize, problem: &'static str) -> ConfigError {
-    ConfigError::Refused {
+fn syntax_error(file: &str, line: usize, problem: &'static str) -> ConfigError {
+    ConfigError::Syntax {
         file: file.to_owned(),
         line: line + 1,
         problem,
@@ -423,25 +427,25 @@ fn refused(file: &str, line: usize, problem: &'static str) -> ConfigError {
 }
 
 /// Shell patterns with `*`, `?` and `[a-z]`, none of which passes a slash or a leading dot.
-fn fits(pattern: &str, name: &str) -> bool {
+fn glob_matches(pattern: &str, name: &str) -> bool {
     let (patterns, names): (Vec<_>, Vec<_>) =
         (pattern.split('/').collect(), name.split('/').collect());
     patterns.len() == names.len()
         && patterns.iter().zip(&names).all(|(pattern, name)| {
             (!name.starts_with('.') || pattern.starts_with('.'))
-                && part_fits(pattern.as_bytes(), name.as_bytes())
+                && glob_segment_matches(pattern.as_bytes(), name.as_bytes())
         })
 }
 
 /// Linear in practice: on a mismatch only the last star takes one byte more.
-fn part_fits(pattern: &[u8], name: &[u8]) -> bool {
+fn glob_segment_matches(pattern: &[u8], name: &[u8]) -> bool {
     let (mut at, mut read) = (0, 0);
     let mut star: Option<(usize, usize)> = None;
     while read < name.len() {
         if pattern.get(at) == Some(&b'*') {
             star = Some((at, read));
             at += 1;
-        } else if let Some(length) = byte_fits(&pattern[at..], name[read]) {
+        } else if let Some(length) = glob_byte_matches(&pattern[at..], name[read]) {
             at += length;
             read += 1;
         } else {
@@ -457,7 +461,7 @@ fn part_fits(pattern: &[u8], name: &[u8]) -> bool {
 }
 
 /// If `byte` matches the pattern's first element, the length of that element.
-fn byte_fits(pattern: &[u8], byte: u8) -> Option<usize> {
+fn glob_byte_matches(pattern: &[u8], byte: u8) -> Option<usize> {
     let class = pattern.strip_prefix(b"[").and_then(|class| {
         // A bracket that stands first is one of the characters.
         let from = 1 + usize::from(class.starts_with(b"!") || class.starts_with(b"^"));

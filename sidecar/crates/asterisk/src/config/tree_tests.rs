@@ -11,7 +11,7 @@ fn files(list: &[(&str, &str)]) -> Files {
 }
 
 fn load(list: &[(&str, &str)]) -> Result<Tree, ConfigError> {
-    Tree::load(&files(list), list[0].0, Unseen::RefusedForTrunks)
+    Tree::load(&files(list), list[0].0, OnUnresolved::FailForTrunks)
 }
 
 fn has(section: &Section, name: &str, value: &str) -> bool {
@@ -81,8 +81,8 @@ fn an_included_file_goes_on_with_the_open_section_and_the_includer_keeps_its_own
     );
     assert!(has(section(&tree, "y"), "tail", "1"));
     assert_eq!(
-        tree.placements[1].kind,
-        Kind::Include {
+        tree.locations[1].kind,
+        LineKind::Include {
             opens_sections: true
         }
     );
@@ -178,6 +178,6 @@ fn patterns_match_as_a_shell_would() {
         ("a[]-]", "a]", true),
         ("a[b", "a[b", true),
     ] {
-        assert_eq!(fits(pattern, name), expected, "{pattern} {name}");
+        assert_eq!(glob_matches(pattern, name), expected, "{pattern} {name}");
     }
 }

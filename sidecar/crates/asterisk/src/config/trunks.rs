@@ -13,12 +13,12 @@ use std::fmt::Write as _;
 use serde::{Deserialize, Serialize};
 
 use super::super::raw_text;
-use super::databases::Databases;
-use super::dialect;
+use super::contacts::{disable_qualify_in_pjsip, disable_qualify_in_wizard, type_filter};
 use super::error::ConfigError;
-use super::phones::{quiet_pjsip, quiet_wizard, type_filter};
+use super::extconfig::RealtimeMappings;
+use super::parser;
 use super::sources::Files;
-use super::tree::{Kind, Placement, Section, Tree, Unseen, matches};
+use super::tree::{LineKind, LineLocation, OnUnresolved, Section, Tree, matches};
 
 /// The filter by which `res_pjsip_config_wizard` selects its sections.
 const WIZARD: &str = "type=^wizard$";
@@ -64,7 +64,7 @@ impl TrunkPlan {
 
 /// The two copies and what they differ in.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct RoleFiles {
     /// The active's files.
     pub(super) active: Files,
     /// A standby's files.
@@ -72,7 +72,7 @@ pub(super) struct Held {
     /// The trunks that only the active's copy has.
     pub(super) plan: TrunkPlan,
     /// AORs that a standby does not qualify.
-    pub(super) quiet: BTreeSet<String>,
+    pub(super) unqualified_aors: BTreeSet<String>,
 }
 
 /// Seconds after a start or a promotion within which every contact has been asked once; by default
@@ -82,24 +82,24 @@ const INITIAL_QUALIFY_SECONDS: &str = "1";
 
 /// Makes both copies. `quick_registration` writes `max_random_initial_delay = 0`, which an Asterisk
 /// that does not know the option would answer by refusing the registration.
-pub(super) fn hold_back(
+pub(super) fn split_by_role(
     files: Files,
     trunks: Trunks,
     quick_registration: bool,
-) -> Result<Held, ConfigError> {
+) -> Result<RoleFiles, ConfigError> {
     let mut plan = TrunkPlan::default();
     if trunks == Trunks::Untouched {
-        return Ok(Held {
+        return Ok(RoleFiles {
             standby: files.clone(),
             active: files,
             plan,
-            quiet: BTreeSet::new(),
+            unqualified_aors: BTreeSet::new(),
         });
     }
-    refuse_registrations_elsewhere(&files)?;
-    let pjsip = Tree::load(&files, "pjsip.conf", Unseen::RefusedForTrunks)?;
-    let wizard = Tree::load(&files, "pjsip_wizard.conf", Unseen::RefusedForTrunks)?;
-    let iax = Tree::load(&files, "iax.conf", Unseen::RefusedForTrunks)?;
+    reject_realtime_registrations(&files)?;
+    let pjsip = Tree::load(&files, "pjsip.conf", OnUnresolved::FailForTrunks)?;
+    let wizard = Tree::load(&files, "pjsip_wizard.conf", OnUnresolved::FailForTrunks)?;
+    let iax = Tree::load(&files, "iax.conf", OnUnresolved::FailForTrunks)?;
 
     let mut cuts = Cuts::default();
     cut_pjsip(&pjsip, &mut plan, &mut cuts)?;
@@ -117,27 +117,32 @@ pub(super) fn hold_back(
         *text = blank(text, parsed, lines);
     }
     let mut added = globals(&pjsip);
-    let mut quiet = quiet_pjsip(&pjsip);
-    let of_wizard = quiet_wizard(&wizard, WIZARD);
-    quiet.text.insert_str(0, &added);
-    append(&mut standby, "pjsip.conf", &pjsip, &quiet.text);
-    append(&mut standby, "pjsip_wizard.conf", &wizard, &of_wizard.text);
-    quiet.aors.extend(of_wizard.aors);
+    let mut qualify_overrides = disable_qualify_in_pjsip(&pjsip);
+    let wizard_overrides = disable_qualify_in_wizard(&wizard, WIZARD);
+    qualify_overrides.text.insert_str(0, &added);
+    append(&mut standby, "pjsip.conf", &pjsip, &qualify_overrides.text);
+    append(
+        &mut standby,
+        "pjsip_wizard.conf",
+        &wizard,
+        &wizard_overrides.text,
+    );
+    qualify_overrides.aors.extend(wizard_overrides.aors);
     if quick_registration {
-        added += &delays(&pjsip);
+        added += &no_delay_options(&pjsip);
         append(
             &mut active,
             "pjsip_wizard.conf",
             &wizard,
-            &wizard_delays(&wizard),
+            &wizard_no_delay_options(&wizard),
         );
     }
     append(&mut active, "pjsip.conf", &pjsip, &added);
-    Ok(Held {
+    Ok(RoleFiles {
         active,
         standby,
         plan,
-        quiet: quiet.aors,
+        unqualified_aors: qualify_overrides.aors,
     })
 }
 
@@ -154,7 +159,7 @@ fn cut_pjsip(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), C
     {
         if !registers(section) {
             return Err(ConfigError::InheritsFromRegistration {
-                section: raw_text::shown(&section.name),
+                section: raw_text::to_lossy(&section.name),
             });
         }
         match section.is_of_type("registration") {
@@ -163,11 +168,11 @@ fn cut_pjsip(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), C
             false => plan.publishes.push(section.name.clone()),
         }
     }
-    cut_where(tree, cuts, |placement| match placement.kind {
-        Kind::Include {
+    cut_where(tree, cuts, |location| match location.kind {
+        LineKind::Include {
             opens_sections: true,
         } => false,
-        _ => placement
+        _ => location
             .section
             .is_some_and(|section| cut_sections[section]),
     })
@@ -208,14 +213,14 @@ fn cut_wizard(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), 
         if section
             .values("sends_registrations")
             .last()
-            .is_some_and(dialect::is_true)
+            .is_some_and(parser::is_true)
         {
             plan.registrations.extend(wizard_registrations(section));
         }
     }
     // The default is no, so leaving the line out says no, in templates too.
-    cut_where(tree, cuts, |placement| {
-        is_variable(tree, placement, "sends_registrations")
+    cut_where(tree, cuts, |location| {
+        is_variable(tree, location, "sends_registrations")
     })
 }
 
@@ -233,18 +238,18 @@ fn wizard_registrations(section: &Section) -> Vec<String> {
 }
 
 fn cut_iax(tree: &Tree, plan: &mut TrunkPlan, cuts: &mut Cuts) -> Result<(), ConfigError> {
-    let is_register = |placement: &Placement| is_variable(tree, placement, "register");
+    let is_register = |location: &LineLocation| is_variable(tree, location, "register");
     plan.iax_registrations = tree
-        .placements
+        .locations
         .iter()
-        .filter(|placement| is_register(placement))
+        .filter(|location| is_register(location))
         .count();
     cut_where(tree, cuts, is_register)
 }
 
-fn is_variable(tree: &Tree, placement: &Placement, wanted: &str) -> bool {
-    match &tree.lines[&*placement.file][placement.line].statement {
-        dialect::Statement::Variable { name, .. } => name.eq_ignore_ascii_case(wanted),
+fn is_variable(tree: &Tree, location: &LineLocation, wanted: &str) -> bool {
+    match &tree.lines[&*location.file][location.line].statement {
+        parser::Statement::Variable { name, .. } => name.eq_ignore_ascii_case(wanted),
         _ => false,
     }
 }
@@ -254,13 +259,13 @@ fn is_variable(tree: &Tree, placement: &Placement, wanted: &str) -> bool {
 fn cut_where(
     tree: &Tree,
     cuts: &mut Cuts,
-    is_cut: impl Fn(&Placement) -> bool,
+    is_cut: impl Fn(&LineLocation) -> bool,
 ) -> Result<(), ConfigError> {
     let mut uses: BTreeMap<(&str, usize), (bool, bool)> = BTreeMap::new();
-    for placement in &tree.placements {
+    for location in &tree.locations {
         let (cut_somewhere, kept_somewhere) =
-            uses.entry((&placement.file, placement.line)).or_default();
-        if is_cut(placement) {
+            uses.entry((&location.file, location.line)).or_default();
+        if is_cut(location) {
             *cut_somewhere = true;
         } else {
             *kept_somewhere = true;
@@ -271,7 +276,7 @@ fn cut_where(
             (true, false) => {
                 cuts.entry(file.to_owned()).or_default().insert(line);
             }
-            (true, true) if !is_headless(tree, file) => {
+            (true, true) if !opens_no_section(tree, file) => {
                 return Err(ConfigError::SharedInclude {
                     file: file.to_owned(),
                     line: line + 1,
@@ -285,26 +290,26 @@ fn cut_where(
 
 /// Whether a file, with its own includes, opens no section: then the include's line decides, not
 /// the lines inside.
-fn is_headless(tree: &Tree, file: &str) -> bool {
-    tree.placements
+fn opens_no_section(tree: &Tree, file: &str) -> bool {
+    tree.locations
         .iter()
-        .filter(|placement| &*placement.file == file)
-        .all(|placement| {
+        .filter(|location| &*location.file == file)
+        .all(|location| {
             !matches!(
-                placement.kind,
-                Kind::Header
-                    | Kind::Include {
+                location.kind,
+                LineKind::Header
+                    | LineKind::Include {
                         opens_sections: true
                     }
             )
         })
 }
 
-fn blank(text: &[u8], lines: &[dialect::Line], cut: &BTreeSet<usize>) -> Vec<u8> {
+fn blank(text: &[u8], lines: &[parser::Line], cut: &BTreeSet<usize>) -> Vec<u8> {
     let mut kept = Vec::with_capacity(text.len());
     for (index, line) in lines.iter().enumerate() {
         if cut.contains(&index) {
-            kept.extend(dialect::blanked(line, text));
+            kept.extend(parser::blanked(line, text));
         } else {
             kept.extend(&text[line.bytes.clone()]);
         }
@@ -313,7 +318,7 @@ fn blank(text: &[u8], lines: &[dialect::Line], cut: &BTreeSet<usize>) -> Vec<u8>
 }
 
 /// Additions that remove the random delay of the first REGISTER (by default up to ten seconds), unless the user set it.
-fn delays(tree: &Tree) -> String {
+fn no_delay_options(tree: &Tree) -> String {
     const OPTION: &str = "max_random_initial_delay";
     let mut text = String::new();
     for (index, section) in tree.sections.iter().enumerate() {
@@ -324,20 +329,20 @@ fn delays(tree: &Tree) -> String {
             continue;
         }
         let filter = type_filter(section, "registration");
-        if let Some(head) = tree.head_of_addition(index, &filter) {
+        if let Some(head) = tree.addition_header(index, &filter) {
             let _ = writeln!(text, "{head}{OPTION} = 0");
         }
     }
     text
 }
 
-fn wizard_delays(tree: &Tree) -> String {
+fn wizard_no_delay_options(tree: &Tree) -> String {
     const OPTION: &str = "registration/max_random_initial_delay";
     let mut text = String::new();
     for (index, section) in tree.sections.iter().enumerate() {
         if matches(section, WIZARD)
             && section.values(OPTION).next().is_none()
-            && let Some(head) = tree.head_of_addition(index, WIZARD)
+            && let Some(head) = tree.addition_header(index, WIZARD)
         {
             let _ = writeln!(text, "{head}{OPTION} = 0");
         }
@@ -352,7 +357,7 @@ fn globals(tree: &Tree) -> String {
         ("max_initial_qualify_time", INITIAL_QUALIFY_SECONDS),
         ("send_contact_status_on_update_registration", "yes"),
     ];
-    let is_global = |section: &Section| !section.is_template && section.is_single("global");
+    let is_global = |section: &Section| !section.is_template && section.is_singleton("global");
     let users = tree.sections.iter().position(is_global);
     let is_free =
         |name: &str| users.is_none_or(|at| tree.sections[at].values(name).next().is_none());
@@ -365,7 +370,7 @@ fn globals(tree: &Tree) -> String {
         None => Some("[pbx-ha-global]\ntype = global\n".to_owned()),
         Some(at) => {
             let has_type = tree.sections[at].is_of_type("global");
-            tree.head_of_addition(at, if has_type { "^type$=^global$" } else { "" })
+            tree.addition_header(at, if has_type { "^type$=^global$" } else { "" })
         }
     };
     head.map_or_else(String::new, |head| head + &text)
@@ -373,29 +378,29 @@ fn globals(tree: &Tree) -> String {
 
 fn append(files: &mut Files, name: &str, tree: &Tree, addition: &str) {
     if let (Some(text), Some(lines)) = (files.get_mut(name), tree.lines.get(name)) {
-        dialect::append(text, lines, addition);
+        parser::append(text, lines, addition);
     }
 }
 
-fn refuse_registrations_elsewhere(files: &Files) -> Result<(), ConfigError> {
-    let databases = Databases::read(files)?;
+fn reject_realtime_registrations(files: &Files) -> Result<(), ConfigError> {
+    let mappings = RealtimeMappings::read(files)?;
     for file in ["pjsip.conf", "pjsip_wizard.conf", "iax.conf"] {
-        if let Some((object, source)) = databases.holds(file) {
-            return Err(ConfigError::RegistrationsElsewhere {
+        if let Some((object, source)) = mappings.mapping_for(file) {
+            return Err(ConfigError::RegistrationsInRealtime {
                 file: "extconfig.conf",
                 object: object.to_owned(),
                 source_name: source.to_owned(),
             });
         }
     }
-    let tree = Tree::load(files, "sorcery.conf", Unseen::RefusedForTrunks)?;
+    let tree = Tree::load(files, "sorcery.conf", OnUnresolved::FailForTrunks)?;
     for section in tree.sections.iter().filter(|section| !section.is_template) {
         for object in ["registration", "outbound-publish"] {
             let elsewhere = section
                 .values(object)
                 .find(|source| !source.trim().starts_with("config,pjsip.conf"));
             if let (true, Some(source)) = (section.name.starts_with("res_pjsip"), elsewhere) {
-                return Err(ConfigError::RegistrationsElsewhere {
+                return Err(ConfigError::RegistrationsInRealtime {
                     file: "sorcery.conf",
                     object: object.to_owned(),
                     source_name: source.to_owned(),

@@ -1,15 +1,15 @@
 //! Real-life pjsip, wizard and IAX files, and what a standby reads of them.
 
-use super::dialect::Text;
+use super::parser::Text;
 use super::*;
 use proptest::prelude::*;
 
-fn held(list: &[(&str, &str)]) -> Result<Held, ConfigError> {
+fn split(list: &[(&str, &str)]) -> Result<RoleFiles, ConfigError> {
     let files = list
         .iter()
         .map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec()))
         .collect();
-    hold_back(files, Trunks::ActiveOnly, true)
+    split_by_role(files, Trunks::ActiveOnly, true)
 }
 
 /// A file of a copy, without what is appended to it and without blank lines.
@@ -23,10 +23,10 @@ fn kept(files: &Files, name: &str) -> Vec<String> {
 }
 
 fn check(pjsip: &str, standby: &[&str], registrations: &[&str]) {
-    let held = held(&[("pjsip.conf", pjsip)]).unwrap();
-    assert_eq!(kept(&held.standby, "pjsip.conf"), standby, "{pjsip}");
-    assert_eq!(held.plan.registrations, registrations, "{pjsip}");
-    assert!(held.active["pjsip.conf"].starts_with(pjsip.as_bytes()));
+    let split = split(&[("pjsip.conf", pjsip)]).unwrap();
+    assert_eq!(kept(&split.standby, "pjsip.conf"), standby, "{pjsip}");
+    assert_eq!(split.plan.registrations, registrations, "{pjsip}");
+    assert!(split.active["pjsip.conf"].starts_with(pjsip.as_bytes()));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_section_that_inherits_from_a_registration_goes_with_it() {
 fn an_endpoint_made_of_a_registration_is_refused() {
     let text = "[a]\n[d](a)\ntype=endpoint\n[a](+)\ntype=registration\n";
     assert_eq!(
-        held(&[("pjsip.conf", text)]).unwrap_err().reason(),
+        split(&[("pjsip.conf", text)]).unwrap_err().reason(),
         "InheritsFromRegistration"
     );
 }
@@ -99,27 +99,27 @@ fn a_type_in_a_comment_is_none() {
 
 #[test]
 fn line_numbers_stay() {
-    let held = held(&[("pjsip.conf", "[a]\ntype=registration\n[e]\ntype=aor")]).unwrap();
-    assert!(held.standby["pjsip.conf"].starts_with(b"\n\n[e]\ntype=aor\n"));
+    let split = split(&[("pjsip.conf", "[a]\ntype=registration\n[e]\ntype=aor")]).unwrap();
+    assert!(split.standby["pjsip.conf"].starts_with(b"\n\n[e]\ntype=aor\n"));
 }
 
 #[test]
 fn publishes_are_held_back_too() {
-    let held = held(&[(
+    let split = split(&[(
         "pjsip.conf",
         "[p]\ntype=outbound-publish\nserver_uri=sip:p\n",
     )])
     .unwrap();
-    assert!(kept(&held.standby, "pjsip.conf").is_empty());
-    assert_eq!(held.plan.publishes, ["p"]);
+    assert!(kept(&split.standby, "pjsip.conf").is_empty());
+    assert_eq!(split.plan.publishes, ["p"]);
     assert_eq!(
-        held.plan.modules_to_reload(),
+        split.plan.modules_to_reload(),
         ["res_pjsip_outbound_publish.so"]
     );
 }
 
 #[test]
-fn includes_are_followed_and_shared_ones_stay_whole() {
+fn includes_are_followed_and_shared_ones_stay_intact() {
     let files = [
         (
             "pjsip.conf",
@@ -131,9 +131,9 @@ fn includes_are_followed_and_shared_ones_stay_whole() {
             "tail_of_e=1\n[b]\ntype=registration\n[f]\ntype=endpoint\n",
         ),
     ];
-    let held = held(&files).unwrap();
+    let split = split(&files).unwrap();
     assert_eq!(
-        kept(&held.standby, "pjsip.conf"),
+        kept(&split.standby, "pjsip.conf"),
         [
             "[e]",
             "type=endpoint",
@@ -141,18 +141,18 @@ fn includes_are_followed_and_shared_ones_stay_whole() {
             "#include regs.conf"
         ]
     );
-    assert_eq!(kept(&held.standby, "common.conf"), ["transport=udp"]);
+    assert_eq!(kept(&split.standby, "common.conf"), ["transport=udp"]);
     assert_eq!(
-        kept(&held.standby, "regs.conf"),
+        kept(&split.standby, "regs.conf"),
         ["tail_of_e=1", "[f]", "type=endpoint"]
     );
-    assert_eq!(held.plan.registrations, ["a", "b"]);
+    assert_eq!(split.plan.registrations, ["a", "b"]);
 }
 
 #[test]
 fn an_include_used_in_both_ways_that_opens_sections_is_refused() {
     let text = "[a]\ntype=registration\n#include x.conf\n[e]\ntype=endpoint\n#include x.conf\n";
-    let error = held(&[("pjsip.conf", text), ("x.conf", "k=1\n[y]\ntype=aor\n")]).unwrap_err();
+    let error = split(&[("pjsip.conf", text), ("x.conf", "k=1\n[y]\ntype=aor\n")]).unwrap_err();
     assert_eq!(error.reason(), "SharedInclude");
     assert!(
         error.to_string().starts_with("x.conf:1 is included"),
@@ -161,15 +161,15 @@ fn an_include_used_in_both_ways_that_opens_sections_is_refused() {
 }
 
 #[test]
-fn the_wizard_is_told_not_to_register() {
+fn standby_wizard_sends_no_registrations() {
     let wizard = "[t](!)\ntype=wizard\nsends_registrations=yes\n[itsp](t)\nremote_hosts=a.example, b.example:5061\n[quiet](t)\nremote_hosts=c\nsends_registrations=no\n";
-    let held = held(&[("pjsip_wizard.conf", wizard)]).unwrap();
+    let split = split(&[("pjsip_wizard.conf", wizard)]).unwrap();
     assert!(
-        !String::from_utf8_lossy(&held.standby["pjsip_wizard.conf"])
+        !String::from_utf8_lossy(&split.standby["pjsip_wizard.conf"])
             .contains("sends_registrations")
     );
-    assert_eq!(held.plan.registrations, ["itsp-reg-0", "itsp-reg-1"]);
-    let active = String::from_utf8_lossy(&held.active["pjsip_wizard.conf"]).into_owned();
+    assert_eq!(split.plan.registrations, ["itsp-reg-0", "itsp-reg-1"]);
+    let active = String::from_utf8_lossy(&split.active["pjsip_wizard.conf"]).into_owned();
     assert!(
         active.contains("[itsp](+type=^wizard$)\nregistration/max_random_initial_delay = 0\n"),
         "{active}"
@@ -178,18 +178,18 @@ fn the_wizard_is_told_not_to_register() {
 
 #[test]
 fn iax_registrations_are_held_back() {
-    let held = held(&[("iax.conf", "[general]\nbindport=4569\nregister => u:p@host\nRegister = v:p@host\n[register]\ntype=peer\n")]).unwrap();
+    let split = split(&[("iax.conf", "[general]\nbindport=4569\nregister => u:p@host\nRegister = v:p@host\n[register]\ntype=peer\n")]).unwrap();
     assert_eq!(
-        kept(&held.standby, "iax.conf"),
+        kept(&split.standby, "iax.conf"),
         ["[general]", "bindport=4569", "[register]", "type=peer"]
     );
-    assert_eq!(held.plan.iax_registrations, 2);
+    assert_eq!(split.plan.iax_registrations, 2);
 }
 
 #[test]
 fn quick_options_are_given_only_where_the_user_has_not_chosen() {
     let active = |text: &str| {
-        String::from_utf8(held(&[("pjsip.conf", text)]).unwrap().active["pjsip.conf"].clone())
+        String::from_utf8(split(&[("pjsip.conf", text)]).unwrap().active["pjsip.conf"].clone())
             .unwrap()
     };
     let text = active(
@@ -211,10 +211,10 @@ fn quick_options_are_given_only_where_the_user_has_not_chosen() {
 #[test]
 fn registrations_in_a_database_are_refused() {
     let sorcery = "[res_pjsip_outbound_registration]\nregistration=realtime,ps_registrations\n";
-    let error = held(&[("sorcery.conf", sorcery)]).unwrap_err();
+    let error = split(&[("sorcery.conf", sorcery)]).unwrap_err();
     assert_eq!(error.reason(), "RegistrationsElsewhere");
     let usual = "[res_pjsip_outbound_registration]\nregistration=config,pjsip.conf,criteria=type=registration\n";
-    assert!(held(&[("sorcery.conf", usual)]).is_ok());
+    assert!(split(&[("sorcery.conf", usual)]).is_ok());
 }
 
 fn dialect_text() -> impl Strategy<Value = String> {
@@ -249,14 +249,14 @@ proptest! {
     #[test]
     fn untouched_means_untouched(pjsip in proptest::collection::vec(any::<u8>(), 0..300)) {
         let files = Files::from([("pjsip.conf".to_owned(), pjsip)]);
-        let held = hold_back(files.clone(), Trunks::Untouched, true).unwrap();
-        prop_assert_eq!(&held.active, &files);
-        prop_assert_eq!(&held.standby, &files);
+        let split = split_by_role(files.clone(), Trunks::Untouched, true).unwrap();
+        prop_assert_eq!(&split.active, &files);
+        prop_assert_eq!(&split.standby, &files);
     }
 
     #[test]
     fn any_bytes_are_answered_without_a_panic(pjsip in proptest::collection::vec(any::<u8>(), 0..300)) {
-        let _ = hold_back(Files::from([("pjsip.conf".to_owned(), pjsip)]), Trunks::ActiveOnly, true);
+        let _ = split_by_role(Files::from([("pjsip.conf".to_owned(), pjsip)]), Trunks::ActiveOnly, true);
     }
 
     /// The rule itself: whatever is in the files, no section that a standby reads registers, and
@@ -265,19 +265,19 @@ proptest! {
     fn a_standby_reads_everything_but_registrations(pjsip in dialect_text(), included in dialect_text()) {
         let included = included.replace("#include x.conf", "").replace("#tryinclude y*.conf", "");
         let files = Files::from([("pjsip.conf".to_owned(), pjsip.into_bytes()), ("x.conf".to_owned(), included.into_bytes())]);
-        let Ok(held) = hold_back(files.clone(), Trunks::ActiveOnly, false) else { return Ok(()) };
+        let Ok(split) = split_by_role(files.clone(), Trunks::ActiveOnly, false) else { return Ok(()) };
         let sections = |files: &Files| -> Vec<(String, Vec<(Text, Text)>)> {
-            let tree = Tree::load(files, "pjsip.conf", Unseen::Refused).unwrap();
+            let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Fail).unwrap();
             tree.sections.into_iter().filter(|section| !section.is_template).map(|section| (section.name, section.variables)).collect()
         };
         let registers = |variables: &[(Text, Text)]| {
             let first = variables.iter().find(|(name, _)| name.eq_ignore_ascii_case("type"));
             first.is_some_and(|(_, value)| &**value == "registration")
         };
-        let expected: Vec<_> = sections(&held.active).into_iter().filter(|(_, variables)| !registers(variables)).collect();
-        prop_assert_eq!(sections(&held.standby), expected);
+        let expected: Vec<_> = sections(&split.active).into_iter().filter(|(_, variables)| !registers(variables)).collect();
+        prop_assert_eq!(sections(&split.standby), expected);
         // The option for quick registration is added only to registrations, and keeps a valid file valid.
-        let quick = hold_back(files, Trunks::ActiveOnly, true).unwrap();
+        let quick = split_by_role(files, Trunks::ActiveOnly, true).unwrap();
         let delayed = sections(&quick.active).into_iter().filter(|(_, variables)| variables.iter().any(|(name, _)| name.starts_with("max_random")));
         prop_assert!(delayed.into_iter().all(|(_, variables)| registers(&variables)));
     }

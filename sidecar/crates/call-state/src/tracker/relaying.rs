@@ -9,10 +9,10 @@ use pbx_core::BootTime;
 
 use super::{Step, Tracker};
 use crate::address::tag;
+use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
-use crate::message::{Message, Start};
-use crate::mirror::Heard;
-use crate::relay::{Passage, Sent};
+use crate::message::{Message, StartLine};
+use crate::relay::{OutgoingMessage, RelayDialog};
 use crate::transfer;
 
 impl Tracker {
@@ -22,7 +22,7 @@ impl Tracker {
     }
 
     /// Handles a message on one of the relay's TCP connections.
-    pub fn on_streamed(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
+    pub fn on_tcp_message(&mut self, now: BootTime, from: SocketAddr, bytes: &[u8]) {
         self.on_relayed(now, from, false, bytes);
     }
 
@@ -30,94 +30,99 @@ impl Tracker {
         let relay = self
             .recovery
             .any_relay(from)
-            .filter(|_| self.office.is_active);
-        let Some(own) = relay else { return };
+            .filter(|_| self.role.is_active);
+        let Some(local) = relay else { return };
         let Ok(message) = Message::parse(bytes) else {
             // A keepalive is only line ends.
             self.refused.malformed += u64::from(!bytes.trim_ascii().is_empty());
             return;
         };
-        let heard = Heard {
-            is_out: false,
+        let captured = CapturedMessage {
+            is_outgoing: false,
             is_udp,
-            own,
-            other: from,
+            local,
+            remote: from,
             message,
         };
         // A PBX bound to the wildcard address sends from the route's preferred source address.
-        let is_pbx = self.recovery.is_own(from) || self.own.contains(&from.ip());
+        let is_pbx = self.recovery.is_relay_ip(from) || self.local_ips.contains(&from.ip());
         let handled = if is_pbx {
-            self.on_pbx(now, from, &heard.message)
+            self.on_pbx_message(now, from, &captured.message)
         } else {
-            self.on_phone(now, &heard)
+            self.on_phone_message(now, &captured)
         };
         if handled.is_none() {
-            self.refuse(now, &heard, is_pbx);
+            self.reject_unknown(now, &captured, is_pbx);
         }
     }
 
     /// Returns whether a copy belongs to a dialog that the PBX does not know. A phone responds to the PBX's port, and sends its requests there until
     /// it learns the relay's Contact.
-    pub(super) fn relay_copy(&mut self, now: BootTime, heard: &Heard) -> bool {
-        if !heard.is_udp || !self.office.is_active {
+    pub(super) fn relay_captured(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
+        if !captured.is_udp || !self.role.is_active {
             return false;
         }
-        if heard.is_out {
-            return heard.message.start == Start::Answer(481);
+        if captured.is_outgoing {
+            return captured.message.start == StartLine::Response(481);
         }
-        self.on_phone(now, heard).is_some()
+        self.on_phone_message(now, captured).is_some()
     }
 
     /// `None` unless the message's leg is being taken over, or has been.
-    fn on_phone(&mut self, now: BootTime, heard: &Heard) -> Option<()> {
+    fn on_phone_message(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
         let leg = self
-            .leg_of_phone(&heard.message)
+            .leg_of_phone(&captured.message)
             .filter(|leg| !leg.is_lost)?;
-        let (name, has_passage) = (leg.name(), leg.passage.is_some());
-        let is_awaited = self.recovery.awaits(&name);
-        (is_awaited || has_passage).then_some(())?;
-        match (&heard.message.start, heard.message.sequence()?.1) {
-            (Start::Request(_), "REFER") if !self.may_transfer(now) => {
-                self.transfers.keep(name, heard);
+        let (name, has_relay_dialog) = (leg.name(), leg.relay_dialog.is_some());
+        let is_awaited = self.recovery.is_pending(&name);
+        (is_awaited || has_relay_dialog).then_some(())?;
+        match (&captured.message.start, captured.message.cseq()?.1) {
+            (StartLine::Request(_), "REFER") if !self.may_transfer(now) => {
+                self.transfers.insert(name, captured);
             }
-            (Start::Request(_), "INVITE" | "UPDATE") if is_awaited => {
-                self.respond(heard, 491, "Request Pending");
+            (StartLine::Request(_), "INVITE" | "UPDATE") if is_awaited => {
+                self.respond(captured, 491, "Request Pending");
             }
-            (Start::Request(_), "BYE") if is_awaited => {
-                self.respond(heard, 200, "OK");
-                self.book.end(&name);
-                self.settle(now);
+            (StartLine::Request(_), "BYE") if is_awaited => {
+                self.respond(captured, 200, "OK");
+                self.store.end(&name);
+                self.schedule_replication(now);
             }
             // The phone retransmits, and the request is relayed then.
-            (Start::Request(_), _) if is_awaited => {}
-            (&Start::Answer(status), "INVITE") if is_awaited => {
-                self.on_response_to_takeover(now, heard, status);
+            (StartLine::Request(_), _) if is_awaited => {}
+            (&StartLine::Response(status), "INVITE") if is_awaited => {
+                self.on_reinvite_response(now, captured, status);
             }
-            _ => self.pass_on(now, heard)?,
+            _ => self.forward_to_pbx(now, captured)?,
         }
         Some(())
     }
 
     /// A phone refuses the re-INVITE with 491 while its own INVITE is unanswered, and with 500 while it waits for a dead PBX's ACK (RFC 3261, 14.2).
     /// The PBX would end the call. So over UDP the PBX hears of neither, and its next retransmission goes out as a new request.
-    fn on_response_to_takeover(&mut self, now: BootTime, heard: &Heard, status: u16) -> Option<()> {
-        let mut leg = self.leg_of_phone(&heard.message)?.clone();
+    fn on_reinvite_response(
+        &mut self,
+        now: BootTime,
+        captured: &CapturedMessage,
+        status: u16,
+    ) -> Option<()> {
+        let mut leg = self.leg_of_phone(&captured.message)?.clone();
         let relayed = self.recovery.relayed(&leg)?;
-        let is_current = relayed.has_asked(&heard.message);
+        let is_current = relayed.is_current_attempt(&captured.message);
         let is_hidden = leg.is_udp && matches!(status, ..200 | 491 | 500);
         // A reliable provisional response needs the PBX's PRACK (RFC 3262).
-        if is_current && (!is_hidden || heard.message.get("rseq").is_some()) {
-            self.pass_on(now, heard)?;
+        if is_current && (!is_hidden || captured.message.get("rseq").is_some()) {
+            self.forward_to_pbx(now, captured)?;
             if status >= 200 {
-                self.recovery.on_answered(now, &leg.name(), status);
-                self.tell_loss();
+                self.recovery.on_final_response(now, &leg.name(), status);
+                self.report_loss();
             }
         } else if status >= 200 {
-            let ack = relayed.acknowledge(&heard.message)?;
+            let ack = relayed.build_ack(&captured.message)?;
             self.steps.push_back(Step::Send(Box::new(ack)));
             if is_current {
-                leg.passage.as_mut()?.ask_again();
-                self.book.take(leg, true);
+                leg.relay_dialog.as_mut()?.bump_cseq();
+                self.store.upsert(leg, true);
             }
         }
         Some(())
@@ -130,33 +135,39 @@ impl Tracker {
 
     pub(super) fn release_transfers(&mut self, now: BootTime) {
         if self.may_transfer(now) {
-            for heard in self.transfers.take() {
-                self.on_phone(now, &heard);
+            for captured in self.transfers.drain() {
+                self.on_phone_message(now, &captured);
             }
         }
     }
 
     /// Handles a message of a call that the relay does not know.
-    fn refuse(&mut self, now: BootTime, heard: &Heard, is_pbx: bool) {
+    fn reject_unknown(&mut self, now: BootTime, captured: &CapturedMessage, is_pbx: bool) {
         self.refused.unknown += 1;
         let is_answerable =
-            matches!(&heard.message.start, Start::Request(method) if **method != *"ACK");
-        let is_in_dialog = heard.message.get("to").is_some_and(|to| tag(to).is_some());
+            matches!(&captured.message.start, StartLine::Request(method) if **method != *"ACK");
+        let is_in_dialog = captured
+            .message
+            .get("to")
+            .is_some_and(|to| tag(to).is_some());
         let is_learning = self.learning_until.is_some_and(|until| now < until);
-        if is_answerable && !(is_in_dialog && is_learning) && (is_pbx || self.allowance.take(now)) {
-            self.respond(heard, 481, "Call/Transaction Does Not Exist");
+        if is_answerable
+            && !(is_in_dialog && is_learning)
+            && (is_pbx || self.response_limiter.try_acquire(now))
+        {
+            self.respond(captured, 481, "Call/Transaction Does Not Exist");
         }
     }
 
     /// Responds from the port that the request came to.
-    fn respond(&mut self, request: &Heard, status: u16, reason: &str) {
-        let relay = self.recovery.relay_near(request.own, request.other);
+    fn respond(&mut self, request: &CapturedMessage, status: u16, reason: &str) {
+        let relay = self.recovery.relay_near(request.local, request.remote);
         self.steps.extend(relay.map(|relay| {
-            Step::Send(Box::new(Sent {
-                from: SocketAddr::new(relay.ip(), request.own.port()),
-                to: request.other,
+            Step::Send(Box::new(OutgoingMessage {
+                from: SocketAddr::new(relay.ip(), request.local.port()),
+                to: request.remote,
                 is_udp: request.is_udp,
-                message: request.message.answer(status, reason),
+                message: request.message.response(status, reason),
             }))
         }));
     }
@@ -164,50 +175,52 @@ impl Tracker {
     /// The leg whose phone has sent a message, by its old dialog.
     fn leg_of_phone(&self, message: &Message) -> Option<&Leg> {
         let (local, remote) = match message.start {
-            Start::Request(_) => ("to", "from"),
-            Start::Answer(_) => ("from", "to"),
+            StartLine::Request(_) => ("to", "from"),
+            StartLine::Response(_) => ("from", "to"),
         };
         let name = name(message.get("call-id")?, tag(message.get(local)?)?);
-        let leg = self.book.get(&name)?;
+        let leg = self.store.get(&name)?;
         (tag(message.get(remote)?) == Some(&leg.remote_tag)).then_some(leg)
     }
 
     /// Relays a message from this node's PBX to a phone.
-    fn on_pbx(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
-        let mut leg = self.recovery.leg_of(&mut self.book, pbx, message)?;
+    fn on_pbx_message(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
+        let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
         let relayed = self.recovery.relayed(&leg)?;
-        let sent = relayed.from_pbx(message.clone())?;
-        let mut passage = leg.passage.take();
-        let is_described = |passage: &mut Box<Passage>| passage.on_described(&message.body);
-        if passage.as_mut().is_some_and(is_described) {
-            leg.passage = passage;
-            self.book.take(leg, true);
+        let outgoing = relayed.from_pbx(message.clone())?;
+        let mut relay_dialog = leg.relay_dialog.take();
+        let has_sdp = |relay_dialog: &mut Box<RelayDialog>| relay_dialog.on_sdp(&message.body);
+        if relay_dialog.as_mut().is_some_and(has_sdp) {
+            leg.relay_dialog = relay_dialog;
+            self.store.upsert(leg, true);
         }
-        self.on_heard(
+        self.on_captured(
             now,
-            &Heard {
-                is_out: true,
+            &CapturedMessage {
+                is_outgoing: true,
                 is_udp: true,
-                own: sent.from,
-                other: sent.to,
-                message: sent.message.clone(),
+                local: outgoing.from,
+                remote: outgoing.to,
+                message: outgoing.message.clone(),
             },
         );
-        self.steps.push_back(Step::Send(Box::new(sent)));
+        self.steps.push_back(Step::Send(Box::new(outgoing)));
         Some(())
     }
 
     /// Relays a message from a phone's old dialog to this node's PBX.
-    fn pass_on(&mut self, now: BootTime, heard: &Heard) -> Option<()> {
-        let relayed = self.recovery.relayed(self.leg_of_phone(&heard.message)?)?;
-        let mut message = heard.message.clone();
-        let replaced = transfer::replaced(&message).and_then(|name| self.book.get(&name));
+    fn forward_to_pbx(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
+        let relayed = self
+            .recovery
+            .relayed(self.leg_of_phone(&captured.message)?)?;
+        let mut message = captured.message.clone();
+        let replaced = transfer::replaced_leg(&message).and_then(|name| self.store.get(&name));
         if let Some(replaced) = replaced {
-            transfer::translate(&mut message, replaced);
+            transfer::translate_replaces(&mut message, replaced);
         }
-        let sent = relayed.from_phone(heard.other, heard.own.port(), message)?;
-        self.steps.push_back(Step::Send(Box::new(sent)));
-        self.on_heard(now, heard);
+        let outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
+        self.steps.push_back(Step::Send(Box::new(outgoing)));
+        self.on_captured(now, captured);
         Some(())
     }
 }

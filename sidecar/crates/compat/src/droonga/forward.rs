@@ -93,7 +93,7 @@ impl Messages {
     }
 
     /// Discards the first `length` bytes.
-    pub fn take_out(&mut self, length: usize) {
+    pub fn consume(&mut self, length: usize) {
         self.bytes.drain(..length);
         self.scanner = Scanner::default();
     }
@@ -175,8 +175,8 @@ pub fn ack(chunk: &str) -> Vec<u8> {
 /// Fuzz target: no input causes a panic, and splitting it does not change the messages.
 pub fn fuzz_one(bytes: &[u8]) {
     let piece = 1 + bytes.first().map_or(0, |byte| usize::from(*byte));
-    let [whole, in_pieces] = [bytes.len().max(1), piece].map(|piece| lengths(bytes, piece));
-    assert_eq!(whole, in_pieces, "pieces change nothing");
+    let [unsplit, in_pieces] = [bytes.len().max(1), piece].map(|piece| lengths(bytes, piece));
+    assert_eq!(unsplit, in_pieces, "pieces change nothing");
 }
 
 fn lengths(bytes: &[u8], piece: usize) -> Vec<usize> {
@@ -192,7 +192,7 @@ fn lengths(bytes: &[u8], piece: usize) -> Vec<usize> {
                 super::message::request(record, forward.tag, "droonga");
             }
             lengths.push(length);
-            messages.take_out(length);
+            messages.consume(length);
         }
     }
     lengths

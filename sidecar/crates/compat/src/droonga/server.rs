@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use super::asker::{Ends, Names};
 use super::forward::{self, Forward, ForwardError, Messages};
 use super::message::{self, Outcome, Request};
+use super::reply_address::{Endpoints, Resolver};
 use super::status::{Naming, Status, status};
 
 /// Clients at a time; more are closed at once.
@@ -22,32 +22,32 @@ const MAX_CLIENTS: usize = 256;
 /// Connections to `replyTo` addresses at a time. One message may ask for a thousand, and each takes a descriptor.
 const MAX_REPLIES: usize = 64;
 /// A client that stalls for this long while sending a message or reading an answer is dropped.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client that is idle for this long is dropped.
-const IDLE: Duration = Duration::from_mins(10);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// The pause after a failed `accept`, such as when descriptors run out.
-const CALM: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The drop reason for a client that disconnected during an answer.
 const ENDED: &str = "ConnectionEnded";
 /// The size of the read buffer, which every idle client holds.
-const PIECE_BYTES: usize = 4 << 10;
+const READ_BYTES: usize = 4 << 10;
 
-/// Droonga's door. Cheap to clone.
+/// Droonga's server. Cheap to clone.
 #[derive(Clone)]
 pub struct Droonga {
     view: watch::Receiver<Arc<View>>,
     naming: Arc<Naming>,
-    names: Names,
+    resolver: Resolver,
     replies: Arc<Semaphore>,
 }
 
 impl Droonga {
-    /// A door that reports `view`, with node identifiers built by `naming`.
+    /// A server that reports `view`, with node identifiers built by `naming`.
     pub fn new(view: watch::Receiver<Arc<View>>, naming: Naming) -> Self {
         Self {
             view,
             naming: Arc::new(naming),
-            names: Names::default(),
+            resolver: Resolver::default(),
             replies: Arc::new(Semaphore::new(MAX_REPLIES)),
         }
     }
@@ -63,20 +63,20 @@ impl Droonga {
         listener: TcpListener,
         on_dropped: impl Fn(&'static str) + Clone + Send + 'static,
     ) {
-        let places = Arc::new(Semaphore::new(MAX_CLIENTS));
+        let permits = Arc::new(Semaphore::new(MAX_CLIENTS));
         loop {
             let Ok((socket, from)) = listener.accept().await else {
-                tokio::time::sleep(CALM).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
-            let Ok(place) = places.clone().try_acquire_owned() else {
+            let Ok(permit) = permits.clone().try_acquire_owned() else {
                 on_dropped("TooManyClients");
                 continue;
             };
-            let (door, on_dropped) = (self.clone(), on_dropped.clone());
+            let (server, on_dropped) = (self.clone(), on_dropped.clone());
             tokio::spawn(async move {
-                let _place = place;
-                if let Err(reason) = door.serve_one(socket, from).await {
+                let _permit = permit;
+                if let Err(reason) = server.serve_one(socket, from).await {
                     on_dropped(reason);
                 }
             });
@@ -85,24 +85,24 @@ impl Droonga {
 
     async fn serve_one(&self, mut socket: TcpStream, from: SocketAddr) -> Result<(), &'static str> {
         let to = socket.local_addr().map_err(|_| ENDED)?;
-        let ends = Ends {
+        let endpoints = Endpoints {
             from: from.ip(),
             to: to.ip(),
         };
         let mut messages = Messages::default();
         loop {
-            let is_between = messages.is_empty();
-            let patience = if is_between { IDLE } else { PATIENCE };
-            let Ok(is_open) = timeout(patience, read_more(&mut socket, &mut messages)).await else {
-                return if is_between { Ok(()) } else { Err("Slow") };
+            let is_idle = messages.is_empty();
+            let limit = if is_idle { IDLE_TIMEOUT } else { IO_TIMEOUT };
+            let Ok(is_open) = timeout(limit, read_more(&mut socket, &mut messages)).await else {
+                return if is_idle { Ok(()) } else { Err("Slow") };
             };
             if !is_open {
                 return Ok(());
             }
             while let Some(length) = messages.next_length().map_err(ForwardError::reason)? {
                 let forward = messages.parse(length).map_err(ForwardError::reason)?;
-                self.answer(&mut socket, ends, &forward).await?;
-                messages.take_out(length);
+                self.answer(&mut socket, endpoints, &forward).await?;
+                messages.consume(length);
             }
         }
     }
@@ -112,7 +112,7 @@ impl Droonga {
     async fn answer(
         &self,
         socket: &mut TcpStream,
-        ends: Ends,
+        endpoints: Endpoints,
         forward: &Forward<'_>,
     ) -> Result<(), &'static str> {
         if let Some(chunk) = forward.chunk {
@@ -123,17 +123,17 @@ impl Droonga {
         for request in records.filter_map(|record| message::request(record, forward.tag, own_tag)) {
             let mut refused = None;
             if let Some(reply_to) = &request.reply_to {
-                if let Some(address) = self.names.find(&reply_to.host, ends).await {
+                if let Some(address) = self.resolver.find(&reply_to.host, endpoints).await {
                     let response = self.response(&request, None, &reply_to.tag);
-                    let place = Arc::clone(&self.replies).acquire_owned().await;
+                    let permit = Arc::clone(&self.replies).acquire_owned().await;
                     let sending = send_to(address, reply_to.port, response);
                     tokio::spawn(async move {
                         sending.await;
-                        drop(place);
+                        drop(permit);
                     });
                     continue;
                 }
-                refused = Some(invalid_reply_to(&reply_to.host, ends.from));
+                refused = Some(invalid_reply_to(&reply_to.host, endpoints.from));
             }
             write(socket, &self.response(&request, refused, own_tag)).await?;
         }
@@ -158,7 +158,7 @@ fn invalid_reply_to(host: &str, from: IpAddr) -> Outcome {
 }
 
 async fn read_more(socket: &mut TcpStream, messages: &mut Messages) -> bool {
-    let mut piece = [0; PIECE_BYTES];
+    let mut piece = [0; READ_BYTES];
     let read = socket.read(&mut piece).await;
     let length = read.unwrap_or(0);
     messages.push(&piece[..length]);
@@ -166,14 +166,14 @@ async fn read_more(socket: &mut TcpStream, messages: &mut Messages) -> bool {
 }
 
 async fn write(socket: &mut TcpStream, bytes: &[u8]) -> Result<(), &'static str> {
-    match timeout(PATIENCE, socket.write_all(bytes)).await {
+    match timeout(IO_TIMEOUT, socket.write_all(bytes)).await {
         Ok(written) => written.map_err(|_| ENDED),
         Err(_) => Err("Slow"),
     }
 }
 
 async fn send_to(host: IpAddr, port: u16, response: Vec<u8>) {
-    let sent = timeout(PATIENCE, async {
+    let sent = timeout(IO_TIMEOUT, async {
         let mut socket = TcpStream::connect((host, port)).await?;
         socket.write_all(&response).await?;
         socket.shutdown().await

@@ -128,9 +128,9 @@ pub(crate) mod tests {
     fn each_node_is_as_the_reporter_sees_it() {
         let (view, naming) = example();
         let now = Timestamp::from_second(1_800_000_010).unwrap();
-        let told = serde_json::to_value(status(&view, &naming, now)).unwrap();
+        let body = serde_json::to_value(status(&view, &naming, now)).unwrap();
         assert_eq!(
-            told,
+            body,
             serde_json::json!({
                 "nodes": {
                     "192.168.0.10:10031/droonga": {"status": "active"},
@@ -144,10 +144,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_that_was_never_heard_is_dead_after_initdead() {
+    fn a_node_that_was_never_seen_is_dead_after_initdead() {
         let (view, naming) = example();
         let now = Timestamp::from_second(1_800_000_031).unwrap();
-        let told = status(&view, &naming, now);
-        assert_eq!(told.nodes["192.168.0.13:10031/droonga"].status, "dead");
+        let body = status(&view, &naming, now);
+        assert_eq!(body.nodes["192.168.0.13:10031/droonga"].status, "dead");
     }
 }

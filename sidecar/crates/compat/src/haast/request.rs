@@ -27,7 +27,7 @@ pub struct Request {
     /// Authenticates a network client.
     pub token: Option<String>,
     /// The command, or why it is invalid.
-    pub command: Result<Command, Problem>,
+    pub command: Result<Command, RequestError>,
 }
 
 /// A valid command.
@@ -46,7 +46,7 @@ pub enum Command {
 
 /// Why a request is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Problem {
+pub enum RequestError {
     /// An unknown command, or a line without a colon.
     #[error("invalid command")]
     Unknown,
@@ -60,7 +60,7 @@ pub enum Problem {
 
 /// Input that exceeds a limit. The client gets an error and is disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum Flood {
+pub enum LimitExceeded {
     /// A line is too long.
     #[error("a line is longer than {MAX_LINE_BYTES} bytes")]
     Line,
@@ -85,10 +85,10 @@ pub struct RequestReader {
 
 impl RequestReader {
     /// Takes one byte of the stream; returns a request that it completes.
-    pub fn push(&mut self, byte: u8) -> Result<Option<Request>, Flood> {
+    pub fn push(&mut self, byte: u8) -> Result<Option<Request>, LimitExceeded> {
         if byte != b'\n' {
             if self.line.len() == MAX_LINE_BYTES {
-                return Err(Flood::Line);
+                return Err(LimitExceeded::Line);
             }
             self.line.push(byte);
             return Ok(None);
@@ -98,7 +98,7 @@ impl RequestReader {
         self.on_line(text.trim())
     }
 
-    fn on_line(&mut self, line: &str) -> Result<Option<Request>, Flood> {
+    fn on_line(&mut self, line: &str) -> Result<Option<Request>, LimitExceeded> {
         if line.is_empty() {
             let headers = std::mem::take(&mut self.headers);
             return Ok((!headers.is_empty()).then(|| Request::of(&headers)));
@@ -106,13 +106,13 @@ impl RequestReader {
         let Some((key, value)) = line.split_once(':') else {
             let headers = std::mem::take(&mut self.headers);
             let refused = Request {
-                command: Err(Problem::Unknown),
+                command: Err(RequestError::Unknown),
                 ..Request::of(&headers)
             };
             return Ok(Some(refused));
         };
         if self.headers.len() == MAX_LINES {
-            return Err(Flood::Lines);
+            return Err(LimitExceeded::Lines);
         }
         let key = key.trim().to_ascii_lowercase();
         self.headers.push((key, value.trim().to_owned()));
@@ -130,10 +130,10 @@ impl Request {
     }
 }
 
-fn command_of(headers: &[(String, String)]) -> Result<Command, Problem> {
+fn command_of(headers: &[(String, String)]) -> Result<Command, RequestError> {
     for key in ["command", "to", "strategy", "peer"] {
         if headers.iter().filter(|(known, _)| known == key).count() > 1 {
-            return Err(Problem::Twice(key));
+            return Err(RequestError::Twice(key));
         }
     }
     let name = last(headers, "command").unwrap_or_default();
@@ -153,18 +153,18 @@ fn command_of(headers: &[(String, String)]) -> Result<Command, Problem> {
         "start" => Action::StartAsterisk,
         "stop" => Action::StopAsterisk,
         "restart" => Action::RestartAsterisk,
-        _ => return Err(Problem::Unknown),
+        _ => return Err(RequestError::Unknown),
     };
     Ok(Command::Act(action))
 }
 
-fn strategy_of(name: String) -> Result<Strategy, Problem> {
+fn strategy_of(name: String) -> Result<Strategy, RequestError> {
     match name.to_ascii_lowercase().as_str() {
         "immediate" => Ok(Strategy::Immediate),
         "drain" => Ok(Strategy::Drain),
         "whenidle" => Ok(Strategy::WhenIdle),
         "move" => Ok(Strategy::Move),
-        _ => Err(Problem::Strategy(name)),
+        _ => Err(RequestError::Strategy(name)),
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
 
     use super::*;
 
-    fn read(stream: &str) -> Vec<Result<Request, Flood>> {
+    fn read(stream: &str) -> Vec<Result<Request, LimitExceeded>> {
         let mut reader = RequestReader::default();
         let results = stream
             .bytes()
@@ -209,16 +209,16 @@ mod tests {
     fn a_line_without_colon_is_refused_at_once_with_its_id() {
         let refused = only("id: 7\nYYYY\n\n\n");
         assert_eq!(refused.id.as_deref(), Some("7"));
-        assert_eq!(refused.command, Err(Problem::Unknown));
+        assert_eq!(refused.command, Err(RequestError::Unknown));
     }
 
     #[test]
     fn headers_without_a_command_are_refused() {
-        assert_eq!(only("id: 7\n\n").command, Err(Problem::Unknown));
+        assert_eq!(only("id: 7\n\n").command, Err(RequestError::Unknown));
     }
 
     #[test]
-    fn a_switchover_names_its_heir_and_strategy() {
+    fn a_switchover_names_its_successor_and_strategy() {
         let request = only("command: switchover\nto: office-1\nstrategy: Drain\ntoken: s\n\n");
         assert_eq!(request.token.as_deref(), Some("s"));
         let action = Action::Switchover {
@@ -227,9 +227,9 @@ mod tests {
         };
         assert_eq!(request.command, Ok(Command::Act(action)));
         let wrong = only("command: switchover\nstrategy: soon\n\n").command;
-        assert_eq!(wrong, Err(Problem::Strategy("soon".into())));
+        assert_eq!(wrong, Err(RequestError::Strategy("soon".into())));
         let twice = only("command: stop\ncommand: start\n\n").command;
-        assert_eq!(twice, Err(Problem::Twice("command")));
+        assert_eq!(twice, Err(RequestError::Twice("command")));
     }
 
     #[test]
@@ -241,13 +241,13 @@ mod tests {
     }
 
     #[test]
-    fn floods_end() {
+    fn oversized_input_is_rejected() {
         let line = "x".repeat(MAX_LINE_BYTES + 1);
-        assert_eq!(read(&line), [Err(Flood::Line)]);
+        assert_eq!(read(&line), [Err(LimitExceeded::Line)]);
         let fits = format!("{}\n", "x".repeat(MAX_LINE_BYTES));
-        assert_eq!(only(&fits).command, Err(Problem::Unknown));
+        assert_eq!(only(&fits).command, Err(RequestError::Unknown));
         let lines = "a: b\n".repeat(MAX_LINES + 1);
-        assert_eq!(read(&lines), [Err(Flood::Lines)]);
+        assert_eq!(read(&lines), [Err(LimitExceeded::Lines)]);
     }
 
     proptest! {

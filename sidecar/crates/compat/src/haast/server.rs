@@ -26,7 +26,7 @@ const MAX_CLIENTS: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// A client that does not read an answer for this long is disconnected.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the services to accept or refuse an action.
+/// How long to wait for the controller to accept or refuse an action.
 const ACTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 1024;
@@ -34,7 +34,7 @@ const READ_BYTES: usize = 1024;
 /// The owner and the group may connect, and act.
 const SOCKET_MODE: u32 = 0o660;
 
-/// Why the door cannot be opened.
+/// Why the listener cannot be opened.
 #[derive(Debug, Error)]
 pub enum HaastError {
     /// The socket cannot be made.
@@ -56,14 +56,14 @@ impl HaastError {
     }
 }
 
-/// The state shared by this door's sockets.
+/// The state shared by this interface's sockets.
 #[derive(Clone)]
-pub struct Door {
+pub struct HaastContext {
     /// The cluster state to show to clients.
     pub view: watch::Receiver<Arc<View>>,
     /// Where actions go.
     pub actions: mpsc::Sender<Request>,
-    /// Called when the door drops a client.
+    /// Called when the server drops a client.
     pub on_dropped: OnDropped,
 }
 
@@ -76,8 +76,8 @@ pub fn bind(path: &Path) -> Result<UnixListener, HaastError> {
 }
 
 /// Serves the unix socket, for ever.
-pub async fn serve(listener: UnixListener, door: Door) {
-    let mut clients = Clients::new(door.on_dropped.clone());
+pub async fn serve(listener: UnixListener, context: HaastContext) {
+    let mut clients = Clients::new(context.on_dropped.clone());
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
@@ -85,7 +85,12 @@ pub async fn serve(listener: UnixListener, door: Door) {
                     Ok(peer) => format!("haast uid {}", peer.uid()),
                     Err(_) => "haast".to_owned(),
                 };
-                clients.add(talk(stream, Session::default(), who, door.clone()));
+                clients.add(serve_client(
+                    stream,
+                    Session::default(),
+                    who,
+                    context.clone(),
+                ));
             }
             Err(error) => pause(&error).await,
         }
@@ -93,17 +98,21 @@ pub async fn serve(listener: UnixListener, door: Door) {
 }
 
 /// Serves TCP with TLS to clients that show the token, for ever.
-pub async fn serve_remote(listener: TcpListener, tls: Tls, token: Token, door: Door) {
-    let mut clients = Clients::new(door.on_dropped.clone());
+pub async fn serve_remote(listener: TcpListener, tls: Tls, token: Token, context: HaastContext) {
+    let mut clients = Clients::new(context.on_dropped.clone());
     loop {
         match listener.accept().await {
             Ok((socket, address)) => {
-                let (tls, token, door) = (tls.clone(), token.clone(), door.clone());
+                let (tls, token, context) = (tls.clone(), token.clone(), context.clone());
                 clients.add(async move {
-                    let session = Session::guarded(Box::new(move |shown| token.is(shown)));
+                    let session =
+                        Session::with_token(Box::new(move |presented| token.matches(presented)));
                     match tls.accept(socket).await {
-                        Ok(stream) => talk(stream, session, format!("haast {address}"), door).await,
-                        Err(error) => door.on_dropped.tell(error.reason()),
+                        Ok(stream) => {
+                            serve_client(stream, session, format!("haast {address}"), context)
+                                .await;
+                        }
+                        Err(error) => context.on_dropped.report(error.reason()),
                     }
                 });
             }
@@ -120,7 +129,7 @@ async fn pause(error: &std::io::Error) {
 /// The client tasks of one socket; dropping this aborts them.
 struct Clients {
     tasks: JoinSet<()>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     on_dropped: OnDropped,
 }
 
@@ -128,32 +137,32 @@ impl Clients {
     fn new(on_dropped: OnDropped) -> Self {
         Self {
             tasks: JoinSet::new(),
-            places: Arc::new(Semaphore::new(MAX_CLIENTS)),
+            permits: Arc::new(Semaphore::new(MAX_CLIENTS)),
             on_dropped,
         }
     }
 
     fn add(&mut self, client: impl Future<Output = ()> + Send + 'static) {
         while self.tasks.try_join_next().is_some() {}
-        let Ok(place) = self.places.clone().try_acquire_owned() else {
-            return self.on_dropped.tell("HaastCrowd");
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
+            return self.on_dropped.report("HaastCrowd");
         };
         self.tasks.spawn(async move {
             client.await;
-            drop(place);
+            drop(permit);
         });
     }
 }
 
 /// Serves one client until it disconnects, floods, or is too slow.
-async fn talk(
+async fn serve_client(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     mut session: Session,
     who: String,
-    door: Door,
+    context: HaastContext,
 ) {
     let mut piece = [0; READ_BYTES];
-    if !say(&mut stream, &Session::greeting()).await {
+    if !send(&mut stream, &Session::greeting()).await {
         return;
     }
     loop {
@@ -163,7 +172,7 @@ async fn talk(
         };
         for byte in &piece[..bytes] {
             let outcome = {
-                let view = door.view.borrow();
+                let view = context.view.borrow();
                 session.push(*byte, &view, Timestamp::now())
             };
             let Some(outcome) = outcome else {
@@ -171,20 +180,23 @@ async fn talk(
             };
             let (answer, is_last) = match outcome {
                 Outcome::Answer(answer) => (answer, false),
-                Outcome::Act(action) => (session.acted(begin(action, &who, &door).await), false),
+                Outcome::Act(action) => (
+                    session.action_response(submit(action, &who, &context).await),
+                    false,
+                ),
                 Outcome::Close(answer) => (answer, true),
             };
             if is_last {
-                door.on_dropped.tell("HaastRefused");
+                context.on_dropped.report("HaastRefused");
             }
-            if !say(&mut stream, &answer).await || is_last {
+            if !send(&mut stream, &answer).await || is_last {
                 return;
             }
         }
     }
 }
 
-async fn say(stream: &mut (impl AsyncWrite + Unpin), text: &str) -> bool {
+async fn send(stream: &mut (impl AsyncWrite + Unpin), text: &str) -> bool {
     let written = timeout(WRITE_TIMEOUT, async {
         stream.write_all(text.as_bytes()).await?;
         stream.flush().await
@@ -192,15 +204,15 @@ async fn say(stream: &mut (impl AsyncWrite + Unpin), text: &str) -> bool {
     matches!(written.await, Ok(Ok(())))
 }
 
-/// Hands an action to the services; `None` if they do not answer in time.
-async fn begin(action: Action, who: &str, door: &Door) -> Option<Result<u64, Refusal>> {
+/// Hands an action to the controller; `None` if it does not answer in time.
+async fn submit(action: Action, who: &str, context: &HaastContext) -> Option<Result<u64, Refusal>> {
     let (reply, answer) = oneshot::channel();
     let request = Request {
         action,
         who: who.to_owned(),
         reply,
     };
-    match timeout(ACTION_TIMEOUT, door.actions.send(request)).await {
+    match timeout(ACTION_TIMEOUT, context.actions.send(request)).await {
         Err(_) => return None,
         Ok(Err(_)) => return Some(Err(Refusal::Ending)),
         Ok(Ok(())) => {}

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use pbx_api::job::{Action, Refusal};
 use pbx_api::view::View;
 
-use super::request::{COMMANDS, Command, Flood, Problem, Request, RequestReader};
+use super::request::{COMMANDS, Command, LimitExceeded, Request, RequestError, RequestReader};
 use super::status::status;
 
 /// The first line sent to a client.
@@ -24,7 +24,7 @@ const ERROR: &str = "error";
 pub enum Outcome {
     /// The answer, ready to be written.
     Answer(String),
-    /// Start this action, then get the answer from [`Session::acted`].
+    /// Start this action, then get the answer from [`Session::action_response`].
     Act(Action),
     /// The last answer: the connection is closed after it.
     Close(String),
@@ -45,7 +45,7 @@ pub struct Session {
 
 impl Session {
     /// A session that requires the token with each command. The default session does not, and relies on the socket's file permissions.
-    pub fn guarded(token: TokenCheck) -> Self {
+    pub fn with_token(token: TokenCheck) -> Self {
         Self {
             token: Some(token),
             ..Self::default()
@@ -66,8 +66,8 @@ impl Session {
         }
     }
 
-    /// Formats the answer to an action: its job number or the refusal. `None` means that the services did not answer in time.
-    pub fn acted(&self, outcome: Option<Result<u64, Refusal>>) -> String {
+    /// Formats the answer to an action: its job number or the refusal. `None` means that the controller did not answer in time.
+    pub fn action_response(&self, outcome: Option<Result<u64, Refusal>>) -> String {
         match outcome {
             Some(Ok(job)) => self.answer("ok", &format!("job: {job}\n")),
             Some(Err(refusal)) => {
@@ -83,7 +83,7 @@ impl Session {
 
     fn on_request(&mut self, request: Request, view: &View, now: Timestamp) -> Outcome {
         self.id = request.id;
-        if !self.admits(request.token.as_deref()) {
+        if !self.is_authorized(request.token.as_deref()) {
             let message = "reason: BadToken\nmessage: token is missing or wrong\n";
             return Outcome::Close(self.answer(ERROR, message));
         }
@@ -98,7 +98,7 @@ impl Session {
                 match peer {
                     Some(name) if !known(&name) => {
                         let refusal = Refusal::NoSuchNode(name);
-                        Outcome::Answer(self.acted(Some(Err(refusal))))
+                        Outcome::Answer(self.action_response(Some(Err(refusal))))
                     }
                     peer => {
                         let status = status(view, peer.as_deref(), now);
@@ -110,12 +110,12 @@ impl Session {
         }
     }
 
-    fn refusal(&self, problem: &Problem) -> String {
+    fn refusal(&self, problem: &RequestError) -> String {
         let text = format!("reason: BadRequest\nmessage: {problem}\n{}", commands());
         self.answer(ERROR, &text)
     }
 
-    fn close(&self, flood: Flood) -> Outcome {
+    fn close(&self, flood: LimitExceeded) -> Outcome {
         let text = format!("reason: BadRequest\nmessage: {flood}\n");
         Outcome::Close(self.answer(ERROR, &text))
     }
@@ -128,7 +128,7 @@ impl Session {
         format!("{id}result: {result}\n{rest}\n{PROMPT}")
     }
 
-    fn admits(&self, token: Option<&str>) -> bool {
+    fn is_authorized(&self, token: Option<&str>) -> bool {
         match (&self.token, token) {
             (None, _) => true,
             (Some(_), None) => false,
@@ -147,7 +147,7 @@ mod tests {
 
     use super::*;
 
-    fn talk(session: &mut Session, text: &str) -> Vec<Outcome> {
+    fn feed(session: &mut Session, text: &str) -> Vec<Outcome> {
         let view = fixtures::two_nodes();
         let bytes = text.bytes();
         bytes
@@ -156,11 +156,11 @@ mod tests {
     }
 
     fn guarded() -> Session {
-        Session::guarded(Box::new(|token| token == b"secret"))
+        Session::with_token(Box::new(|token| token == b"secret"))
     }
 
     fn answer_to(session: &mut Session, text: &str) -> String {
-        match talk(session, text).as_slice() {
+        match feed(session, text).as_slice() {
             [Outcome::Answer(answer)] => answer.clone(),
             other => panic!("one answer, not {other:?}"),
         }
@@ -199,18 +199,18 @@ mod tests {
     #[test]
     fn an_action_is_begun_and_then_answered() {
         let mut session = Session::default();
-        let outcome = talk(&mut session, "id: x\ncommand: promote\n\n");
+        let outcome = feed(&mut session, "id: x\ncommand: promote\n\n");
         assert_eq!(outcome, [Outcome::Act(Action::Promote)]);
         assert_eq!(
-            session.acted(Some(Ok(17))),
+            session.action_response(Some(Ok(17))),
             "id: x\nresult: ok\njob: 17\n\nready>"
         );
         assert_eq!(
-            session.acted(Some(Err(Refusal::Busy(16)))),
+            session.action_response(Some(Err(Refusal::Busy(16)))),
             "id: x\nresult: error\nreason: Busy\n\
              message: job 16 is under way: wait for its end or cancel it\n\nready>"
         );
-        assert!(session.acted(None).contains("reason: NoAnswer"));
+        assert!(session.action_response(None).contains("reason: NoAnswer"));
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
             "token: Secret\ncommand: stop\n\n",
             "token: secre\nhelp\n",
         ] {
-            let outcomes = talk(&mut guarded(), command);
+            let outcomes = feed(&mut guarded(), command);
             let [Outcome::Close(answer)] = outcomes.as_slice() else {
                 panic!("closed, not {outcomes:?}");
             };
@@ -231,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_is_told_and_closed() {
-        let outcomes = talk(&mut Session::default(), &"x".repeat(1001));
+    fn a_flood_gets_an_error_and_is_closed() {
+        let outcomes = feed(&mut Session::default(), &"x".repeat(1001));
         let [Outcome::Close(answer)] = outcomes.as_slice() else {
             panic!("closed, not {outcomes:?}");
         };

@@ -29,11 +29,11 @@ pub fn status(view: &View, peer: Option<&str>, now: Timestamp) -> String {
         counts.failovers + counts.switchovers,
     );
     lines.add("local peer name", &view.own().name);
-    let local = Told {
+    let local = ReportedState {
         report: view.own().report.as_deref(),
         is_active: view.active == Some(view.own),
         started_at: Some(view.started_at),
-        otherwise: UNKNOWN,
+        fallback: UNKNOWN,
     };
     node(&mut lines, "local", &view.own().name, &local, ledger, now);
     let to_remote = remote.map_or(UNKNOWN, |remote| {
@@ -41,11 +41,11 @@ pub fn status(view: &View, peer: Option<&str>, now: Timestamp) -> String {
     });
     lines.code("local to remote peerlink connection state", to_remote);
     let remote_name = remote.map_or("", |remote| &remote.name);
-    let told = Told::by(remote, view);
-    lines.add("remote data available", u8::from(told.report.is_some()));
+    let reported = ReportedState::of_remote(remote, view);
+    lines.add("remote data available", u8::from(reported.report.is_some()));
     lines.add("remote peer name", remote_name);
-    node(&mut lines, "remote", remote_name, &told, ledger, now);
-    let to_local = link(told.report, &view.own().name);
+    node(&mut lines, "remote", remote_name, &reported, ledger, now);
+    let to_local = link(reported.report, &view.own().name);
     lines.code("remote to local peerlink connection state", to_local);
     lines.0
 }
@@ -54,7 +54,7 @@ pub fn status(view: &View, peer: Option<&str>, now: Timestamp) -> String {
 fn remote_of<'v>(view: &'v View, peer: Option<&str>) -> Option<&'v NodeView> {
     let others = || {
         let nodes = view.nodes.iter().enumerate();
-        nodes.filter(|(place, _)| *place != view.own)
+        nodes.filter(|(index, _)| *index != view.own)
     };
     if let Some(name) = peer {
         return others()
@@ -62,24 +62,24 @@ fn remote_of<'v>(view: &'v View, peer: Option<&str>) -> Option<&'v NodeView> {
             .find(|node| node.name == name);
     }
     others()
-        .find(|(place, _)| view.active == Some(*place))
+        .find(|(index, _)| view.active == Some(*index))
         .or_else(|| others().find(|(_, node)| node.is_up && node.report.is_some()))
         .or_else(|| others().next())
         .map(|(_, node)| node)
 }
 
 /// A node's reported state. The report of a silent node is not used.
-struct Told<'v> {
+struct ReportedState<'v> {
     report: Option<&'v Report>,
     is_active: bool,
     started_at: Option<Timestamp>,
     /// The state to show when there is no report.
-    otherwise: Code,
+    fallback: Code,
 }
 
-impl<'v> Told<'v> {
-    fn by(remote: Option<&'v NodeView>, view: &View) -> Self {
-        let active = view.active.map(|place| &view.nodes[place].name);
+impl<'v> ReportedState<'v> {
+    fn of_remote(remote: Option<&'v NodeView>, view: &View) -> Self {
+        let active = view.active.map(|index| &view.nodes[index].name);
         let is_dead = remote.is_some_and(|node| node.is_known && !node.is_up);
         let report = remote
             .filter(|node| node.is_up)
@@ -91,7 +91,7 @@ impl<'v> Told<'v> {
                 .map(|node| &node.name)
                 .is_some_and(|name| active == Some(name)),
             started_at: started_at.map(|time| time.0),
-            otherwise: if is_dead { codes::DEAD } else { UNKNOWN },
+            fallback: if is_dead { codes::DEAD } else { UNKNOWN },
         }
     }
 }
@@ -101,19 +101,19 @@ fn node(
     lines: &mut Lines,
     side: &str,
     name: &str,
-    told: &Told<'_>,
+    reported: &ReportedState<'_>,
     ledger: &Ledger,
     now: Timestamp,
 ) {
-    let asterisk = told.report.map(|report| report.asterisk.state);
-    let last = told.report.and_then(|_| ledger.last_of(name));
+    let asterisk = reported.report.map(|report| report.asterisk.state);
+    let last = reported.report.and_then(|_| ledger.last_of(name));
     let has_lost = last.is_some_and(|record| record.from.as_deref() == Some(name));
     let counts = ledger.node_counts(name);
-    let count = told
+    let count = reported
         .report
         .map_or(0, |_| counts.failovers + counts.switchovers);
-    let state = told.report.map_or(told.otherwise, |report| {
-        codes::haast_state(report, told.is_active)
+    let state = reported.report.map_or(reported.fallback, |report| {
+        codes::haast_state(report, reported.is_active)
     });
     let cause = last.map_or(codes::NO_CAUSE, |record| {
         codes::cause(record.cause, has_lost)
@@ -122,7 +122,7 @@ fn node(
     lines.code(&key("haast state"), state);
     lines.code(
         &key("peer health state"),
-        told.report.map_or(UNKNOWN, codes::health),
+        reported.report.map_or(UNKNOWN, codes::health),
     );
     lines.code(
         &key("asterisk state"),
@@ -132,19 +132,19 @@ fn node(
         &key("asterisk connection state"),
         asterisk.map_or(UNKNOWN, codes::connection),
     );
-    lines.time(&key("start time"), told.started_at);
-    lines.duration(&key("haast run duration"), told.started_at, now);
+    lines.time(&key("start time"), reported.started_at);
+    lines.duration(&key("haast run duration"), reported.started_at, now);
     lines.add(&key("fail over count"), count);
     lines.time(
         &key("previous fail over timestamp"),
         last.map(|record| record.time.0),
     );
     lines.code(&key("previous fail over cause"), cause);
-    lines.code(&key("previous haast state"), before(last, has_lost));
+    lines.code(&key("previous haast state"), previous_state(last, has_lost));
 }
 
 /// A node's role before the last change of roles that it took part in.
-fn before(last: Option<&FailoverRecord>, has_lost: bool) -> Code {
+fn previous_state(last: Option<&FailoverRecord>, has_lost: bool) -> Code {
     match last {
         None => UNKNOWN,
         Some(_) if has_lost => codes::ACTIVE,
@@ -174,33 +174,33 @@ impl Lines {
         writeln!(self.0, "{key}: {value}").expect("a String takes everything");
     }
 
-    fn twin(&mut self, key: &str, value: impl Display, formatted: impl Display) {
+    fn add_with_formatted(&mut self, key: &str, value: impl Display, formatted: impl Display) {
         self.add(key, value);
         self.add(&format!("{key} formatted"), formatted);
     }
 
     fn code(&mut self, key: &str, Code(number, words): Code) {
-        self.twin(key, number, words);
+        self.add_with_formatted(key, number, words);
     }
 
     fn time(&mut self, key: &str, time: Option<Timestamp>) {
         match time {
-            Some(time) => self.twin(
+            Some(time) => self.add_with_formatted(
                 key,
                 time.as_millisecond(),
                 time.strftime("%a %b %-d %H:%M:%S %Y"),
             ),
-            None => self.twin(key, 0, "Never"),
+            None => self.add_with_formatted(key, 0, "Never"),
         }
     }
 
     fn duration(&mut self, key: &str, since: Option<Timestamp>, now: Timestamp) {
         let seconds = since.map_or(0, |since| now.duration_since(since).as_secs().max(0));
-        self.twin(key, seconds, in_words(seconds));
+        self.add_with_formatted(key, seconds, format_duration(seconds));
     }
 }
 
-fn in_words(seconds: i64) -> String {
+fn format_duration(seconds: i64) -> String {
     format!(
         "{} days, {} hours, {} minutes, {} seconds",
         seconds / DAY,

@@ -109,7 +109,7 @@ fn all_51_keys_stand_in_the_published_order() {
 }
 
 #[test]
-fn values_and_their_words_go_together() {
+fn codes_match_their_labels() {
     let view = with_history();
     let shown = map_of(&view, None);
     for (key, value) in [
@@ -187,7 +187,7 @@ fn without_remote_data_the_keys_stay_and_say_so() {
 }
 
 #[test]
-fn of_several_the_remote_one_is_the_active_or_the_first_that_tells() {
+fn the_remote_node_is_the_active_or_the_first_that_reports() {
     let mut view = with_history();
     view.nodes
         .push(fixtures::node("office-2", ReportedRole::Standby));
@@ -213,7 +213,7 @@ fn the_active_is_shown_before_the_reports_name_it() {
 }
 
 #[test]
-fn a_sick_asterisk_shows() {
+fn a_stopped_asterisk_is_shown() {
     let mut view = with_history();
     change_report(&mut view, 1, |report| {
         report.asterisk.state = AsteriskState::Stopped;

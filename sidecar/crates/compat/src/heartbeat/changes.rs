@@ -10,14 +10,14 @@ use super::nodes;
 
 /// The state last reported to clients.
 #[derive(Debug)]
-pub struct Told {
+pub struct ReportedState {
     nodes: BTreeMap<String, &'static str>,
     /// Only for live nodes.
-    roles: BTreeMap<String, nodes::Held>,
+    roles: BTreeMap<String, nodes::HeldResources>,
     links: BTreeMap<(String, String), &'static str>,
 }
 
-impl Told {
+impl ReportedState {
     /// The current state as a baseline; a client that signs on queries that state itself.
     pub fn of(view: &View, now: Timestamp) -> Self {
         let nodes = view
@@ -29,8 +29,8 @@ impl Told {
             links.map(|link| ((node.name.clone(), link.name), link.state))
         });
         let roles = view.nodes.iter().enumerate().filter_map(|(at, node)| {
-            let lives = nodes::status(view, node, now) == "active";
-            lives.then(|| (node.name.clone(), nodes::held(view, at)))
+            let is_alive = nodes::status(view, node, now) == "active";
+            is_alive.then(|| (node.name.clone(), nodes::held(view, at)))
         });
         Self {
             nodes: nodes.collect(),
@@ -80,7 +80,7 @@ fn status_message(node: &str, status: &str, now: Timestamp) -> Message {
 }
 
 /// The message that Heartbeat's nodes exchange when resources move; their clients receive it too.
-fn role_message(node: &str, held: nodes::Held) -> Message {
+fn role_message(node: &str, held: nodes::HeldResources) -> Message {
     Message::of_type("resource")
         .with("rsc_hold", held.resources)
         .with("rtype", "full")
@@ -113,15 +113,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_is_told() {
+    fn only_changes_are_reported() {
         let mut view = fixtures::two_nodes();
         fixtures::set_links(&mut view, &[("office-1/eth0", LinkState::Up)]);
-        let mut told = Told::of(&view, at(0x10));
-        assert!(told.update(&view, at(0x11)).is_empty());
+        let mut reported = ReportedState::of(&view, at(0x10));
+        assert!(reported.update(&view, at(0x11)).is_empty());
         view.nodes[1].is_up = false;
         fixtures::set_links(&mut view, &[("office-1/eth0", LinkState::Down)]);
         assert_eq!(
-            shown(&told.update(&view, at(0x12))),
+            shown(&reported.update(&view, at(0x12))),
             [
                 "t=status st=dead src=office-1 ts=12",
                 "t=ifstat node=office-0 ifname=eth0 st=dead",
@@ -130,22 +130,22 @@ mod tests {
         );
         view.nodes[1].is_up = true;
         assert_eq!(
-            shown(&told.update(&view, at(0x13))),
+            shown(&reported.update(&view, at(0x13))),
             [
                 "t=status st=active src=office-1 ts=13",
                 "t=resource rsc_hold=none rtype=full isstable=1 src=office-1",
             ]
         );
-        assert!(told.update(&view, at(0x14)).is_empty());
+        assert!(reported.update(&view, at(0x14)).is_empty());
     }
 
     #[test]
-    fn a_move_of_the_role_is_told_for_each_living_node() {
+    fn a_role_change_is_reported_for_each_live_node() {
         let mut view = fixtures::two_nodes();
-        let mut told = Told::of(&view, at(0x10));
+        let mut reported = ReportedState::of(&view, at(0x10));
         view.active = None;
         assert_eq!(
-            shown(&told.update(&view, at(0x11))),
+            shown(&reported.update(&view, at(0x11))),
             [
                 "t=resource rsc_hold=none rtype=full isstable=0 src=office-0",
                 "t=resource rsc_hold=none rtype=full isstable=0 src=office-1",
@@ -153,17 +153,17 @@ mod tests {
         );
         view.active = Some(1);
         assert_eq!(
-            shown(&told.update(&view, at(0x12))),
+            shown(&reported.update(&view, at(0x12))),
             [
                 "t=resource rsc_hold=none rtype=full isstable=1 src=office-0",
                 "t=resource rsc_hold=all rtype=full isstable=1 src=office-1",
             ]
         );
-        assert!(told.update(&view, at(0x13)).is_empty());
+        assert!(reported.update(&view, at(0x13)).is_empty());
     }
 
     #[test]
-    fn beats_come_from_the_living() {
+    fn only_live_nodes_have_beats() {
         let mut view = fixtures::two_nodes();
         view.nodes[1].is_up = false;
         assert_eq!(

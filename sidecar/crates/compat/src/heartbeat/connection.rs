@@ -29,9 +29,9 @@ pub enum Event {
     /// A process has connected.
     Accepted(UnixStream),
     /// A client has sent a body.
-    Said(ClientId, Vec<u8>),
+    Received(ClientId, Vec<u8>),
     /// A connection has ended.
-    Gone(ClientId, End),
+    Disconnected(ClientId, End),
 }
 
 /// How a connection ended.
@@ -54,20 +54,20 @@ pub struct Queue {
 
 /// The other end of a [`Queue`].
 #[derive(Debug)]
-pub struct Waiting {
+pub struct QueueReceiver {
     frames: mpsc::Receiver<Arc<[u8]>>,
     bytes: Arc<AtomicUsize>,
 }
 
 /// An empty queue.
-pub fn queue() -> (Queue, Waiting) {
+pub fn queue() -> (Queue, QueueReceiver) {
     let (sender, frames) = mpsc::channel(QUEUED_FRAMES);
     let bytes = Arc::new(AtomicUsize::new(0));
     let queue = Queue {
         frames: sender,
         bytes: bytes.clone(),
     };
-    (queue, Waiting { frames, bytes })
+    (queue, QueueReceiver { frames, bytes })
 }
 
 impl Queue {
@@ -79,20 +79,20 @@ impl Queue {
     }
 }
 
-/// Serves one connection, and finally sends `Event::Gone`. Dropping the queue closes the connection after the queued frames are written.
-pub async fn converse(
+/// Serves one connection, and finally sends `Event::Disconnected`. Dropping the queue closes the connection after the queued frames are written.
+pub async fn serve_connection(
     stream: UnixStream,
     id: ClientId,
     events: mpsc::Sender<Event>,
-    waiting: Waiting,
+    outgoing: QueueReceiver,
 ) {
     let (input, output) = stream.into_split();
     let end = tokio::select! {
         end = read(input, id, &events) => end,
-        end = write(output, waiting) => end,
+        end = write(output, outgoing) => end,
     };
     // Fails only if the server has ended.
-    let _ = events.send(Event::Gone(id, end)).await;
+    let _ = events.send(Event::Disconnected(id, end)).await;
 }
 
 async fn read(mut input: OwnedReadHalf, id: ClientId, events: &mpsc::Sender<Event>) -> End {
@@ -108,7 +108,7 @@ async fn read(mut input: OwnedReadHalf, id: ClientId, events: &mpsc::Sender<Even
             Ok(body) => body,
             Err(end) => return end,
         };
-        if events.send(Event::Said(id, body)).await.is_err() {
+        if events.send(Event::Received(id, body)).await.is_err() {
             return End::Closed;
         }
         next = next_body(&mut input, &mut frames, &mut piece).await;
@@ -133,14 +133,14 @@ async fn next_body(
     }
 }
 
-async fn write(mut output: OwnedWriteHalf, mut waiting: Waiting) -> End {
-    while let Some(frame) = waiting.frames.recv().await {
+async fn write(mut output: OwnedWriteHalf, mut outgoing: QueueReceiver) -> End {
+    while let Some(frame) = outgoing.frames.recv().await {
         match timeout(WRITE_TIMEOUT, output.write_all(&frame)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return End::Closed,
             Err(_) => return End::Stalled,
         }
-        waiting.bytes.fetch_sub(frame.len(), Ordering::Relaxed);
+        outgoing.bytes.fetch_sub(frame.len(), Ordering::Relaxed);
     }
     End::Closed
 }
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(taken.count(), QUEUED_FRAMES);
     }
 
-    fn queue_of() -> (Queue, Waiting) {
+    fn queue_of() -> (Queue, QueueReceiver) {
         super::queue()
     }
 }

@@ -11,7 +11,7 @@ use tokio::net::unix::pipe::{OpenOptions, Receiver};
 use tokio::sync::mpsc;
 
 use super::message::Message;
-use super::orders;
+use super::role_requests;
 
 /// Heartbeat's name for the FIFO; the scripts take its path from `HA_FIFO`.
 pub const NAME: &str = "fifo";
@@ -33,13 +33,13 @@ pub fn open(path: &Path) -> io::Result<Receiver> {
 }
 
 /// Requests an action for each order written to the FIFO, until reading fails.
-pub async fn obey(mut fifo: Receiver, actions: mpsc::Sender<Request>) {
-    let mut written = Written::default();
+pub async fn serve(mut fifo: Receiver, actions: mpsc::Sender<Request>) {
+    let mut buffer = MessageBuffer::default();
     let mut piece = [0; 512];
     while let Ok(length) = fifo.read(&mut piece).await {
-        for message in written.push(&piece[..length]) {
-            if let Some(action) = orders::action_of(&message) {
-                orders::ask(actions.clone(), action, "heartbeat's fifo".into()).await;
+        for message in buffer.push(&piece[..length]) {
+            if let Some(action) = role_requests::action_of(&message) {
+                role_requests::submit(actions.clone(), action, "heartbeat's fifo".into()).await;
             }
         }
     }
@@ -47,19 +47,19 @@ pub async fn obey(mut fifo: Receiver, actions: mpsc::Sender<Request>) {
 
 /// Buffers the bytes of successive writers.
 #[derive(Debug, Default)]
-struct Written {
+struct MessageBuffer {
     bytes: Vec<u8>,
 }
 
-impl Written {
+impl MessageBuffer {
     /// Appends bytes and returns the completed messages. Bytes between messages, and overlong messages, are dropped.
     fn push(&mut self, bytes: &[u8]) -> Vec<Message> {
         let mut messages = Vec::new();
         for byte in bytes {
             self.bytes.push(*byte);
             if self.bytes.ends_with(END) {
-                let whole = std::mem::take(&mut self.bytes);
-                messages.extend(last_message(&whole));
+                let complete = std::mem::take(&mut self.bytes);
+                messages.extend(last_message(&complete));
             } else if self.bytes.len() >= MAX_BYTES {
                 self.bytes.clear();
             }
@@ -80,8 +80,8 @@ mod tests {
     use super::*;
 
     fn types(pieces: &[&[u8]]) -> Vec<String> {
-        let mut written = Written::default();
-        let messages = pieces.iter().flat_map(|piece| written.push(piece));
+        let mut buffer = MessageBuffer::default();
+        let messages = pieces.iter().flat_map(|piece| buffer.push(piece));
         messages
             .map(|message| message.text("t").unwrap().to_owned())
             .collect()
@@ -98,11 +98,11 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_never_ends_is_forgotten() {
+    fn an_unterminated_message_is_dropped() {
         let endless = [b'x'; 3 * MAX_BYTES];
         assert_eq!(types(&[&endless, b"\n>>>\nt=a\n<<<\n"]), ["a"]);
-        let mut written = Written::default();
-        written.push(&endless);
-        assert!(written.bytes.len() < MAX_BYTES);
+        let mut buffer = MessageBuffer::default();
+        buffer.push(&endless);
+        assert!(buffer.bytes.len() < MAX_BYTES);
     }
 }

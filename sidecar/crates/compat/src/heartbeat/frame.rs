@@ -11,7 +11,7 @@ pub const HEADER_BYTES: usize = 8;
 /// The longest body received or sent, limited to the size of a client's queue (see `server`). Heartbeat itself allows 256 KiB.
 pub const MAX_BODY_BYTES: usize = 64 * 1024 - HEADER_BYTES;
 /// An empty buffer larger than this is freed.
-const KEPT_BYTES: usize = 4096;
+const IDLE_CAPACITY_BYTES: usize = 4096;
 
 /// An invalid frame. The rest of the stream cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -62,7 +62,7 @@ impl FrameReader {
             self.buffer.drain(..self.read);
             self.read = 0;
         }
-        if self.buffer.is_empty() && self.buffer.capacity() > KEPT_BYTES {
+        if self.buffer.is_empty() && self.buffer.capacity() > IDLE_CAPACITY_BYTES {
             self.buffer = Vec::new();
         }
         self.buffer.extend_from_slice(bytes);
@@ -138,17 +138,17 @@ mod tests {
     }
 
     #[test]
-    fn a_large_buffer_is_given_back() {
+    fn a_large_buffer_is_freed() {
         let mut reader = FrameReader::default();
         reader.push(&frame(&vec![7; MAX_BODY_BYTES]).unwrap());
         assert_eq!(reader.next_body().unwrap().unwrap().len(), MAX_BODY_BYTES);
         reader.push(&[]);
-        assert!(reader.buffer.capacity() <= KEPT_BYTES);
+        assert!(reader.buffer.capacity() <= IDLE_CAPACITY_BYTES);
     }
 
     proptest! {
         #[test]
-        fn frames_come_out_whole_however_they_are_cut(
+        fn frames_survive_any_fragmentation(
             bodies in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..300), 0..8),
             piece_bytes in 1_usize..700,
         ) {

@@ -10,14 +10,14 @@ use jiff::Timestamp;
 use pbx_api::job::Action;
 use pbx_api::view::View;
 
-use super::changes::{Told, beats};
+use super::changes::{ReportedState, beats};
+use super::deadtime::DeadtimeTracker;
 use super::frame::frame;
 use super::message::Message;
 use super::nodes;
 use super::permission::{Credentials, Settings};
-use super::requests::{INVALID, Question, reply_to};
+use super::requests::{INVALID, Query, reply_to};
 use super::signon::{self, Identity};
-use super::silence::Silences;
 
 /// The close reason of a client that signs off normally.
 pub(super) const SIGNOFF: &str = "signoff";
@@ -31,7 +31,7 @@ pub struct ClientId(pub u64);
 pub struct Moment {
     /// Wall clock, for the times shown to clients.
     pub wall: Timestamp,
-    /// Monotonic time since the door was opened, for timeouts.
+    /// Monotonic time since the server started, for timeouts.
     pub uptime: Duration,
 }
 
@@ -46,14 +46,14 @@ pub enum Input<'a> {
         peer: Credentials,
     },
     /// A client has sent a body.
-    Said {
+    Received {
         /// The sender.
         client: ClientId,
         /// The encoded message.
         body: &'a [u8],
     },
     /// A connection has ended.
-    Gone {
+    Disconnected {
         /// The client.
         client: ClientId,
     },
@@ -66,8 +66,8 @@ pub enum Input<'a> {
     },
     /// The view has changed.
     View(Arc<View>),
-    /// The deadline from [`Hub::until_time`] has passed.
-    Time,
+    /// The deadline from [`Hub::until_deadline`] has passed.
+    Deadline,
     /// A keepalive interval has passed, and a client has subscribed to beats.
     Beat,
 }
@@ -125,7 +125,7 @@ pub(super) struct Client {
     /// The identity that the client claimed at sign-on.
     pub(super) identity: Option<Identity>,
     /// The messages that the client wants, as a mask of [`filter`] bits.
-    pub(super) wants: u32,
+    pub(super) filter_mask: u32,
 }
 
 /// Kinds of messages that a client can ask for; the names are Heartbeat's.
@@ -136,7 +136,7 @@ pub(super) mod filter {
     pub const NOCHANGE: u32 = 0x02;
     /// Requests of clients.
     pub const APICALL: u32 = 0x10;
-    /// All bits. Dropped, duplicate and protocol packets (4, 8, 0x20) never reach the doors, so clients never get them.
+    /// All bits. Dropped, duplicate and protocol packets (4, 8, 0x20) never reach this interface, so clients never get them.
     pub const ALL: u32 = 0x3f;
 }
 
@@ -148,22 +148,22 @@ pub struct Hub {
     published: Arc<View>,
     /// The view shown to clients, in which a silent node stays up until deadtime.
     pub(super) view: Arc<View>,
-    silences: Silences,
+    deadtime: DeadtimeTracker,
     pub(super) clients: BTreeMap<ClientId, Client>,
-    told: Told,
+    reported: ReportedState,
 }
 
 impl Hub {
     /// A hub without clients.
     pub fn new(settings: Settings, published: Arc<View>, now: Moment) -> Self {
-        let mut silences = Silences::default();
-        let view = silences.apply(&published, now.uptime, true);
+        let mut deadtime = DeadtimeTracker::default();
+        let view = deadtime.apply(&published, now.uptime, true);
         Self {
             settings,
-            told: Told::of(&view, now.wall),
+            reported: ReportedState::of(&view, now.wall),
             published,
             view,
-            silences,
+            deadtime,
             clients: BTreeMap::new(),
         }
     }
@@ -175,19 +175,19 @@ impl Hub {
                 let new = Client {
                     peer,
                     identity: None,
-                    wants: filter::KEEPIT,
+                    filter_mask: filter::KEEPIT,
                 };
                 self.clients.insert(client, new);
             }
-            Input::Said { client, body } => self.on_body(now.wall, client, body, outputs),
-            Input::Gone { client } => self.forget(client, "EOF", outputs),
+            Input::Received { client, body } => self.on_body(now.wall, client, body, outputs),
+            Input::Disconnected { client } => self.remove_client(client, "EOF", outputs),
             Input::Peer { from, body } => self.on_peer(from, body, outputs),
             Input::View(view) => {
                 self.published = view;
-                self.tell_changes(now, outputs);
+                self.report_changes(now, outputs);
             }
-            Input::Time => self.tell_changes(now, outputs),
-            Input::Beat => self.tell(&beats(&self.view, now.wall), filter::NOCHANGE, outputs),
+            Input::Deadline => self.report_changes(now, outputs),
+            Input::Beat => self.broadcast(&beats(&self.view, now.wall), filter::NOCHANGE, outputs),
         }
     }
 
@@ -195,7 +195,7 @@ impl Hub {
     pub fn wants_beats(&self) -> bool {
         self.clients
             .values()
-            .any(|client| client.wants & filter::NOCHANGE != 0)
+            .any(|client| client.filter_mask & filter::NOCHANGE != 0)
     }
 
     fn on_body(&mut self, now: Timestamp, id: ClientId, body: &[u8], outputs: &mut Vec<Output>) {
@@ -214,7 +214,7 @@ impl Hub {
             };
         };
         let name = identity.name().map(str::to_owned);
-        self.show_call(body, outputs);
+        self.mirror_request(body, outputs);
         match (request_type, name) {
             (Some(request_type), _) => self.on_request(now, id, request_type, &message, outputs),
             (None, _) if is_request => refuse(id, "", INVALID, outputs),
@@ -264,13 +264,13 @@ impl Hub {
             "setsignal" => self.set_signal(id, message, outputs),
             "clientstatus" => return self.on_client_status(now, id, message, outputs),
             _ => {
-                let question = Question {
+                let query = Query {
                     request: message,
                     view: &self.view,
                     udp_port: self.settings.udp_port,
                     now,
                 };
-                match question.answer(request_type) {
+                match query.answer(request_type) {
                     Ok(replies) => {
                         for reply in replies {
                             send(id, &reply, outputs);
@@ -297,7 +297,7 @@ impl Hub {
         if mask != filter::KEEPIT && !self.settings.auth.is_privileged(client.peer) {
             return Err("EPERM");
         }
-        client.wants = mask;
+        client.filter_mask = mask;
         Ok(())
     }
 
@@ -328,11 +328,11 @@ impl Hub {
 
     /// Forgets a client that signs off or breaks the rules, and closes its connection.
     fn close(&mut self, id: ClientId, reason: &'static str, outputs: &mut Vec<Output>) {
-        self.forget(id, reason, outputs);
+        self.remove_client(id, reason, outputs);
         outputs.push(Output::Close { client: id, reason });
     }
 
-    fn forget(&mut self, id: ClientId, reason: &str, outputs: &mut Vec<Output>) {
+    fn remove_client(&mut self, id: ClientId, reason: &str, outputs: &mut Vec<Output>) {
         let identity = self.clients.remove(&id).and_then(|client| client.identity);
         if let Some(name) = identity.as_ref().and_then(Identity::name) {
             self.announce(name, "leave", reason, outputs);
@@ -357,7 +357,7 @@ impl Hub {
     /// Gives a message to the local client of that name, if there is one that wants messages.
     pub(super) fn deliver(&self, name: &str, message: &Message, outputs: &mut Vec<Output>) {
         if let Some((id, client)) = self.named(name)
-            && client.wants & filter::KEEPIT != 0
+            && client.filter_mask & filter::KEEPIT != 0
         {
             send(id, message, outputs);
         }
@@ -371,45 +371,45 @@ impl Hub {
             .map(|(id, client)| (*id, client))
     }
 
-    fn tell_changes(&mut self, now: Moment, outputs: &mut Vec<Output>) {
-        self.view = self.silences.apply(&self.published, now.uptime, false);
-        let messages = self.told.update(&self.view, now.wall);
-        self.tell(&messages, filter::KEEPIT, outputs);
+    fn report_changes(&mut self, now: Moment, outputs: &mut Vec<Output>) {
+        self.view = self.deadtime.apply(&self.published, now.uptime, false);
+        let messages = self.reported.update(&self.view, now.wall);
+        self.broadcast(&messages, filter::KEEPIT, outputs);
     }
 
-    fn show_call(&self, body: &[u8], outputs: &mut Vec<Output>) {
-        let wanting = self.wanting(filter::APICALL);
-        if let (Some(frame), false) = (frame(body), wanting.is_empty()) {
-            send_all(&wanting, &frame, outputs);
+    fn mirror_request(&self, body: &[u8], outputs: &mut Vec<Output>) {
+        let subscribers = self.subscribers(filter::APICALL);
+        if let (Some(frame), false) = (frame(body), subscribers.is_empty()) {
+            send_all(&subscribers, &frame, outputs);
         }
     }
 
-    fn tell(&self, messages: &[Message], kind: u32, outputs: &mut Vec<Output>) {
-        let wanting = self.wanting(kind);
+    fn broadcast(&self, messages: &[Message], kind: u32, outputs: &mut Vec<Output>) {
+        let subscribers = self.subscribers(kind);
         for frame in messages
             .iter()
             .filter_map(|message| frame(&message.encode()))
         {
-            send_all(&wanting, &frame, outputs);
+            send_all(&subscribers, &frame, outputs);
         }
     }
 
-    fn wanting(&self, kind: u32) -> Vec<ClientId> {
+    fn subscribers(&self, kind: u32) -> Vec<ClientId> {
         let clients = self.clients.iter();
         clients
-            .filter(|(_, client)| client.identity.is_some() && client.wants & kind != 0)
+            .filter(|(_, client)| client.identity.is_some() && client.filter_mask & kind != 0)
             .map(|(id, _)| *id)
             .collect()
     }
 
-    /// The time until [`Input::Time`] is due, if ever: when the next silent or never-heard node is declared dead.
-    pub fn until_time(&self, now: Moment) -> Option<Duration> {
-        let stranger = nodes::never_heard_are_dead_at(&self.view).duration_since(now.wall);
-        let stranger = Duration::try_from(stranger)
+    /// The time until [`Input::Deadline`] is due, if ever: when the next silent or never-heard node is declared dead.
+    pub fn until_deadline(&self, now: Moment) -> Option<Duration> {
+        let initdead = nodes::initdead_ends_at(&self.view).duration_since(now.wall);
+        let initdead = Duration::try_from(initdead)
             .ok()
             .filter(|rest| !rest.is_zero());
-        let silent = self.silences.next_death(now.uptime);
-        stranger.into_iter().chain(silent).min()
+        let silent = self.deadtime.next_death(now.uptime);
+        initdead.into_iter().chain(silent).min()
     }
 }
 

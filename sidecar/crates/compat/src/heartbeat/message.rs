@@ -1,6 +1,6 @@
 //! Heartbeat's messages: an ordered list of named fields, in one of two written forms (`string_form`, `netstring`).
 //!
-//! Fields that this door does not look into keep the bytes they came with, so a message is handed on as it was sent.
+//! Fields that this interface does not look into keep the bytes they came with, so a message is handed on as it was sent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +14,7 @@ pub const MAX_FIELDS: usize = 1000;
 /// How a message is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// Lines of `name=value`: the clients' default, and the form of all this door's own messages.
+    /// Lines of `name=value`: the clients' default, and the form of all this interface's own messages.
     #[default]
     Lines,
     /// Length-prefixed fields, which clients use for a message that contains another.
@@ -124,14 +124,14 @@ impl Message {
 
     /// Sets a text field, replacing an existing field of that name in place.
     pub fn set(&mut self, name: &str, value: &str) {
-        let value = value.bytes().map(string_form::harmless).collect();
+        let value = value.bytes().map(string_form::escape).collect();
         let field = Field {
             kind: Kind::TEXT,
             name: name.into(),
             value,
         };
         match self.find(name) {
-            Some(place) => self.fields[place] = field,
+            Some(index) => self.fields[index] = field,
             None => self.fields.push(field),
         }
     }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_messages_are_told_apart() {
+    fn each_malformed_message_has_its_error() {
         let cases: [(&[u8], MessageError); 10] = [
             (b"", MessageError::Start),
             (b"hello", MessageError::Start),
@@ -273,13 +273,13 @@ mod tests {
             let form = if lines { Form::Lines } else { Form::Netstring };
             let fields = fields.into_iter().map(|(name, mut value)| {
                 if lines {
-                    value = value.into_iter().map(string_form::harmless).collect();
+                    value = value.into_iter().map(string_form::escape).collect();
                 }
                 Field { kind: Kind::from_digit(digit).unwrap(), name: name.into_bytes(), value }
             });
             let message = Message { form, fields: fields.collect() };
             // A text field whose name begins like a type marker would be parsed as that type.
-            prop_assume!(!message.fields.iter().any(|field| string_form::looks_marked(&field.name)));
+            prop_assume!(!message.fields.iter().any(|field| string_form::has_type_prefix(&field.name)));
             prop_assert_eq!(Message::parse(&message.encode()).unwrap(), message);
         }
 

@@ -1,28 +1,28 @@
 //! Linux-HA Heartbeat's client interface: what programs linked with `libhbclient`, and `cl_status`, find at its socket.
 //!
-//! Reading order: [`frame`] and [`message`] (bytes), [`requests`] (queries), [`hub`] (all clients, pure), `messages` (between clients of
-//! different nodes), `orders` (role changes), [`server`] (sockets). `docs/heartbeat_api.md` lists the supported requests and the differences
+//! Reading order: [`frame`] and [`message`] (bytes), [`requests`] (queries), [`hub`] (all clients, pure), `routing` (between clients of
+//! different nodes), `role_requests` (role changes), [`server`] (sockets). `docs/heartbeat_api.md` lists the supported requests and the differences
 //! from Heartbeat.
 
 pub mod changes;
 mod connection;
+mod deadtime;
 mod fifo;
 pub mod frame;
 pub mod hub;
 pub mod message;
-mod messages;
 mod netstring;
 pub mod nodes;
-mod orders;
 pub mod peers;
 pub mod permission;
 pub mod requests;
+mod role_requests;
+mod routing;
 #[cfg(test)]
 mod sample_tests;
 pub mod server;
 mod signals;
 mod signon;
-mod silence;
 mod string_form;
 #[cfg(test)]
 mod tests;

@@ -36,7 +36,7 @@ pub fn is_own(view: &View, node: &NodeView) -> bool {
 pub fn status(view: &View, node: &NodeView, now: Timestamp) -> &'static str {
     if node.is_up || is_own(view, node) {
         "active"
-    } else if !node.is_known && now < never_heard_are_dead_at(view) {
+    } else if !node.is_known && now < initdead_ends_at(view) {
         "init"
     } else {
         "dead"
@@ -44,7 +44,7 @@ pub fn status(view: &View, node: &NodeView, now: Timestamp) -> &'static str {
 }
 
 /// When a node that was never heard is called dead.
-pub fn never_heard_are_dead_at(view: &View) -> Timestamp {
+pub fn initdead_ends_at(view: &View) -> Timestamp {
     let initdead = SignedDuration::try_from(view.initdead).unwrap_or(SignedDuration::MAX);
     view.started_at
         .checked_add(initdead)
@@ -65,14 +65,14 @@ pub fn links(view: &View, node: &NodeView) -> Vec<Link> {
             Some(_) => {}
             None => links.push(Link {
                 name: name.to_owned(),
-                state: word(is_up(link)),
+                state: link_state(is_up(link)),
             }),
         }
     }
     if links.is_empty() {
         links.push(Link {
             name: ONLY_LINK.to_owned(),
-            state: word(node.is_up || is_own(view, node)),
+            state: link_state(node.is_up || is_own(view, node)),
         });
     }
     links
@@ -89,7 +89,7 @@ pub fn resources(view: &View) -> &'static str {
 
 /// A node's role in Heartbeat's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldResources {
     /// `all` or `none`.
     pub resources: &'static str,
     /// Whether this node knows of an active.
@@ -97,8 +97,8 @@ pub struct Held {
 }
 
 /// The resources held by the node at index `at`.
-pub fn held(view: &View, at: usize) -> Held {
-    Held {
+pub fn held(view: &View, at: usize) -> HeldResources {
+    HeldResources {
         resources: if view.active == Some(at) {
             "all"
         } else {
@@ -132,7 +132,7 @@ fn is_up(link: &LinkStatus) -> bool {
     link.state == LinkState::Up
 }
 
-fn word(is_up: bool) -> &'static str {
+fn link_state(is_up: bool) -> &'static str {
     if is_up { "up" } else { "dead" }
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_standby_lives_and_the_silent_is_dead() {
+    fn a_standby_is_active_and_a_silent_node_is_dead() {
         let mut view = fixtures::two_nodes();
         assert_eq!(status(&view, &view.nodes[0], at(0)), "active");
         assert_eq!(status(&view, &view.nodes[1], at(0)), "active");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_never_heard_is_dead_after_initdead() {
+    fn a_node_that_was_never_seen_is_dead_after_initdead() {
         let mut view = fixtures::two_nodes();
         view.nodes[1].is_up = false;
         view.nodes[1].is_known = false;

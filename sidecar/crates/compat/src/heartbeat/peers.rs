@@ -3,7 +3,7 @@
 use tokio::sync::mpsc;
 
 /// The queue capacity in each direction. A message that finds its queue full is dropped and counted.
-pub const QUEUED: usize = 256;
+pub const QUEUE_CAPACITY: usize = 256;
 
 /// A body for hubs of other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,9 +42,9 @@ pub struct PeerChannel {
 }
 
 /// Both ends.
-pub fn border() -> (PeerMessages, PeerChannel) {
-    let (to_channel, outgoing) = mpsc::channel(QUEUED);
-    let (incoming, from_channel) = mpsc::channel(QUEUED);
+pub fn queue_pair() -> (PeerMessages, PeerChannel) {
+    let (to_channel, outgoing) = mpsc::channel(QUEUE_CAPACITY);
+    let (incoming, from_channel) = mpsc::channel(QUEUE_CAPACITY);
     let hub = PeerMessages {
         outgoing: to_channel,
         incoming: from_channel,

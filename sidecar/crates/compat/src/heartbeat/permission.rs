@@ -20,7 +20,7 @@ pub struct ApiAuth {
     pub own_uid: u32,
 }
 
-/// The door's fixed settings.
+/// The interface's fixed settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The sign-on rules.
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn without_rules_anyone_looks_and_only_root_and_our_user_have_names() {
+    fn without_rules_anyone_is_casual_and_only_root_and_our_user_are_named() {
         let auth = ApiAuth {
             rules: Vec::new(),
             own_uid: 101,

@@ -15,7 +15,7 @@ pub const INVALID: &str = "EINVAL";
 pub type Answer = Result<Vec<Message>, &'static str>;
 
 /// A request and the data needed to answer it.
-pub struct Question<'a> {
+pub struct Query<'a> {
     /// The request.
     pub request: &'a Message,
     /// The cluster.
@@ -31,7 +31,7 @@ pub fn reply_to(request_type: &str) -> Message {
     Message::of_type("hbapi-resp").with("reqtype", request_type)
 }
 
-impl Question<'_> {
+impl Query<'_> {
     /// The answer; a request of unknown type is refused.
     pub fn answer(&self, request_type: &str) -> Answer {
         let empty = reply_to(request_type);
@@ -171,13 +171,13 @@ mod tests {
 
     fn answer(request_type: &str, request: &Message) -> Result<Vec<String>, &'static str> {
         let view = fixtures::two_nodes();
-        let question = Question {
+        let query = Query {
             request,
             view: &view,
             udp_port: 694,
             now: view.started_at,
         };
-        let replies = question.answer(request_type)?;
+        let replies = query.answer(request_type)?;
         let start = reply_to(request_type).fields().len();
         let shown = |reply: &Message| {
             let fields = reply.fields()[start..].iter().map(|field| {

@@ -47,7 +47,7 @@ fn messages_between_hubs() {
     ] {
         hub.step(
             now,
-            Input::Said {
+            Input::Received {
                 client,
                 body: &message.encode(),
             },

@@ -15,12 +15,12 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::connection::{End, Event, Queue, converse, queue};
+use super::connection::{End, Event, Queue, queue, serve_connection};
 use super::hub::{ClientId, Hub, Input, Moment, Output, SIGNOFF};
 use super::peers::{PeerMessages, ToPeers};
 use super::permission::{Credentials, Settings};
 use super::signals::Process;
-use super::{fifo, orders};
+use super::{fifo, role_requests};
 use crate::unix_socket::listen;
 
 /// The most concurrent clients; further ones are refused.
@@ -37,7 +37,7 @@ const SLOW: &str = "HeartbeatSlow";
 /// Anyone may connect: `apiauth` says who may sign on.
 const SOCKET_MODE: u32 = 0o666;
 
-/// Why the door cannot be opened.
+/// Why the listener cannot be opened.
 #[derive(Debug, Error)]
 pub enum HeartbeatError {
     /// The socket cannot be made.
@@ -82,7 +82,7 @@ pub async fn serve(
     let mut server = Server {
         hub: Hub::new(settings, first, moment(opened_at)),
         opened_at,
-        lines: BTreeMap::new(),
+        connections: BTreeMap::new(),
         tasks: JoinSet::new(),
         last_id: 0,
         events: events.clone(),
@@ -97,7 +97,7 @@ pub async fn serve(
     let mut peers_are_there = true;
     loop {
         let wants_beats = server.hub.wants_beats();
-        let until_time = server.hub.until_time(moment(opened_at));
+        let until_deadline = server.hub.until_deadline(moment(opened_at));
         tokio::select! {
             biased;
             changed = view.changed() => match changed {
@@ -113,7 +113,7 @@ pub async fn serve(
             },
             Some(event) = incoming.recv() => server.on_event(event),
             Some(_) = server.tasks.join_next() => {}
-            () = sleep(until_time.unwrap_or_default()), if until_time.is_some() => server.step(Input::Time),
+            () = sleep(until_deadline.unwrap_or_default()), if until_deadline.is_some() => server.step(Input::Deadline),
             () = sleep_until(next_beat), if wants_beats => {
                 let keepalive = view.borrow().keepalive;
                 next_beat = Instant::now() + keepalive;
@@ -140,7 +140,7 @@ async fn accept(listener: UnixListener, events: mpsc::Sender<Event>) {
 }
 
 /// A client's connection, seen from the hub.
-struct Line {
+struct ClientConnection {
     queue: Queue,
     task: AbortHandle,
     process: Option<Process>,
@@ -150,7 +150,7 @@ struct Line {
 struct Server {
     hub: Hub,
     opened_at: Instant,
-    lines: BTreeMap<ClientId, Line>,
+    connections: BTreeMap<ClientId, ClientConnection>,
     tasks: JoinSet<()>,
     last_id: u64,
     events: mpsc::Sender<Event>,
@@ -169,9 +169,9 @@ impl Server {
             return;
         };
         match fifo::open(&path) {
-            Ok(fifo) => drop(self.tasks.spawn(fifo::obey(fifo, self.actions.clone()))),
+            Ok(fifo) => drop(self.tasks.spawn(fifo::serve(fifo, self.actions.clone()))),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "hb_standby is not heard: remove what is there, and start the sidecar again");
+                tracing::warn!(path = %path.display(), %error, "cannot open the FIFO for hb_standby: remove what is there, and start the sidecar again");
             }
         }
     }
@@ -179,25 +179,25 @@ impl Server {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Accepted(stream) => self.connect(stream),
-            Event::Said(client, body) => self.step(Input::Said {
+            Event::Received(client, body) => self.step(Input::Received {
                 client,
                 body: &body,
             }),
-            Event::Gone(client, end) => {
+            Event::Disconnected(client, end) => {
                 match end {
                     End::Closed => {}
-                    End::Stalled => self.on_dropped.tell(SLOW),
-                    End::Malformed => self.on_dropped.tell("HeartbeatMalformed"),
+                    End::Stalled => self.on_dropped.report(SLOW),
+                    End::Malformed => self.on_dropped.report("HeartbeatMalformed"),
                 }
-                self.lines.remove(&client);
-                self.step(Input::Gone { client });
+                self.connections.remove(&client);
+                self.step(Input::Disconnected { client });
             }
         }
     }
 
     fn connect(&mut self, stream: UnixStream) {
-        if self.lines.len() >= MAX_CLIENTS {
-            return self.on_dropped.tell("HeartbeatCrowd");
+        if self.connections.len() >= MAX_CLIENTS {
+            return self.on_dropped.report("HeartbeatCrowd");
         }
         let Ok(peer) = stream.peer_cred() else {
             return;
@@ -215,14 +215,14 @@ impl Server {
         self.last_id += 1;
         let client = ClientId(self.last_id);
         let (queue, waiting) = queue();
-        let talk = converse(stream, client, self.events.clone(), waiting);
-        let line = Line {
+        let serving = serve_connection(stream, client, self.events.clone(), waiting);
+        let connection = ClientConnection {
             queue,
-            task: self.tasks.spawn(talk),
+            task: self.tasks.spawn(serving),
             process,
             signal: 0,
         };
-        self.lines.insert(client, line);
+        self.connections.insert(client, connection);
         self.step(Input::Connected { client, peer });
     }
 
@@ -232,10 +232,10 @@ impl Server {
         self.hub.step(moment(self.opened_at), input, &mut outputs);
         let mut done = 0;
         while let Some(output) = outputs.get(done) {
-            let cut_off = self.carry_out(output);
+            let disconnected = self.apply(output);
             done += 1;
-            if let Some(client) = cut_off {
-                let gone = Input::Gone { client };
+            if let Some(client) = disconnected {
+                let gone = Input::Disconnected { client };
                 self.hub.step(moment(self.opened_at), gone, &mut outputs);
             }
         }
@@ -244,36 +244,36 @@ impl Server {
     }
 
     /// Returns the client that had to be cut off.
-    fn carry_out(&mut self, output: &Output) -> Option<ClientId> {
+    fn apply(&mut self, output: &Output) -> Option<ClientId> {
         match output {
             Output::Send { client, frame } => {
-                let line = self.lines.get(client)?;
-                if !line.queue.push(frame) {
-                    line.task.abort();
-                    self.on_dropped.tell(SLOW);
+                let connection = self.connections.get(client)?;
+                if !connection.queue.push(frame) {
+                    connection.task.abort();
+                    self.on_dropped.report(SLOW);
                     tracing::warn!(client = client.0, "heartbeat client too slow, cut off");
-                    self.lines.remove(client);
+                    self.connections.remove(client);
                     return Some(*client);
                 }
-                if let (1.., Some(process)) = (line.signal, &line.process) {
-                    process.signal(line.signal);
+                if let (1.., Some(process)) = (connection.signal, &connection.process) {
+                    process.signal(connection.signal);
                 }
             }
             Output::Signal { client, number } => {
-                let line = self.lines.get_mut(client)?;
-                line.signal = *number;
+                let connection = self.connections.get_mut(client)?;
+                connection.signal = *number;
             }
             Output::Close { client, reason } => {
                 tracing::debug!(client = client.0, reason, "heartbeat client closed");
                 if *reason != SIGNOFF {
-                    self.on_dropped.tell("HeartbeatRefused");
+                    self.on_dropped.report("HeartbeatRefused");
                 }
-                self.lines.remove(client);
+                self.connections.remove(client);
             }
             Output::Act { action, client } => {
                 let who = format!("heartbeat client {client}");
-                let asking = orders::ask(self.actions.clone(), action.clone(), who);
-                self.tasks.spawn(asking);
+                let submitting = role_requests::submit(self.actions.clone(), action.clone(), who);
+                self.tasks.spawn(submitting);
             }
             Output::Peers { to, body } => {
                 let message = ToPeers {
@@ -281,7 +281,7 @@ impl Server {
                     body: body.clone(),
                 };
                 if self.to_peers.try_send(message).is_err() {
-                    self.on_dropped.tell("HeartbeatMessageLost");
+                    self.on_dropped.report("HeartbeatMessageLost");
                 }
             }
         }

@@ -9,8 +9,8 @@ use super::requests::{INVALID, VERSION, reply_to};
 
 /// Heartbeat's own bound on the name of a client.
 const MAX_NAME_BYTES: usize = 31;
-/// The prefix of the client handles that hubs exchange (see `messages`); no client name may begin with it.
-pub const HANDLE_MARK: char = '#';
+/// The prefix of the client handles that hubs exchange (see `routing`); no client name may begin with it.
+pub const HANDLE_PREFIX: char = '#';
 
 /// The identity that a client claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub fn admit(
         _ => Identity::Casual,
     };
     if let Some(name) = identity.name() {
-        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with(HANDLE_MARK) {
+        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.starts_with(HANDLE_PREFIX) {
             return Err(INVALID);
         }
         if taken(name) {

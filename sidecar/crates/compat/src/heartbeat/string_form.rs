@@ -6,7 +6,7 @@ use super::message::{Field, Kind, MAX_FIELDS, MessageError};
 pub const START: &[u8] = b">>>\n";
 const END: &[u8] = b"<<<";
 /// Replaces a byte that would end a line.
-const STAND_IN: u8 = 0x13;
+const REPLACEMENT: u8 = 0x13;
 
 /// Reads the fields of a body that begins with [`START`].
 pub fn parse(body: &[u8]) -> Result<Vec<Field>, MessageError> {
@@ -53,16 +53,16 @@ pub fn encode(fields: &[Field]) -> Vec<u8> {
 }
 
 /// Replaces a byte that would end a line or the message; other bytes are unchanged.
-pub fn harmless(byte: u8) -> u8 {
+pub fn escape(byte: u8) -> u8 {
     if matches!(byte, b'\n' | 0) {
-        STAND_IN
+        REPLACEMENT
     } else {
         byte
     }
 }
 
 /// Whether a name begins with the mark of a kind.
-pub fn looks_marked(name: &[u8]) -> bool {
+pub fn has_type_prefix(name: &[u8]) -> bool {
     matches!(name, [b'(', digit, b')', ..] if digit.is_ascii_digit())
 }
 
@@ -72,7 +72,7 @@ fn parse_line(line: &[u8]) -> Option<Field> {
     if line.contains(&0) {
         return None;
     }
-    let (kind, name) = if looks_marked(name) {
+    let (kind, name) = if has_type_prefix(name) {
         (Kind::from_digit(name[1])?, &name[3..])
     } else {
         (Kind::TEXT, name)

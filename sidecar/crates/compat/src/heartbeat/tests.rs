@@ -23,12 +23,12 @@ const USER: Credentials = Credentials {
 };
 
 /// A hub with its outputs as text: `1<t=... st=...` to client 1, `1 closed`, `office-1< ...` to a peer, `*<` to all.
-struct Bench {
+struct Harness {
     hub: Hub,
     now: Moment,
 }
 
-impl Bench {
+impl Harness {
     fn of(view: View) -> Self {
         let now = Moment {
             wall: view.started_at,
@@ -43,7 +43,7 @@ impl Bench {
     fn step(&mut self, input: Input<'_>) -> Vec<String> {
         let mut outputs = Vec::new();
         self.hub.step(self.now, input, &mut outputs);
-        outputs.iter().map(in_words).collect()
+        outputs.iter().map(describe).collect()
     }
 
     fn connect(&mut self, client: u64, peer: Credentials) {
@@ -51,24 +51,24 @@ impl Bench {
         assert!(self.step(Input::Connected { client, peer }).is_empty());
     }
 
-    fn say(&mut self, client: u64, message: &Message) -> Vec<String> {
+    fn send(&mut self, client: u64, message: &Message) -> Vec<String> {
         let body = message.encode();
         let client = ClientId(client);
-        self.step(Input::Said {
+        self.step(Input::Received {
             client,
             body: &body,
         })
     }
 
     fn ask(&mut self, client: u64, request: &str, fields: &[(&str, &str)]) -> Vec<String> {
-        self.say(client, &request_of(request, fields))
+        self.send(client, &request_of(request, fields))
     }
 
     /// A client that has signed on as root, and got its reply.
     fn signed_on(&mut self, client: u64, name: &str) {
         self.connect(client, ROOT);
-        let said = self.say(client, &signon(name, ROOT));
-        assert!(said[0].contains("result=OK"), "{said:?}");
+        let lines = self.send(client, &signon(name, ROOT));
+        assert!(lines[0].contains("result=OK"), "{lines:?}");
     }
 }
 
@@ -87,7 +87,7 @@ fn signon(name: &str, peer: Credentials) -> Message {
     .with("gid", &peer.gid.to_string())
 }
 
-fn in_words(output: &Output) -> String {
+fn describe(output: &Output) -> String {
     match output {
         Output::Send { client, frame } => {
             format!("{}<{}", client.0, fields(&frame[HEADER_BYTES..]))
@@ -110,11 +110,11 @@ fn fields(body: &[u8]) -> String {
 
 #[test]
 fn a_casual_client_is_greeted_with_the_timing_in_hex() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.connect(1, USER);
-    let said = bench.say(1, &signon("42", USER));
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.connect(1, USER);
+    let lines = harness.send(1, &signon("42", USER));
     assert_eq!(
-        said,
+        lines,
         [
             "1<t=hbapi-resp reqtype=signon deadtime=320 keepalive=64 node=office-0 \
           hbversion=3.0.6 (pbx-ha 0.2.0) pacemaker=off logfacility=-1 result=OK"
@@ -124,7 +124,7 @@ fn a_casual_client_is_greeted_with_the_timing_in_hex() {
 
 #[test]
 fn false_credentials_and_missing_rights_are_refused_with_the_timing() {
-    let mut bench = Bench::of(fixtures::two_nodes());
+    let mut harness = Harness::of(fixtures::two_nodes());
     for (client, message, reason) in [
         (1, signon("42", ROOT), "incorrect/false credentials"),
         (2, signon("ipfail", USER), "client failed authorization"),
@@ -132,196 +132,200 @@ fn false_credentials_and_missing_rights_are_refused_with_the_timing() {
         (4, signon("#1", USER), "EINVAL"),
         (5, signon(&"x".repeat(32), USER), "EINVAL"),
     ] {
-        bench.connect(client, USER);
-        let said = bench.say(client, &message);
+        harness.connect(client, USER);
+        let lines = harness.send(client, &message);
         assert!(
-            said[0].ends_with(&format!("result=badreq info={reason}")),
-            "{said:?}"
+            lines[0].ends_with(&format!("result=badreq info={reason}")),
+            "{lines:?}"
         );
-        assert!(said[0].contains("deadtime=320 keepalive=64 node=office-0"));
-        assert_eq!(said[1], format!("{client} closed: {reason}"));
+        assert!(lines[0].contains("deadtime=320 keepalive=64 node=office-0"));
+        assert_eq!(lines[1], format!("{client} closed: {reason}"));
     }
 }
 
 #[test]
 fn a_name_is_held_by_one_client_at_a_time() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "ipfail");
-    bench.connect(2, ROOT);
-    let said = bench.say(2, &signon("ipfail", ROOT));
-    assert!(said[0].ends_with("info=duplicate add request"), "{said:?}");
-    bench.step(Input::Gone {
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "ipfail");
+    harness.connect(2, ROOT);
+    let lines = harness.send(2, &signon("ipfail", ROOT));
+    assert!(
+        lines[0].ends_with("info=duplicate add request"),
+        "{lines:?}"
+    );
+    harness.step(Input::Disconnected {
         client: ClientId(1),
     });
-    bench.signed_on(3, "ipfail");
+    harness.signed_on(3, "ipfail");
 }
 
 #[test]
 fn a_client_that_does_not_begin_with_signon_is_closed() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.connect(1, ROOT);
-    assert_eq!(bench.ask(1, "nodelist", &[]), ["1 closed: no signon"]);
-    bench.connect(2, ROOT);
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.connect(1, ROOT);
+    assert_eq!(harness.ask(1, "nodelist", &[]), ["1 closed: no signon"]);
+    harness.connect(2, ROOT);
     let client = ClientId(2);
-    let said = bench.step(Input::Said {
+    let lines = harness.step(Input::Received {
         client,
         body: b"GET /",
     });
-    assert_eq!(said, ["2 closed: not a message"]);
-    assert!(bench.ask(2, "nodelist", &[]).is_empty());
+    assert_eq!(lines, ["2 closed: not a message"]);
+    assert!(harness.ask(2, "nodelist", &[]).is_empty());
 }
 
 #[test]
-fn coming_and_going_is_told_to_the_same_name_everywhere() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.connect(1, ROOT);
-    let said = bench.say(1, &signon("ipfail", ROOT));
+fn join_and_leave_are_announced_to_the_same_name_on_all_nodes() {
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.connect(1, ROOT);
+    let lines = harness.send(1, &signon("ipfail", ROOT));
     let join = "t=hbapi-clstat st=join from_id=ipfail to_id=ipfail src=office-0 info=signon";
-    assert_eq!(said[1..], [format!("1<{join}"), format!("*<{join}")]);
+    assert_eq!(lines[1..], [format!("1<{join}"), format!("*<{join}")]);
     let leave = "t=hbapi-clstat st=leave from_id=ipfail to_id=ipfail src=office-0 info=signoff";
-    let said = bench.ask(1, "signoff", &[]);
-    assert_eq!(said, [format!("*<{leave}"), "1 closed: signoff".into()]);
+    let lines = harness.ask(1, "signoff", &[]);
+    assert_eq!(lines, [format!("*<{leave}"), "1 closed: signoff".into()]);
 }
 
 #[test]
 fn an_unknown_request_has_a_reply_too() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "42");
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "42");
     let badreq = "1<t=hbapi-resp reqtype=dance result=badreq info=EINVAL";
-    assert_eq!(bench.ask(1, "dance", &[]), [badreq]);
-    assert_eq!(bench.ask(1, "signon", &[]).len(), 1);
+    assert_eq!(harness.ask(1, "dance", &[]), [badreq]);
+    assert_eq!(harness.ask(1, "signon", &[]).len(), 1);
     assert!(
-        bench
+        harness
             .ask(1, "set_sendqlen", &[("sendqlen", "5")])
             .is_empty()
     );
 }
 
 #[test]
-fn a_death_is_told_to_all_that_signed_on() {
+fn a_dead_node_is_reported_to_all_signed_on_clients() {
     let mut view = fixtures::two_nodes();
-    let mut bench = Bench::of(view.clone());
-    bench.signed_on(1, "42");
-    bench.signed_on(2, "ipfail");
-    bench.connect(3, USER);
+    let mut harness = Harness::of(view.clone());
+    harness.signed_on(1, "42");
+    harness.signed_on(2, "ipfail");
+    harness.connect(3, USER);
     view.nodes[1].is_up = false;
-    let said = bench.step(Input::View(Arc::new(view)));
+    let lines = harness.step(Input::View(Arc::new(view)));
     assert!(
-        said.iter().all(|line| line.contains("t=ifstat")),
-        "{said:?}"
+        lines.iter().all(|line| line.contains("t=ifstat")),
+        "{lines:?}"
     );
     assert_eq!(
-        bench.hub.until_time(bench.now),
+        harness.hub.until_deadline(harness.now),
         Some(Duration::from_millis(400))
     );
-    bench.now.uptime += Duration::from_millis(400);
-    let said = bench.step(Input::Time);
+    harness.now.uptime += Duration::from_millis(400);
+    let lines = harness.step(Input::Deadline);
     let dead = "t=status st=dead src=office-1 ts=6553f100";
-    assert_eq!(said[..2], [format!("1<{dead}"), format!("2<{dead}")]);
+    assert_eq!(lines[..2], [format!("1<{dead}"), format!("2<{dead}")]);
     assert!(
-        said[2..].iter().all(|line| line.contains("t=ifstat")),
-        "{said:?}"
+        lines[2..].iter().all(|line| line.contains("t=ifstat")),
+        "{lines:?}"
     );
 }
 
 #[test]
 fn filters_are_for_the_privileged() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.connect(1, USER);
-    bench.say(1, &signon("42", USER));
-    let said = bench.ask(1, "setfilter", &[("fmask", "f")]);
-    assert!(said[0].ends_with("result=badreq info=EPERM"), "{said:?}");
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.connect(1, USER);
+    harness.send(1, &signon("42", USER));
+    let lines = harness.ask(1, "setfilter", &[("fmask", "f")]);
+    assert!(lines[0].ends_with("result=badreq info=EPERM"), "{lines:?}");
     for mask in ["", "xyz", "40", "0"] {
-        let said = bench.ask(1, "setfilter", &[("fmask", mask)]);
-        assert!(said[0].ends_with("info=EINVAL"), "{mask} {said:?}");
+        let lines = harness.ask(1, "setfilter", &[("fmask", mask)]);
+        assert!(lines[0].ends_with("info=EINVAL"), "{mask} {lines:?}");
     }
-    assert!(bench.ask(1, "setfilter", &[("fmask", "1")])[0].ends_with("result=OK"));
+    assert!(harness.ask(1, "setfilter", &[("fmask", "1")])[0].ends_with("result=OK"));
 }
 
 #[test]
 fn beats_and_requests_are_shown_to_those_who_asked() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "42");
-    bench.signed_on(2, "42");
-    assert!(!bench.hub.wants_beats());
-    bench.ask(1, "setfilter", &[("fmask", "f")]);
-    assert!(bench.hub.wants_beats());
-    let said = bench.step(Input::Beat);
-    assert_eq!(said.len(), 2);
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "42");
+    harness.signed_on(2, "42");
+    assert!(!harness.hub.wants_beats());
+    harness.ask(1, "setfilter", &[("fmask", "f")]);
+    assert!(harness.hub.wants_beats());
+    let lines = harness.step(Input::Beat);
+    assert_eq!(lines.len(), 2);
     assert!(
-        said.iter()
+        lines
+            .iter()
             .all(|line| line.starts_with("1<t=status st=active"))
     );
-    assert_eq!(bench.ask(2, "getrsc", &[]).len(), 1);
-    bench.ask(1, "setfilter", &[("fmask", "3f")]);
-    let said = bench.ask(2, "getrsc", &[]);
-    assert_eq!(said[0], "1<t=hbapi-req reqtype=getrsc");
-    assert!(said[1].starts_with("2<t=hbapi-resp"));
+    assert_eq!(harness.ask(2, "getrsc", &[]).len(), 1);
+    harness.ask(1, "setfilter", &[("fmask", "3f")]);
+    let lines = harness.ask(2, "getrsc", &[]);
+    assert_eq!(lines[0], "1<t=hbapi-req reqtype=getrsc");
+    assert!(lines[1].starts_with("2<t=hbapi-resp"));
 }
 
 #[test]
 fn signals_only_go_where_they_can() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "42");
-    let said = bench.ask(1, "setsignal", &[("signal", "10")]);
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "42");
+    let lines = harness.ask(1, "setsignal", &[("signal", "10")]);
     assert_eq!(
-        said,
+        lines,
         ["1 signal 10", "1<t=hbapi-resp reqtype=setsignal result=OK"]
     );
     for signal in ["9", "19", "32", "-1", "x"] {
-        let said = bench.ask(1, "setsignal", &[("signal", signal)]);
-        assert!(said[0].ends_with("info=EINVAL"), "{signal} {said:?}");
+        let lines = harness.ask(1, "setsignal", &[("signal", signal)]);
+        assert!(lines[0].ends_with("info=EINVAL"), "{signal} {lines:?}");
     }
-    bench.connect(2, USER);
-    bench.say(2, &signon("42", USER));
-    let said = bench.ask(2, "setsignal", &[("signal", "10")]);
-    assert!(said[0].ends_with("info=EPERM"), "{said:?}");
-    assert_eq!(bench.ask(2, "setsignal", &[("signal", "0")]).len(), 2);
+    harness.connect(2, USER);
+    harness.send(2, &signon("42", USER));
+    let lines = harness.ask(2, "setsignal", &[("signal", "10")]);
+    assert!(lines[0].ends_with("info=EPERM"), "{lines:?}");
+    assert_eq!(harness.ask(2, "setsignal", &[("signal", "0")]).len(), 2);
 }
 
 #[test]
 fn a_message_goes_to_its_own_name_and_cannot_lie_about_its_sender() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "ipfail");
-    bench.signed_on(2, "other");
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "ipfail");
+    harness.signed_on(2, "other");
     let message = Message::of_type("hello")
         .with("from_id", "other")
         .with("to_id", "other")
         .with("src", "office-9")
         .with("seq", "1");
     let expected = "t=hello from_id=ipfail to_id=ipfail src=office-0";
-    let said = bench.say(1, &message);
-    assert_eq!(said, [format!("1<{expected}"), format!("*<{expected}")]);
-    let said = bench.say(1, &message.clone().with("dest", "OFFICE-1"));
-    assert_eq!(said, [format!("office-1<{expected} dest=OFFICE-1")]);
-    let said = bench.say(1, &message.clone().with("dest", "office-0"));
-    assert_eq!(said, [format!("1<{expected} dest=office-0")]);
-    assert!(bench.say(1, &message.with("dest", "nobody")).is_empty());
+    let lines = harness.send(1, &message);
+    assert_eq!(lines, [format!("1<{expected}"), format!("*<{expected}")]);
+    let lines = harness.send(1, &message.clone().with("dest", "OFFICE-1"));
+    assert_eq!(lines, [format!("office-1<{expected} dest=OFFICE-1")]);
+    let lines = harness.send(1, &message.clone().with("dest", "office-0"));
+    assert_eq!(lines, [format!("1<{expected} dest=office-0")]);
+    assert!(harness.send(1, &message.with("dest", "nobody")).is_empty());
 }
 
 #[test]
 fn a_casual_client_that_sends_is_closed() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "42");
-    let said = bench.say(1, &Message::of_type("hello"));
-    assert_eq!(said, ["1 closed: a casual client sends no messages"]);
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "42");
+    let lines = harness.send(1, &Message::of_type("hello"));
+    assert_eq!(lines, ["1 closed: a casual client sends no messages"]);
 }
 
 #[test]
-fn a_peers_message_comes_from_where_the_channel_says() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "ipfail");
+fn a_peers_message_gets_its_authenticated_source() {
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "ipfail");
     let body = Message::of_type("hello")
         .with("src", "office-0")
         .with("to_id", "ipfail")
         .encode();
-    let said = bench.step(Input::Peer {
+    let lines = harness.step(Input::Peer {
         from: "office-1",
         body: &body,
     });
-    assert_eq!(said, ["1<t=hello src=office-1 to_id=ipfail"]);
+    assert_eq!(lines, ["1<t=hello src=office-1 to_id=ipfail"]);
     assert!(
-        bench
+        harness
             .step(Input::Peer {
                 from: "stranger",
                 body: &body
@@ -329,7 +333,7 @@ fn a_peers_message_comes_from_where_the_channel_says() {
             .is_empty()
     );
     assert!(
-        bench
+        harness
             .step(Input::Peer {
                 from: "office-1",
                 body: b"x"
@@ -339,10 +343,10 @@ fn a_peers_message_comes_from_where_the_channel_says() {
 }
 
 #[test]
-fn whether_a_client_is_there_is_asked_of_its_node() {
+fn clientstatus_is_forwarded_to_the_clients_node() {
     let (mut here, mut there) = (
-        Bench::of(fixtures::two_nodes()),
-        Bench::of(seen_from_the_other()),
+        Harness::of(fixtures::two_nodes()),
+        Harness::of(seen_from_the_other()),
     );
     here.signed_on(1, "42");
     there.signed_on(7, "ipfail");
@@ -371,12 +375,12 @@ fn whether_a_client_is_there_is_asked_of_its_node() {
             .with("cs", status)
             .with("to_id", "#1")
             .encode();
-        let told = here.step(Input::Peer {
+        let delivered = here.step(Input::Peer {
             from: "office-1",
             body: &body,
         });
         assert_eq!(
-            told,
+            delivered,
             [format!(
                 "1<t=respond-cstatus cs={status} to_id=#1 src=office-1"
             )]
@@ -388,24 +392,24 @@ fn whether_a_client_is_there_is_asked_of_its_node() {
 fn clients_of_a_dead_node_are_offline_at_once() {
     let mut view = fixtures::two_nodes();
     view.nodes[1].is_up = false;
-    let mut bench = Bench::of(view);
-    bench.signed_on(1, "42");
-    let said = bench.ask(1, "clientstatus", &[("node", "office-1"), ("cn", "ipfail")]);
-    assert!(said[0].contains("cs=offline result=OK"), "{said:?}");
-    let said = bench.ask(1, "clientstatus", &[("node", "nobody"), ("cn", "ipfail")]);
+    let mut harness = Harness::of(view);
+    harness.signed_on(1, "42");
+    let lines = harness.ask(1, "clientstatus", &[("node", "office-1"), ("cn", "ipfail")]);
+    assert!(lines[0].contains("cs=offline result=OK"), "{lines:?}");
+    let lines = harness.ask(1, "clientstatus", &[("node", "nobody"), ("cn", "ipfail")]);
     assert!(
-        said[0].contains("subt=respond-cstatus result=badreq"),
-        "{said:?}"
+        lines[0].contains("subt=respond-cstatus result=badreq"),
+        "{lines:?}"
     );
 }
 
 #[test]
 fn a_question_to_all_is_answered_by_each_node() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "ipfail");
-    let said = bench.say(1, &Message::of_type("query-cstatus").with("cn", "other"));
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "ipfail");
+    let lines = harness.send(1, &Message::of_type("query-cstatus").with("cn", "other"));
     assert_eq!(
-        said,
+        lines,
         [
             "1<t=respond-cstatus cn=other cs=offline src=office-0 to_id=ipfail result=OK",
             "*<t=query-cstatus cn=other from_id=#1 to_id=ipfail src=office-0"
@@ -414,55 +418,55 @@ fn a_question_to_all_is_answered_by_each_node() {
 }
 
 #[test]
-fn a_named_client_moves_the_role_and_its_like_hear_of_it() {
-    let mut bench = Bench::of(fixtures::two_nodes());
-    bench.signed_on(1, "ipfail");
+fn ask_resources_demotes_and_is_delivered_to_the_same_name() {
+    let mut harness = Harness::of(fixtures::two_nodes());
+    harness.signed_on(1, "ipfail");
     // As ipfail sends it, with a `src` of its own.
     let ask = Message::of_type("ask_resources")
         .with("rsc_hold", "all")
         .with("src", "office-9")
         .with("info", "me");
-    let told = "t=ask_resources rsc_hold=all src=office-0 info=me from_id=ipfail to_id=ipfail";
-    let said = bench.say(1, &ask);
+    let delivered = "t=ask_resources rsc_hold=all src=office-0 info=me from_id=ipfail to_id=ipfail";
+    let lines = harness.send(1, &ask);
     assert_eq!(
-        said,
+        lines,
         [
             "ipfail wants Demote",
-            &format!("1<{told}"),
-            &format!("*<{told}")
+            &format!("1<{delivered}"),
+            &format!("*<{delivered}")
         ]
     );
     // Addressed to another node, the message only announces that this node steps down; it starts no action there.
-    let said = bench.say(1, &ask.with("dest", "office-1"));
+    let lines = harness.send(1, &ask.with("dest", "office-1"));
     assert!(
-        said.len() == 1 && said[0].starts_with("office-1<"),
-        "{said:?}"
+        lines.len() == 1 && lines[0].starts_with("office-1<"),
+        "{lines:?}"
     );
-    bench.connect(2, USER);
-    bench.say(2, &signon("42", USER));
-    let said = bench.say(2, &Message::of_type("ask_resources").with("info", "me"));
-    assert_eq!(said, ["2 closed: a casual client sends no messages"]);
+    harness.connect(2, USER);
+    harness.send(2, &signon("42", USER));
+    let lines = harness.send(2, &Message::of_type("ask_resources").with("info", "me"));
+    assert_eq!(lines, ["2 closed: a casual client sends no messages"]);
 }
 
 #[test]
-fn a_node_that_was_never_heard_dies_with_time() {
+fn a_node_that_was_never_seen_is_reported_dead_after_initdead() {
     let mut view = fixtures::two_nodes();
     view.nodes[1].is_up = false;
     view.nodes[1].is_known = false;
-    let mut bench = Bench::of(view);
-    bench.signed_on(1, "42");
+    let mut harness = Harness::of(view);
+    harness.signed_on(1, "42");
     assert_eq!(
-        bench.hub.until_time(bench.now),
+        harness.hub.until_deadline(harness.now),
         Some(Duration::from_secs(30))
     );
-    assert!(bench.step(Input::Time).is_empty());
-    bench.now.wall = fixtures::at(bench.now.wall.as_second() + 30);
-    let said = bench.step(Input::Time);
+    assert!(harness.step(Input::Deadline).is_empty());
+    harness.now.wall = fixtures::at(harness.now.wall.as_second() + 30);
+    let lines = harness.step(Input::Deadline);
     assert!(
-        said[0].starts_with("1<t=status st=dead src=office-1"),
-        "{said:?}"
+        lines[0].starts_with("1<t=status st=dead src=office-1"),
+        "{lines:?}"
     );
-    assert_eq!(bench.hub.until_time(bench.now), None);
+    assert_eq!(harness.hub.until_deadline(harness.now), None);
 }
 
 fn seen_from_the_other() -> View {

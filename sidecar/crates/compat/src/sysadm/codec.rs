@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// The longest text of a client.
 pub const MAX_TEXT_BYTES: usize = 64 << 10;
 /// Longer ids, bridge ids and tokens are not echoed or compared.
-const MAX_WORD_BYTES: usize = 1024;
+const MAX_FIELD_BYTES: usize = 1024;
 /// As SysAdm's own server has it: no end within the life of a connection.
 const TOKEN_SECONDS: u64 = 900;
 
@@ -67,9 +67,9 @@ pub enum Kind {
     /// Log in with this token.
     Authenticate(String),
     /// Log in with a certificate, which is not accepted as a credential here.
-    ShowCertificate,
+    AuthenticateByCertificate,
     /// Log out.
-    Forget,
+    Logout,
     /// Ask the server to identify itself.
     Identify,
     /// Nothing that is known here.
@@ -127,7 +127,7 @@ pub fn parse(text: &str) -> Request {
     };
     let id = fields.remove("id").filter(is_short).unwrap_or(Value::Null);
     let word = |value: Option<Value>| match value {
-        Some(Value::String(word)) if word.len() <= MAX_WORD_BYTES => Some(word),
+        Some(Value::String(word)) if word.len() <= MAX_FIELD_BYTES => Some(word),
         _ => None,
     };
     let namespace = word(fields.remove("namespace"));
@@ -149,8 +149,8 @@ fn kind(namespace: &str, name: &str, args: &Value) -> Kind {
         ("events", "unsubscribe") => topics(args).map_or(Kind::Malformed, Kind::Unsubscribe),
         ("rpc", "auth_token") => token(args, "token").map_or(Kind::Malformed, Kind::Authenticate),
         ("rpc", "auth") => token(args, "password").map_or(Kind::Malformed, Kind::Authenticate),
-        ("rpc", "auth_ssl") => Kind::ShowCertificate,
-        ("rpc", "auth_clear") => Kind::Forget,
+        ("rpc", "auth_ssl") => Kind::AuthenticateByCertificate,
+        ("rpc", "auth_clear") => Kind::Logout,
         ("rpc", "identify") => Kind::Identify,
         ("events", _) => Kind::Malformed,
         _ => Kind::Unknown,
@@ -172,12 +172,12 @@ fn topics(args: &Value) -> Option<Vec<Topic>> {
 
 fn token(args: &Value, field: &str) -> Option<String> {
     let token = args.get(field)?.as_str()?;
-    (token.len() <= MAX_WORD_BYTES).then(|| token.to_owned())
+    (token.len() <= MAX_FIELD_BYTES).then(|| token.to_owned())
 }
 
 fn is_short(id: &Value) -> bool {
     match id {
-        Value::String(id) => id.len() <= MAX_WORD_BYTES,
+        Value::String(id) => id.len() <= MAX_FIELD_BYTES,
         Value::Number(_) | Value::Bool(_) | Value::Null => true,
         Value::Array(_) | Value::Object(_) => false,
     }
@@ -230,15 +230,15 @@ pub fn fuzz_one(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;
     };
-    let (_, said) = split_bridge(text);
-    let request = parse(said);
+    let (_, payload) = split_bridge(text);
+    let request = parse(payload);
     for answer in [
         error(&request, Code::BadRequest),
         response(&request, &json!({})),
     ] {
         let read: Value = serde_json::from_str(&answer).expect("an answer is JSON");
         assert_eq!(read["id"], request.id);
-        super::original::in_its_words(&answer);
+        super::original::to_original_format(&answer);
     }
 }
 
@@ -307,7 +307,7 @@ mod tests {
             ),
             (
                 r#"{"namespace":"rpc","name":"auth_clear","id":"1"}"#,
-                Kind::Forget,
+                Kind::Logout,
             ),
             (
                 r#"{"namespace":"sysadm","name":"zfs","id":"1"}"#,

@@ -44,9 +44,9 @@ impl Storage {
 
     fn args(&self) -> Value {
         json!({
-            "size": human(self.size_bytes),
-            "alloc": human(self.used_bytes),
-            "free": human(self.free_bytes),
+            "size": human_size(self.size_bytes),
+            "alloc": human_size(self.used_bytes),
+            "free": human_size(self.free_bytes),
             "frag": "-",
             "expandsz": "-",
             "dedup": "1.00x",
@@ -60,7 +60,7 @@ impl Storage {
 
 /// A line of the snapshots' log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Preserved {
+pub struct PreserverEvent {
     /// The event's text.
     pub message: String,
     /// How much it matters.
@@ -87,7 +87,7 @@ pub enum Class {
     Replication,
 }
 
-/// Under which names and forms a job is told.
+/// Under which names and forms a job is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// The fields themselves.
@@ -96,7 +96,7 @@ pub enum Form {
     Class,
 }
 
-/// The dispatcher's event of `job`, and in which form: what concerns the cluster as a whole is told as a class.
+/// The dispatcher's event of `job`, and in which form: what concerns the cluster as a whole is reported as a class.
 pub fn dispatcher(job: &Job, form: Form) -> String {
     let details = Value::Object(process_details(job));
     let args = match form {
@@ -189,14 +189,14 @@ pub fn system_state(hostname: &str, has_hostname_changed: bool, storage: &[Stora
 }
 
 /// The event of a snapshot or of a copy.
-pub fn life_preserver(preserved: &Preserved) -> String {
+pub fn life_preserver(entry: &PreserverEvent) -> String {
     let args = json!({
-        "message": preserved.message,
-        "priority": match preserved.priority {
+        "message": entry.message,
+        "priority": match entry.priority {
             Priority::Info => "2/INFO",
             Priority::Critical => "9/CRITICAL",
         },
-        "class": match preserved.class {
+        "class": match entry.class {
             Class::Snapshot => "snapshot",
             Class::Replication => "replication",
         },
@@ -215,7 +215,7 @@ pub fn bridge(connections: &[String]) -> String {
 
 /// Three digits at least, as `zpool list` has them: 107G, 13.1G.
 #[allow(clippy::cast_precision_loss, reason = "three digits are shown")]
-fn human(bytes: u64) -> String {
+fn human_size(bytes: u64) -> String {
     let mut amount = bytes as f64;
     let mut unit = 0;
     while amount >= 1024.0 && unit + 1 < UNITS.len() {

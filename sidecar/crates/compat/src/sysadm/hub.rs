@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use pbx_api::Doorway;
+use pbx_api::ApiContext;
 use pbx_api::job::{Action, Job};
 use pbx_api::view::View;
 use pbx_crds::copies::{CopyLevel, CopyStatus};
@@ -13,15 +13,15 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::timeout;
 
 use super::codec::Topic;
-use super::events::{self, Class, Form, Preserved, Priority, Storage};
+use super::events::{self, Class, Form, PreserverEvent, Priority, Storage};
 use super::storage;
 
 /// Events that a client may lag behind before it is dropped.
-const EVENTS_KEPT: usize = 256;
-/// How often storage is looked at.
-const STORAGE_PERIOD: Duration = Duration::from_secs(30);
+const EVENTS_CAPACITY: usize = 256;
+/// How often storage is polled.
+const STORAGE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// A healthy file system answers at once.
-const STORAGE_PATIENCE: Duration = Duration::from_secs(2);
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event on its way to the clients.
 #[derive(Clone, Debug)]
@@ -41,16 +41,16 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Of the sidecar behind `doorway`, with `storage` by name and folder; and the task that makes the events.
+    /// Of the sidecar behind `api`, with `storage` by name and folder; and the task that makes the events.
     pub fn follow(
-        doorway: Doorway,
+        api: ApiContext,
         storage: Vec<(String, PathBuf)>,
     ) -> (Self, impl Future<Output = ()>) {
         let hub = Self {
-            events: broadcast::channel(EVENTS_KEPT).0,
+            events: broadcast::channel(EVENTS_CAPACITY).0,
             last: Arc::default(),
         };
-        let task = hub.clone().run(doorway, storage);
+        let task = hub.clone().run(api, storage);
         (hub, task)
     }
 
@@ -65,13 +65,13 @@ impl Hub {
         last[topic as usize].clone()
     }
 
-    async fn run(self, doorway: Doorway, storage: Vec<(String, PathBuf)>) {
-        let mut jobs = doorway.jobs.subscribe();
-        let mut view = doorway.view.clone();
+    async fn run(self, api: ApiContext, storage: Vec<(String, PathBuf)>) {
+        let mut jobs = api.jobs.subscribe();
+        let mut view = api.view.clone();
         let mut snapshots = Snapshots::default();
         let mut replication = Replication::default();
         let mut system = System::default();
-        let mut look = tokio::time::interval(STORAGE_PERIOD);
+        let mut storage_timer = tokio::time::interval(STORAGE_POLL_INTERVAL);
         view.mark_changed();
         loop {
             tokio::select! {
@@ -84,11 +84,11 @@ impl Hub {
                     if changed.is_err() { return }
                     let view = view.borrow_and_update();
                     let news = [snapshots.on_view(&view), replication.on_view(&view)].concat();
-                    for preserved in &news {
-                        self.tell(Topic::LifePreserver, events::life_preserver(preserved));
+                    for entry in &news {
+                        self.publish(Topic::LifePreserver, events::life_preserver(entry));
                     }
                 }
-                _ = look.tick() => self.look(&mut system, storage.clone()).await,
+                _ = storage_timer.tick() => self.poll_storage(&mut system, storage.clone()).await,
             }
         }
     }
@@ -101,35 +101,37 @@ impl Hub {
                 events::dispatcher(job, Form::Class).into(),
             );
         }
-        self.tell(Topic::Dispatcher, events::dispatcher(job, Form::Plain));
+        self.publish(Topic::Dispatcher, events::dispatcher(job, Form::Plain));
     }
 
     /// A file system that does not answer holds up one thread of its own, and this loop no longer than the deadline.
-    async fn look(&self, system: &mut System, folders: Vec<(String, PathBuf)>) {
-        let look = move || (storage::hostname(), storage::look(&folders));
-        let looking = system.looking.get_or_insert_with(|| spawn_blocking(look));
-        let Ok(looked) = timeout(STORAGE_PATIENCE, looking).await else {
+    async fn poll_storage(&self, system: &mut System, folders: Vec<(String, PathBuf)>) {
+        let query = move || (storage::hostname(), storage::query(&folders));
+        let pending_query = system
+            .pending_query
+            .get_or_insert_with(|| spawn_blocking(query));
+        let Ok(queried) = timeout(STORAGE_TIMEOUT, pending_query).await else {
             tracing::warn!("a file system of the node's data does not answer");
             return;
         };
-        system.looking = None;
-        let (hostname, storage) = looked.expect("a look at storage never panics");
-        let news = system.on_look(&hostname, &storage);
+        system.pending_query = None;
+        let (hostname, storage) = queried.expect("polling storage never panics");
+        let news = system.on_poll(&hostname, &storage);
         // Later subscribers get the state without the flag for a changed host name.
-        let lasting = events::system_state(&hostname, false, &storage);
-        self.keep(Topic::SystemState, lasting.into());
+        let retained = events::system_state(&hostname, false, &storage);
+        self.retain(Topic::SystemState, retained.into());
         if let Some(news) = news {
             self.send(Topic::SystemState, news.into());
         }
     }
 
-    fn tell(&self, topic: Topic, text: String) {
+    fn publish(&self, topic: Topic, text: String) {
         let text: Arc<str> = text.into();
-        self.keep(topic, text.clone());
+        self.retain(topic, text.clone());
         self.send(topic, text);
     }
 
-    fn keep(&self, topic: Topic, text: Arc<str>) {
+    fn retain(&self, topic: Topic, text: Arc<str>) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last[topic as usize] = Some(text);
     }
@@ -158,14 +160,14 @@ fn concerns_cluster(action: &Action) -> bool {
     }
 }
 
-/// Which configuration each node runs with, as last told.
+/// Which configuration each node runs with, as last reported.
 #[derive(Default)]
 struct Snapshots {
     known: Vec<(Option<String>, bool)>,
 }
 
 impl Snapshots {
-    fn on_view(&mut self, view: &View) -> Vec<Preserved> {
+    fn on_view(&mut self, view: &View) -> Vec<PreserverEvent> {
         self.known.resize(view.nodes.len(), (None, false));
         let mut news = Vec::new();
         for (known, node) in self.known.iter_mut().zip(&view.nodes) {
@@ -173,7 +175,7 @@ impl Snapshots {
             let problem = report.problem.as_ref();
             let refused = problem.filter(|problem| problem.reason == "ConfigInvalid");
             if let (Some(problem), false) = (refused, known.1) {
-                news.push(Preserved {
+                news.push(PreserverEvent {
                     message: format!("FAILED: {}: {}", node.name, problem.message),
                     priority: Priority::Critical,
                     class: Class::Snapshot,
@@ -182,7 +184,7 @@ impl Snapshots {
             if let Some(hash) = report.config_hash.as_ref()
                 && known.0.as_ref() != Some(hash)
             {
-                news.push(Preserved {
+                news.push(PreserverEvent {
                     message: format!("{} runs with configuration snapshot {hash}", node.name),
                     priority: Priority::Info,
                     class: Class::Snapshot,
@@ -194,14 +196,14 @@ impl Snapshots {
     }
 }
 
-/// The copies of each node, as last told.
+/// The copies of each node, as last reported.
 #[derive(Default)]
 struct Replication {
     known: Vec<Vec<CopyStatus>>,
 }
 
 impl Replication {
-    fn on_view(&mut self, view: &View) -> Vec<Preserved> {
+    fn on_view(&mut self, view: &View) -> Vec<PreserverEvent> {
         self.known.resize(view.nodes.len(), Vec::new());
         let mut news = Vec::new();
         for (known, node) in self.known.iter_mut().zip(&view.nodes) {
@@ -214,7 +216,7 @@ impl Replication {
     }
 }
 
-fn replication_event(node: &str, copy: &CopyStatus) -> Option<Preserved> {
+fn replication_event(node: &str, copy: &CopyStatus) -> Option<PreserverEvent> {
     let (name, why) = (&copy.name, copy.message.as_deref().unwrap_or_default());
     let (message, priority) = match copy.level {
         CopyLevel::CatchingUp => (
@@ -231,14 +233,14 @@ fn replication_event(node: &str, copy: &CopyStatus) -> Option<Preserved> {
         ),
         CopyLevel::NotCopied => return None,
     };
-    Some(Preserved {
+    Some(PreserverEvent {
         message,
         priority,
         class: Class::Replication,
     })
 }
 
-/// The host as last told.
+/// The host as last reported.
 #[derive(Default)]
 struct System {
     hostname: String,
@@ -246,20 +248,20 @@ struct System {
     was_renamed: bool,
     alarms: Vec<(String, u64, bool)>,
     /// A storage check that is still running.
-    looking: Option<JoinHandle<(String, Vec<Storage>)>>,
+    pending_query: Option<JoinHandle<(String, Vec<Storage>)>>,
 }
 
 impl System {
     /// Returns an event if the host name changed (one event sets the flag, the next clears it) or storage use crossed a threshold.
-    fn on_look(&mut self, hostname: &str, storage: &[Storage]) -> Option<String> {
-        let border = |storage: &Storage| match storage.capacity_percent() {
+    fn on_poll(&mut self, hostname: &str, storage: &[Storage]) -> Option<String> {
+        let level = |storage: &Storage| match storage.capacity_percent() {
             95.. => 2,
             90..95 => 1,
             _ => 0,
         };
         let alarms: Vec<_> = storage
             .iter()
-            .map(|storage| (storage.name.clone(), border(storage), storage.is_read_only))
+            .map(|storage| (storage.name.clone(), level(storage), storage.is_read_only))
             .collect();
         let is_first = self.hostname.is_empty();
         let is_renamed = !is_first && self.hostname != hostname;
@@ -276,12 +278,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_name_is_told_once() {
+    fn a_changed_hostname_is_reported_once() {
         let mut system = System::default();
-        let told = ["a", "a", "b", "b", "b"].map(|name| {
-            let event = system.on_look(name, &[])?;
+        let flags = ["a", "a", "b", "b", "b"].map(|name| {
+            let event = system.on_poll(name, &[])?;
             Some(event.contains(r#""hostnamechanged":"true""#))
         });
-        assert_eq!(told, [Some(false), None, Some(true), Some(false), None]);
+        assert_eq!(flags, [Some(false), None, Some(true), Some(false), None]);
     }
 }

@@ -14,20 +14,20 @@ use super::codec::{join_bridge, split_bridge};
 const RENAMED: u8 = 3;
 
 /// `text` as SysAdm's own server would say it.
-pub fn in_its_words(text: &str) -> Cow<'_, str> {
-    let (node, said) = split_bridge(text);
-    let Some(said) = reworded(said) else {
+pub fn to_original_format(text: &str) -> Cow<'_, str> {
+    let (node, payload) = split_bridge(text);
+    let Some(payload) = convert(payload) else {
         return text.into();
     };
     match node {
-        Some(node) => join_bridge(node, &said).into(),
-        None => said.into(),
+        Some(node) => join_bridge(node, &payload).into(),
+        None => payload.into(),
     }
 }
 
 /// `None`: both say it the same way.
-fn reworded(said: &str) -> Option<String> {
-    let mut event: Value = serde_json::from_str(said).ok()?;
+fn convert(payload: &str) -> Option<String> {
+    let mut event: Value = serde_json::from_str(payload).ok()?;
     if event["namespace"] != "events" {
         return None;
     }
@@ -38,7 +38,7 @@ fn reworded(said: &str) -> Option<String> {
         _ => return None,
     };
     event["name"] = json!(name);
-    event["args"]["priority"] = json!(in_words(priority));
+    event["args"]["priority"] = json!(priority_label(priority));
     Some(event.to_string())
 }
 
@@ -58,7 +58,7 @@ fn number(priority: &Value) -> u8 {
 }
 
 /// A higher number matters more.
-fn in_words(priority: u8) -> String {
+fn priority_label(priority: u8) -> String {
     let word = match priority {
         0..3 => "Information",
         3..6 => "Warning",
@@ -71,12 +71,12 @@ fn in_words(priority: u8) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::events::{
-        Class, Preserved, Priority, Storage, bridge, life_preserver, system_state,
+        Class, PreserverEvent, Priority, Storage, bridge, life_preserver, system_state,
     };
     use super::*;
 
     fn read(text: &str) -> Value {
-        serde_json::from_str(&in_its_words(text)).unwrap()
+        serde_json::from_str(&to_original_format(text)).unwrap()
     }
 
     fn storage(used_bytes: u64) -> Storage {
@@ -107,12 +107,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_told_as_the_client_reads_it() {
+    fn a_snapshot_event_has_the_original_format() {
         for (priority, expected) in [
             (Priority::Info, "2 - Information"),
             (Priority::Critical, "9 - Urgent"),
         ] {
-            let event = read(&life_preserver(&Preserved {
+            let event = read(&life_preserver(&PreserverEvent {
                 message: "m".into(),
                 priority,
                 class: Class::Snapshot,
@@ -123,16 +123,16 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_nodes_behind_a_bridge_are_reworded_and_others_stay() {
+    fn bridged_events_are_converted_and_other_texts_are_not() {
         let state = system_state("a", false, &[]);
         let relayed = join_bridge("office-1", &state);
-        let expected = join_bridge("office-1", &in_its_words(&state));
-        assert_eq!(in_its_words(&relayed), expected);
+        let expected = join_bridge("office-1", &to_original_format(&state));
+        assert_eq!(to_original_format(&relayed), expected);
         assert!(expected.contains("system-state"));
         let connections = bridge(&["office-1".into()]);
         let answer = r#"{"namespace":"rpc","name":"system_state","args":{}}"#;
         for text in [&*connections, answer, "no JSON", ""] {
-            assert_eq!(in_its_words(text), text);
+            assert_eq!(to_original_format(text), text);
         }
     }
 }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use pbx_api::token::Token;
-use pbx_api::{Doorway, fixtures};
+use pbx_api::{ApiContext, fixtures};
 use pbx_peer::stream::message::{read_message, write_message};
-use pbx_peer::stream::{Channel, ChannelKey, Listeners, Routes, Service};
+use pbx_peer::stream::{Dialer, Listeners, Routes, Service, StreamKey};
 use pbx_testkit::samples::assert_encodes;
 use tokio::net::TcpListener;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -15,23 +15,23 @@ use super::server::Sysadm;
 
 #[tokio::test]
 async fn relayed_request_and_response() {
-    let (_keys, keys) = watch::channel(vec![ChannelKey::new([1; 32])]);
+    let (_keys, keys) = watch::channel(vec![StreamKey::new([1; 32])]);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (_, addresses) = watch::channel(vec![vec![], vec![listener.local_addr().unwrap()]]);
     let mut routes = Routes::default();
-    let incoming = routes.take(Service::SysAdm);
+    let incoming = routes.subscribe(Service::SysAdm);
     let listeners = Listeners::new(keys.clone(), 1, routes, |_| {});
     tokio::spawn(async move { listeners.serve(listener).await });
-    let channel = Channel::new(keys, 0, addresses);
+    let channel = Dialer::new(keys, 0, addresses);
 
-    let doorway = Doorway {
+    let doorway = ApiContext {
         view: watch::channel(Arc::new(fixtures::two_nodes())).1,
         requests: mpsc::channel(1).0,
         jobs: broadcast::channel(1).0,
-        channel: channel.clone(),
+        dialer: channel.clone(),
     };
     let (hub, _events) = Hub::follow(doorway.clone(), Vec::new());
-    tokio::spawn(Sysadm::new(doorway, hub, Token::follow(None).0).serve_peers(incoming));
+    tokio::spawn(Sysadm::new(doorway, hub, Token::load_and_watch(None).0).serve_peers(incoming));
     let request = br#"{"namespace":"events","name":"subscribe","id":"1","args":["dispatcher"]}"#;
     let mut stream = channel.open(1, Service::SysAdm).await.unwrap();
     write_message(&mut stream, request).await.unwrap();

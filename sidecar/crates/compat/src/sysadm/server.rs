@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_api::Doorway;
+use pbx_api::ApiContext;
 use pbx_api::token::Token;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Incoming, PeerStream, Service};
@@ -16,31 +16,31 @@ use tokio::time::timeout;
 use super::codec::{Topic, join_bridge, split_bridge};
 use super::events::bridge;
 use super::hub::Hub;
-use super::original::in_its_words;
-use super::session::{House, Place, Session};
+use super::original::to_original_format;
+use super::session::{Backend, ServerKind, Session};
 use super::storage;
 
 /// A client that takes no text for so long is dropped.
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Texts of a peer on their way to a client.
 const RELAY_QUEUE: usize = 16;
 /// A text between sidecars.
 const MAX_RELAYED_BYTES: usize = 256 << 10;
 
-/// SysAdm's door. Cheap to clone.
+/// SysAdm's server. Cheap to clone.
 #[derive(Clone)]
 pub struct Sysadm {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    doorway: Doorway,
+    api: ApiContext,
     hub: Hub,
     token: Token,
 }
 
 /// Texts to and from one client.
-pub trait Texts {
+pub trait TextTransport {
     /// The next text; `None` once the client is gone. Cancel-safe.
     fn next(&mut self) -> impl Future<Output = Option<String>> + Send;
     /// Sends a text; false once the client is gone.
@@ -48,15 +48,15 @@ pub trait Texts {
 }
 
 /// A client that expects the format of SysAdm's own server, not the handbook's.
-pub struct Original<T>(pub T);
+pub struct OriginalFormat<T>(pub T);
 
-impl<T: Texts + Send> Texts for Original<T> {
+impl<T: TextTransport + Send> TextTransport for OriginalFormat<T> {
     async fn next(&mut self) -> Option<String> {
         self.0.next().await
     }
 
     async fn send(&mut self, text: &str) -> bool {
-        self.0.send(&in_its_words(text)).await
+        self.0.send(&to_original_format(text)).await
     }
 }
 
@@ -69,9 +69,9 @@ pub enum End {
     Slow,
 }
 
-impl House for Shared {
-    fn is_token(&self, token: &str) -> bool {
-        !self.token.is_set() || self.token.is(token.as_bytes())
+impl Backend for Shared {
+    fn is_valid_token(&self, token: &str) -> bool {
+        !self.token.is_set() || self.token.matches(token.as_bytes())
     }
 
     fn last_event(&self, topic: Topic) -> Option<String> {
@@ -85,30 +85,26 @@ impl House for Shared {
 
 impl Sysadm {
     /// Serves the events of `hub`; a token is asked for where there is one.
-    pub fn new(doorway: Doorway, hub: Hub, token: Token) -> Self {
-        let shared = Shared {
-            doorway,
-            hub,
-            token,
-        };
+    pub fn new(api: ApiContext, hub: Hub, token: Token) -> Self {
+        let shared = Shared { api, hub, token };
         Self {
             shared: Arc::new(shared),
         }
     }
 
     /// Whether this `Authorization` header already authenticates the client.
-    pub fn is_guest(&self, authorization: Option<&[u8]>) -> bool {
+    pub fn is_authenticated(&self, authorization: Option<&[u8]>) -> bool {
         let token = &self.shared.token;
         !token.is_set() || authorization.is_some_and(|header| token.is_bearer(header))
     }
 
     /// One client, until it is gone.
-    pub async fn serve(&self, texts: &mut impl Texts, is_guest: bool) -> End {
-        let mut session = Session::new(Place::Server, is_guest);
+    pub async fn serve(&self, transport: &mut impl TextTransport, is_authenticated: bool) -> End {
+        let mut session = Session::new(ServerKind::Server, is_authenticated);
         let mut events = self.shared.hub.subscribe();
         loop {
             let replies = tokio::select! {
-                text = texts.next() => match text {
+                text = transport.next() => match text {
                     Some(text) => session.on_text(&text, &*self.shared),
                     None => return End::Gone,
                 },
@@ -119,33 +115,37 @@ impl Sysadm {
                     Err(RecvError::Closed) => return End::Gone,
                 },
             };
-            if let Err(end) = send_all(texts, &replies).await {
+            if let Err(end) = send_all(transport, &replies).await {
                 return end;
             }
         }
     }
 
     /// A client that reaches the other nodes through this one: it is told who is there, and each text names its node first.
-    pub async fn serve_bridge(&self, texts: &mut impl Texts, is_guest: bool) -> End {
-        let mut own = Session::new(Place::Bridge, is_guest);
-        let mut view = self.shared.doorway.view.clone();
+    pub async fn serve_bridge(
+        &self,
+        transport: &mut impl TextTransport,
+        is_authenticated: bool,
+    ) -> End {
+        let mut own = Session::new(ServerKind::Bridge, is_authenticated);
+        let mut view = self.shared.api.view.clone();
         let mut known = None;
         let (relayed_tx, mut relayed) = mpsc::channel(RELAY_QUEUE);
         let mut relays: HashMap<String, mpsc::Sender<String>> = HashMap::new();
         loop {
             let connections = self.connections();
-            if own.is_guest() && known.as_ref() != Some(&connections) {
+            if own.is_authenticated() && known.as_ref() != Some(&connections) {
                 relays.retain(|name, _| connections.contains(name));
-                if let Err(end) = send_all(texts, &[bridge(&connections)]).await {
+                if let Err(end) = send_all(transport, &[bridge(&connections)]).await {
                     return end;
                 }
                 known = Some(connections);
             }
             let replies = tokio::select! {
-                text = texts.next() => match text {
+                text = transport.next() => match text {
                     Some(text) => match split_bridge(&text) {
-                        (Some(id), said) if own.is_guest() => {
-                            self.relay(&mut relays, id, said, &relayed_tx)
+                        (Some(id), payload) if own.is_authenticated() => {
+                            self.relay(&mut relays, id, payload, &relayed_tx)
                         }
                         _ => own.on_text(&text, &*self.shared),
                     },
@@ -154,7 +154,7 @@ impl Sysadm {
                 Some(text) = relayed.recv() => vec![text],
                 changed = view.changed() => if changed.is_err() { return End::Gone } else { continue },
             };
-            if let Err(end) = send_all(texts, &replies).await {
+            if let Err(end) = send_all(transport, &replies).await {
                 return end;
             }
         }
@@ -165,31 +165,31 @@ impl Sysadm {
         while let Some(Incoming { stream, .. }) = incoming.recv().await {
             let sysadm = self.clone();
             tokio::spawn(async move {
-                let mut texts = PeerTexts::new(stream);
-                sysadm.serve(&mut texts, true).await;
+                let mut transport = PeerTransport::new(stream);
+                sysadm.serve(&mut transport, true).await;
             });
         }
     }
 
     /// The nodes that can be spoken to.
     fn connections(&self) -> Vec<String> {
-        let view = self.shared.doorway.view.borrow();
+        let view = self.shared.api.view.borrow();
         let up = view.nodes.iter().filter(|node| node.is_up);
         up.map(|node| node.name.clone()).collect()
     }
 
-    /// Forwards `said` to node `id`, opening a stream on first use. An unknown node is answered with an error.
+    /// Forwards `payload` to node `id`, opening a stream on first use. An unknown node is answered with an error.
     fn relay(
         &self,
         relays: &mut HashMap<String, mpsc::Sender<String>>,
         id: &str,
-        said: &str,
+        payload: &str,
         relayed: &mpsc::Sender<String>,
     ) -> Vec<String> {
         relays.retain(|_, relay| !relay.is_closed());
-        let nodes = self.shared.doorway.view.borrow().clone();
+        let nodes = self.shared.api.view.borrow().clone();
         let Some(seat) = nodes.nodes.iter().position(|node| node.name == id) else {
-            let mut nobody = Session::new(Place::Bridge, false);
+            let mut nobody = Session::new(ServerKind::Bridge, false);
             return nobody.on_text("", &*self.shared);
         };
         let relay = relays.entry(id.to_owned()).or_insert_with(|| {
@@ -197,29 +197,29 @@ impl Sysadm {
             let (sysadm, id, relayed) = (self.clone(), id.to_owned(), relayed.clone());
             let is_own = seat == nodes.own;
             tokio::spawn(async move {
-                let mut texts = RelayTexts {
+                let mut transport = RelayTransport {
                     id,
                     from_client,
                     relayed,
                 };
                 if is_own {
-                    sysadm.serve(&mut texts, true).await;
+                    sysadm.serve(&mut transport, true).await;
                 } else {
-                    sysadm.join(&mut texts, seat).await;
+                    sysadm.proxy(&mut transport, seat).await;
                 }
             });
             to_node
         });
         // A client that floods a node loses texts of its own.
-        let _ = relay.try_send(said.to_owned());
+        let _ = relay.try_send(payload.to_owned());
         Vec::new()
     }
 
     /// Joins a client with the node in `seat` until one of them is gone.
-    async fn join(&self, client: &mut RelayTexts, seat: usize) {
-        let opened = self.shared.doorway.channel.open(seat, Service::SysAdm);
+    async fn proxy(&self, client: &mut RelayTransport, seat: usize) {
+        let opened = self.shared.api.dialer.open(seat, Service::SysAdm);
         let Ok(stream) = opened.await else { return };
-        let mut node = PeerTexts::new(stream);
+        let mut node = PeerTransport::new(stream);
         loop {
             let is_alive = tokio::select! {
                 text = client.next() => match text {
@@ -238,9 +238,9 @@ impl Sysadm {
     }
 }
 
-async fn send_all(texts: &mut impl Texts, replies: &[String]) -> Result<(), End> {
+async fn send_all(transport: &mut impl TextTransport, replies: &[String]) -> Result<(), End> {
     for reply in replies {
-        match timeout(WRITE_PATIENCE, texts.send(reply)).await {
+        match timeout(WRITE_TIMEOUT, transport.send(reply)).await {
             Ok(true) => {}
             Ok(false) => return Err(End::Gone),
             Err(_) => return Err(End::Slow),
@@ -250,13 +250,13 @@ async fn send_all(texts: &mut impl Texts, replies: &[String]) -> Result<(), End>
 }
 
 /// A client behind a bridge, seen from the node that it speaks to.
-struct RelayTexts {
+struct RelayTransport {
     id: String,
     from_client: mpsc::Receiver<String>,
     relayed: mpsc::Sender<String>,
 }
 
-impl Texts for RelayTexts {
+impl TextTransport for RelayTransport {
     async fn next(&mut self) -> Option<String> {
         self.from_client.recv().await
     }
@@ -268,16 +268,16 @@ impl Texts for RelayTexts {
 }
 
 /// Messages over a stream between sidecars. A separate task reads them, because a partial read is not cancel-safe.
-struct PeerTexts {
-    texts: mpsc::Receiver<String>,
+struct PeerTransport {
+    incoming: mpsc::Receiver<String>,
     writer: tokio::io::WriteHalf<PeerStream>,
     reader: tokio::task::AbortHandle,
 }
 
-impl PeerTexts {
+impl PeerTransport {
     fn new(stream: PeerStream) -> Self {
         let (mut reader, writer) = tokio::io::split(stream);
-        let (sender, texts) = mpsc::channel(RELAY_QUEUE);
+        let (sender, transport) = mpsc::channel(RELAY_QUEUE);
         let reading = tokio::spawn(async move {
             while let Ok(Some(bytes)) = read_message(&mut reader, MAX_RELAYED_BYTES).await {
                 let Ok(text) = String::from_utf8(bytes) else {
@@ -289,22 +289,22 @@ impl PeerTexts {
             }
         });
         Self {
-            texts,
+            incoming: transport,
             writer,
             reader: reading.abort_handle(),
         }
     }
 }
 
-impl Drop for PeerTexts {
+impl Drop for PeerTransport {
     fn drop(&mut self) {
         self.reader.abort();
     }
 }
 
-impl Texts for PeerTexts {
+impl TextTransport for PeerTransport {
     async fn next(&mut self) -> Option<String> {
-        self.texts.recv().await
+        self.incoming.recv().await
     }
 
     async fn send(&mut self, text: &str) -> bool {

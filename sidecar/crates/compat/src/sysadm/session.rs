@@ -1,7 +1,7 @@
 //! A client's dialogue: pure, texts in, texts out.
 //!
 //! ```text
-//!  Stranger ──(token, or none is asked for)──► Guest ──subscribe──► Guest with topics
+//!  New ──(token, or none is required)──► Authenticated ──subscribe──► with topics
 //!     ▲                                          │  ◄─unsubscribe──
 //!     └───────────────auth_clear─────────────────┘
 //! ```
@@ -14,7 +14,7 @@ use super::codec::{Code, Kind, Request, Topic, error, parse, response, token_arg
 
 /// The kind of server that a client has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ServerKind {
     /// A node.
     Server,
     /// The way to all nodes.
@@ -24,15 +24,15 @@ pub enum Place {
 /// One client.
 #[derive(Debug)]
 pub struct Session {
-    place: Place,
-    is_guest: bool,
+    server_kind: ServerKind,
+    is_authenticated: bool,
     topics: BTreeSet<Topic>,
 }
 
 /// A session's access to the rest of the sidecar.
-pub trait House {
+pub trait Backend {
     /// Whether `token` is valid. If no token is required, any is, even an empty one.
-    fn is_token(&self, token: &str) -> bool;
+    fn is_valid_token(&self, token: &str) -> bool;
     /// The last event of `topic`.
     fn last_event(&self, topic: Topic) -> Option<String>;
     /// Name of the host.
@@ -40,53 +40,53 @@ pub trait House {
 }
 
 impl Session {
-    /// A client that has just come; a guest may subscribe at once.
-    pub fn new(place: Place, is_guest: bool) -> Self {
+    /// A client that has just come; an authenticated one may subscribe at once.
+    pub fn new(server_kind: ServerKind, is_authenticated: bool) -> Self {
         Self {
-            place,
-            is_guest,
+            server_kind,
+            is_authenticated,
             topics: BTreeSet::new(),
         }
     }
 
     /// Whether it has shown a token, or none is asked for.
-    pub fn is_guest(&self) -> bool {
-        self.is_guest
+    pub fn is_authenticated(&self) -> bool {
+        self.is_authenticated
     }
 
     /// Whether it wants events of `topic`.
     pub fn wants(&self, topic: Topic) -> bool {
-        self.is_guest && self.topics.contains(&topic)
+        self.is_authenticated && self.topics.contains(&topic)
     }
 
     /// The texts to send, in order, when `text` has come.
-    pub fn on_text(&mut self, text: &str, house: &impl House) -> Vec<String> {
+    pub fn on_text(&mut self, text: &str, backend: &impl Backend) -> Vec<String> {
         let request = parse(text);
         match &request.kind {
             Kind::Malformed => vec![error(&request, Code::BadRequest)],
             Kind::Identify => {
-                let kind = match self.place {
-                    Place::Server => "server",
-                    Place::Bridge => "bridge",
+                let kind = match self.server_kind {
+                    ServerKind::Server => "server",
+                    ServerKind::Bridge => "bridge",
                 };
-                let args = json!({"type": kind, "hostname": house.hostname()});
+                let args = json!({"type": kind, "hostname": backend.hostname()});
                 vec![response(&request, &args)]
             }
             Kind::Authenticate(token) => {
-                self.is_guest = house.is_token(token);
-                vec![self.welcome(&request, token)]
+                self.is_authenticated = backend.is_valid_token(token);
+                vec![self.login_response(&request, token)]
             }
             // Certificates are not checked: any is accepted if no token is required or a bridge has authenticated the client.
-            Kind::ShowCertificate => {
-                self.is_guest |= house.is_token("");
-                vec![self.welcome(&request, "")]
+            Kind::AuthenticateByCertificate => {
+                self.is_authenticated |= backend.is_valid_token("");
+                vec![self.login_response(&request, "")]
             }
-            Kind::Forget => {
-                self.is_guest = false;
+            Kind::Logout => {
+                self.is_authenticated = false;
                 Vec::new()
             }
-            _ if !self.is_guest => vec![error(&request, Code::Unauthorized)],
-            Kind::Subscribe(topics) => self.subscribe(&request, topics, house),
+            _ if !self.is_authenticated => vec![error(&request, Code::Unauthorized)],
+            Kind::Subscribe(topics) => self.subscribe(&request, topics, backend),
             Kind::Unsubscribe(topics) => {
                 self.topics.retain(|topic| !topics.contains(topic));
                 vec![response(&request, &topic_args("unsubscribe", topics))]
@@ -96,8 +96,8 @@ impl Session {
     }
 
     /// The response to a login request.
-    fn welcome(&self, request: &Request, token: &str) -> String {
-        if self.is_guest {
+    fn login_response(&self, request: &Request, token: &str) -> String {
+        if self.is_authenticated {
             response(request, &token_args(token))
         } else {
             error(request, Code::Unauthorized)
@@ -109,12 +109,12 @@ impl Session {
         &mut self,
         request: &Request,
         topics: &[Topic],
-        house: &impl House,
+        backend: &impl Backend,
     ) -> Vec<String> {
         let mut texts = vec![response(request, &topic_args("subscribe", topics))];
         for topic in topics {
             if self.topics.insert(*topic) {
-                texts.extend(house.last_event(*topic));
+                texts.extend(backend.last_event(*topic));
             }
         }
         texts
@@ -127,8 +127,8 @@ mod tests {
 
     struct Example;
 
-    impl House for Example {
-        fn is_token(&self, token: &str) -> bool {
+    impl Backend for Example {
+        fn is_valid_token(&self, token: &str) -> bool {
             token == "right"
         }
         fn last_event(&self, topic: Topic) -> Option<String> {
@@ -142,8 +142,8 @@ mod tests {
     const SUBSCRIBE: &str = r#"{"namespace":"events","name":"subscribe","id":"1","args":["dispatcher","life-preserver"]}"#;
 
     #[test]
-    fn a_stranger_is_unauthorized_until_the_token_is_right() {
-        let mut session = Session::new(Place::Server, false);
+    fn a_client_is_unauthorized_until_the_token_is_right() {
+        let mut session = Session::new(ServerKind::Server, false);
         let refused = r#"{"args":{"code":401,"message":"UNAUTHORIZED"},"id":"1","name":"error","namespace":"events"}"#;
         assert_eq!(session.on_text(SUBSCRIBE, &Example), [refused]);
         let auth = |token: &str| {
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_subscription_is_answered_and_followed_by_the_last_events_once() {
-        let mut session = Session::new(Place::Server, true);
+        let mut session = Session::new(ServerKind::Server, true);
         let first = session.on_text(SUBSCRIBE, &Example);
         assert!(first[0].contains(r#""name":"response""#));
         assert_eq!(&first[1..], ["last dispatcher"]);

@@ -1,4 +1,4 @@
-//! The host's name and file systems, asked of the kernel. May block: not for the doors' thread itself.
+//! The host's name and file systems, asked of the kernel. May block: not for the listeners' thread itself.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use super::events::Storage;
 
 /// The file systems of `folders`; one that cannot be asked is left out.
-pub fn look(folders: &[(String, PathBuf)]) -> Vec<Storage> {
+pub fn query(folders: &[(String, PathBuf)]) -> Vec<Storage> {
     let known = folders.iter().filter_map(|(name, folder)| {
         let found = statvfs(folder).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);

@@ -1,4 +1,4 @@
-//! Two nodes' doors in this process, joined by a pipe.
+//! Two nodes' Heartbeat servers in this process, joined by a pipe.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use pbx_api::{Action, OnDropped, Request, View, fixtures};
-use pbx_compat::heartbeat::peers::{PeerChannel, border};
+use pbx_compat::heartbeat::peers::{PeerChannel, queue_pair};
 use pbx_compat::heartbeat::{FromPeer, Settings, bind, serve};
-use pbx_testkit::linux_ha::{self, Client, answer_of, compiled, with_socket};
+use pbx_testkit::linux_ha::{self, Client, compile_c_client, exit_code_and_stdout, with_socket};
 use runtime::on_a_thread;
 use tokio::sync::{mpsc, watch};
 
-/// Two nodes, office-0 and office-1, each with its door.
+/// Two nodes, office-0 and office-1, each with its server.
 pub struct Nodes {
     folder: tempfile::TempDir,
     views: [watch::Sender<Arc<View>>; 2],
-    /// Clients that the doors have dropped.
+    /// Clients that the servers have dropped.
     pub dropped: Arc<AtomicUsize>,
     /// The actions that clients have requested, each with its node.
-    pub asked: std::sync::mpsc::Receiver<(usize, Action)>,
+    pub requested: std::sync::mpsc::Receiver<(usize, Action)>,
 }
 
 impl Nodes {
@@ -42,22 +42,22 @@ impl Nodes {
         let on_dropped = OnDropped::new(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
         });
-        let (peers_0, channel_0) = border();
-        let (peers_1, channel_1) = border();
-        let (asked, asked_rx) = std::sync::mpsc::channel();
+        let (peers_0, channel_0) = queue_pair();
+        let (peers_1, channel_1) = queue_pair();
+        let (requested, requested_rx) = std::sync::mpsc::channel();
         let peers = [peers_0, peers_1].into_iter().enumerate();
-        let doors = peers.map(|(own, peers)| {
+        let servers = peers.map(|(own, peers)| {
             let path = folder.path().join(own.to_string()).join("register");
             (path, views[own].subscribe(), peers, on_dropped.clone())
         });
-        let doors: Vec<_> = doors.collect();
+        let servers: Vec<_> = servers.collect();
         on_a_thread(async move {
-            for (node, (path, view, peers, on_dropped)) in doors.into_iter().enumerate() {
+            for (node, (path, view, peers, on_dropped)) in servers.into_iter().enumerate() {
                 let listener = bind(&path).unwrap();
                 let (actions, requests) = mpsc::channel(4);
                 let settings = settings.clone();
                 tokio::spawn(serve(listener, settings, view, actions, peers, on_dropped));
-                tokio::spawn(note(node, requests, asked.clone()));
+                tokio::spawn(record_requests(node, requests, requested.clone()));
             }
             tokio::spawn(join(channel_0, channel_1));
         });
@@ -65,7 +65,7 @@ impl Nodes {
             folder,
             views,
             dropped,
-            asked: asked_rx,
+            requested: requested_rx,
         }
     }
 
@@ -97,12 +97,12 @@ impl Nodes {
     /// Runs `cl_status` to its end.
     pub fn cl_status(&self, node: usize, arguments: &[&str]) -> (i32, String) {
         let client = [&["cl_status"], arguments].concat();
-        answer_of(&mut self.command(node, &client)).unwrap()
+        exit_code_and_stdout(&mut self.command(node, &client)).unwrap()
     }
 
     /// Starts our client; waits until it is ready, or refused.
     pub fn client(&self, node: usize, name: &str) -> Client {
-        let program = compiled().unwrap();
+        let program = compile_c_client().unwrap();
         let client = [program.to_str().unwrap(), name];
         Client::start(&mut self.command(node, &client)).unwrap()
     }
@@ -112,7 +112,7 @@ impl Nodes {
         // The cache is not for other users. What runs cannot be written again.
         let program = self.folder.path().join("heartbeat_client");
         if !program.exists() {
-            std::fs::copy(compiled().unwrap(), &program).unwrap();
+            std::fs::copy(compile_c_client().unwrap(), &program).unwrap();
             let everyone = std::os::unix::fs::PermissionsExt::from_mode(0o755);
             std::fs::set_permissions(self.folder.path(), everyone).unwrap();
         }
@@ -132,14 +132,14 @@ impl Nodes {
     }
 }
 
-async fn note(
+async fn record_requests(
     node: usize,
     mut requests: mpsc::Receiver<Request>,
-    asked: std::sync::mpsc::Sender<(usize, Action)>,
+    requested: std::sync::mpsc::Sender<(usize, Action)>,
 ) {
     while let Some(request) = requests.recv().await {
         // A test that does not look at them may have ended.
-        let _ = asked.send((node, request.action));
+        let _ = requested.send((node, request.action));
         let _ = request.reply.send(Ok(1));
     }
 }

@@ -1,4 +1,4 @@
-//! A runtime as the sidecar's doors have it, for tests.
+//! A runtime as the sidecar's listeners have it, for tests.
 
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 

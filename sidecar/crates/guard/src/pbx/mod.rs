@@ -6,7 +6,7 @@
 //! would. Loss of the sidecar's connection changes nothing: the deadline stands.
 //!
 //! Each turn of the loop looks at what is ready in a fixed order, without waiting: ended threads, signals and dead children, then the
-//! leash's reports, then the sidecar, then the time. A leash's last reports are thus read before its life is settled, and its confirmations
+//! leash's reports, then the sidecar, then the time. A leash's last reports are thus read before its run is finished, and its confirmations
 //! before its deadline is judged. Confirmations that the sidecar does not wait for do not wake the loop: they are read when the next order
 //! arrives.
 
@@ -22,13 +22,13 @@ use rustix::process::{getpid, set_child_subreaper};
 use crate::child::{Reaped, reap};
 use crate::connection::{Connection, ConnectionError, listen};
 use crate::deadline::{Termination, Verdict};
-use crate::doom::WATCHED_THREADS;
+use crate::exit_detection::WATCHED_THREADS;
 use crate::leash_link::Report;
-use crate::life::{End, Life, log_exit};
 use crate::log::{Level, log, log_error};
 use crate::memory::lock_memory;
+use crate::process::{AsteriskProcess, Outcome, log_exit};
 use crate::protocol::{Command, Event, RunId, StartRefusal};
-use crate::schedule::run_ahead;
+use crate::schedule::raise_priority;
 use crate::signals::Signals;
 use crate::{boot_now_ns, timespec_until};
 
@@ -37,7 +37,7 @@ mod error;
 pub use self::error::PbxError;
 
 /// How often to check for leftover processes: inheriting an orphan raises no signal.
-const REMAINS_INTERVAL_NS: u64 = 5_000_000;
+const LEFTOVER_POLL_INTERVAL_NS: u64 = 5_000_000;
 /// Signals, listener, connection and the leash's link.
 const FIXED_DESCRIPTORS: usize = 4;
 
@@ -54,20 +54,20 @@ pub struct PbxOptions {
 
 /// Runs the guard until the sidecar orders its exit or the grace period ends.
 pub fn run(options: PbxOptions) -> Result<(), PbxError> {
-    run_ahead();
+    raise_priority();
     let mut guard = Guard::prepare(options)?;
     lock_memory();
     loop {
         let ready = guard.wait()?;
-        guard.look_after_processes(ready);
+        guard.handle_processes(ready);
         if ready.listener {
             guard.accept();
         }
         if ready.connection {
-            guard.obey();
+            guard.handle_commands();
         }
-        guard.keep_time();
-        if guard.is_leaving && guard.life.is_none() {
+        guard.enforce_deadlines();
+        if guard.is_exiting && guard.process.is_none() {
             return Ok(());
         }
     }
@@ -91,10 +91,10 @@ struct Guard {
     signals: Signals,
     listener: UnixListener,
     connection: Option<Connection>,
-    life: Option<Life>,
+    process: Option<AsteriskProcess>,
     last_run: RunId,
     termination: Option<Termination>,
-    is_leaving: bool,
+    is_exiting: bool,
 }
 
 impl Guard {
@@ -116,30 +116,30 @@ impl Guard {
             signals,
             listener,
             connection: None,
-            life: None,
+            process: None,
             last_run: RunId(0),
             termination: None,
-            is_leaving: false,
+            is_exiting: false,
         })
     }
 
     fn wait(&self) -> Result<Ready, PbxError> {
         let connection = self.connection.as_ref();
-        let link = self.life.as_ref().and_then(Life::link);
+        let link = self.process.as_ref().and_then(AsteriskProcess::link);
         // A placeholder for an absent descriptor.
-        let nothing = || PollFd::new(&self.signals, PollFlags::empty());
+        let placeholder = || PollFd::new(&self.signals, PollFlags::empty());
         let mut polled: [PollFd<'_>; FIXED_DESCRIPTORS + WATCHED_THREADS] = [
             PollFd::new(&self.signals, PollFlags::IN),
             PollFd::new(&self.listener, PollFlags::IN),
-            connection.map_or_else(nothing, |it| PollFd::new(it, it.interest())),
-            link.map_or_else(nothing, |(it, interest)| {
+            connection.map_or_else(placeholder, |it| PollFd::new(it, it.interest())),
+            link.map_or_else(placeholder, |(it, interest)| {
                 PollFd::from_borrowed_fd(it, interest)
             }),
-            nothing(),
-            nothing(),
-            nothing(),
+            placeholder(),
+            placeholder(),
+            placeholder(),
         ];
-        let threads = self.life.iter().flat_map(Life::threads);
+        let threads = self.process.iter().flat_map(AsteriskProcess::threads);
         for (slot, thread) in polled[FIXED_DESCRIPTORS..].iter_mut().zip(threads) {
             *slot = PollFd::from_borrowed_fd(thread, PollFlags::IN);
         }
@@ -159,54 +159,57 @@ impl Guard {
     }
 
     fn next_wakeup_ns(&self) -> Option<u64> {
-        let life = self.life.as_ref();
-        let backup = life
-            .filter(|life| !life.is_killed())
-            .and_then(|life| life.armed().backup_kill_at_ns());
-        let remains = life
-            .filter(|life| life.is_ending())
-            .map(|_| boot_now_ns() + REMAINS_INTERVAL_NS);
+        let process = self.process.as_ref();
+        let backup = process
+            .filter(|process| !process.is_killed())
+            .and_then(|process| process.armed().backup_kill_at_ns());
+        let leftovers = process
+            .filter(|process| process.is_ending())
+            .map(|_| boot_now_ns() + LEFTOVER_POLL_INTERVAL_NS);
         let grace = self
             .termination
-            .filter(|_| !self.is_leaving)
+            .filter(|_| !self.is_exiting)
             .map(Termination::stop_at_ns);
-        [backup, remains, grace].into_iter().flatten().min()
+        [backup, leftovers, grace].into_iter().flatten().min()
     }
 
     /// Handles signals, reaps children, reads the leash's reports, and finishes an ended run.
-    fn look_after_processes(&mut self, ready: Ready) {
+    fn handle_processes(&mut self, ready: Ready) {
         if ready.thread {
-            self.hear_leash();
+            self.read_leash_reports();
             self.on_thread_ended();
         }
-        let is_ending = self.life.as_ref().is_some_and(Life::is_ending);
+        let is_ending = self
+            .process
+            .as_ref()
+            .is_some_and(AsteriskProcess::is_ending);
         let has_dead = ready.signals || is_ending;
         if ready.signals && self.signals.take().terminate.is_some() {
             self.on_terminate();
         }
         let has_children = !has_dead || self.reap_all();
-        self.hear_leash();
-        self.settle(has_children);
+        self.read_leash_reports();
+        self.finish_run(has_children);
     }
 
-    fn hear_leash(&mut self) {
-        while let Some(report) = self.life.as_mut().and_then(Life::next_report) {
+    fn read_leash_reports(&mut self) {
+        while let Some(report) = self.process.as_mut().and_then(AsteriskProcess::next_report) {
             self.on_report(report);
         }
     }
 
     /// Reports at once if Asterisk is dying, so that a failover need not wait for the process teardown.
     fn on_thread_ended(&mut self) {
-        let Some(life) = &mut self.life else {
+        let Some(process) = &mut self.process else {
             return;
         };
-        if life.on_thread_ended() {
-            let event = Event::Doomed {
-                run: life.run(),
+        if process.on_thread_ended() {
+            let event = Event::Dying {
+                run: process.run(),
                 at_ns: boot_now_ns(),
-                asked: life.is_asked(),
+                requested: process.is_stop_requested(),
             };
-            self.tell_withheld();
+            self.report_unreported_deadline();
             self.emit(event);
         }
     }
@@ -215,8 +218,8 @@ impl Guard {
         loop {
             match reap() {
                 Reaped::Dead(pid, status) => {
-                    if let Some(life) = &mut self.life {
-                        life.on_reaped(pid, status);
+                    if let Some(process) = &mut self.process {
+                        process.on_reaped(pid, status);
                     }
                 }
                 Reaped::AllAlive => return true,
@@ -236,25 +239,27 @@ impl Guard {
     }
 
     fn on_report(&mut self, report: Report) {
-        let Some(life) = &self.life else {
+        let Some(process) = &self.process else {
             return;
         };
-        let (run, armed, is_started) = (life.run(), life.armed(), life.pid() != 0);
+        let (run, armed, is_started) = (process.run(), process.armed(), process.pid() != 0);
         match report {
             Report::Spawned { pid } => {
                 self.emit(Event::Started { run, pid });
-                if !armed.is_slack() {
-                    self.tell_armed(run, armed.as_ns());
+                if !armed.is_unarmed() {
+                    self.report_armed(run, armed.as_ns());
                 }
             }
             // The launch's own deadline is announced after Started.
-            Report::Armed { standing_ns } if is_started => {
-                if life.is_answer_awaited() {
-                    self.tell_armed(run, standing_ns);
+            Report::Armed {
+                effective_ns: standing_ns,
+            } if is_started => {
+                if process.is_answer_awaited() {
+                    self.report_armed(run, standing_ns);
                 }
                 // Done last, so that a promotion does not wait while a hundred threads are listed.
-                if let Some(life) = &mut self.life {
-                    life.watch_threads();
+                if let Some(process) = &mut self.process {
+                    process.watch_threads();
                 }
             }
             Report::ArmRefused { deadline_ns } => {
@@ -268,26 +273,26 @@ impl Guard {
         }
     }
 
-    /// Reports the end of a life, once nothing of it is left.
-    fn settle(&mut self, has_children: bool) {
-        let Some(life) = &mut self.life else {
+    /// Reports the end of a run, once nothing of it is left.
+    fn finish_run(&mut self, has_children: bool) {
+        let Some(process) = &mut self.process else {
             return;
         };
-        let Some(end) = life.settle(has_children) else {
+        let Some(end) = process.try_finish(has_children) else {
             return;
         };
-        let (run, asked) = (life.run(), life.is_asked());
-        self.tell_withheld();
-        self.life = None;
+        let (run, requested) = (process.run(), process.is_stop_requested());
+        self.report_unreported_deadline();
+        self.process = None;
         match end {
-            End::TooLate => self.refuse_start(StartRefusal::DeadlinePassed),
-            End::Exited(status) => {
-                log_exit(run, status, asked);
+            Outcome::TooLate => self.refuse_start(StartRefusal::DeadlinePassed),
+            Outcome::Exited(status) => {
+                log_exit(run, status, requested);
                 self.emit(Event::Exited {
                     run,
                     status,
                     at_ns: boot_now_ns(),
-                    asked,
+                    requested,
                 });
             }
         }
@@ -309,7 +314,7 @@ impl Guard {
         }
     }
 
-    fn obey(&mut self) {
+    fn handle_commands(&mut self) {
         let Some(connection) = &mut self.connection else {
             return;
         };
@@ -332,13 +337,13 @@ impl Guard {
                 self.on_arm(run, deadline_ns, false);
             }
             Command::Stop { run } => self.on_stop(run),
-            Command::Exit => self.leave(),
+            Command::Exit => self.begin_exit(),
         }
     }
 
     fn on_hello(&mut self) {
         if let Some(connection) = &mut self.connection {
-            connection.greet();
+            connection.enable_events();
         }
         self.emit(self.state());
         if let Some(termination) = self.termination {
@@ -347,24 +352,24 @@ impl Guard {
     }
 
     fn on_start(&mut self, deadline_ns: Option<u64>) {
-        if self.life.is_some() {
+        if self.process.is_some() {
             self.refuse_start(StartRefusal::AlreadyRunning);
         } else if deadline_ns.is_some_and(|at_ns| at_ns <= boot_now_ns()) {
             self.refuse_start(StartRefusal::DeadlinePassed);
-        } else if self.is_leaving {
+        } else if self.is_exiting {
             self.refuse_start(StartRefusal::SpawnFailed);
         } else {
-            self.begin_life(deadline_ns.unwrap_or(0));
+            self.start_process(deadline_ns.unwrap_or(0));
         }
     }
 
-    fn begin_life(&mut self, deadline_ns: u64) {
+    fn start_process(&mut self, deadline_ns: u64) {
         // The time since boot exceeds every run ID of an earlier guard.
         let run = RunId(boot_now_ns().max(self.last_run.0 + 1));
-        match Life::begin(run, &self.options.command, deadline_ns) {
-            Ok(life) => {
+        match AsteriskProcess::spawn(run, &self.options.command, deadline_ns) {
+            Ok(process) => {
                 self.last_run = run;
-                self.life = Some(life);
+                self.process = Some(process);
             }
             Err(error) => {
                 log_error(
@@ -379,73 +384,77 @@ impl Guard {
     }
 
     fn on_arm(&mut self, run: RunId, deadline_ns: u64, is_answer_awaited: bool) {
-        let is_passed_on = self.life.as_mut().is_some_and(|life| {
-            life.run() == run
-                && life.armed().judge(deadline_ns, boot_now_ns()) != Verdict::Passed
-                && life.arm(deadline_ns, is_answer_awaited)
+        let is_forwarded = self.process.as_mut().is_some_and(|process| {
+            process.run() == run
+                && process.armed().check(deadline_ns, boot_now_ns()) != Verdict::Passed
+                && process.arm(deadline_ns, is_answer_awaited)
         });
-        if !is_passed_on {
+        if !is_forwarded {
             self.emit(Event::ArmRefused { run, deadline_ns });
         }
     }
 
     /// The sidecar learns the latest deadline before it learns of the end.
-    fn tell_withheld(&mut self) {
-        if let Some((run, deadline_ns)) = self.life.as_ref().and_then(Life::untold) {
-            self.tell_armed(run, deadline_ns);
+    fn report_unreported_deadline(&mut self) {
+        if let Some((run, deadline_ns)) = self
+            .process
+            .as_ref()
+            .and_then(AsteriskProcess::unreported_deadline)
+        {
+            self.report_armed(run, deadline_ns);
         }
     }
 
-    fn tell_armed(&mut self, run: RunId, deadline_ns: u64) {
-        if let Some(life) = &mut self.life {
-            life.tell(deadline_ns);
+    fn report_armed(&mut self, run: RunId, deadline_ns: u64) {
+        if let Some(process) = &mut self.process {
+            process.mark_reported(deadline_ns);
         }
         self.emit(Event::Armed { run, deadline_ns });
     }
 
     fn on_stop(&mut self, run: RunId) {
-        match &mut self.life {
-            Some(life) if life.run() == run => life.kill_as_asked(),
+        match &mut self.process {
+            Some(process) if process.run() == run => process.kill_on_request(),
             _ => self.emit(self.state()),
         }
     }
 
-    fn leave(&mut self) {
-        self.is_leaving = true;
-        if let Some(life) = &mut self.life {
-            life.kill_as_asked();
+    fn begin_exit(&mut self) {
+        self.is_exiting = true;
+        if let Some(process) = &mut self.process {
+            process.kill_on_request();
         }
     }
 
-    fn keep_time(&mut self) {
+    fn enforce_deadlines(&mut self) {
         let now_ns = boot_now_ns();
-        if let Some(life) = &mut self.life
-            && !life.is_killed()
-            && life
+        if let Some(process) = &mut self.process
+            && !process.is_killed()
+            && process
                 .armed()
                 .backup_kill_at_ns()
                 .is_some_and(|at_ns| at_ns <= now_ns)
         {
             log(
                 Level::Error,
-                "the kernel did not keep the deadline, killing",
+                "the kernel timer missed the deadline, killing Asterisk",
                 &[],
             );
-            life.kill();
+            process.kill();
         }
         let is_grace_over = self.termination.is_some_and(|t| t.stop_at_ns() <= now_ns);
-        if is_grace_over && !self.is_leaving {
+        if is_grace_over && !self.is_exiting {
             log(Level::Warn, "the grace period ends, killing Asterisk", &[]);
-            self.leave();
+            self.begin_exit();
         }
     }
 
     fn state(&self) -> Event {
-        let life = self.life.as_ref();
+        let process = self.process.as_ref();
         Event::State {
-            run: life.map(Life::run),
-            pid: life.map_or(0, Life::pid),
-            deadline_ns: life.map_or(0, |life| life.armed().as_ns()),
+            run: process.map(AsteriskProcess::run),
+            pid: process.map_or(0, AsteriskProcess::pid),
+            deadline_ns: process.map_or(0, |process| process.armed().as_ns()),
             terminating: self.termination.is_some(),
             boot_now_ns: boot_now_ns(),
         }

@@ -25,7 +25,7 @@ const HEADER_SIZE: usize = 2;
 /// peer can make the other buffer much.
 pub const MAX_FRAME_SIZE: usize = 128;
 
-/// One life of Asterisk. The guard chooses it; later lives have greater numbers, also after the
+/// One run of Asterisk. The guard chooses it; later runs have greater numbers, also after the
 /// guard itself was restarted (until the machine reboots).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunId(pub u64);
@@ -42,7 +42,7 @@ pub enum Command {
     },
     /// Moves the deadline of a run to a later moment.
     Arm {
-        /// The run meant: an order for an earlier life changes nothing in this one.
+        /// The run meant: an order for an earlier run changes nothing in this one.
         run: RunId,
         /// Absolute `CLOCK_BOOTTIME` nanoseconds.
         deadline_ns: u64,
@@ -109,13 +109,13 @@ pub enum Event {
     },
     /// Every thread of Asterisk carries a fatal signal: it executes nothing any more, though the kernel has not taken it
     /// apart yet. Not every end is announced so; [`Event::Exited`] follows in any case.
-    Doomed {
+    Dying {
         /// The run that ends.
         run: RunId,
         /// When the guard saw it, `CLOCK_BOOTTIME` nanoseconds.
         at_ns: u64,
         /// Whether the exit was requested, as in [`Event::Exited`].
-        asked: bool,
+        requested: bool,
     },
     /// Asterisk, its leash and whatever they left behind are certainly gone: reaped by the guard.
     Exited {
@@ -126,7 +126,7 @@ pub enum Event {
         /// When the guard was certain of it, `CLOCK_BOOTTIME` nanoseconds.
         at_ns: u64,
         /// Whether the exit was requested: by `Stop`, by `Exit`, or by the end of the grace period.
-        asked: bool,
+        requested: bool,
     },
     /// The guard was told to terminate (kubelet deletes the pod). Asterisk goes on.
     Terminating {
@@ -293,7 +293,7 @@ impl Event {
                 run,
                 status,
                 at_ns,
-                asked,
+                requested,
             } => {
                 let (kind, value) = status.parts();
                 Frame::begin(out, 70)
@@ -301,7 +301,7 @@ impl Event {
                     .u8(kind)
                     .i32(value)
                     .u64(at_ns)
-                    .bool(asked)
+                    .bool(requested)
                     .end();
             }
             Self::Terminating {
@@ -310,11 +310,15 @@ impl Event {
             } => {
                 Frame::begin(out, 71).u64(at_ns).u64(grace_ends_ns).end();
             }
-            Self::Doomed { run, at_ns, asked } => {
+            Self::Dying {
+                run,
+                at_ns,
+                requested,
+            } => {
                 Frame::begin(out, 72)
                     .u64(run.0)
                     .u64(at_ns)
-                    .bool(asked)
+                    .bool(requested)
                     .end();
             }
         }
@@ -353,16 +357,16 @@ impl Event {
                 run: RunId(fields.u64()?),
                 status: fields.exit_kind()?,
                 at_ns: fields.u64()?,
-                asked: fields.bool()?,
+                requested: fields.bool()?,
             },
             71 => Self::Terminating {
                 at_ns: fields.u64()?,
                 grace_ends_ns: fields.u64()?,
             },
-            72 => Self::Doomed {
+            72 => Self::Dying {
                 run: RunId(fields.u64()?),
                 at_ns: fields.u64()?,
-                asked: fields.bool()?,
+                requested: fields.bool()?,
             },
             tag => return Err(ProtocolError::UnknownTag { tag }),
         };

@@ -42,7 +42,11 @@ fn events() {
             at_ns,
             grace_ends_ns: 6,
         },
-        Event::Doomed { run, at_ns, asked },
+        Event::Dying {
+            run,
+            at_ns,
+            requested: asked,
+        },
     ];
     events.extend([None, Some(run)].map(|run| Event::State {
         run,
@@ -66,7 +70,7 @@ fn events() {
         run,
         status,
         at_ns,
-        asked,
+        requested: asked,
     }));
     assert_encodes(sample, &events, |event| {
         let mut frame = Vec::new();

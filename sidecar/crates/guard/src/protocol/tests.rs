@@ -32,11 +32,11 @@ fn events() -> Vec<Event> {
         terminating,
         boot_now_ns: 6,
     };
-    let exited = |status, asked| Event::Exited {
+    let exited = |status, requested| Event::Exited {
         run: RUN,
         status,
         at_ns: 9,
-        asked,
+        requested,
     };
     let refused = |reason| Event::StartRefused { reason };
     vec![
@@ -61,10 +61,10 @@ fn events() -> Vec<Event> {
             at_ns: 1,
             grace_ends_ns: u64::MAX,
         },
-        Event::Doomed {
+        Event::Dying {
             run: RUN,
             at_ns: 4,
-            asked: true,
+            requested: true,
         },
     ]
 }

@@ -4,7 +4,7 @@
 //! It copies files, directories and symbolic links with their modes, but not their owners: it runs
 //! unprivileged. A file that it may not read is reported and left out. A seeding that was cut off is
 //! done again: a marker stands in the volume until it is complete. A volume that outlives its pods is
-//! not only filled once, see [`lasting`].
+//! not only filled once, see [`persistent_volume`].
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirEntry, File, Metadata, Permissions};
@@ -16,15 +16,15 @@ use thiserror::Error;
 
 use crate::log::{Level, log};
 
-mod lasting;
+mod persistent_volume;
 
 /// Environment variable that names the destination which outlives its pods. It is not an argument, so that an older guard ignores it and
 /// still fills an empty volume.
-pub const LASTING: &str = "PBXHA_LASTING_VOLUME";
+pub const PERSISTENT_VOLUME_ENV: &str = "PBXHA_LASTING_VOLUME";
 /// Exists in the destination while it is being filled.
 const MARKER: &str = ".pbx-guard-seeding";
 /// The one entry that a fresh file system may have.
-const OF_THE_FILE_SYSTEM: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// One tree and where it goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,8 +36,8 @@ pub struct Seed {
 }
 
 impl Seed {
-    /// Whether its volume is the one that is `named` by [`LASTING`].
-    pub fn is_lasting(&self, named: Option<&OsStr>) -> bool {
+    /// Whether its volume is the one that is `named` by [`PERSISTENT_VOLUME_ENV`].
+    pub fn is_persistent(&self, named: Option<&OsStr>) -> bool {
         named == Some(self.destination.as_os_str())
     }
 }
@@ -48,7 +48,7 @@ pub struct Seeded {
     /// Files, directories and links that were copied.
     pub copied: u64,
     /// Entries that were unreadable or of another file type.
-    pub left_out: u64,
+    pub skipped: u64,
 }
 
 /// Why a volume was not filled.
@@ -83,15 +83,15 @@ impl SeedError {
 }
 
 /// Fills the destination unless it has content; `None`: it has, and nothing was done. A source that does not exist leaves an empty
-/// destination. With `is_lasting`, existing content is updated from the image.
-pub fn run(seed: &Seed, is_lasting: bool) -> Result<Option<Seeded>, SeedError> {
+/// destination. With `is_persistent`, existing content is updated from the image.
+pub fn run(seed: &Seed, is_persistent: bool) -> Result<Option<Seeded>, SeedError> {
     let prepare_error = |source| SeedError::Prepare {
         path: seed.destination.clone(),
         source,
     };
     fs::create_dir_all(&seed.destination).map_err(prepare_error)?;
-    if is_lasting {
-        return lasting::run(seed).map(Some);
+    if is_persistent {
+        return persistent_volume::run(seed).map(Some);
     }
     if has_content(&seed.destination).map_err(prepare_error)? {
         return Ok(None);
@@ -111,11 +111,8 @@ fn has_content(directory: &Path) -> io::Result<bool> {
     let names = fs::read_dir(directory)?
         .map(|entry| entry.map(|entry| entry.file_name()))
         .collect::<io::Result<Vec<OsString>>>()?;
-    let is_cut_off = names.iter().any(|name| name == MARKER);
-    Ok(!is_cut_off
-        && names
-            .iter()
-            .any(|name| name != OsStr::new(OF_THE_FILE_SYSTEM)))
+    let is_interrupted = names.iter().any(|name| name == MARKER);
+    Ok(!is_interrupted && names.iter().any(|name| name != OsStr::new(LOST_AND_FOUND)))
 }
 
 impl Seeded {
@@ -125,11 +122,11 @@ impl Seeded {
                 for entry in entries {
                     match entry {
                         Ok(entry) => self.copy_entry(&entry, destination)?,
-                        Err(error) => self.leave_out(source, &error),
+                        Err(error) => self.skip(source, &error),
                     }
                 }
             }
-            Err(error) => self.leave_out(source, &error),
+            Err(error) => self.skip(source, &error),
         }
         Ok(())
     }
@@ -140,7 +137,7 @@ impl Seeded {
         let metadata = match entry.metadata() {
             Ok(metadata) => metadata,
             Err(error) => {
-                self.leave_out(&from, &error);
+                self.skip(&from, &error);
                 return Ok(());
             }
         };
@@ -151,7 +148,7 @@ impl Seeded {
         } else if metadata.is_file() {
             self.copy_file(&from, &to, &metadata)
         } else {
-            self.leave_out(&from, &"neither a file nor a directory nor a link");
+            self.skip(&from, &"neither a file nor a directory nor a link");
             Ok(())
         }
     }
@@ -178,11 +175,11 @@ impl Seeded {
     fn copy_link(&mut self, from: &Path, to: &Path) -> Result<(), SeedError> {
         match fs::read_link(from) {
             Ok(target) => {
-                remove_remains(to)?;
+                remove_leftover(to)?;
                 symlink(target, to).map_err(|source| write_error(to, source))?;
                 self.copied += 1;
             }
-            Err(error) => self.leave_out(from, &error),
+            Err(error) => self.skip(from, &error),
         }
         Ok(())
     }
@@ -191,18 +188,18 @@ impl Seeded {
         let mut source = match File::open(from) {
             Ok(source) => source,
             Err(error) => {
-                self.leave_out(from, &error);
+                self.skip(from, &error);
                 return Ok(());
             }
         };
-        remove_remains(to)?;
+        remove_leftover(to)?;
         write_file(&mut source, to, metadata).map_err(|source| write_error(to, source))?;
         self.copied += 1;
         Ok(())
     }
 
-    fn leave_out(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
-        self.left_out += 1;
+    fn skip(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
+        self.skipped += 1;
         let fields: [(&str, &dyn std::fmt::Display); 2] =
             [("path", &path.display()), ("error", reason)];
         log(Level::Warn, "not copied into the volume", &fields);
@@ -216,7 +213,7 @@ fn write_file(source: &mut File, to: &Path, metadata: &Metadata) -> io::Result<(
 }
 
 /// Removes a file left at this path by an earlier seeding.
-fn remove_remains(path: &Path) -> Result<(), SeedError> {
+fn remove_leftover(path: &Path) -> Result<(), SeedError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(write_error(path, error)),
         _ => Ok(()),

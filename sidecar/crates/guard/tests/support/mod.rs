@@ -18,13 +18,13 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use tempfile::TempDir;
 
 /// How long anything may take before a test fails.
-pub(crate) const LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const MS: u64 = 1_000_000;
 
 /// Tests measure times: one at a time.
-pub(crate) fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+pub(crate) fn serialize_test() -> MutexGuard<'static, ()> {
+    static TEST_LOCK: Mutex<()> = Mutex::new(());
+    TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 pub(crate) struct Guard {
@@ -74,14 +74,14 @@ impl Guard {
         loop {
             match UnixStream::connect(self.socket()) {
                 Ok(stream) => return Sidecar::new(stream),
-                Err(error) => assert!(begin.elapsed() < LIMIT, "no guard: {error}"),
+                Err(error) => assert!(begin.elapsed() < TIMEOUT, "no guard: {error}"),
             }
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
     /// A connection after its Hello.
-    pub(crate) fn greet(&self) -> Sidecar {
+    pub(crate) fn connect_with_hello(&self) -> Sidecar {
         let mut sidecar = self.connect();
         sidecar.send(Command::Hello);
         assert!(matches!(sidecar.next(), Event::State { .. }));
@@ -110,7 +110,7 @@ impl Guard {
             if let Some(status) = self.process.try_wait().unwrap() {
                 return status;
             }
-            assert!(begin.elapsed() < LIMIT, "the guard does not exit");
+            assert!(begin.elapsed() < TIMEOUT, "the guard does not exit");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -136,7 +136,7 @@ impl Drop for Guard {
         let _ = self.process.kill();
         let _ = self.process.wait();
         for &pid in &self.seen {
-            let is_gone = died_at_ns(pid, LIMIT).is_some();
+            let is_gone = died_at_ns(pid, TIMEOUT).is_some();
             if !is_gone {
                 let _ = kill_process(pid, Signal::KILL);
             }
@@ -173,7 +173,8 @@ impl Sidecar {
     }
 
     pub(crate) fn next(&mut self) -> Event {
-        self.next_within(LIMIT).expect("an event within the limit")
+        self.next_within(TIMEOUT)
+            .expect("an event within the limit")
     }
 
     /// The next event; `None` if there is none in time or the guard closed the connection.
@@ -195,7 +196,7 @@ impl Sidecar {
     }
 
     pub(crate) fn is_closed(&mut self) -> bool {
-        self.stream.set_read_timeout(Some(LIMIT)).unwrap();
+        self.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         matches!(self.stream.read(&mut [0; 1]), Ok(0))
     }
 }
@@ -228,7 +229,7 @@ pub(crate) fn wait_for_file(path: &Path) -> String {
     loop {
         match fs::read_to_string(path) {
             Ok(text) if text.ends_with('\n') => return text,
-            _ => assert!(begin.elapsed() < LIMIT, "no {}", path.display()),
+            _ => assert!(begin.elapsed() < TIMEOUT, "no {}", path.display()),
         }
         std::thread::sleep(Duration::from_millis(1));
     }

@@ -17,10 +17,10 @@ pub(super) fn read(path: &str) -> Reading {
     };
     let bytes = percent(found.f_bavail, found.f_blocks);
     let files = percent(found.f_favail, found.f_files);
-    judge(path, bytes.min(files))
+    evaluate(path, bytes.min(files))
 }
 
-fn judge(path: &str, free: f64) -> Reading {
+fn evaluate(path: &str, free: f64) -> Reading {
     let verdict = match free {
         free if free < CRITICAL_BELOW => Verdict::Critical,
         free if free < WARNING_BELOW => Verdict::Warning,
@@ -35,11 +35,11 @@ fn judge(path: &str, free: f64) -> Reading {
 
 /// Some file systems report no inode total: they never run out.
 #[allow(clippy::cast_precision_loss, reason = "a part of the whole")]
-fn percent(free: u64, all: u64) -> f64 {
-    if all == 0 {
+fn percent(free: u64, total: u64) -> f64 {
+    if total == 0 {
         return 100.0;
     }
-    free as f64 * 100.0 / all as f64
+    free as f64 * 100.0 / total as f64
 }
 
 #[cfg(test)]
@@ -47,10 +47,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn little_room_is_a_warning_and_almost_none_is_critical() {
-        assert_eq!(judge("/", 50.0).verdict, Verdict::Good);
-        assert_eq!(judge("/", 9.9).verdict, Verdict::Warning);
-        assert_eq!(judge("/", 2.9).verdict, Verdict::Critical);
+    fn low_free_space_is_warning_then_critical() {
+        assert_eq!(evaluate("/", 50.0).verdict, Verdict::Good);
+        assert_eq!(evaluate("/", 9.9).verdict, Verdict::Warning);
+        assert_eq!(evaluate("/", 2.9).verdict, Verdict::Critical);
         assert!((percent(0, 0) - 100.0).abs() < f64::EPSILON);
     }
 

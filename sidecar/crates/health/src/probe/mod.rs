@@ -1,23 +1,23 @@
 //! How each kind of sensor is read. Every reading ends by its timeout.
 
+mod ami_sensors;
 mod command;
 mod disk;
-mod manager;
 mod ping;
 mod sip;
 
 use pbx_crds::health::SensorKind;
-use pbx_support::clock::sliced_timeout::Patient;
+use pbx_support::clock::sliced_timeout::SlicedTimeout;
 
-use self::manager::Line;
-use super::node_state::Ground;
-use super::plan::Sensor;
+use self::ami_sensors::ProbeState;
+use super::node_state::SensorContext;
 use super::score::{Reading, Verdict};
+use super::sensors::Sensor;
 
 /// A sensor and its state between readings.
 pub struct Probe {
     sensor: Sensor,
-    line: Line,
+    state: ProbeState,
 }
 
 impl Probe {
@@ -25,16 +25,16 @@ impl Probe {
     pub fn new(sensor: Sensor) -> Self {
         Self {
             sensor,
-            line: Line::default(),
+            state: ProbeState::default(),
         }
     }
 
-    /// Takes one reading, with the sensor's timeout divided by `part`.
-    pub async fn read(&mut self, ground: &Ground, part: u32) -> Reading {
-        let Self { sensor, line } = self;
+    /// Takes one reading, with the sensor's timeout divided by `timeout_divisor`.
+    pub async fn read(&mut self, context: &SensorContext, timeout_divisor: u32) -> Reading {
+        let Self { sensor, state } = self;
         // A reload of thousands of objects delays Asterisk's answers; that is expected, and no fault.
-        let patience = if ground.is_reloading { 5 } else { 1 };
-        let limit = sensor.timeout * patience / part;
+        let timeout_factor = if context.is_reloading { 5 } else { 1 };
+        let limit = sensor.timeout * timeout_factor / timeout_divisor;
         match sensor.kind {
             SensorKind::Disk => return disk::read(&sensor.target),
             SensorKind::Command => return command::read(&sensor.command, limit).await,
@@ -42,20 +42,20 @@ impl Probe {
         }
         let read = async {
             match sensor.kind {
-                SensorKind::AmiPing => line.ping(ground).await,
-                SensorKind::Channels => line.channels(ground).await,
-                SensorKind::SipOptions => sip::read(line, ground, limit).await,
-                SensorKind::Registrations => line.registrations(ground).await,
-                SensorKind::Trunks => line.trunks(ground).await,
-                SensorKind::TaskProcessors => line.task_processors(ground).await,
-                SensorKind::TestCall => line.test_call(ground, &sensor.target, limit).await,
+                SensorKind::AmiPing => state.ping(context).await,
+                SensorKind::Channels => state.channels(context).await,
+                SensorKind::SipOptions => sip::read(state, context, limit).await,
+                SensorKind::Registrations => state.registrations(context).await,
+                SensorKind::Trunks => state.trunks(context).await,
+                SensorKind::TaskProcessors => state.task_processors(context).await,
+                SensorKind::TestCall => state.test_call(context, &sensor.target, limit).await,
                 SensorKind::Gateway => ping::read(&sensor.target).await,
                 SensorKind::Disk | SensorKind::Command => unreachable!("read above"),
             }
         };
-        let in_time = Patient::wait(limit, read).await;
+        let in_time = SlicedTimeout::wait(limit, read).await;
         in_time.unwrap_or_else(|| {
-            line.hang_up();
+            state.disconnect();
             let text = format!("no answer within {limit:?}");
             Reading::new(Verdict::Silent, text)
         })

@@ -4,58 +4,62 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use pbx_asterisk::answers;
-use pbx_asterisk::answers::{UnknownForm, Unread};
 use pbx_asterisk::config::SELF_ENDPOINT;
-use pbx_support::clock::{alarm, now};
+use pbx_asterisk::responses;
+use pbx_asterisk::responses::{QueryError, UnknownFormat};
+use pbx_support::clock::{coalescing_timer, now};
 
-use super::super::node_state::Ground;
+use super::super::node_state::SensorContext;
 use super::super::score::{Reading, Verdict};
-use super::manager::Line;
+use super::ami_sensors::ProbeState;
 
 /// A socket to this machine's own SIP.
 pub(super) type SipSocket = tokio::net::UdpSocket;
 
 /// The retransmission interval: even loopback loses a datagram when a buffer is full.
-const REPEAT: Duration = Duration::from_millis(250);
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long overload is tolerated. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
 /// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a move would end its calls. Beyond this time it counts as
 /// unresponsive, whatever the reason.
-const OVERLOAD: Duration = Duration::from_secs(5);
+const OVERLOAD_GRACE: Duration = Duration::from_secs(5);
 /// Overload is also tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
 /// processors, and a further move would bring the same load to the next node.
-const TAKEOVER: Duration = Duration::from_secs(30);
-const ANSWER_BYTES: usize = 4096;
+const TAKEOVER_GRACE: Duration = Duration::from_secs(30);
+const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// Probes once; the caller applies the timeout.
-pub(super) async fn read(line: &mut Line, ground: &Ground, limit: Duration) -> Reading {
-    let run = ground
+pub(super) async fn read(
+    state: &mut ProbeState,
+    context: &SensorContext,
+    limit: Duration,
+) -> Reading {
+    let run = context
         .asterisk
         .as_ref()
-        .filter(|_| ground.is_active)
-        .map(|life| life.number);
-    if line.serving.map(|(number, _)| number) != run {
-        line.serving = run.map(|number| (number, now()));
+        .filter(|_| context.is_active)
+        .map(|process| process.number);
+    if state.serving.map(|(number, _)| number) != run {
+        state.serving = run.map(|number| (number, now()));
     }
-    let target = match line.sip_address(ground).await {
+    let target = match state.sip_address(context).await {
         Ok(Some(target)) => target,
         Ok(None) => return Reading::new(Verdict::Skipped, "there is no UDP transport"),
-        Err(unknown @ Unread::Form(_)) => {
+        Err(unknown @ QueryError::Format(_)) => {
             return Reading::new(Verdict::Unreadable, unknown.to_string());
         }
         // AMI's own sensors judge AMI.
         Err(error) => return Reading::new(Verdict::Skipped, error.to_string()),
     };
-    if ground.floating.contains(&target.ip()) && !ground.is_active {
+    if context.vips.contains(&target.ip()) && !context.is_active {
         return Reading::new(Verdict::Skipped, "SIP is bound to an address of the active");
     }
-    match ask_through(line, ground, target, limit).await {
-        Ok(Answer::Status(status)) => Reading {
+    match probe(state, context, target, limit).await {
+        Ok(ProbeResult::Status(status)) => Reading {
             verdict: Verdict::Good,
             text: format!("answered with {status}"),
             value: Some(f64::from(status)),
         },
-        Ok(Answer::Overloaded(subsystems)) => {
+        Ok(ProbeResult::Overloaded(subsystems)) => {
             let text = format!("Asterisk puts new requests off: {subsystems} has too much to do");
             Reading::new(Verdict::Warning, text)
         }
@@ -64,50 +68,50 @@ pub(super) async fn read(line: &mut Line, ground: &Ground, limit: Duration) -> R
     }
 }
 
-enum Answer {
+enum ProbeResult {
     Status(u16),
     /// The overloaded subsystems that keep Asterisk from answering.
     Overloaded(String),
 }
 
-/// Probes through the socket of the last answer. The socket is taken out of `line` meanwhile, so after a timeout the next probe opens a new one.
-async fn ask_through(
-    line: &mut Line,
-    ground: &Ground,
+/// Probes through the socket of the last answer. The socket is taken out of `state` meanwhile, so after a timeout the next probe opens a new one.
+async fn probe(
+    state: &mut ProbeState,
+    context: &SensorContext,
     target: SocketAddr,
     limit: Duration,
-) -> std::io::Result<Answer> {
-    let kept = line.sip_socket.take().filter(|(of, _)| *of == target);
-    let socket = match kept {
+) -> std::io::Result<ProbeResult> {
+    let cached = state.sip_socket.take().filter(|(of, _)| *of == target);
+    let socket = match cached {
         Some((_, socket)) => socket,
         None => connect(target)?,
     };
     let status = {
-        let asking = ask(target, &socket, limit);
-        tokio::pin!(asking);
-        if let Some(status) = alarm::timeout(limit / 2, &mut asking).await {
+        let request = send_options(target, &socket, limit);
+        tokio::pin!(request);
+        if let Some(status) = coalescing_timer::timeout(limit / 2, &mut request).await {
             status?
         } else {
             tokio::select! {
-                status = &mut asking => status?,
-                subsystems = overload(line, ground) => return Ok(Answer::Overloaded(subsystems)),
+                status = &mut request => status?,
+                subsystems = tolerated_overload(state, context) => return Ok(ProbeResult::Overloaded(subsystems)),
             }
         }
     };
-    line.sip_socket = Some((target, socket));
-    line.overloaded_since = None;
-    Ok(Answer::Status(status))
+    state.sip_socket = Some((target, socket));
+    state.overloaded_since = None;
+    Ok(ProbeResult::Status(status))
 }
 
 /// Returns the overloaded subsystems while the overload is tolerated; otherwise never returns.
-async fn overload(line: &mut Line, ground: &Ground) -> String {
-    let subsystems = line.overloaded(ground).await;
+async fn tolerated_overload(state: &mut ProbeState, context: &SensorContext) -> String {
+    let subsystems = state.overloaded(context).await;
     if !subsystems.is_empty() {
-        let since = *line.overloaded_since.get_or_insert_with(now);
-        let is_taking_over = line
+        let since = *state.overloaded_since.get_or_insert_with(now);
+        let is_taking_over = state
             .serving
-            .is_some_and(|(_, began)| now().since(began) < TAKEOVER);
-        if is_taking_over || now().since(since) < OVERLOAD {
+            .is_some_and(|(_, began)| now().since(began) < TAKEOVER_GRACE);
+        if is_taking_over || now().since(since) < OVERLOAD_GRACE {
             return subsystems.join(", ");
         }
     }
@@ -124,12 +128,12 @@ fn connect(target: SocketAddr) -> std::io::Result<SipSocket> {
 /// Where this machine reaches the first UDP transport of `pjsip show transports`.
 pub(super) fn udp_address<'a>(
     lines: impl IntoIterator<Item = &'a str>,
-) -> Result<Option<SocketAddr>, UnknownForm> {
-    let all = answers::transports(lines)?;
+) -> Result<Option<SocketAddr>, UnknownFormat> {
+    let all = responses::transports(lines)?;
     let Some(first) = all.iter().find(|transport| transport.kind == "udp") else {
         return Ok(None);
     };
-    let unknown = |_| UnknownForm::new("pjsip show transports", first.bind);
+    let unknown = |_| UnknownFormat::new("pjsip show transports", first.bind);
     let bind: SocketAddr = first.bind.parse().map_err(unknown)?;
     let ip = match bind.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -139,16 +143,21 @@ pub(super) fn udp_address<'a>(
     Ok(Some(SocketAddr::new(ip, bind.port())))
 }
 
-async fn ask(target: SocketAddr, socket: &SipSocket, limit: Duration) -> std::io::Result<u16> {
-    let own = socket.local_addr()?;
-    let id = format!("pbxha-{}-{}", own.port(), pbx_guard::boot_now_ns());
-    let request = options(target, own, &id);
-    let mut buffer = vec![0; ANSWER_BYTES];
-    let repeat = REPEAT.min(limit / 2);
-    let repeats = limit.as_millis() / repeat.as_millis() + 1;
-    for _ in 0..repeats {
+async fn send_options(
+    target: SocketAddr,
+    socket: &SipSocket,
+    limit: Duration,
+) -> std::io::Result<u16> {
+    let local = socket.local_addr()?;
+    let id = format!("pbxha-{}-{}", local.port(), pbx_guard::boot_now_ns());
+    let request = build_options(target, local, &id);
+    let mut buffer = vec![0; MAX_RESPONSE_BYTES];
+    let interval = RETRANSMIT_INTERVAL.min(limit / 2);
+    let attempts = limit.as_millis() / interval.as_millis() + 1;
+    for _ in 0..attempts {
         socket.send(request.as_bytes()).await?;
-        let answered = alarm::timeout(repeat, answer(socket, &id, &mut buffer)).await;
+        let answered =
+            coalescing_timer::timeout(interval, receive_response(socket, &id, &mut buffer)).await;
         if let Some(status) = answered {
             return status;
         }
@@ -157,7 +166,7 @@ async fn ask(target: SocketAddr, socket: &SipSocket, limit: Duration) -> std::io
     std::future::pending().await
 }
 
-async fn answer(socket: &SipSocket, id: &str, buffer: &mut [u8]) -> std::io::Result<u16> {
+async fn receive_response(socket: &SipSocket, id: &str, buffer: &mut [u8]) -> std::io::Result<u16> {
     loop {
         let length = socket.recv(buffer).await?;
         if let Some(status) = final_status(&buffer[..length], id) {
@@ -177,16 +186,16 @@ fn final_status(datagram: &[u8], id: &str) -> Option<u16> {
 }
 
 /// Builds an OPTIONS from the endpoint in our generated configuration: Asterisk would log every request from an unknown endpoint.
-fn options(target: SocketAddr, own: SocketAddr, id: &str) -> String {
+fn build_options(target: SocketAddr, local: SocketAddr, id: &str) -> String {
     format!(
         "OPTIONS sip:{target} SIP/2.0\r\n\
-         Via: SIP/2.0/UDP {own};rport;branch=z9hG4bK{id}\r\n\
+         Via: SIP/2.0/UDP {local};rport;branch=z9hG4bK{id}\r\n\
          Max-Forwards: 1\r\n\
-         From: <sip:{SELF_ENDPOINT}@{own}>;tag={id}\r\n\
+         From: <sip:{SELF_ENDPOINT}@{local}>;tag={id}\r\n\
          To: <sip:{target}>\r\n\
          Call-ID: {id}\r\n\
          CSeq: 1 OPTIONS\r\n\
-         Contact: <sip:{SELF_ENDPOINT}@{own}>\r\n\
+         Contact: <sip:{SELF_ENDPOINT}@{local}>\r\n\
          Content-Length: 0\r\n\r\n"
     )
 }
@@ -211,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn transports_in_another_form_are_not_none() {
+    fn unknown_transport_format_is_an_error() {
         let message = udp_address([TITLE, "udp at 0.0.0.0, port 5060"]).unwrap_err();
         assert!(message.to_string().contains("port 5060"), "{message}");
         assert!(udp_address([]).is_err());
@@ -219,15 +228,15 @@ mod tests {
 
     #[test]
     fn only_a_final_answer_to_the_same_request_counts() {
-        let answer = |status| format!("SIP/2.0 {status} X\r\nCall-ID: a\r\n\r\n");
-        assert_eq!(final_status(answer(404).as_bytes(), "a"), Some(404));
-        assert_eq!(final_status(answer(100).as_bytes(), "a"), None);
-        assert_eq!(final_status(answer(200).as_bytes(), "b"), None);
+        let response = |status| format!("SIP/2.0 {status} X\r\nCall-ID: a\r\n\r\n");
+        assert_eq!(final_status(response(404).as_bytes(), "a"), Some(404));
+        assert_eq!(final_status(response(100).as_bytes(), "a"), None);
+        assert_eq!(final_status(response(200).as_bytes(), "b"), None);
         assert_eq!(final_status(b"\xff\xfe", "a"), None);
     }
 
     #[tokio::test]
-    async fn a_server_that_answers_is_heard() {
+    async fn options_is_retransmitted_until_answered() {
         let server = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let target = server.local_addr().unwrap();
         let serve = async {
@@ -240,11 +249,12 @@ mod tests {
                 .lines()
                 .find(|line| line.starts_with("Call-ID"))
                 .unwrap();
-            let answer = format!("SIP/2.0 200 OK\r\n{id}\r\n\r\n");
-            server.send_to(answer.as_bytes(), from).await.unwrap();
+            let response = format!("SIP/2.0 200 OK\r\n{id}\r\n\r\n");
+            server.send_to(response.as_bytes(), from).await.unwrap();
         };
         let socket = connect(target).unwrap();
-        let (status, ()) = tokio::join!(ask(target, &socket, Duration::from_secs(1)), serve);
+        let (status, ()) =
+            tokio::join!(send_options(target, &socket, Duration::from_secs(1)), serve);
         assert_eq!(status.unwrap(), 200);
     }
 }

@@ -4,34 +4,34 @@
 //! reordering and delay are modelled as deliveries that do *not* happen in time. A call to the API takes effect at once, late, or never,
 //! and its answer may be lost. Stamps are kept relative to now ([`pbx_core::Rebase`]), so states repeat.
 
-mod happen;
+mod initial_state;
 mod pod;
 mod scenario;
-mod start;
 mod state;
+mod transitions;
 
 use std::time::{Duration, Instant};
 
 use pbx_core::{CallId, Input, Role, Seat};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-pub use pod::{Cell, NOW, Order, Pod, Process};
-pub use scenario::{From, NOTHING, SCENARIOS, Scenario, TIMING};
-pub use state::{Call, Letter, State, Used};
+pub use pod::{HashedPod, NOW, Order, Pod, Process};
+pub use scenario::{InitialState, NO_FAULTS, SCENARIOS, Scenario, TIMING};
+pub use state::{Call, FaultCounts, Packet, State};
 
 /// One transition. Numbers are indices into the state's lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "as in the world's events")]
 pub enum Action {
     Advance,
-    Deliver { letter: usize },
-    Duplicate { letter: usize },
-    GuardActs { pod: usize },
-    Hear { pod: usize },
+    Deliver { packet: usize },
+    Duplicate { packet: usize },
+    RunGuardOrder { pod: usize },
+    DeliverGuardEvent { pod: usize },
     Answer { call: usize },
     LoseAnswer { call: usize },
     Boot { pod: usize },
-    Die { pod: usize },
+    CrashAsterisk { pod: usize },
     Crash { pod: usize },
     Reboot { pod: usize },
     Restart { pod: usize, keeps_record: bool },
@@ -42,22 +42,22 @@ pub enum Action {
     Replace { seat: u8 },
     Leave { pod: usize },
     Resize,
-    Look { pod: usize },
+    ReadSeatMap { pod: usize },
     NewLease,
 }
 
 /// At most one pod serves.
 pub const ONE_SERVES: &str = "at most one serves";
 /// No node breaks an invariant of its own.
-pub const UNBROKEN: &str = "no node breaks";
+pub const INVARIANTS_HOLD: &str = "no node breaks";
 /// An active that hears that it is outranked stops at once (R15).
-pub const HEEDED: &str = "who is outranked stops";
+pub const OUTRANKED_STOPS: &str = "who is outranked stops";
 /// Guards against a vacuous check: the role moves in some run.
-pub const MOVES: &str = "another serves";
+pub const FAILS_OVER: &str = "another serves";
 
 /// The result of an exploration.
 #[derive(Clone, Debug)]
-pub struct Explored {
+pub struct Exploration {
     /// States visited, including repeats.
     pub states: usize,
     /// Distinct states.
@@ -65,49 +65,51 @@ pub struct Explored {
     /// The longest of the shortest paths.
     pub depth: usize,
     /// All states within the limits were seen.
-    pub is_closed: bool,
+    pub is_exhaustive: bool,
     /// The path to a violated property, if any.
     pub violation: Option<String>,
     /// A pod other than the first served in some state.
-    pub moves: bool,
+    pub fails_over: bool,
 }
 
 /// Explores at most so many states, breadth first, so that a violation is shown on a shortest path.
 pub fn explore(
     scenario: Scenario,
-    most_states: usize,
+    max_states: usize,
     threads: usize,
     limit: Duration,
-) -> Explored {
+) -> Exploration {
     let start = Instant::now();
     let checker = scenario
         .checker()
         .threads(threads)
-        .target_state_count(most_states)
+        .target_state_count(max_states)
         .timeout(limit)
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
         .join();
     let discoveries = checker.discoveries();
-    let violation = [ONE_SERVES, UNBROKEN, HEEDED].iter().find_map(|name| {
-        let path = discoveries.get(name)?;
-        let actions: Vec<String> = path
-            .clone()
-            .into_actions()
-            .iter()
-            .map(|action| format!("{action:?}"))
-            .collect();
-        Some(format!("not so: {name}\n  {}", actions.join("\n  ")))
-    });
-    Explored {
+    let violation = [ONE_SERVES, INVARIANTS_HOLD, OUTRANKED_STOPS]
+        .iter()
+        .find_map(|name| {
+            let path = discoveries.get(name)?;
+            let actions: Vec<String> = path
+                .clone()
+                .into_actions()
+                .iter()
+                .map(|action| format!("{action:?}"))
+                .collect();
+            Some(format!("not so: {name}\n  {}", actions.join("\n  ")))
+        });
+    Exploration {
         states: checker.state_count(),
         unique: checker.unique_state_count(),
         depth: checker.max_depth(),
-        is_closed: checker.state_count() < most_states
+        is_exhaustive: checker.state_count() < max_states
             && start.elapsed() < limit
             && violation.is_none(),
         violation,
-        moves: discoveries.contains_key(MOVES),
+        fails_over: discoveries.contains_key(FAILS_OVER),
     }
 }
 
@@ -121,11 +123,11 @@ impl Model for Scenario {
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         actions.push(Action::Advance);
-        for (letter, it) in state.letters.iter().enumerate() {
+        for (packet, it) in state.packets.iter().enumerate() {
             if state.pods[it.to].node.is_some() && !state.pods[it.to].is_paused {
-                actions.push(Action::Deliver { letter });
-                if state.used.duplicates < self.limits.duplicates {
-                    actions.push(Action::Duplicate { letter });
+                actions.push(Action::Deliver { packet });
+                if state.fault_counts.duplicates < self.limits.duplicates {
+                    actions.push(Action::Duplicate { packet });
                 }
             }
         }
@@ -141,22 +143,24 @@ impl Model for Scenario {
         for pod in 0..state.pods.len() {
             self.actions_of_pod(state, pod, actions);
         }
-        self.faults_of_all(state, actions);
+        self.cluster_faults(state, actions);
     }
 
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let mut state = last.clone();
-        self.happen(&mut state, action);
-        state.tidy();
+        self.apply_action(&mut state, action);
+        state.normalize();
         Some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(ONE_SERVES, |_, state: &State| state.serving() <= 1),
-            Property::always(UNBROKEN, |_, state: &State| !state.is_broken),
-            Property::always(HEEDED, |_, state: &State| !state.is_deaf),
-            Property::sometimes(MOVES, |_, state: &State| {
+            Property::always(INVARIANTS_HOLD, |_, state: &State| {
+                !state.has_violated_invariant
+            }),
+            Property::always(OUTRANKED_STOPS, |_, state: &State| !state.has_ignored_rival),
+            Property::sometimes(FAILS_OVER, |_, state: &State| {
                 state.pods[1..].iter().any(|pod| pod.process.is_serving())
             }),
         ]
@@ -165,13 +169,13 @@ impl Model for Scenario {
     fn within_boundary(&self, state: &State) -> bool {
         let epochs = state.pods.iter().filter_map(|pod| pod.node.as_ref());
         let highest = epochs.map(|node| node.view(NOW).highest_epoch.0).max();
-        highest.unwrap_or_default() <= self.last_epoch()
+        highest.unwrap_or_default() <= self.max_epoch()
     }
 }
 
 impl Scenario {
     fn actions_of_pod(&self, state: &State, pod: usize, actions: &mut Vec<Action>) {
-        let (it, used, limits) = (&state.pods[pod], &state.used, &self.limits);
+        let (it, used, limits) = (&state.pods[pod], &state.fault_counts, &self.limits);
         if it.is_paused {
             return actions.push(Action::Resume { pod });
         }
@@ -183,20 +187,32 @@ impl Scenario {
                 actions.push(action);
             }
         };
-        offer(!it.orders.is_empty(), Action::GuardActs { pod });
-        offer(!it.said.is_empty(), Action::Hear { pod });
+        offer(!it.orders.is_empty(), Action::RunGuardOrder { pod });
+        offer(
+            !it.guard_events.is_empty(),
+            Action::DeliverGuardEvent { pod },
+        );
         offer(Self::may_boot(it), Action::Boot { pod });
         let is_alive = it.process != Process::Dead;
-        offer(is_alive && used.deaths < limits.deaths, Action::Die { pod });
+        offer(
+            is_alive && used.asterisk_crashes < limits.asterisk_crashes,
+            Action::CrashAsterisk { pod },
+        );
         offer(used.crashes < limits.crashes, Action::Crash { pod });
         for (keeps_record, is_left) in [
             (true, used.restarts < limits.restarts),
-            (false, used.amnesias < limits.amnesias),
+            (
+                false,
+                used.restarts_without_record < limits.restarts_without_record,
+            ),
         ] {
             offer(is_left, Action::Restart { pod, keeps_record });
         }
         offer(used.pauses < limits.pauses, Action::Pause { pod });
-        offer(used.stops < limits.stops, Action::StopClock { pod });
+        offer(
+            used.clock_stops < limits.clock_stops,
+            Action::StopClock { pod },
+        );
         let is_active = node.view(NOW).role == Role::Active;
         offer(
             is_active && used.switchovers < limits.switchovers,
@@ -204,18 +220,18 @@ impl Scenario {
         );
     }
 
-    fn faults_of_all(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.used.replacements < self.limits.replacements {
+    fn cluster_faults(&self, state: &State, actions: &mut Vec<Action>) {
+        if state.fault_counts.replacements < self.limits.replacements {
             actions.extend((0..self.nodes).map(|seat| Action::Replace { seat }));
         }
-        self.resizing(state, actions);
-        if state.used.leases < self.limits.leases {
+        self.resize_actions(state, actions);
+        if state.fault_counts.lease_losses < self.limits.lease_losses {
             actions.push(Action::NewLease);
         }
     }
 
     /// The last node leaves in order; the operator changes the number; a shell finds another map in the Lease.
-    fn resizing(&self, state: &State, actions: &mut Vec<Action>) {
+    fn resize_actions(&self, state: &State, actions: &mut Vec<Action>) {
         let Some(seats) = state.lease.map(|lease| lease.content.seats) else {
             return;
         };
@@ -226,53 +242,55 @@ impl Scenario {
             };
             let is_last = it.seat.0 == 2 && seats.count == 3;
             let leaves = matches!(view.role, Role::Leaving | Role::Left);
-            if is_last && !leaves && state.used.leaves < self.limits.leaves {
+            if is_last && !leaves && state.fault_counts.leaves < self.limits.leaves {
                 actions.push(Action::Leave { pod });
             }
-            if state.used.resizes > 0 && view.seats.is_some_and(|own| own.count != seats.count) {
-                actions.push(Action::Look { pod });
+            if state.fault_counts.resizes > 0
+                && view.seats.is_some_and(|own| own.count != seats.count)
+            {
+                actions.push(Action::ReadSeatMap { pod });
             }
         }
-        if state.used.resizes < self.limits.resizes && Self::may_resize(state) {
+        if state.fault_counts.resizes < self.limits.resizes && Self::may_resize(state) {
             actions.push(Action::Resize);
         }
     }
 
-    pub(crate) fn happen(&self, state: &mut State, action: Action) {
+    pub(crate) fn apply_action(&self, state: &mut State, action: Action) {
         match action {
             Action::Advance => self.advance(state),
-            Action::Deliver { letter } => {
-                let letter = state.letters.remove(letter);
-                let is_told = state.tells_of_rival(&letter);
-                self.input(state, letter.to, Input::Message(letter.message));
-                state.is_deaf |= is_told && state.goes_on(letter.to);
+            Action::Deliver { packet } => {
+                let packet = state.packets.remove(packet);
+                let reveals_rival = state.reveals_rival(&packet);
+                self.input(state, packet.to, Input::Message(packet.message));
+                state.has_ignored_rival |= reveals_rival && state.is_active(packet.to);
             }
-            Action::Duplicate { letter } => {
-                state.used.duplicates += 1;
-                let Letter { to, message } = state.letters[letter].clone();
+            Action::Duplicate { packet } => {
+                state.fault_counts.duplicates += 1;
+                let Packet { to, message } = state.packets[packet].clone();
                 self.input(state, to, Input::Message(message));
             }
-            Action::GuardActs { pod } => self.guard_acts(state, pod),
-            Action::Hear { pod } => self.hear(state, pod),
+            Action::RunGuardOrder { pod } => self.run_guard_order(state, pod),
+            Action::DeliverGuardEvent { pod } => self.deliver_guard_event(state, pod),
             Action::Answer { call } => self.answer_call(state, call, false),
             Action::LoseAnswer { call } => self.answer_call(state, call, true),
             Action::Boot { pod } => self.boot(state, pod),
             Action::Reboot { pod } => self.start(state, pod, false),
-            Action::Look { pod } => self.look_at_seats(state, pod),
+            Action::ReadSeatMap { pod } => self.read_seat_map(state, pod),
             Action::Resume { pod } => state.change(pod, |pod| {
                 pod.is_paused = false;
-                pod.is_stopped = false;
+                pod.is_clock_stopped = false;
             }),
             fault => self.fault(state, fault),
         }
     }
 
     fn fault(&self, state: &mut State, fault: Action) {
-        let used = &mut state.used;
+        let used = &mut state.fault_counts;
         match fault {
-            Action::Die { pod } => {
-                used.deaths += 1;
-                self.die(state, pod);
+            Action::CrashAsterisk { pod } => {
+                used.asterisk_crashes += 1;
+                self.crash_asterisk(state, pod);
             }
             Action::Crash { pod } => {
                 used.crashes += 1;
@@ -280,7 +298,7 @@ impl Scenario {
             }
             Action::Restart { pod, keeps_record } => {
                 used.restarts += u8::from(keeps_record);
-                used.amnesias += u8::from(!keeps_record);
+                used.restarts_without_record += u8::from(!keeps_record);
                 self.start(state, pod, keeps_record);
             }
             Action::Pause { pod } => {
@@ -288,7 +306,7 @@ impl Scenario {
                 state.change(pod, |pod| pod.is_paused = true);
             }
             Action::StopClock { pod } => {
-                used.stops += 1;
+                used.clock_stops += 1;
                 self.stop_clock(state, pod);
             }
             Action::Switchover { pod } => {
@@ -308,8 +326,8 @@ impl Scenario {
                 self.resize(state);
             }
             Action::NewLease => {
-                used.leases += 1;
-                self.make_lease(state);
+                used.lease_losses += 1;
+                self.recreate_lease(state);
             }
             _ => {}
         }

@@ -27,13 +27,13 @@ pub struct Pod {
     /// All its processes stand still.
     pub is_paused: bool,
     /// Its clock too: the whole machine stands still.
-    pub is_stopped: bool,
+    pub is_clock_stopped: bool,
     /// Remaining ticks during which the pod may count expired votes, because its clock was stopped (R15).
     pub behind_for: u8,
     /// Orders on their way to the guard.
     pub orders: Vec<Order>,
     /// Guard events in flight to the node.
-    pub said: Vec<GuardEvent>,
+    pub guard_events: Vec<GuardEvent>,
 }
 
 /// The sidecar's orders to the guard.
@@ -82,12 +82,12 @@ impl Process {
 
 /// A pod shared between states, with its hash: most steps change one pod of several.
 #[derive(Clone, Debug)]
-pub struct Cell {
+pub struct HashedPod {
     hash: u64,
     pod: Arc<Pod>,
 }
 
-impl Cell {
+impl HashedPod {
     /// Wraps and hashes a pod.
     pub fn new(pod: Pod) -> Self {
         let mut hasher = DefaultHasher::new();
@@ -99,7 +99,7 @@ impl Cell {
     }
 }
 
-impl Deref for Cell {
+impl Deref for HashedPod {
     type Target = Pod;
 
     fn deref(&self) -> &Pod {
@@ -107,13 +107,13 @@ impl Deref for Cell {
     }
 }
 
-impl Hash for Cell {
+impl Hash for HashedPod {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.hash.hash(state);
     }
 }
 
-impl PartialEq for Cell {
+impl PartialEq for HashedPod {
     fn eq(&self, other: &Self) -> bool {
         self.hash == other.hash
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use pbx_core::{MAX_NODES, OnQuorumLoss, Rule, Timing};
 
-use super::state::{Ticks, Used};
+use super::state::{FaultCounts, Ticks};
 
 /// From where the exploration starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum From {
+pub enum InitialState {
     /// One node serves with the votes of the others.
     Serving,
     /// One node has served alone long enough for the long hold of the witness; the others have just restarted.
@@ -27,37 +27,37 @@ pub struct Scenario {
     /// The node in seat 0 has the slowest clock allowed, all others the fastest.
     pub drifts: bool,
     /// The first state.
-    pub from: From,
+    pub initial_state: InitialState,
     /// How many faults of each kind.
-    pub limits: Used,
+    pub limits: FaultCounts,
     /// Messages that one link holds; more push the oldest out. With 0 all heartbeats are lost.
-    pub letters_per_link: usize,
+    pub packets_per_link: usize,
     /// Orders take time to the guard: it acts at any later moment.
     pub slow_guard: bool,
     /// Bounds the exploration: how often a seat may raise its epoch beyond the first state's.
-    pub most_raises: u64,
+    pub max_raises: u64,
     /// A rule that is dropped.
-    pub without: Option<Rule>,
+    pub dropped_rule: Option<Rule>,
     /// As in [`pbx_core::Settings`].
     pub on_quorum_loss: OnQuorumLoss,
     /// The guard takes deadlines that have passed (R3 dropped).
-    pub guard_takes_late: bool,
+    pub guard_accepts_late_deadlines: bool,
 }
 
 /// The step of all clocks, where they run alike.
 pub const STEP: Duration = Duration::from_millis(200);
 /// No faults but loss, delay, reordering and failing calls.
-pub const NOTHING: Used = Used {
+pub const NO_FAULTS: FaultCounts = FaultCounts {
     crashes: 0,
     restarts: 0,
-    amnesias: 0,
+    restarts_without_record: 0,
     pauses: 0,
-    stops: 0,
-    deaths: 0,
+    clock_stops: 0,
+    asterisk_crashes: 0,
     switchovers: 0,
     duplicates: 0,
     replacements: 0,
-    leases: 0,
+    lease_losses: 0,
     leaves: 0,
     resizes: 0,
 };
@@ -76,19 +76,19 @@ pub const TIMING: Timing = Timing {
     clock_drift_ppm: 0,
 };
 
-const PLAIN: Scenario = Scenario {
+const BASE: Scenario = Scenario {
     name: "",
     nodes: 2,
     timing: TIMING,
     drifts: false,
-    from: From::Serving,
-    limits: NOTHING,
-    letters_per_link: 1,
+    initial_state: InitialState::Serving,
+    limits: NO_FAULTS,
+    packets_per_link: 1,
     slow_guard: false,
-    most_raises: 2,
-    without: None,
+    max_raises: 2,
+    dropped_rule: None,
     on_quorum_loss: OnQuorumLoss::Demote,
-    guard_takes_late: false,
+    guard_accepts_late_deadlines: false,
 };
 
 /// All that is checked, smallest first.
@@ -96,53 +96,53 @@ pub const SCENARIOS: [Scenario; 19] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
-        letters_per_link: 0,
-        ..PLAIN
+        packets_per_link: 0,
+        ..BASE
     },
     Scenario {
         name: "two",
-        limits: Used {
-            deaths: 1,
+        limits: FaultCounts {
+            asterisk_crashes: 1,
             duplicates: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "two-guard",
-        limits: Used {
+        limits: FaultCounts {
             switchovers: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         slow_guard: true,
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "two-restarts",
-        limits: Used {
+        limits: FaultCounts {
             crashes: 1,
             restarts: 1,
-            amnesias: 1,
-            ..NOTHING
+            restarts_without_record: 1,
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "two-pause",
-        limits: Used {
+        limits: FaultCounts {
             pauses: 2,
-            ..NOTHING
+            ..NO_FAULTS
         },
         slow_guard: true,
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "two-stops",
-        limits: Used {
-            stops: 1,
-            ..NOTHING
+        limits: FaultCounts {
+            clock_stops: 1,
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "two-drift",
@@ -152,115 +152,115 @@ pub const SCENARIOS: [Scenario; 19] = [
         },
         drifts: true,
         slow_guard: true,
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "three",
         nodes: 3,
-        limits: Used {
-            deaths: 1,
-            ..NOTHING
+        limits: FaultCounts {
+            asterisk_crashes: 1,
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "three-stops",
         nodes: 3,
-        limits: Used {
-            stops: 1,
-            ..NOTHING
+        limits: FaultCounts {
+            clock_stops: 1,
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "continue",
         on_quorum_loss: OnQuorumLoss::Continue,
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "alone",
-        from: From::Alone,
-        limits: Used {
+        initial_state: InitialState::Alone,
+        limits: FaultCounts {
             crashes: 1,
             restarts: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "seats",
-        limits: Used {
+        limits: FaultCounts {
             replacements: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "grow",
-        limits: Used {
+        limits: FaultCounts {
             resizes: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "shrink",
         nodes: 3,
-        limits: Used {
+        limits: FaultCounts {
             leaves: 1,
             resizes: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "grow-shrink",
-        limits: Used {
+        limits: FaultCounts {
             leaves: 1,
             resizes: 2,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "three-seats",
         nodes: 3,
-        limits: Used {
+        limits: FaultCounts {
             replacements: 1,
             crashes: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "seats-again",
-        limits: Used {
+        limits: FaultCounts {
             replacements: 2,
-            ..NOTHING
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "seats-pause",
-        limits: Used {
+        limits: FaultCounts {
             replacements: 1,
             pauses: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
         slow_guard: true,
-        ..PLAIN
+        ..BASE
     },
     Scenario {
         name: "lease",
-        limits: Used {
-            leases: 1,
-            amnesias: 1,
-            ..NOTHING
+        limits: FaultCounts {
+            lease_losses: 1,
+            restarts_without_record: 1,
+            ..NO_FAULTS
         },
-        ..PLAIN
+        ..BASE
     },
 ];
 

@@ -3,34 +3,34 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use pbx_core::{
-    ApiAnswer, ApiCall, Body, CallId, LeaseView, MAX_NODES, Message, Node, Role, moved,
+    ApiAnswer, ApiCall, Body, CallId, LeaseView, MAX_NODES, Message, Node, Role, shift_back,
 };
 
-use super::pod::{Cell, NOW, Pod};
+use super::pod::{HashedPod, NOW, Pod};
 use super::scenario::Scenario;
 
 /// Everything at one moment. All clocks show [`NOW`].
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct State {
     /// Successors in a seat come after those they replace.
-    pub pods: Vec<Cell>,
+    pub pods: Vec<HashedPod>,
     /// In no order that matters.
-    pub letters: Vec<Letter>,
+    pub packets: Vec<Packet>,
     /// The object in the API.
     pub lease: Option<LeaseView>,
     /// Calls that may still take effect, or be answered.
     pub calls: Vec<Call>,
     /// Faults so far.
-    pub used: Used,
+    pub fault_counts: FaultCounts,
     /// A node broke one of its own invariants.
-    pub is_broken: bool,
+    pub has_violated_invariant: bool,
     /// A node kept serving after hearing an active with a higher epoch (R15).
-    pub is_deaf: bool,
+    pub has_ignored_rival: bool,
 }
 
 /// A message on its way.
 #[derive(Clone, Debug, PartialEq, Hash)]
-pub struct Letter {
+pub struct Packet {
     /// To which pod.
     pub to: usize,
     /// The message.
@@ -52,19 +52,19 @@ pub struct Call {
 
 /// How often each fault has happened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Used {
+pub struct FaultCounts {
     /// Machines that stopped.
     pub crashes: u8,
     /// Sidecars that came back with their record.
     pub restarts: u8,
     /// Sidecars that came back without it.
-    pub amnesias: u8,
+    pub restarts_without_record: u8,
     /// Pods that stood still.
     pub pauses: u8,
     /// Machines that stood still, clock and all.
-    pub stops: u8,
+    pub clock_stops: u8,
     /// Asterisks that died by themselves.
-    pub deaths: u8,
+    pub asterisk_crashes: u8,
     /// Switchovers that were ordered.
     pub switchovers: u8,
     /// Messages that arrived twice.
@@ -72,7 +72,7 @@ pub struct Used {
     /// Pods replaced by force.
     pub replacements: u8,
     /// Leases made anew.
-    pub leases: u8,
+    pub lease_losses: u8,
     /// Pods that were told to leave.
     pub leaves: u8,
     /// Changes of the number of seats.
@@ -91,10 +91,11 @@ impl State {
             .count()
     }
 
-    /// Whether the letter tells an active that another active outranks it.
-    pub fn tells_of_rival(&self, letter: &Letter) -> bool {
-        let Letter { to, message } = letter;
-        let is_sender = |pod: &&Cell| pod.occupant == message.occupant && pod.process.is_serving();
+    /// Whether the packet tells an active that another active outranks it.
+    pub fn reveals_rival(&self, packet: &Packet) -> bool {
+        let Packet { to, message } = packet;
+        let is_sender =
+            |pod: &&HashedPod| pod.occupant == message.occupant && pod.process.is_serving();
         let receiver = &self.pods[*to];
         let view = receiver.node.as_ref().map(|node| node.view(NOW));
         let is_outranked = view.is_some_and(|view| {
@@ -108,7 +109,7 @@ impl State {
     }
 
     /// Whether the pod is still active.
-    pub fn goes_on(&self, pod: usize) -> bool {
+    pub fn is_active(&self, pod: usize) -> bool {
         let role = |node: &Node| node.view(NOW).role;
         self.pods[pod].node.as_ref().map(role) == Some(Role::Active)
     }
@@ -117,66 +118,66 @@ impl State {
     pub fn change(&mut self, index: usize, change: impl FnOnce(&mut Pod)) {
         let mut pod = Pod::clone(&self.pods[index]);
         change(&mut pod);
-        self.pods[index] = Cell::new(pod);
+        self.pods[index] = HashedPod::new(pod);
     }
 
     /// A message leaves; the oldest on a full link is lost.
-    pub fn post(&mut self, scenario: &Scenario, message: &Message) {
+    pub fn send(&mut self, scenario: &Scenario, message: &Message) {
         for to in 0..self.pods.len() {
             if self.pods[to].seat == message.to {
-                self.letters.push(Letter {
+                self.packets.push(Packet {
                     to,
                     message: *message,
                 });
-                self.keep_newest(scenario.letters_per_link, to, message);
+                self.keep_newest(scenario.packets_per_link, to, message);
             }
         }
     }
 
-    fn keep_newest(&mut self, most: usize, to: usize, message: &Message) {
+    fn keep_newest(&mut self, limit: usize, to: usize, message: &Message) {
         let is_same_link =
-            |letter: &Letter| letter.to == to && letter.message.occupant == message.occupant;
+            |packet: &Packet| packet.to == to && packet.message.occupant == message.occupant;
         while self
-            .letters
+            .packets
             .iter()
-            .filter(|letter| is_same_link(letter))
+            .filter(|packet| is_same_link(packet))
             .count()
-            > most
+            > limit
         {
             let oldest = self
-                .letters
+                .packets
                 .iter()
                 .enumerate()
-                .filter(|(_, letter)| is_same_link(letter))
-                .min_by_key(|(index, letter)| (letter.message.sent_at, *index))
+                .filter(|(_, packet)| is_same_link(packet))
+                .min_by_key(|(index, packet)| (packet.message.sent_at, *index))
                 .map(|(index, _)| index);
-            self.letters
+            self.packets
                 .remove(oldest.expect("there is more than none"));
         }
     }
 
-    /// Sorts and deduplicates the letters, so that their order does not distinguish states.
-    pub fn tidy(&mut self) {
-        let key = |letter: &Letter| {
+    /// Sorts and deduplicates the packets, so that their order does not distinguish states.
+    pub fn normalize(&mut self) {
+        let key = |packet: &Packet| {
             let mut hasher = DefaultHasher::new();
-            letter.hash(&mut hasher);
+            packet.hash(&mut hasher);
             hasher.finish()
         };
-        self.letters.sort_by_cached_key(key);
-        self.letters.dedup();
+        self.packets.sort_by_cached_key(key);
+        self.packets.dedup();
     }
 
-    /// Ages each stamp in the letters by the clock that made it.
-    pub fn age_letters(&mut self, scenario: &Scenario, ticks: &Ticks) {
+    /// Ages each stamp in the packets by the clock that made it.
+    pub fn age_packets(&mut self, scenario: &Scenario, ticks: &Ticks) {
         let oldest = NOW.before(scenario.timing.deadtime);
         let pods = &self.pods;
-        for Letter { to, message } in &mut self.letters {
+        for Packet { to, message } in &mut self.packets {
             let by_receiver = ticks[usize::from(pods[*to].seat.0)];
             let by_sender = ticks[usize::from(message.from.0)];
-            message.sent_at = moved(message.sent_at, by_sender).max(oldest);
+            message.sent_at = shift_back(message.sent_at, by_sender).max(oldest);
             match &mut message.body {
                 Body::Ack { beat_sent_at: echo } | Body::Handover { echo, .. } => {
-                    *echo = moved(*echo, by_receiver).max(oldest);
+                    *echo = shift_back(*echo, by_receiver).max(oldest);
                 }
                 _ => {}
             }

@@ -66,12 +66,12 @@ impl Api {
     }
 
     /// Records the pod's boot beside its seat if the map lists the pod, as the sidecar does before it passes an answer to the core.
-    pub fn register(&mut self, seat: Seat, occupant: Occupant, boot: u32) {
+    pub fn record_boot(&mut self, seat: Seat, occupant: Occupant, boot: u32) {
         let Some(lease) = &mut self.lease else { return };
-        let place = usize::from(seat.0);
-        let is_there = lease.content.seats.occupants[place] == Some(occupant);
-        if is_there && self.boots[place] != Some((occupant, boot)) {
-            self.boots[place] = Some((occupant, boot));
+        let index = usize::from(seat.0);
+        let is_there = lease.content.seats.occupants[index] == Some(occupant);
+        if is_there && self.boots[index] != Some((occupant, boot)) {
+            self.boots[index] = Some((occupant, boot));
             lease.version = self.next_version;
             self.next_version += 1;
         }

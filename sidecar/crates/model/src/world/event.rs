@@ -1,7 +1,7 @@
 //! The world's events, and the behaviour of its network and API server.
 
 use pbx_core::{ApiAnswer, ApiCall, CallId, Message};
-use pbx_guard::protocol::{Command, Event as Said};
+use pbx_guard::protocol::{Command, Event as GuardEvent};
 
 use super::faults::Fault;
 
@@ -22,23 +22,23 @@ pub enum Event {
     },
     ApiApply {
         pod: usize,
-        life: u32,
+        generation: u32,
         id: CallId,
         call: ApiCall,
     },
     ApiAnswer {
         pod: usize,
-        life: u32,
+        generation: u32,
         id: CallId,
         answer: ApiAnswer,
     },
-    GuardHears {
+    GuardCommandArrives {
         pod: usize,
         connection: u32,
         command: Command,
     },
     /// The guard notices that Asterisk ended.
-    GuardSees {
+    GuardDetectsExit {
         pod: usize,
         run: u64,
     },
@@ -47,10 +47,10 @@ pub enum Event {
         pod: usize,
         run: u64,
     },
-    GuardSays {
+    GuardEventArrives {
         pod: usize,
         connection: u32,
-        said: Said,
+        event: GuardEvent,
     },
     /// The sidecar's connection to its guard is there again.
     Reconnected {
@@ -61,7 +61,7 @@ pub enum Event {
         pod: usize,
         timer: u64,
     },
-    StartSlack {
+    StartStandby {
         pod: usize,
         run: u64,
     },
@@ -73,7 +73,7 @@ pub enum Event {
         pod: usize,
         keeps_record: bool,
     },
-    ShellLooks {
+    ShellPoll {
         pod: usize,
     },
     Operator,
@@ -90,7 +90,7 @@ pub enum Event {
 
 /// How the network and the API behave.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// Losses, duplicates, reordering, long delays, slow API calls.
     pub is_noisy: bool,
     /// Half of all messages are lost until then.

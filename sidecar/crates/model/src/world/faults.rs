@@ -25,12 +25,12 @@ pub enum Fault {
         for_ns: u64,
     },
     /// The sidecar's process dies.
-    Sidecar {
+    SidecarCrash {
         seat: u8,
         keeps_record: bool,
     },
     /// The sidecar dies between two effects of one step.
-    SidecarMidway {
+    SidecarCrashMidStep {
         seat: u8,
     },
     /// All of the pod's processes are paused; the kernel keeps running.
@@ -104,7 +104,7 @@ pub enum Fault {
         seat: u8,
         for_ns: u64,
         /// The old pod returns with the machine, which kubelet should never allow.
-        is_haunted: bool,
+        old_pod_returns: bool,
     },
     /// A person asks for another number of nodes.
     Resize {
@@ -125,20 +125,20 @@ pub fn random_world(nodes: u8, seed: u64) -> World {
     if !seed.is_multiple_of(4) {
         timing.witness_hold_alone = Duration::from_secs(4);
     }
-    troubled_world(nodes, seed, timing, (200, 5_000))
+    faulty_world(nodes, seed, timing, (200, 5_000))
 }
 
 /// The same with the shortest timing that is allowed, on a network that is quick enough for it. For 3 or 5 nodes.
-pub fn hasty_world(nodes: u8, seed: u64) -> World {
+pub fn fast_timing_world(nodes: u8, seed: u64) -> World {
     let [keepalive, warntime, deadtime] = [5, 10, 30].map(Duration::from_millis);
     let timing = Timing::from_detection(keepalive, warntime, deadtime);
-    troubled_world(nodes, seed, timing, (50, 400))
+    faulty_world(nodes, seed, timing, (50, 400))
 }
 
-fn troubled_world(nodes: u8, seed: u64, timing: Timing, network_us: (u64, u64)) -> World {
+fn faulty_world(nodes: u8, seed: u64, timing: Timing, network_us: (u64, u64)) -> World {
     let mut world = World::with_timing(nodes, seed, timing);
-    world.weather.is_noisy = true;
-    world.weather.network_us = network_us;
+    world.network.is_noisy = true;
+    world.network.network_us = network_us;
     world.traffic_needs_api = seed.is_multiple_of(3);
     if seed % 7 == 3 {
         world.on_quorum_loss = OnQuorumLoss::Continue;
@@ -155,13 +155,13 @@ fn troubled_world(nodes: u8, seed: u64, timing: Timing, network_us: (u64, u64)) 
     for _ in 0..4 + seed % 16 {
         let at = world.random.between(SECOND / 10, FAULTS_END - SECOND);
         let fault = world.random_fault();
-        world.at(at, Event::Fault(fault));
+        world.schedule(at, Event::Fault(fault));
     }
     world
 }
 
 /// The number of nodes with the same quorum (R13).
-pub fn pair_of(nodes: u8) -> u8 {
+pub fn same_quorum_size(nodes: u8) -> u8 {
     if nodes.is_multiple_of(2) {
         nodes + 1
     } else {
@@ -179,9 +179,9 @@ impl World {
             let fault = Fault::Evict {
                 seat,
                 for_ns,
-                is_haunted: for_ns.is_multiple_of(2),
+                old_pod_returns: for_ns.is_multiple_of(2),
             };
-            self.at(at, Event::Fault(fault));
+            self.schedule(at, Event::Fault(fault));
         }
     }
 
@@ -189,9 +189,9 @@ impl World {
     fn resize_at_random(&mut self) {
         let mut nodes = self.nodes;
         for _ in 0..self.random.between(1, 4) {
-            nodes = pair_of(nodes);
+            nodes = same_quorum_size(nodes);
             let at = self.random.between(2 * SECOND, FAULTS_END - SECOND);
-            self.at(at, Event::Fault(Fault::Resize { nodes }));
+            self.schedule(at, Event::Fault(Fault::Resize { nodes }));
         }
     }
 
@@ -206,7 +206,7 @@ impl World {
             } else {
                 Fault::StopClock { seat, for_ns }
             };
-            self.at(at, Event::Fault(fault));
+            self.schedule(at, Event::Fault(fault));
         }
     }
 
@@ -224,15 +224,15 @@ impl World {
         match self.random.between(0, 23) {
             0 => Fault::Crash { seat, for_ns },
             1 => Fault::CrashActive { for_ns },
-            2 => Fault::Sidecar {
+            2 => Fault::SidecarCrash {
                 seat,
                 keeps_record: true,
             },
-            3 => Fault::Sidecar {
+            3 => Fault::SidecarCrash {
                 seat,
                 keeps_record: false,
             },
-            4 | 19 => Fault::SidecarMidway { seat },
+            4 | 19 => Fault::SidecarCrashMidStep { seat },
             5 => Fault::Pause { seat, for_ns },
             6 => Fault::PauseActive { for_ns },
             7 => Fault::Cut {
@@ -271,29 +271,29 @@ impl World {
     }
 
     /// Injects the fault now.
-    pub fn inflict(&mut self, fault: Fault) {
+    pub fn inject(&mut self, fault: Fault) {
         match fault {
             Fault::Crash { seat, for_ns } => self.crash_for(self.pod_in(seat), for_ns),
             Fault::CrashActive { for_ns } => {
-                self.active_suffers(|world, pod| world.crash_for(pod, for_ns));
+                self.inject_on_active(|world, pod| world.crash_for(pod, for_ns));
             }
-            Fault::Sidecar { seat, keeps_record } => {
+            Fault::SidecarCrash { seat, keeps_record } => {
                 let pod = self.pod_in(seat);
                 if self.pods[pod].node.is_some() {
                     self.kill_sidecar(pod, keeps_record);
                 }
             }
-            Fault::SidecarMidway { seat } => {
+            Fault::SidecarCrashMidStep { seat } => {
                 let pod = self.pod_in(seat);
-                self.pods[pod].dies_midway = true;
+                self.pods[pod].crashes_mid_step = true;
             }
             Fault::Pause { seat, for_ns } => self.pause(self.pod_in(seat), for_ns),
             Fault::PauseActive { for_ns } => {
-                self.active_suffers(|world, pod| world.pause(pod, for_ns));
+                self.inject_on_active(|world, pod| world.pause(pod, for_ns));
             }
             Fault::StopClock { seat, for_ns } => self.stop_clock(self.pod_in(seat), for_ns),
             Fault::StopClockOfActive { for_ns } => {
-                self.active_suffers(|world, pod| world.stop_clock(pod, for_ns));
+                self.inject_on_active(|world, pod| world.stop_clock(pod, for_ns));
             }
             Fault::PauseGuard { seat, for_ns } => {
                 self.pause_guard(self.pod_in(seat), for_ns);
@@ -305,7 +305,7 @@ impl World {
                 self.cut(other, one, for_ns);
             }
             Fault::IsolateActive { for_ns } => {
-                self.active_suffers(|world, pod| world.isolate(pod, for_ns));
+                self.inject_on_active(|world, pod| world.isolate(pod, for_ns));
             }
             Fault::ApiCut { seat, for_ns } => {
                 let pod = self.pod_in(seat);
@@ -313,8 +313,8 @@ impl World {
             }
             Fault::ApiDown { for_ns } => self.api_down(for_ns),
             Fault::AsteriskDies { seat } => self.kill_asterisk(self.pod_in(seat)),
-            Fault::ActiveAsteriskDies => self.active_suffers(World::kill_asterisk),
-            Fault::Switchover => self.active_suffers(|world, pod| {
+            Fault::ActiveAsteriskDies => self.inject_on_active(World::kill_asterisk),
+            Fault::Switchover => self.inject_on_active(|world, pod| {
                 world.switchovers += 1;
                 let command = Command::Switchover {
                     to: None,
@@ -322,7 +322,7 @@ impl World {
                 };
                 world.command(pod, command);
             }),
-            Fault::Lossy { for_ns } => self.weather.lossy_until = self.now + for_ns,
+            Fault::Lossy { for_ns } => self.network.lossy_until = self.now + for_ns,
             Fault::Roll { seat } => self.roll(self.pod_in(seat)),
             Fault::ForceReplace {
                 seat,
@@ -332,8 +332,8 @@ impl World {
             Fault::Evict {
                 seat,
                 for_ns,
-                is_haunted,
-            } => self.evict(seat, for_ns, is_haunted),
+                old_pod_returns,
+            } => self.evict(seat, for_ns, old_pod_returns),
             Fault::Resize { nodes } => {
                 self.wanted_nodes = nodes;
                 self.has_resized = true;
@@ -341,7 +341,7 @@ impl World {
             Fault::LeaseDeleted { for_ns } => {
                 if let Some(lost) = self.api.lease.take() {
                     self.lost_seats = Some(lost.content.seats);
-                    self.at(self.now + for_ns, Event::NewLease);
+                    self.schedule(self.now + for_ns, Event::NewLease);
                 }
             }
         }
@@ -350,14 +350,14 @@ impl World {
     /// Ends all faults and terminates replaced pods. A running pause continues to its end, so that the events it delayed stay in order.
     pub fn heal(&mut self) {
         self.healed_at = Some(self.now);
-        self.weather.is_noisy = false;
-        self.weather.lossy_until = 0;
+        self.network.is_noisy = false;
+        self.network.lossy_until = 0;
         self.cut_until
             .iter_mut()
             .flatten()
             .for_each(|until| *until = 0);
         for pod in 0..self.pods.len() {
-            self.pods[pod].dies_midway = false;
+            self.pods[pod].crashes_mid_step = false;
             let is_old = self.pod_in(self.pods[pod].seat.0) != pod;
             if is_old {
                 self.end_pod(pod);
@@ -382,7 +382,7 @@ impl World {
         self.pods[pod].is_terminating = true;
         self.departures += 1;
         self.command(pod, Command::Leave);
-        self.at(self.now + 12 * SECOND, Event::EndPod { pod });
+        self.schedule(self.now + 12 * SECOND, Event::EndPod { pod });
     }
 
     /// Replaces pods in only one seat at a time, because the strike rule needs a remaining node.
@@ -403,15 +403,15 @@ impl World {
             self.pods[old].api_cut_until = u64::MAX;
         }
         self.departures += 1;
-        self.at(self.now + for_ns, Event::EndPod { pod: old });
+        self.schedule(self.now + for_ns, Event::EndPod { pod: old });
         self.new_pod(seat);
     }
 
-    fn evict(&mut self, seat: u8, for_ns: u64, is_haunted: bool) {
+    fn evict(&mut self, seat: u8, for_ns: u64, old_pod_returns: bool) {
         let old = self.pod_in(seat);
-        if is_haunted {
+        if old_pod_returns {
             self.crash_for(old, for_ns);
-            self.is_haunted = true;
+            self.has_zombie_pod = true;
             return self.force_replace(seat, true, for_ns * 4 + 8 * SECOND);
         }
         self.force_replace(seat, true, for_ns * 4 + 8 * SECOND);
@@ -422,16 +422,16 @@ impl World {
         }
     }
 
-    fn active_suffers(&mut self, inflict: impl FnOnce(&mut World, usize)) {
+    fn inject_on_active(&mut self, inject: impl FnOnce(&mut World, usize)) {
         if let Some(pod) = self.active() {
-            inflict(self, pod);
+            inject(self, pod);
         }
     }
 
     fn crash_for(&mut self, pod: usize, for_ns: u64) {
         if self.pods[pod].node.is_some() && self.pods[pod].dead_since.is_none() {
             self.crash(pod);
-            self.at(
+            self.schedule(
                 self.now + for_ns,
                 Event::SidecarUp {
                     pod,

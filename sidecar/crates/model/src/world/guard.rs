@@ -2,15 +2,15 @@
 
 use pbx_core::BootTime;
 use pbx_guard::deadline::{Deadline, Verdict};
-use pbx_guard::protocol::{Command, Event as Said, ExitKind, RunId, StartRefusal};
+use pbx_guard::protocol::{Command, Event as GuardEvent, ExitKind, RunId, StartRefusal};
 
 use super::event::Event;
 use super::{MS, World};
 
 /// From start to fully booted (measured: 0.25 to 0.45 s).
-const BOOT: u64 = 350 * MS;
+const BOOT_TIME: u64 = 350 * MS;
 /// From the end that the guard sees to the last process reaped, at most (measured: 15 to 50 ms).
-const TAKING_APART: u64 = 50 * MS;
+const MAX_REAP_TIME: u64 = 50 * MS;
 const SIGKILL: i32 = 9;
 
 /// Asterisk under its leash, and what the guard holds of it.
@@ -27,9 +27,9 @@ pub struct Process {
     /// Counts the settings of the timer.
     pub timer: u64,
     /// The sidecar ordered its end.
-    is_asked: bool,
+    is_stop_requested: bool,
     /// The latest deadline reported to the sidecar.
-    told: Deadline,
+    reported_deadline: Deadline,
 }
 
 impl Default for Process {
@@ -37,11 +37,11 @@ impl Default for Process {
         Self {
             is_running: false,
             is_held: false,
-            deadline: Deadline::SLACK,
+            deadline: Deadline::UNARMED,
             run: 0,
             timer: 0,
-            is_asked: false,
-            told: Deadline::SLACK,
+            is_stop_requested: false,
+            reported_deadline: Deadline::UNARMED,
         }
     }
 }
@@ -49,7 +49,7 @@ impl Default for Process {
 impl Process {
     /// Armed and alive. I1 allows at most one such process.
     pub fn is_serving(&self) -> bool {
-        self.is_running && !self.deadline.is_slack()
+        self.is_running && !self.deadline.is_unarmed()
     }
 
     fn id(&self) -> RunId {
@@ -59,10 +59,10 @@ impl Process {
 
 impl World {
     /// The guard's answer to `Hello`.
-    pub(super) fn guard_state(&self, pod: usize) -> Said {
+    pub(super) fn guard_state(&self, pod: usize) -> GuardEvent {
         let p = &self.pods[pod];
         let held = Some(p.asterisk).filter(|asterisk| asterisk.is_held);
-        Said::State {
+        GuardEvent::State {
             run: held.map(|asterisk| asterisk.id()),
             pid: u32::from(held.is_some()),
             deadline_ns: held.map_or(0, |asterisk| asterisk.deadline.as_ns()),
@@ -72,22 +72,22 @@ impl World {
     }
 
     /// Executes a command, unless it was sent on a connection that has been replaced.
-    pub(super) fn guard_hears(&mut self, pod: usize, connection: u32, command: Command) {
+    pub(super) fn on_guard_command(&mut self, pod: usize, connection: u32, command: Command) {
         let p = &self.pods[pod];
-        if p.dead_since.is_some() || connection < p.guard_follows {
+        if p.dead_since.is_some() || connection < p.guard_min_connection {
             return;
         }
         match command {
-            Command::Hello => self.guard_says(pod, self.guard_state(pod)),
-            Command::Start { deadline_ns } => self.obey_start(pod, deadline_ns),
-            Command::Arm { run, deadline_ns } => self.obey_arm(pod, run, deadline_ns, false),
-            Command::Extend { run, deadline_ns } => self.obey_arm(pod, run, deadline_ns, true),
-            Command::Stop { run } => self.obey_stop(pod, run),
+            Command::Hello => self.send_guard_event(pod, self.guard_state(pod)),
+            Command::Start { deadline_ns } => self.handle_start(pod, deadline_ns),
+            Command::Arm { run, deadline_ns } => self.handle_arm(pod, run, deadline_ns, false),
+            Command::Extend { run, deadline_ns } => self.handle_arm(pod, run, deadline_ns, true),
+            Command::Stop { run } => self.handle_stop(pod, run),
             Command::Exit => {}
         }
     }
 
-    fn obey_start(&mut self, pod: usize, deadline_ns: Option<u64>) {
+    fn handle_start(&mut self, pod: usize, deadline_ns: Option<u64>) {
         let p = &self.pods[pod];
         let local = p.clock.local(self.now);
         let refusal = if p.asterisk.is_held {
@@ -98,7 +98,7 @@ impl World {
             None
         };
         if let Some(reason) = refusal {
-            return self.guard_says(pod, Said::StartRefused { reason });
+            return self.send_guard_event(pod, GuardEvent::StartRefused { reason });
         }
         let run = RunId(p.asterisk.run + 1);
         let deadline = Deadline::at(deadline_ns.unwrap_or(0));
@@ -108,28 +108,29 @@ impl World {
             deadline,
             run: run.0,
             timer: p.asterisk.timer + 1,
-            told: deadline,
+            reported_deadline: deadline,
             ..Process::default()
         };
         let booted = Event::Booted { pod, run: run.0 };
-        self.at(self.now + BOOT, booted);
-        self.note_serving();
-        self.guard_says(pod, Said::Started { run, pid: 1 });
+        self.schedule(self.now + BOOT_TIME, booted);
+        self.track_serving();
+        self.send_guard_event(pod, GuardEvent::Started { run, pid: 1 });
         if let Some(deadline_ns) = deadline_ns {
             self.set_timer(pod);
-            self.guard_says(pod, Said::Armed { run, deadline_ns });
+            self.send_guard_event(pod, GuardEvent::Armed { run, deadline_ns });
         }
     }
 
     /// The guard's judgement and the leash's: the timer takes only later deadlines, and refuses those that have passed.
-    fn obey_arm(&mut self, pod: usize, run: RunId, deadline_ns: u64, is_withheld: bool) {
+    fn handle_arm(&mut self, pod: usize, run: RunId, deadline_ns: u64, is_withheld: bool) {
         let p = &mut self.pods[pod];
         let local = p.clock.local(self.now);
         let asterisk = &mut p.asterisk;
-        let is_its = asterisk.is_held && asterisk.id() == run && !asterisk.is_asked;
-        let verdict = asterisk.deadline.judge(deadline_ns, local.0);
-        if !is_its || verdict == Verdict::Passed {
-            return self.guard_says(pod, Said::ArmRefused { run, deadline_ns });
+        let is_current_run =
+            asterisk.is_held && asterisk.id() == run && !asterisk.is_stop_requested;
+        let verdict = asterisk.deadline.check(deadline_ns, local.0);
+        if !is_current_run || verdict == Verdict::Passed {
+            return self.send_guard_event(pod, GuardEvent::ArmRefused { run, deadline_ns });
         }
         if !asterisk.is_running {
             // The run ended before the order arrived.
@@ -140,18 +141,18 @@ impl World {
             asterisk.timer += 1;
             self.set_timer(pod);
         }
-        self.note_serving();
+        self.track_serving();
         if !is_withheld {
-            self.tell_armed(pod);
+            self.report_armed(pod);
         }
     }
 
-    fn obey_stop(&mut self, pod: usize, run: RunId) {
+    fn handle_stop(&mut self, pod: usize, run: RunId) {
         let asterisk = &mut self.pods[pod].asterisk;
         if !asterisk.is_held || asterisk.id() != run {
-            return self.guard_says(pod, self.guard_state(pod));
+            return self.send_guard_event(pod, self.guard_state(pod));
         }
-        asterisk.is_asked = true;
+        asterisk.is_stop_requested = true;
         self.kill_asterisk(pod);
     }
 
@@ -162,9 +163,9 @@ impl World {
             asterisk.is_running = false;
             asterisk.timer += 1;
             let run = asterisk.run;
-            self.at(self.now, Event::GuardSees { pod, run });
+            self.schedule(self.now, Event::GuardDetectsExit { pod, run });
         }
-        self.note_serving();
+        self.track_serving();
     }
 
     /// The kernel's timer fires even if processes are paused.
@@ -176,13 +177,13 @@ impl World {
         let due_at = p.clock.world(BootTime(p.asterisk.deadline.as_ns()));
         if due_at > self.now {
             // The machine stood still in between, and its timer with it.
-            return self.at(due_at, Event::KernelKills { pod, timer });
+            return self.schedule(due_at, Event::KernelKills { pod, timer });
         }
         self.kill_asterisk(pod);
     }
 
-    /// The guard notices Asterisk's end. In half of the cases it reports `Doomed` before reaping.
-    pub(super) fn guard_sees(&mut self, pod: usize, run: u64) {
+    /// The guard notices Asterisk's end. In half of the cases it reports `Dying` before reaping.
+    pub(super) fn guard_detects_exit(&mut self, pod: usize, run: u64) {
         let p = &self.pods[pod];
         if !p.asterisk.is_held || p.asterisk.run != run || p.asterisk.is_running {
             return;
@@ -191,18 +192,18 @@ impl World {
             return self.guard_reaps(pod, run);
         }
         let p = &self.pods[pod];
-        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_asked);
-        self.tell_withheld(pod);
-        self.guard_says(
+        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
+        self.report_withheld_deadline(pod);
+        self.send_guard_event(
             pod,
-            Said::Doomed {
+            GuardEvent::Dying {
                 run: RunId(run),
                 at_ns: at.0,
-                asked,
+                requested: asked,
             },
         );
-        let gone_at = self.now + self.random.between(MS, TAKING_APART);
-        self.at(gone_at, Event::GuardReaps { pod, run });
+        let gone_at = self.now + self.random.between(MS, MAX_REAP_TIME);
+        self.schedule(gone_at, Event::GuardReaps { pod, run });
     }
 
     /// Reaps the run and reports its exit.
@@ -211,33 +212,33 @@ impl World {
         if !p.asterisk.is_held || p.asterisk.run != run {
             return;
         }
-        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_asked);
-        self.tell_withheld(pod);
+        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
+        self.report_withheld_deadline(pod);
         self.pods[pod].asterisk.is_held = false;
-        self.guard_says(
+        self.send_guard_event(
             pod,
-            Said::Exited {
+            GuardEvent::Exited {
                 run: RunId(run),
                 status: ExitKind::Signal(SIGKILL),
                 at_ns: at.0,
-                asked,
+                requested: asked,
             },
         );
     }
 
     /// The sidecar learns the latest deadline before it learns of the end.
-    fn tell_withheld(&mut self, pod: usize) {
+    fn report_withheld_deadline(&mut self, pod: usize) {
         let asterisk = &self.pods[pod].asterisk;
-        if asterisk.deadline.as_ns() > asterisk.told.as_ns() {
-            self.tell_armed(pod);
+        if asterisk.deadline.as_ns() > asterisk.reported_deadline.as_ns() {
+            self.report_armed(pod);
         }
     }
 
-    fn tell_armed(&mut self, pod: usize) {
+    fn report_armed(&mut self, pod: usize) {
         let asterisk = &mut self.pods[pod].asterisk;
         let (run, deadline_ns) = (asterisk.id(), asterisk.deadline.as_ns());
-        asterisk.told.raise(deadline_ns);
-        self.guard_says(pod, Said::Armed { run, deadline_ns });
+        asterisk.reported_deadline.raise(deadline_ns);
+        self.send_guard_event(pod, GuardEvent::Armed { run, deadline_ns });
     }
 
     fn set_timer(&mut self, pod: usize) {
@@ -247,21 +248,21 @@ impl World {
         let deadline = BootTime(p.asterisk.deadline.as_ns());
         let at = p.clock.world(deadline) + latency;
         let timer = p.asterisk.timer;
-        self.at(at, Event::KernelKills { pod, timer });
+        self.schedule(at, Event::KernelKills { pod, timer });
     }
 
-    fn guard_says(&mut self, pod: usize, said: Said) {
+    fn send_guard_event(&mut self, pod: usize, event: GuardEvent) {
         let delay = self.random.between(50_000, MS);
         let p = &mut self.pods[pod];
-        let at = (self.now + delay).max(p.guard_said_until);
-        p.guard_said_until = at;
+        let at = (self.now + delay).max(p.last_event_arrives_at);
+        p.last_event_arrives_at = at;
         let connection = p.connection;
-        self.at(
+        self.schedule(
             at,
-            Event::GuardSays {
+            Event::GuardEventArrives {
                 pod,
                 connection,
-                said,
+                event,
             },
         );
     }

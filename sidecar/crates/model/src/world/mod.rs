@@ -31,10 +31,10 @@ use pbx_core::{
     OnQuorumLoss, Seat, Seats, Settings, Start, Timing,
 };
 
-use pbx_driver::{Driver, found};
+use pbx_driver::{Driver, found_at_start};
 
 use api::Api;
-use event::{Event, Weather};
+use event::{Event, NetworkConditions};
 use guard::Process;
 use pod::Pod;
 use random::{Clock, Random};
@@ -67,7 +67,7 @@ pub struct World {
     pub hides_reboots: bool,
     /// An old pod came back though its object was gone. It remembers nothing and asks for its seat, again and again. A real one cannot: its
     /// token ends with its object.
-    pub is_haunted: bool,
+    pub has_zombie_pod: bool,
     /// Occupants that the operator knows to be ended by a reboot: the occupant, its boot in the Lease, and the time of discovery.
     pub rebooted: Vec<(Occupant, u32, u64)>,
     /// The operator's watch of the Lease: uid, version, since when it is unchanged.
@@ -91,13 +91,13 @@ pub struct World {
     /// The status has a number of seats that the Lease may not have yet.
     pub is_status_ahead: bool,
     /// Network and API.
-    pub weather: Weather,
+    pub network: NetworkConditions,
     /// Directed, by seat: no message passes until then.
     pub cut_until: Vec<Vec<u64>>,
     /// All notices: when, which pod.
     pub notices: Vec<(u64, usize, Notice)>,
     /// Time and pod of each lost record: a start without one, or the pod's end.
-    pub forgotten: Vec<(u64, usize)>,
+    pub lost_records: Vec<(u64, usize)>,
     /// Sent so far.
     pub messages: u64,
     /// Inputs that nodes took so far.
@@ -140,7 +140,7 @@ impl World {
 
     /// The same with another timing.
     pub fn with_timing(nodes: u8, seed: u64, timing: Timing) -> Self {
-        let weather = Weather {
+        let network = NetworkConditions {
             is_noisy: false,
             lossy_until: 0,
             network_us: (100, 1_000),
@@ -156,7 +156,7 @@ impl World {
             forgets_present_pods: false,
             lost_seats: None,
             hides_reboots: false,
-            is_haunted: false,
+            has_zombie_pod: false,
             rebooted: Vec::new(),
             lease_watched: (0, 0, 0),
             has_resized: false,
@@ -168,10 +168,10 @@ impl World {
             status: Api::empty_seats(nodes),
             status_epoch: Epoch(0),
             is_status_ahead: false,
-            weather,
+            network,
             cut_until: vec![vec![0; MAX_NODES]; MAX_NODES],
             notices: Vec::new(),
-            forgotten: Vec::new(),
+            lost_records: Vec::new(),
             messages: 0,
             steps: 0,
             switchovers: 0,
@@ -194,21 +194,21 @@ impl World {
         };
         for seat in 0..nodes {
             let at = world.random.between(0, 20 * MS);
-            world.at(at, Event::NewPod { seat });
+            world.schedule(at, Event::NewPod { seat });
         }
-        world.at(500 * MS, Event::Operator);
+        world.schedule(500 * MS, Event::Operator);
         world
     }
 
     /// Queues an event.
-    pub fn at(&mut self, at: u64, event: Event) {
-        let place = self.free.pop().unwrap_or_else(|| {
+    pub fn schedule(&mut self, at: u64, event: Event) {
+        let slot = self.free.pop().unwrap_or_else(|| {
             self.events.push(None);
             self.events.len() - 1
         });
-        self.events[place] = Some(event);
+        self.events[slot] = Some(event);
         self.serial += 1;
-        self.queue.push(Reverse((at, self.serial, place)));
+        self.queue.push(Reverse((at, self.serial, slot)));
     }
 
     /// Runs for so many milliseconds of the world.
@@ -219,21 +219,21 @@ impl World {
 
     /// Runs until this moment of the world.
     pub fn run_until(&mut self, end: u64) {
-        while let Some(Reverse((at, _, place))) = self.queue.peek().copied() {
+        while let Some(Reverse((at, _, slot))) = self.queue.peek().copied() {
             if at > end {
                 break;
             }
             self.queue.pop();
-            self.free.push(place);
-            let event = self.events[place].take().expect("queued once");
+            self.free.push(slot);
+            let event = self.events[slot].take().expect("queued once");
             self.now = self.now.max(at);
-            self.happen(event);
+            self.handle_event(event);
         }
         self.now = end;
     }
 
     /// Runs until the condition holds, at most so many milliseconds; how long it took.
-    pub fn run_until_that(
+    pub fn run_until_condition(
         &mut self,
         limit_ms: u64,
         is_done: impl Fn(&World) -> bool,
@@ -270,7 +270,7 @@ impl World {
     }
 
     /// The pod that the StatefulSet has in a seat lives, or may come back.
-    pub fn is_inhabited(&self, seat: u8) -> bool {
+    pub fn has_live_pod(&self, seat: u8) -> bool {
         let mut pods = self.pods.iter().rev();
         let newest = pods.find(|pod| pod.seat == Seat(seat));
         newest.is_some_and(|pod| pod.dead_since.is_none())
@@ -284,11 +284,11 @@ impl World {
     /// One input to a pod's node, and what follows in the same step.
     pub fn input(&mut self, pod: usize, input: Input) {
         self.pods[pod].inputs.push_back(input);
-        self.settle(pod);
+        self.drain_inputs(pod);
     }
 
     /// Feeds the node its queued inputs, carrying out each step's effects before the next input, as the daemon does.
-    fn settle(&mut self, pod: usize) {
+    fn drain_inputs(&mut self, pod: usize) {
         if std::mem::replace(&mut self.pods[pod].is_stepping, true) {
             return;
         }
@@ -301,7 +301,7 @@ impl World {
             effects.clear();
             node.step(local, input, &mut effects);
             self.steps += 1;
-            self.carry_out(pod, &mut effects);
+            self.apply_effects(pod, &mut effects);
         }
         self.effects = effects;
         self.pods[pod].is_stepping = false;
@@ -324,7 +324,7 @@ impl World {
             driver: Driver::default(),
             inputs: VecDeque::new(),
             is_stepping: false,
-            life: 0,
+            generation: 0,
             record: None,
             asterisk: Process::default(),
             condition: Condition::default(),
@@ -334,25 +334,25 @@ impl World {
             behind_until: BootTime::default(),
             guard_paused_until: 0,
             connection: 0,
-            guard_follows: 0,
+            guard_min_connection: 0,
             api_cut_until: 0,
             is_terminating: false,
-            dies_midway: false,
+            crashes_mid_step: false,
             tick_serial: 0,
-            guard_busy_until: 0,
-            guard_said_until: 0,
+            last_order_arrives_at: 0,
+            last_event_arrives_at: 0,
             rank: 0,
         });
         let pod = self.pods.len() - 1;
         self.start_sidecar(pod, false);
-        self.start_slack_later(pod, 50 * MS);
-        self.at(self.now + 10 * MS, Event::ShellLooks { pod });
+        self.schedule_standby_start(pod, 50 * MS);
+        self.schedule(self.now + 10 * MS, Event::ShellPoll { pod });
         pod
     }
 
     /// The guard starts the sidecar again.
     pub fn start_sidecar(&mut self, pod: usize, keeps_record: bool) {
-        // The wall clock may be behind that of the former life.
+        // The wall clock may be behind that of the former incarnation.
         let wall = if self.random.chance(10) {
             self.now / 2
         } else {
@@ -363,13 +363,13 @@ impl World {
         if p.dead_since.is_some() || p.is_evicted {
             return;
         }
-        p.life += 1;
+        p.generation += 1;
         p.connection += 1;
-        p.guard_follows = p.connection;
+        p.guard_min_connection = p.connection;
         p.driver = Driver::default();
         p.inputs.clear();
         p.record = p.record.filter(|_| keeps_record);
-        let has_forgotten = p.record.is_none();
+        let has_lost_record = p.record.is_none();
         p.condition = Condition {
             rank: p.rank,
             ..Condition::default()
@@ -386,25 +386,25 @@ impl World {
         };
         let start = Start {
             now: p.clock.local(self.now),
-            incarnation: Incarnation(wall + u64::from(p.life) + 1),
+            incarnation: Incarnation(wall + u64::from(p.generation) + 1),
             record: p.record,
-            guard: found(&first),
+            guard: found_at_start(&first),
         };
-        if has_forgotten {
-            self.forgotten.push((self.now, pod));
+        if has_lost_record {
+            self.lost_records.push((self.now, pod));
         }
         let mut effects = Vec::new();
         p.node = Some(Node::new(settings, start, &mut effects));
         let mut orders = Vec::new();
         p.driver.on_event(start.now, first, &mut orders);
-        self.carry_out(pod, &mut effects);
-        self.follow(pod, &orders);
-        self.settle(pod);
+        self.apply_effects(pod, &mut effects);
+        self.apply_orders(pod, &orders);
+        self.drain_inputs(pod);
         if self.pods[pod].asterisk.is_running {
             let run = self.pods[pod].asterisk.run;
-            self.at(self.now + 30 * MS, Event::Booted { pod, run });
+            self.schedule(self.now + 30 * MS, Event::Booted { pod, run });
         } else {
-            self.start_slack_later(pod, 300 * MS);
+            self.schedule_standby_start(pod, 300 * MS);
         }
     }
 
@@ -416,14 +416,14 @@ impl World {
         p.record = None;
         p.paused_until = 0;
         p.guard_paused_until = 0;
-        p.guard_follows = p.connection;
+        p.guard_min_connection = p.connection;
         self.kill_asterisk(pod);
         self.pods[pod].asterisk.is_held = false;
     }
 
-    fn happen(&mut self, event: Event) {
-        if let Some(until) = self.postponed(&event) {
-            return self.at(until, event);
+    fn handle_event(&mut self, event: Event) {
+        if let Some(until) = self.postponed_until(&event) {
+            return self.schedule(until, event);
         }
         if self.is_traced {
             self.trace(&event);
@@ -434,47 +434,47 @@ impl World {
             Event::Deliver { pod, message } => self.input(pod, Input::Message(message)),
             Event::ApiApply {
                 pod,
-                life,
+                generation,
                 id,
                 call,
-            } => self.apply_call(pod, life, id, &call),
+            } => self.apply_call(pod, generation, id, &call),
             Event::ApiAnswer {
                 pod,
-                life,
+                generation,
                 id,
                 answer,
             } => {
-                if self.pods[pod].life == life {
+                if self.pods[pod].generation == generation {
                     self.input(pod, Input::Api { call: id, answer });
                 }
             }
-            Event::GuardHears {
+            Event::GuardCommandArrives {
                 pod,
                 connection,
                 command,
-            } => self.guard_hears(pod, connection, command),
-            Event::GuardSees { pod, run } => self.guard_sees(pod, run),
+            } => self.on_guard_command(pod, connection, command),
+            Event::GuardDetectsExit { pod, run } => self.guard_detects_exit(pod, run),
             Event::GuardReaps { pod, run } => self.guard_reaps(pod, run),
-            Event::GuardSays {
+            Event::GuardEventArrives {
                 pod,
                 connection,
-                said,
-            } => self.shell_hears(pod, connection, said),
+                event: said,
+            } => self.on_guard_event(pod, connection, said),
             Event::Reconnected { pod, connection } => self.reconnected(pod, connection),
             Event::KernelKills { pod, timer } => self.kernel_kills(pod, timer),
-            Event::StartSlack { pod, run } => self.start_slack(pod, run),
-            Event::Booted { pod, run } => self.shell_is_ready(pod, run),
+            Event::StartStandby { pod, run } => self.start_standby(pod, run),
+            Event::Booted { pod, run } => self.on_asterisk_booted(pod, run),
             Event::SidecarUp { pod, keeps_record } => self.start_sidecar(pod, keeps_record),
-            Event::ShellLooks { pod } => self.shell_looks(pod),
-            Event::Operator => self.operate(),
+            Event::ShellPoll { pod } => self.shell_poll(pod),
+            Event::Operator => self.run_operator(),
             Event::NewPod { seat } => {
-                if seat < self.wanted_nodes && !self.is_inhabited(seat) {
+                if seat < self.wanted_nodes && !self.has_live_pod(seat) {
                     self.new_pod(seat);
                 }
             }
             Event::NewLease => self.new_lease(),
             Event::EndPod { pod } => self.end_pod(pod),
-            Event::Fault(fault) => self.inflict(fault),
+            Event::Fault(fault) => self.inject(fault),
         }
     }
 
@@ -483,15 +483,15 @@ impl World {
         if p.node.is_some() {
             let mut orders = Vec::new();
             p.driver.on_tick(p.clock.local(self.now), &mut orders);
-            self.follow(pod, &orders);
+            self.apply_orders(pod, &orders);
         }
         self.input(pod, Input::Tick);
     }
 
     /// A paused process gets everything when it is thawed, in order.
-    fn postponed(&self, event: &Event) -> Option<u64> {
-        if let Event::GuardHears { pod, .. }
-        | Event::GuardSees { pod, .. }
+    fn postponed_until(&self, event: &Event) -> Option<u64> {
+        if let Event::GuardCommandArrives { pod, .. }
+        | Event::GuardDetectsExit { pod, .. }
         | Event::GuardReaps { pod, .. }
         | Event::SidecarUp { pod, .. } = event
         {
@@ -502,10 +502,10 @@ impl World {
         let (Event::Tick { pod, .. }
         | Event::Deliver { pod, .. }
         | Event::ApiAnswer { pod, .. }
-        | Event::GuardSays { pod, .. }
+        | Event::GuardEventArrives { pod, .. }
         | Event::Reconnected { pod, .. }
-        | Event::StartSlack { pod, .. }
-        | Event::ShellLooks { pod }
+        | Event::StartStandby { pod, .. }
+        | Event::ShellPoll { pod }
         | Event::Booted { pod, .. }) = event
         else {
             return None;

@@ -11,19 +11,19 @@ use super::{MS, SECOND, World};
 
 impl World {
     /// The operator: a requested seat whose occupant is certainly dead for long enough is emptied (R13 2c).
-    pub(super) fn operate(&mut self) {
-        self.at(self.now + 500 * MS, Event::Operator);
-        self.hear_epochs();
-        self.look_for_reboots();
+    pub(super) fn run_operator(&mut self) {
+        self.schedule(self.now + 500 * MS, Event::Operator);
+        self.collect_epochs();
+        self.detect_reboots();
         let Some(lease) = self.api.lease else { return };
         let (uid, version, _) = self.lease_watched;
         if (uid, version) != (lease.uid, lease.version) {
             self.lease_watched = (lease.uid, lease.version, self.now);
         }
-        self.remember(&lease.content.seats);
+        self.copy_seats_to_status(&lease.content.seats);
         self.is_status_ahead |= lease.content.holder == Holder::Created;
         self.resize(&lease.content);
-        let patience = 2 * self.timing.quarantine().as_nanos() as u64;
+        let vacate_delay = 2 * self.timing.quarantine().as_nanos() as u64;
         for seat in 0..usize::from(lease.content.seats.count) {
             let Some(occupant) = lease.content.seats.occupants[seat] else {
                 continue;
@@ -34,7 +34,7 @@ impl World {
                 .find(|pod| pod.occupant == occupant)
                 .expect("a pod");
             let since = pod.dead_since.or_else(|| self.ended_by_reboot(seat));
-            let is_gone = since.is_some_and(|since| self.now > since + patience);
+            let is_gone = since.is_some_and(|since| self.now > since + vacate_delay);
             let is_superfluous = seat >= usize::from(self.wanted_nodes);
             if is_gone && (lease.content.seats.requested[seat] || is_superfluous) {
                 self.api.vacate(seat, occupant);
@@ -51,13 +51,13 @@ impl World {
         self.rebooted.iter().find(known).map(|(.., since)| *since)
     }
 
-    fn look_for_reboots(&mut self) {
+    fn detect_reboots(&mut self) {
         for seat in 0..MAX_NODES {
             let Some((occupant, boot)) = self.api.boots[seat] else {
                 continue;
             };
-            let is_his = |pod: &usize| self.pods[*pod].occupant == occupant;
-            let pod = (0..self.pods.len()).find(is_his).expect("a pod");
+            let is_occupant = |pod: &usize| self.pods[*pod].occupant == occupant;
+            let pod = (0..self.pods.len()).find(is_occupant).expect("a pod");
             let is_deleted = self.pod_in(self.pods[pod].seat.0) != pod;
             let is_known = self.ended_by_reboot(seat).is_some();
             if is_deleted && self.pods[pod].boot != boot && !is_known {
@@ -67,7 +67,7 @@ impl World {
     }
 
     /// Collects the highest epoch from the sidecars that the operator can reach.
-    fn hear_epochs(&mut self) {
+    fn collect_epochs(&mut self) {
         let reaches = |pod: &&Pod| pod.paused_until <= self.now && pod.api_cut_until <= self.now;
         let reporting = self.pods.iter().filter(reaches);
         let views = reporting.filter_map(|pod| {
@@ -79,11 +79,11 @@ impl World {
     }
 
     /// Copies the seat map to the status. A pending new count stays there, unless a seat to be removed has been filled meanwhile.
-    fn remember(&mut self, seats: &Seats) {
+    fn copy_seats_to_status(&mut self, seats: &Seats) {
         let count = self.status.count;
         self.status = *seats;
-        let mut going = usize::from(count)..usize::from(seats.count);
-        let is_over = self.resizes_early || going.all(|seat| seats.occupants[seat].is_none());
+        let mut removed = usize::from(count)..usize::from(seats.count);
+        let is_over = self.resizes_early || removed.all(|seat| seats.occupants[seat].is_none());
         if count == self.wanted_nodes && is_over {
             self.status.count = count;
         }
@@ -105,10 +105,10 @@ impl World {
             }
             Ordering::Less => {
                 let is_empty = content.seats.occupants[usize::from(last)].is_none();
-                if self.is_inhabited(last) {
+                if self.has_live_pod(last) {
                     self.roll(self.pod_in(last));
                 }
-                is_empty && !self.is_inhabited(last)
+                is_empty && !self.has_live_pod(last)
             }
         };
         if !is_due {
@@ -131,16 +131,16 @@ impl World {
 
     /// As the StatefulSet does once it has one pod more.
     fn make_last_pod(&mut self, seat: u8) {
-        if self.has_resized && !self.is_inhabited(seat) {
+        if self.has_resized && !self.has_live_pod(seat) {
             let at = self.now + self.random.between(100 * MS, 2 * SECOND);
-            self.at(at, Event::NewPod { seat });
+            self.schedule(at, Event::NewPod { seat });
         }
     }
 
     /// Ends pods that were being created when the StatefulSet was scaled down; they never had a seat.
     fn end_pods_above(&mut self, last: u8) {
         for seat in last + 1..MAX_NODES as u8 {
-            if self.is_inhabited(seat) {
+            if self.has_live_pod(seat) {
                 self.roll(self.pod_in(seat));
             }
         }
@@ -154,13 +154,13 @@ impl World {
             return seats;
         }
         for seat in 0..seats.count {
-            let place = usize::from(seat);
+            let index = usize::from(seat);
             if let Some(lost) = &self.lost_seats {
-                seats.occupants[place] = lost.occupants[place];
-                seats.requested[place] = lost.requested[place];
+                seats.occupants[index] = lost.occupants[index];
+                seats.requested[index] = lost.requested[index];
             }
-            let occupant = &mut seats.occupants[place];
-            if occupant.is_none() && self.is_inhabited(seat) {
+            let occupant = &mut seats.occupants[index];
+            if occupant.is_none() && self.has_live_pod(seat) {
                 *occupant = Some(self.pods[self.pod_in(seat)].occupant);
             }
         }

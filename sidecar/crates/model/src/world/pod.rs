@@ -28,7 +28,7 @@ pub struct Pod {
     /// The queued inputs are being processed.
     pub is_stepping: bool,
     /// Counts the sidecar's processes; answers addressed to an earlier one are lost.
-    pub life: u32,
+    pub generation: u32,
     /// On its tmpfs.
     pub record: Option<Record>,
     /// Asterisk, and the leash.
@@ -48,19 +48,19 @@ pub struct Pod {
     /// Counts the sidecar's connections to the guard.
     pub connection: u32,
     /// The first connection that the guard still listens to: orders of earlier ones are lost.
-    pub guard_follows: u32,
+    pub guard_min_connection: u32,
     /// It reaches no API until then.
     pub api_cut_until: u64,
     /// It was told to end.
     pub is_terminating: bool,
     /// The sidecar dies in the middle of its next effects.
-    pub dies_midway: bool,
+    pub crashes_mid_step: bool,
     /// The serial of the current tick; earlier ticks are obsolete.
     pub tick_serial: u64,
     /// Arrival time of the last order to the guard; keeps orders in sequence.
-    pub guard_busy_until: u64,
+    pub last_order_arrives_at: u64,
     /// The same for the guard's events to the sidecar.
-    pub guard_said_until: u64,
+    pub last_event_arrives_at: u64,
     /// The rank reported in the pod's condition.
     pub rank: u8,
 }
@@ -70,7 +70,7 @@ impl Pod {
     pub(super) fn end_sidecar(&mut self) {
         self.node = None;
         self.inputs.clear();
-        self.life += 1;
+        self.generation += 1;
         self.connection += 1;
     }
 }

@@ -6,16 +6,16 @@ use super::World;
 
 impl World {
     /// Checks I1 and measures gaps. Call whenever the set of serving pods changes.
-    pub fn note_serving(&mut self) {
+    pub fn track_serving(&mut self) {
         let serving = self.serving();
-        self.note_contention(serving.len() > 1);
-        let by_right: Vec<usize> = serving
+        self.track_contention(serving.len() > 1);
+        let with_authority: Vec<usize> = serving
             .iter()
             .copied()
-            .filter(|pod| self.serves_by_right(*pod))
+            .filter(|pod| self.serves_with_authority(*pod))
             .collect();
-        if by_right.len() > 1 && self.overlap.is_none() {
-            self.overlap = Some((self.now, by_right));
+        if with_authority.len() > 1 && self.overlap.is_none() {
+            self.overlap = Some((self.now, with_authority));
         }
         let now_serves = serving.first().copied();
         let (since, before) = self.serving_since;
@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    fn note_contention(&mut self, is_contended: bool) {
+    fn track_contention(&mut self, is_contended: bool) {
         if is_contended {
             self.contended_since.get_or_insert(self.now);
         } else if let Some(since) = self.contended_since.take() {
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Whether I1 applies to the pod: its clock was not stopped recently, and it is not deliberately serving without a quorum.
-    fn serves_by_right(&self, pod: usize) -> bool {
+    fn serves_with_authority(&self, pod: usize) -> bool {
         let p = &self.pods[pod];
         let local = p.clock.local(self.now);
         let has_quorum = match (&p.node, self.on_quorum_loss) {

@@ -4,7 +4,7 @@ use pbx_core::{
     ApiAnswer, ApiCall, CallId, Command, Condition, Effect, Holder, Input, Message, Notice, Seats,
 };
 use pbx_driver::{GuardNote, Order};
-use pbx_guard::protocol::{Command as GuardCommand, Event as Said};
+use pbx_guard::protocol::{Command as GuardCommand, Event as GuardEvent};
 
 use super::event::Event;
 use super::pod::Pod;
@@ -12,10 +12,10 @@ use super::{MS, SECOND, World};
 
 impl World {
     /// Carries out the effects of a step, in order; a sidecar may die in the midst of them.
-    pub(super) fn carry_out(&mut self, pod: usize, effects: &mut Vec<Effect>) {
+    pub(super) fn apply_effects(&mut self, pod: usize, effects: &mut Vec<Effect>) {
         // Effects are lost only when the sidecar dies. Terminating pods are spared, since the guard would not restart it there.
         let may_die = !self.pods[pod].is_terminating;
-        let dies = may_die && self.pods[pod].dies_midway && effects.len() > 1;
+        let dies = may_die && self.pods[pod].crashes_mid_step && effects.len() > 1;
         if dies {
             let kept = self.random.between(0, effects.len() as u64) as usize;
             effects.truncate(kept);
@@ -39,12 +39,12 @@ impl World {
                         );
                     }
                     self.notices.push((self.now, pod, notice));
-                    self.note(pod, notice);
+                    self.on_notice(pod, notice);
                 }
             }
         }
         // Orders already written to the guard's socket arrive even if the sidecar dies now.
-        self.follow(pod, &orders);
+        self.apply_orders(pod, &orders);
         if dies {
             return self.kill_sidecar(pod, true);
         }
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Carries out the orders of the driver.
-    pub(super) fn follow(&mut self, pod: usize, orders: &[Order]) {
+    pub(super) fn apply_orders(&mut self, pod: usize, orders: &[Order]) {
         for order in orders {
             match order {
                 Order::Send(command) => self.send_to_guard(pod, *command),
@@ -70,7 +70,7 @@ impl World {
             p.inputs.push_back(Input::Condition(p.condition));
         }
         if is_gone {
-            self.start_slack_later(pod, 300 * MS);
+            self.schedule_standby_start(pod, 300 * MS);
         }
     }
 
@@ -78,35 +78,35 @@ impl World {
     pub fn kill_sidecar(&mut self, pod: usize, keeps_record: bool) {
         let p = &mut self.pods[pod];
         p.end_sidecar();
-        p.dies_midway = false;
+        p.crashes_mid_step = false;
         let at = self.now + self.random.between(5 * MS, 50 * MS);
-        self.at(at, Event::SidecarUp { pod, keeps_record });
+        self.schedule(at, Event::SidecarUp { pod, keeps_record });
     }
 
-    pub(super) fn start_slack_later(&mut self, pod: usize, delay: u64) {
+    pub(super) fn schedule_standby_start(&mut self, pod: usize, delay: u64) {
         let run = self.pods[pod].asterisk.run;
-        self.at(self.now + delay, Event::StartSlack { pod, run });
+        self.schedule(self.now + delay, Event::StartStandby { pod, run });
     }
 
-    pub(super) fn start_slack(&mut self, pod: usize, run: u64) {
+    pub(super) fn start_standby(&mut self, pod: usize, run: u64) {
         let p = &mut self.pods[pod];
         if p.asterisk.run == run && p.node.is_some() && !p.is_terminating {
             let mut orders = Vec::new();
-            p.driver.start_slack(&mut orders);
-            self.follow(pod, &orders);
+            p.driver.start_unarmed(&mut orders);
+            self.apply_orders(pod, &orders);
         }
     }
 
-    pub(super) fn shell_hears(&mut self, pod: usize, connection: u32, said: Said) {
+    pub(super) fn on_guard_event(&mut self, pod: usize, connection: u32, event: GuardEvent) {
         let p = &mut self.pods[pod];
         if p.connection != connection || p.node.is_none() {
             return;
         }
         let local = p.clock.local(self.now);
         let mut orders = Vec::new();
-        p.driver.on_event(local, said, &mut orders);
-        self.follow(pod, &orders);
-        self.settle(pod);
+        p.driver.on_event(local, event, &mut orders);
+        self.apply_orders(pod, &orders);
+        self.drain_inputs(pod);
         self.schedule_tick(pod);
     }
 
@@ -117,11 +117,11 @@ impl World {
             return;
         }
         p.connection += 1;
-        p.guard_follows = p.connection;
-        p.driver.on_lost();
+        p.guard_min_connection = p.connection;
+        p.driver.on_disconnected();
         let connection = p.connection;
         let at = self.now + self.random.between(MS, 25 * MS);
-        self.at(at, Event::Reconnected { pod, connection });
+        self.schedule(at, Event::Reconnected { pod, connection });
     }
 
     pub(super) fn reconnected(&mut self, pod: usize, connection: u32) {
@@ -131,21 +131,21 @@ impl World {
         }
     }
 
-    pub(super) fn shell_is_ready(&mut self, pod: usize, run: u64) {
+    pub(super) fn on_asterisk_booted(&mut self, pod: usize, run: u64) {
         let p = &mut self.pods[pod];
         if p.asterisk.run == run && p.asterisk.is_running {
             p.condition.is_ready = true;
-            self.tell_condition(pod);
+            self.send_condition(pod);
         }
     }
 
     /// Every 100 ms: is the API there?
-    pub(super) fn shell_looks(&mut self, pod: usize) {
+    pub(super) fn shell_poll(&mut self, pod: usize) {
         if self.pods[pod].dead_since.is_some() {
             return;
         }
-        self.at(self.now + 100 * MS, Event::ShellLooks { pod });
-        self.shell_compares_maps(pod);
+        self.schedule(self.now + 100 * MS, Event::ShellPoll { pod });
+        self.compare_seat_maps(pod);
         let p = &mut self.pods[pod];
         let is_api_reachable = p.api_cut_until <= self.now;
         let condition = Condition {
@@ -155,26 +155,26 @@ impl World {
         };
         if condition != p.condition {
             p.condition = condition;
-            self.tell_condition(pod);
+            self.send_condition(pod);
         }
     }
 
     /// Every five seconds the shell reads the Lease by itself.
-    fn shell_compares_maps(&mut self, pod: usize) {
+    fn compare_seat_maps(&mut self, pod: usize) {
         let p = &self.pods[pod];
         let is_due = self.now % (5 * SECOND) < 100 * MS && p.api_cut_until <= self.now;
         let (Some(node), Some(lease)) = (&p.node, self.api.lease) else {
             return;
         };
         let seats = node.view(p.clock.local(self.now)).seats;
-        let is_made_anew = lease.content.holder == Holder::Created;
-        let differs = |seats: Seats| is_made_anew || seats != lease.content.seats;
+        let is_recreated = lease.content.holder == Holder::Created;
+        let differs = |seats: Seats| is_recreated || seats != lease.content.seats;
         if is_due && seats.is_some_and(differs) {
             self.input(pod, Input::Command(Command::LookAtSeats));
         }
     }
 
-    pub(super) fn apply_call(&mut self, pod: usize, life: u32, id: CallId, call: &ApiCall) {
+    pub(super) fn apply_call(&mut self, pod: usize, generation: u32, id: CallId, call: &ApiCall) {
         let Pod {
             seat,
             occupant,
@@ -182,27 +182,27 @@ impl World {
             ..
         } = self.pods[pod];
         let is_new = self.api.boots[usize::from(seat.0)].is_none_or(|(known, _)| known != occupant);
-        let sits = |world: &Self| {
+        let is_seated = |world: &Self| {
             let seats = world.api.lease.map(|lease| lease.content.seats);
             seats.is_some_and(|seats| seats.occupants[usize::from(seat.0)] == Some(occupant))
         };
-        let has_sat = sits(self);
+        let was_seated = is_seated(self);
         let mut answer = self.api.apply(call);
         // A replaced pod has forgotten its replacement and taken the seat again.
-        self.is_haunted |= !has_sat && sits(self) && self.pod_in(seat.0) != pod;
+        self.has_zombie_pod |= !was_seated && is_seated(self) && self.pod_in(seat.0) != pod;
         if matches!(answer, ApiAnswer::Lease(_)) && (is_new || !self.hides_reboots) {
-            self.api.register(seat, occupant, boot);
+            self.api.record_boot(seat, occupant, boot);
             answer = self.api.lease.map_or(ApiAnswer::Missing, ApiAnswer::Lease);
         }
         let delay = self.api_delay();
         let is_lost = self.pods[pod].api_cut_until > self.now
-            || (self.weather.is_noisy && self.random.chance(3));
+            || (self.network.is_noisy && self.random.chance(3));
         if !is_lost {
-            self.at(
+            self.schedule(
                 self.now + delay,
                 Event::ApiAnswer {
                     pod,
-                    life,
+                    generation,
                     id,
                     answer,
                 },
@@ -216,23 +216,23 @@ impl World {
         }
         self.crash(pod);
         self.pods[pod].dead_since = Some(self.now);
-        self.forgotten.push((self.now, pod));
+        self.lost_records.push((self.now, pod));
         let seat = self.pods[pod].seat.0;
         if self.pod_in(seat) == pod {
             let at = self.now + self.random.between(500 * MS, 2 * SECOND);
-            self.at(at, Event::NewPod { seat });
+            self.schedule(at, Event::NewPod { seat });
         }
     }
 
-    fn note(&mut self, pod: usize, notice: Notice) {
+    fn on_notice(&mut self, pod: usize, notice: Notice) {
         if notice == Notice::Left {
             self.pods[pod].is_terminating = true;
-            self.at(self.now + 50 * MS, Event::EndPod { pod });
+            self.schedule(self.now + 50 * MS, Event::EndPod { pod });
         }
     }
 
     fn schedule_tick(&mut self, pod: usize) {
-        let late = if self.weather.is_noisy {
+        let late = if self.network.is_noisy {
             self.random.between(0, 2 * MS)
         } else {
             0
@@ -245,7 +245,7 @@ impl World {
         let due = p.driver.next_deadline().map_or(due, |at| at.min(due));
         let at = p.clock.world(due);
         if at < u64::MAX {
-            self.at(at.max(self.now) + late, Event::Tick { pod, serial });
+            self.schedule(at.max(self.now) + late, Event::Tick { pod, serial });
         }
     }
 
@@ -254,7 +254,7 @@ impl World {
         self.messages += 1;
         let from = usize::from(self.pods[pod].seat.0);
         let to = usize::from(message.to.0);
-        let loss = match (self.weather.lossy_until > self.now, self.weather.is_noisy) {
+        let loss = match (self.network.lossy_until > self.now, self.network.is_noisy) {
             (true, _) => 50,
             (false, true) => 2,
             (false, false) => 0,
@@ -269,8 +269,8 @@ impl World {
     }
 
     fn deliver_later(&mut self, pod: usize, message: &Message) {
-        let (low, high) = self.weather.network_us;
-        let is_noisy = self.weather.is_noisy;
+        let (low, high) = self.network.network_us;
+        let is_noisy = self.network.is_noisy;
         let delay = if is_noisy && self.random.chance(1) {
             self.random.between(20 * MS, 4 * SECOND)
         } else {
@@ -280,26 +280,26 @@ impl World {
             pod,
             message: *message,
         };
-        self.at(self.now + delay, event);
+        self.schedule(self.now + delay, event);
         if is_noisy && self.random.chance(2) {
             let delay = self.random.between(300_000, 5 * SECOND);
-            self.at(self.now + delay, event);
+            self.schedule(self.now + delay, event);
         }
     }
 
     fn call(&mut self, pod: usize, id: CallId, call: ApiCall) {
-        let life = self.pods[pod].life;
+        let generation = self.pods[pod].generation;
         let mut delay = self.api_delay();
-        if self.weather.is_noisy && self.random.chance(3) {
+        if self.network.is_noisy && self.random.chance(3) {
             // Applied long after the client has given up.
             delay = self.random.between(100 * MS, 6 * SECOND);
         }
         if self.pods[pod].api_cut_until <= self.now {
-            self.at(
+            self.schedule(
                 self.now + delay,
                 Event::ApiApply {
                     pod,
-                    life,
+                    generation,
                     id,
                     call,
                 },
@@ -308,19 +308,19 @@ impl World {
     }
 
     fn api_delay(&mut self) -> u64 {
-        let (low, high) = self.weather.api_us;
+        let (low, high) = self.network.api_us;
         self.random.between(low, high) * 1_000 / 2
     }
 
     fn send_to_guard(&mut self, pod: usize, command: GuardCommand) {
         let delay = self.random.between(50_000, MS);
         let p = &mut self.pods[pod];
-        let at = (self.now + delay).max(p.guard_busy_until);
-        p.guard_busy_until = at;
+        let at = (self.now + delay).max(p.last_order_arrives_at);
+        p.last_order_arrives_at = at;
         let connection = p.connection;
-        self.at(
+        self.schedule(
             at,
-            Event::GuardHears {
+            Event::GuardCommandArrives {
                 pod,
                 connection,
                 command,
@@ -328,7 +328,7 @@ impl World {
         );
     }
 
-    fn tell_condition(&mut self, pod: usize) {
+    fn send_condition(&mut self, pod: usize) {
         let condition = self.pods[pod].condition;
         self.input(pod, Input::Condition(condition));
     }

@@ -7,7 +7,7 @@ impl World {
     pub(super) fn trace(&self, event: &Event) {
         if matches!(
             event,
-            Event::Tick { .. } | Event::ShellLooks { .. } | Event::Operator
+            Event::Tick { .. } | Event::ShellPoll { .. } | Event::Operator
         ) {
             return;
         }

@@ -9,7 +9,7 @@ use pbx_core::{
 };
 use thiserror::Error;
 
-use super::meter::Probe;
+use super::link_stats::Probe;
 
 /// The largest payload: what fits an Ethernet frame with the header and the tag.
 pub const MAX_PAYLOAD_BYTES: usize = 1300;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pbx_core::{Body, BootTime, MAX_NODES, Seat, Timing};
 
 /// How often a peer that does not answer by any way is tried (I4).
-const TRY_EVERY: Duration = Duration::from_secs(7);
+const RETRY_INTERVAL: Duration = Duration::from_secs(7);
 
 /// The state of the detour to all peers.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl Detour {
     }
 
     /// A message came over a link.
-    pub fn on_heard(&mut self, now: BootTime, from: Seat, body: Body) {
+    pub fn on_received(&mut self, now: BootTime, from: Seat, body: Body) {
         let peer = &mut self.peers[usize::from(from.0)];
         match body {
             Body::Ack { .. } | Body::Nack { .. } => {
@@ -57,11 +57,11 @@ impl Detour {
     /// A message came by the detour; returns whether the core gets it. While a node serves, a candidate that is cut off is left without an
     /// answer, or its bids and their refusals would be written without end.
     pub fn admits(&mut self, now: BootTime, from: Seat, body: Body) -> bool {
-        let is_served = is_within(self.served_at, now, self.timing.silence());
+        let is_served = is_within(self.served_at, now, self.timing.max_silence());
         if is_served && body == (Body::Beat { is_active: false }) {
             return false;
         }
-        self.on_heard(now, from, body);
+        self.on_received(now, from, body);
         let peer = &mut self.peers[usize::from(from.0)];
         peer.awaits_answer |= matches!(body, Body::Beat { .. });
         if body != Body::Hello {
@@ -71,7 +71,7 @@ impl Detour {
     }
 
     /// A message leaves over a link with this `round_trip`; returns whether it takes the detour too.
-    pub fn takes(
+    pub fn should_carry(
         &mut self,
         now: BootTime,
         to: Seat,
@@ -93,15 +93,15 @@ impl Detour {
                     self.served_at = Some(now);
                 }
                 // Just below the time after which the core repeats a beat, so that the first repetition takes the detour.
-                let patience = (self.timing.keepalive * 2 / 5).max(round_trip * 2);
-                let is_overdue = now >= *peer.answer_due_at.get_or_insert(now.after(patience));
+                let timeout = (self.timing.keepalive * 2 / 5).max(round_trip * 2);
+                let is_overdue = now >= *peer.answer_due_at.get_or_insert(now.after(timeout));
                 let is_alive = is_recent(peer.answered_at) || is_recent(peer.detoured_at);
-                let may_try = is_alive || !is_within(peer.tried_at, now, TRY_EVERY);
-                let takes = lacks_votes && is_overdue && may_try;
-                if takes {
+                let may_try = is_alive || !is_within(peer.tried_at, now, RETRY_INTERVAL);
+                let is_carried = lacks_votes && is_overdue && may_try;
+                if is_carried {
                     peer.tried_at = Some(now);
                 }
-                takes
+                is_carried
             }
         }
     }
@@ -138,11 +138,11 @@ mod tests {
         let mut times = Vec::new();
         for ms in (0..20_000).step_by(100) {
             for seat in 1..nodes {
-                if detour.takes(at(ms), Seat(seat), BEAT, nodes, Duration::ZERO) {
+                if detour.should_carry(at(ms), Seat(seat), BEAT, nodes, Duration::ZERO) {
                     times.push(ms);
                 }
                 if ms == 0 || seat <= answering {
-                    detour.on_heard(at(ms), Seat(seat), ACK);
+                    detour.on_received(at(ms), Seat(seat), ACK);
                 }
             }
         }
@@ -170,7 +170,7 @@ mod tests {
     fn a_distant_peer_is_given_time_to_answer() {
         let mut detour = Detour::new(Timing::default());
         for (ms, seat) in [(0, 1), (0, 2), (50, 1), (50, 2)] {
-            assert!(!detour.takes(at(ms), Seat(seat), BEAT, 3, Duration::from_millis(60)));
+            assert!(!detour.should_carry(at(ms), Seat(seat), BEAT, 3, Duration::from_millis(60)));
         }
     }
 
@@ -178,8 +178,8 @@ mod tests {
     fn a_beat_is_answered_once_the_way_it_came_and_a_bid_only_while_no_node_serves() {
         let mut detour = Detour::new(Timing::default());
         assert!(detour.admits(at(0), Seat(1), BEAT));
-        assert!(detour.takes(at(0), Seat(1), ACK, 3, Duration::ZERO));
-        assert!(!detour.takes(at(330), Seat(1), ACK, 3, Duration::ZERO));
+        assert!(detour.should_carry(at(0), Seat(1), ACK, 3, Duration::ZERO));
+        assert!(!detour.should_carry(at(330), Seat(1), ACK, 3, Duration::ZERO));
         assert!(!detour.admits(at(400), Seat(2), BID));
         assert!(detour.admits(at(800), Seat(2), BID));
     }

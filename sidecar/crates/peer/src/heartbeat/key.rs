@@ -6,7 +6,7 @@ use ring::aead::{CHACHA20_POLY1305, LessSafeKey, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk, Salt};
 use thiserror::Error;
 
-use crate::stream::ChannelKey;
+use crate::stream::StreamKey;
 
 /// Why there is no key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -47,8 +47,8 @@ impl ClusterKey {
     }
 
     /// The key of the streams between sidecars: derived separately, so that it is independent of the heartbeat keys.
-    pub fn channel(&self) -> ChannelKey {
-        ChannelKey::new(expand(&self.secret, b"pbx-ha channel v1"))
+    pub fn stream_key(&self) -> StreamKey {
+        StreamKey::new(expand(&self.secret, b"pbx-ha channel v1"))
     }
 
     /// Derives a session key; `info` comes from the session's header.

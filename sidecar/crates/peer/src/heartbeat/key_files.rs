@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pbx_support::clock::alarm::rest;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -88,9 +88,9 @@ pub async fn watch<E>(
     listener: mpsc::Sender<E>,
     event: fn(Vec<ClusterKey>) -> E,
 ) {
-    let mut said = None;
+    let mut last_logged = None;
     loop {
-        rest(interval).await;
+        sleep_coalesced(interval).await;
         let path = path.clone();
         let found = spawn_blocking(move || read(&path)).await;
         let problem = match found.expect("reading two files does not panic") {
@@ -106,15 +106,15 @@ pub async fn watch<E>(
             Err(error) => Some(error),
         };
         let problem = problem.map(|problem| problem.to_string());
-        if problem != said
+        if problem != last_logged
             && let Some(problem) = &problem
         {
             tracing::error!(
                 problem,
-                "a file with a heartbeat key cannot be used: the keys known before stay; correct the file"
+                "a file with a heartbeat key cannot be used: keeping the previous keys; correct the file"
             );
         }
-        said = problem;
+        last_logged = problem;
     }
 }
 

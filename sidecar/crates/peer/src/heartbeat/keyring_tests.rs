@@ -10,9 +10,9 @@ enum Event {
     /// The administrator goes on with the next host, or begins the next step once all hosts have the last.
     Administrate,
     /// A node looks at its files.
-    Look(usize),
+    ReadFiles(usize),
     /// A node says something to another.
-    Say(usize, usize),
+    Send(usize, usize),
     /// A datagram in flight arrives, in any order; one that never does is lost.
     Arrive(usize),
     /// A sidecar is restarted; one that was away comes back.
@@ -25,8 +25,8 @@ fn event() -> impl Strategy<Value = Event> {
     let any = 0..64_usize;
     prop_oneof![
         3 => Just(Event::Administrate),
-        3 => any.clone().prop_map(Event::Look),
-        8 => (any.clone(), any.clone()).prop_map(|(from, to)| Event::Say(from, to)),
+        3 => any.clone().prop_map(Event::ReadFiles),
+        8 => (any.clone(), any.clone()).prop_map(|(from, to)| Event::Send(from, to)),
         12 => any.clone().prop_map(Event::Arrive),
         1 => any.clone().prop_map(Event::Restart),
         1 => any.prop_map(Event::Fail),
@@ -36,16 +36,16 @@ fn event() -> impl Strategy<Value = Event> {
 struct Host {
     files: Vec<KeyId>,
     ring: Keyring,
-    life: u32,
+    incarnation: u32,
     is_up: bool,
     /// The newest life of each peer that it has heard.
-    heard: [u32; MAX_NODES],
+    seen_incarnations: [u32; MAX_NODES],
 }
 
 #[derive(Clone, Copy)]
 struct Datagram {
     from: usize,
-    life: u32,
+    incarnation: u32,
     to: usize,
     key: KeyId,
 }
@@ -56,7 +56,7 @@ struct World {
     wanted: Vec<KeyId>,
     written: usize,
     newest: u64,
-    on_the_way: Vec<Datagram>,
+    in_flight: Vec<Datagram>,
 }
 
 impl World {
@@ -65,20 +65,20 @@ impl World {
         let host = |seat| Host {
             files: files.clone(),
             ring: Keyring::new(Seat(seat as u8), &files),
-            life: 1,
+            incarnation: 1,
             is_up: true,
-            heard: [0; MAX_NODES],
+            seen_incarnations: [0; MAX_NODES],
         };
         Self {
             hosts: (0..hosts).map(host).collect(),
             wanted: files.clone(),
             written: hosts,
             newest: 1,
-            on_the_way: Vec::new(),
+            in_flight: Vec::new(),
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn apply(&mut self, event: Event) {
         let count = self.hosts.len();
         match event {
             Event::Administrate if self.written < count => {
@@ -86,13 +86,13 @@ impl World {
                 self.written += 1;
             }
             Event::Administrate => self.begin_next_step(),
-            Event::Look(at) => {
+            Event::ReadFiles(at) => {
                 let host = &mut self.hosts[at % count];
-                host.ring.on_listed(&host.files);
+                host.ring.on_files_changed(&host.files);
             }
-            Event::Say(from, to) => self.say(from % count, to % count),
-            Event::Arrive(at) if !self.on_the_way.is_empty() => {
-                let datagram = self.on_the_way.remove(at % self.on_the_way.len());
+            Event::Send(from, to) => self.send(from % count, to % count),
+            Event::Arrive(at) if !self.in_flight.is_empty() => {
+                let datagram = self.in_flight.remove(at % self.in_flight.len());
                 self.arrive(datagram);
             }
             Event::Arrive(_) => {}
@@ -118,20 +118,20 @@ impl World {
         let nodes = self.hosts.len() as u8;
         let newest = KeyId(self.newest);
         self.hosts.iter().all(|host| {
-            let is_told = host.ring.is_held(newest);
-            host.is_up && is_told && host.ring.change(nodes) == Some([false; MAX_NODES])
+            let has_key = host.ring.is_accepted(newest);
+            host.is_up && has_key && host.ring.rotation(nodes) == Some([false; MAX_NODES])
         })
     }
 
-    fn say(&mut self, from: usize, to: usize) {
+    fn send(&mut self, from: usize, to: usize) {
         let host = &self.hosts[from];
         if from == to || !host.is_up {
             return;
         }
-        for key in host.ring.spoken_to(Seat(to as u8)) {
-            self.on_the_way.push(Datagram {
+        for key in host.ring.send_keys(Seat(to as u8)) {
+            self.in_flight.push(Datagram {
                 from,
-                life: host.life,
+                incarnation: host.incarnation,
                 to,
                 key,
             });
@@ -141,49 +141,49 @@ impl World {
     fn arrive(&mut self, datagram: Datagram) {
         let nodes = self.hosts.len() as u8;
         let host = &mut self.hosts[datagram.to];
-        let known = host.heard[datagram.from];
-        if host.is_up && host.ring.is_held(datagram.key) && datagram.life >= known {
-            host.heard[datagram.from] = datagram.life;
+        let known = host.seen_incarnations[datagram.from];
+        if host.is_up && host.ring.is_accepted(datagram.key) && datagram.incarnation >= known {
+            host.seen_incarnations[datagram.from] = datagram.incarnation;
             let seat = Seat(datagram.from as u8);
             host.ring
-                .on_heard(seat, datagram.key, datagram.life > known);
-            host.ring.settle(nodes);
+                .on_received(seat, datagram.key, datagram.incarnation > known);
+            host.ring.retire_old_keys(nodes);
         }
     }
 
     fn restart(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         host.ring = Keyring::new(Seat(at as u8), &host.files);
-        host.life += 1;
-        host.heard = [0; MAX_NODES];
+        host.incarnation += 1;
+        host.seen_incarnations = [0; MAX_NODES];
         host.is_up = true;
     }
 
-    fn pairs_that_do_not_hear_each_other(&self) -> Vec<(usize, usize)> {
+    fn pairs_without_a_shared_key(&self) -> Vec<(usize, usize)> {
         let count = self.hosts.len();
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
-        let is_deaf = |(from, to): &(usize, usize)| {
-            let (speaker, hearer) = (&self.hosts[*from], &self.hosts[*to]);
-            let mut spoken = speaker.ring.spoken_to(Seat(*to as u8));
-            let is_heard = spoken.any(|key| hearer.ring.is_held(key));
-            from != to && speaker.is_up && hearer.is_up && !is_heard
+        let lacks_shared_key = |(from, to): &(usize, usize)| {
+            let (sender, receiver) = (&self.hosts[*from], &self.hosts[*to]);
+            let mut send_keys = sender.ring.send_keys(Seat(*to as u8));
+            let is_accepted = send_keys.any(|key| receiver.ring.is_accepted(key));
+            from != to && sender.is_up && receiver.is_up && !is_accepted
         };
-        pairs.filter(is_deaf).collect()
+        pairs.filter(lacks_shared_key).collect()
     }
 
     /// Everything is well for a while.
-    fn calm(&mut self) {
+    fn converge(&mut self) {
         for at in 0..self.hosts.len() {
             if !self.hosts[at].is_up {
                 self.restart(at);
             }
-            self.happen(Event::Look(at));
+            self.apply(Event::ReadFiles(at));
         }
         for _ in 0..4 {
             for from in 0..self.hosts.len() {
-                (0..self.hosts.len()).for_each(|to| self.say(from, to));
+                (0..self.hosts.len()).for_each(|to| self.send(from, to));
             }
-            for datagram in std::mem::take(&mut self.on_the_way) {
+            for datagram in std::mem::take(&mut self.in_flight) {
                 self.arrive(datagram);
             }
         }
@@ -192,29 +192,29 @@ impl World {
 
 proptest! {
     #[test]
-    fn nodes_hear_each_other_throughout_a_change_of_keys_and_each_change_ends(
+    fn nodes_share_a_key_throughout_a_rotation_and_each_rotation_ends(
         hosts in 2..=MAX_NODES,
         events in prop::collection::vec(event(), 1..200),
     ) {
         let mut world = World::new(hosts);
         for (at, event) in events.into_iter().enumerate() {
-            world.happen(event);
-            let deaf = world.pairs_that_do_not_hear_each_other();
-            prop_assert!(deaf.is_empty(), "after {at}, {event:?}: {deaf:?}");
+            world.apply(event);
+            let broken_pairs = world.pairs_without_a_shared_key();
+            prop_assert!(broken_pairs.is_empty(), "after {at}, {event:?}: {broken_pairs:?}");
         }
         while world.written < hosts {
-            world.happen(Event::Administrate);
+            world.apply(Event::Administrate);
         }
-        world.calm();
+        world.converge();
         for host in &world.hosts {
-            prop_assert_eq!(host.ring.held.len(), 1);
-            prop_assert!(host.ring.is_held(KeyId(world.newest)));
+            prop_assert_eq!(host.ring.accepted.len(), 1);
+            prop_assert!(host.ring.is_accepted(KeyId(world.newest)));
         }
     }
 
     /// Running nodes keep hearing each other even if the old key is removed from the files.
     #[test]
-    fn a_key_that_is_replaced_outright_is_changed_like_any_other(
+    fn a_key_that_is_replaced_outright_rotates_normally(
         hosts in 2..=MAX_NODES,
         events in prop::collection::vec(event(), 1..100),
     ) {
@@ -224,13 +224,13 @@ proptest! {
             host.files = vec![KeyId(2)];
         }
         for event in events {
-            if matches!(event, Event::Look(_) | Event::Say(..) | Event::Arrive(_)) {
-                world.happen(event);
-                prop_assert!(world.pairs_that_do_not_hear_each_other().is_empty());
+            if matches!(event, Event::ReadFiles(_) | Event::Send(..) | Event::Arrive(_)) {
+                world.apply(event);
+                prop_assert!(world.pairs_without_a_shared_key().is_empty());
             }
         }
-        world.calm();
-        prop_assert!(world.hosts.iter().all(|host| !host.ring.is_held(KeyId(1))));
+        world.converge();
+        prop_assert!(world.hosts.iter().all(|host| !host.ring.is_accepted(KeyId(1))));
     }
 }
 
@@ -238,27 +238,27 @@ proptest! {
 fn a_node_that_knows_one_key_is_waited_for_by_name() {
     let (old, new) = (KeyId(1), KeyId(2));
     let mut ring = Keyring::new(Seat(0), &[old]);
-    assert_eq!(ring.change(3), None);
-    ring.on_heard(Seat(1), old, true);
-    ring.on_heard(Seat(2), old, true);
-    ring.on_listed(&[old, new]);
-    ring.on_heard(Seat(1), new, false);
+    assert_eq!(ring.rotation(3), None);
+    ring.on_received(Seat(1), old, true);
+    ring.on_received(Seat(2), old, true);
+    ring.on_files_changed(&[old, new]);
+    ring.on_received(Seat(1), new, false);
     // The second is of a version that reads no second key: it goes on with the old one.
-    ring.on_heard(Seat(2), old, false);
-    assert!(!ring.settle(3));
-    assert_eq!(ring.change(3), Some([false, false, true, false, false]));
-    let spoken = |ring: &Keyring, seat| ring.spoken_to(Seat(seat)).collect::<Vec<_>>();
-    assert_eq!(spoken(&ring, 1), [new]);
-    assert_eq!(spoken(&ring, 2), [old, new]);
+    ring.on_received(Seat(2), old, false);
+    assert!(!ring.retire_old_keys(3));
+    assert_eq!(ring.rotation(3), Some([false, false, true, false, false]));
+    let send_keys = |ring: &Keyring, seat| ring.send_keys(Seat(seat)).collect::<Vec<_>>();
+    assert_eq!(send_keys(&ring, 1), [new]);
+    assert_eq!(send_keys(&ring, 2), [old, new]);
     // The first is restarted with what was there before.
-    ring.on_heard(Seat(1), old, true);
-    assert_eq!(spoken(&ring, 1), [old, new]);
+    ring.on_received(Seat(1), old, true);
+    assert_eq!(send_keys(&ring, 1), [old, new]);
 
-    ring.on_heard(Seat(1), new, true);
-    ring.on_heard(Seat(2), new, true);
-    assert!(ring.settle(3));
-    assert!(!ring.is_held(old));
-    assert_eq!(ring.change(3), Some([false; MAX_NODES]));
-    ring.on_listed(&[new]);
-    assert_eq!(ring.change(3), None);
+    ring.on_received(Seat(1), new, true);
+    ring.on_received(Seat(2), new, true);
+    assert!(ring.retire_old_keys(3));
+    assert!(!ring.is_accepted(old));
+    assert_eq!(ring.rotation(3), Some([false; MAX_NODES]));
+    ring.on_files_changed(&[new]);
+    assert_eq!(ring.rotation(3), None);
 }

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use pbx_core::Seat;
-use pbx_support::metrics::{Reason, Seconds, registered};
+use pbx_support::metrics::{Reason, SecondsGauge, register};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -18,7 +18,7 @@ pub struct HeartbeatMetrics {
     /// Authentic datagrams received.
     pub received: Counter,
     /// Authentic datagrams that had come over another link before.
-    pub copies: Counter,
+    pub duplicates: Counter,
     /// Datagrams dropped, by reason.
     pub dropped: Family<Reason, Counter>,
     /// By seat and link; none of the own seat.
@@ -27,13 +27,33 @@ pub struct HeartbeatMetrics {
 
 impl HeartbeatMetrics {
     /// Registers the metrics. `peers` are all nodes that may ever come, by seat (none for the own), `links` the names of the links.
-    pub fn new(all: &mut Registry, peers: &[Option<&str>], links: &[Option<&str>]) -> Self {
+    pub fn new(
+        metrics_registry: &mut Registry,
+        peers: &[Option<&str>],
+        links: &[Option<&str>],
+    ) -> Self {
         Self {
-            sent: registered(all, "heartbeat_sent", "Heartbeat datagrams sent"),
-            received: registered(all, "heartbeat_received", "Authentic datagrams received"),
-            copies: registered(all, "heartbeat_copies", "Those that came by another link"),
-            dropped: registered(all, "heartbeat_dropped", "Datagrams dropped, by reason"),
-            links: register_links(all, peers, links),
+            sent: register(
+                metrics_registry,
+                "heartbeat_sent",
+                "Heartbeat datagrams sent",
+            ),
+            received: register(
+                metrics_registry,
+                "heartbeat_received",
+                "Authentic datagrams received",
+            ),
+            duplicates: register(
+                metrics_registry,
+                "heartbeat_copies",
+                "Those that came by another link",
+            ),
+            dropped: register(
+                metrics_registry,
+                "heartbeat_dropped",
+                "Datagrams dropped, by reason",
+            ),
+            links: register_links(metrics_registry, peers, links),
         }
     }
 
@@ -43,14 +63,14 @@ impl HeartbeatMetrics {
     }
 
     /// The same of one that may never have been there.
-    pub fn known_link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
-        self.cell(seat, link)?.made.get()
+    pub fn existing_link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
+        self.cell(seat, link)?.gauges.get()
     }
 
     /// The gauges of all links.
     pub fn all_links(&self) -> impl Iterator<Item = &LinkGauges> {
         let cells = self.links.iter().flatten().flatten();
-        cells.filter_map(|cell| cell.made.get())
+        cells.filter_map(|cell| cell.gauges.get())
     }
 
     fn cell(&self, seat: Seat, link: usize) -> Option<&LinkCell> {
@@ -62,8 +82,8 @@ impl HeartbeatMetrics {
 #[derive(Clone, Default)]
 struct LinkFamilies {
     up: Family<LinkLabel, Gauge>,
-    round_trip: Family<LinkLabel, Seconds>,
-    jitter: Family<LinkLabel, Seconds>,
+    round_trip: Family<LinkLabel, SecondsGauge>,
+    jitter: Family<LinkLabel, SecondsGauge>,
 }
 
 /// How a link to `peer` is called in status, metrics and messages.
@@ -76,12 +96,12 @@ struct LinkCell {
     peer: String,
     link: Option<String>,
     families: LinkFamilies,
-    made: OnceLock<LinkGauges>,
+    gauges: OnceLock<LinkGauges>,
 }
 
 impl LinkCell {
     fn gauges(&self) -> &LinkGauges {
-        self.made.get_or_init(|| {
+        self.gauges.get_or_init(|| {
             let label = LinkLabel {
                 peer: self.peer.clone(),
                 link: self.link.as_deref().unwrap_or("default").to_owned(),
@@ -105,9 +125,9 @@ pub struct LinkGauges {
     /// 1 while it carries heartbeats.
     pub up: Gauge,
     /// Smoothed, in seconds.
-    pub round_trip: Seconds,
+    pub round_trip: SecondsGauge,
     /// Mean distance from it, in seconds.
-    pub jitter: Seconds,
+    pub jitter: SecondsGauge,
 }
 
 impl LinkGauges {
@@ -136,7 +156,7 @@ fn register_links(
                 peer: peer.to_owned(),
                 link: link.map(str::to_owned),
                 families: families.clone(),
-                made: OnceLock::new(),
+                gauges: OnceLock::new(),
             })
         };
         links.iter().copied().map(of_link).collect()

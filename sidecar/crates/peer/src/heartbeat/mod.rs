@@ -1,23 +1,23 @@
 //! Heartbeats between nodes. Reading order: [`plan`] (which links there are), [`network`] (their sockets), [`key`] and [`keyring`] (the
-//! cluster's keys, and their rotation), [`seal`] and [`open`] (datagrams and replay windows), [`codec`] (bytes), [`meter`] (link state),
-//! [`book`] (where the peers are), [`detour`] (when the links are blocked).
+//! cluster's keys, and their rotation), [`seal`] and [`open`] (datagrams and replay windows), [`codec`] (bytes), [`link_stats`] (link state),
+//! [`addresses`] (where the peers are), [`detour`] (when the links are blocked).
 
-pub mod book;
+pub mod addresses;
 pub mod codec;
 mod detour;
 mod header;
 pub mod key;
 pub mod key_files;
 pub mod keyring;
-pub mod meter;
+pub mod link_stats;
 pub mod metrics;
 pub mod network;
 pub mod open;
 pub mod plan;
+mod replay_window;
 pub mod seal;
-mod window;
 
-pub use book::PeerBook;
+pub use addresses::AddressTable;
 pub use codec::Payload;
 pub use key::ClusterKey;
 pub use keyring::Keyring;

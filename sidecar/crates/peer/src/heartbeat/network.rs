@@ -20,15 +20,17 @@ use tokio::sync::watch;
 
 use super::detour::Detour;
 use super::key::{KeyError, KeyId};
-use super::meter::{Meter, Probe, slowest};
+use super::link_stats::{LinkStats, Probe, max_round_trip};
 use super::metrics::HeartbeatMetrics;
-use super::open::{Moment, OpenError, Opened};
+use super::open::{OpenError, Opened, ReceiveContext};
 use super::seal::MAX_DATAGRAM_BYTES;
-use super::{ClusterKey, Keyring, LinkPlan, MAX_LINKS, Opener, Payload, PeerBook, Sealer, codec};
-use crate::stream::ChannelKey;
+use super::{
+    AddressTable, ClusterKey, Keyring, LinkPlan, MAX_LINKS, Opener, Payload, Sealer, codec,
+};
+use crate::stream::StreamKey;
 
 /// How long an undecryptable datagram suggests a key mismatch. Peers send several times a second, so this spans many messages.
-const OTHER_KEY_LASTS: Duration = Duration::from_secs(5);
+const KEY_MISMATCH_WINDOW: Duration = Duration::from_secs(5);
 
 /// The link number in the header of a datagram on the detour. Only pods use the detour, and they have one link.
 const DETOUR_LINK: usize = MAX_LINKS - 1;
@@ -52,7 +54,7 @@ pub enum NetworkError {
     Seal(#[from] KeyError),
 }
 
-/// A link to a peer as the doors see it; it changes seldom.
+/// A link to a peer as the listeners see it; it changes seldom.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkView {
     /// The peer was heard over this link recently.
@@ -61,7 +63,7 @@ pub struct LinkView {
     pub is_slow: bool,
 }
 
-/// The heartbeat keys as the doors see them.
+/// The heartbeat keys as the listeners see them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyView {
     /// During a rotation: the peers that have not used the new key yet.
@@ -90,32 +92,32 @@ pub struct Network {
     detour: Detour,
     sealer: Sealer,
     opener: Opener,
-    ring: Keyring,
+    keyring: Keyring,
     /// The ring's keys, in the same order.
     keys: Vec<ClusterKey>,
     /// Publishes the keys for the streams between the nodes.
-    channel_keys: watch::Sender<Vec<ChannelKey>>,
+    stream_keys: watch::Sender<Vec<StreamKey>>,
     /// This node's incarnation, from its last message.
     incarnation: Incarnation,
     /// The present number of nodes.
     nodes: u8,
     /// When an undecryptable datagram last came from each peer's address.
-    unopened_at: [Option<BootTime>; MAX_NODES],
-    meters: [[Meter; MAX_LINKS]; MAX_NODES],
+    undecryptable_at: [Option<BootTime>; MAX_NODES],
+    meters: [[LinkStats; MAX_LINKS]; MAX_NODES],
     metrics: HeartbeatMetrics,
     /// Digest of this node's ledger, sent with every beat.
     ledger_digest: Arc<AtomicU64>,
     own_seat: Seat,
     silence: Duration,
-    limit: Duration,
+    max_round_trip: Duration,
     /// The socket polled first; rotates, so that none starves.
-    first: usize,
+    first_polled: usize,
     datagram: Vec<u8>,
 }
 
 struct Link {
     socket: AsyncFd<UdpSocket>,
-    book: PeerBook,
+    peer_addresses: AddressTable,
 }
 
 impl Network {
@@ -127,36 +129,39 @@ impl Network {
         metrics: HeartbeatMetrics,
         ledger_digest: Arc<AtomicU64>,
         started_us: u64,
-        channel_keys: watch::Sender<Vec<ChannelKey>>,
+        stream_keys: watch::Sender<Vec<StreamKey>>,
     ) -> Result<Self, NetworkError> {
         let links = plans.iter().map(|plan| {
-            let mut book = PeerBook::default();
+            let mut peer_addresses = AddressTable::default();
             for (seat, address) in plan.peers.iter().enumerate() {
                 if let Some(address) = address {
-                    book.note(Seat(seat as u8), *address);
+                    peer_addresses.set(Seat(seat as u8), *address);
                 }
             }
             let socket = bind(plan)?;
-            Ok(Link { socket, book })
+            Ok(Link {
+                socket,
+                peer_addresses,
+            })
         });
         Ok(Self {
             links: links.collect::<Result<_, NetworkError>>()?,
             detour: Detour::new(settings.timing),
             sealer: Sealer::new(keys, settings.seat, settings.occupant, started_us)?,
             opener: Opener::new(keys.to_vec()),
-            ring: Keyring::new(settings.seat, &ids(keys)),
+            keyring: Keyring::new(settings.seat, &ids(keys)),
             keys: keys.to_vec(),
-            channel_keys,
+            stream_keys,
             incarnation: Incarnation::default(),
             nodes: settings.nodes,
-            unopened_at: Default::default(),
-            meters: [[Meter::default(); MAX_LINKS]; MAX_NODES],
+            undecryptable_at: Default::default(),
+            meters: [[LinkStats::default(); MAX_LINKS]; MAX_NODES],
             metrics,
             ledger_digest,
             own_seat: settings.seat,
-            silence: settings.timing.silence(),
-            limit: slowest(&settings.timing),
-            first: 0,
+            silence: settings.timing.max_silence(),
+            max_round_trip: max_round_trip(&settings.timing),
+            first_polled: 0,
             datagram: Vec::with_capacity(MAX_DATAGRAM_BYTES),
         })
     }
@@ -164,8 +169,8 @@ impl Network {
     /// The next datagram of any link, in `buffer`. An error comes from an earlier send and can be ignored: a lost peer is detected by its
     /// silence. Cancel-safe.
     pub async fn receive(&mut self, buffer: &mut [u8]) -> io::Result<Arrival> {
-        self.first = (self.first + 1) % self.links.len();
-        let (links, first) = (&self.links, self.first);
+        self.first_polled = (self.first_polled + 1) % self.links.len();
+        let (links, first) = (&self.links, self.first_polled);
         std::future::poll_fn(|context| {
             for offset in 0..links.len() {
                 let link = (first + offset) % links.len();
@@ -190,7 +195,7 @@ impl Network {
             Ok(opened) => opened,
             Err(error) => {
                 if error == OpenError::WrongKey {
-                    self.note_unopened(now, arrival);
+                    self.record_undecryptable(now, arrival);
                 }
                 return None;
             }
@@ -198,20 +203,20 @@ impl Network {
         if opened.seat == self.own_seat {
             return None;
         }
-        self.ring
-            .on_heard(opened.seat, opened.key, opened.is_new_session);
-        if self.ring.settle(self.nodes) {
+        self.keyring
+            .on_received(opened.seat, opened.key, opened.is_new_session);
+        if self.keyring.retire_old_keys(self.nodes) {
             tracing::info!("all nodes use the new heartbeat key: the old one is refused");
-            self.take_keys();
+            self.apply_keys();
         }
-        self.note_link(now, arrival, &opened);
-        if opened.is_copy {
-            self.metrics.copies.inc();
+        self.update_link(now, arrival, &opened);
+        if opened.is_duplicate {
+            self.metrics.duplicates.inc();
             return None;
         }
         self.metrics.received.inc();
         if let Payload::Core { message, .. } = &opened.payload {
-            self.detour.on_heard(now, opened.seat, message.body);
+            self.detour.on_received(now, opened.seat, message.body);
         }
         Some((opened.seat, opened.payload))
     }
@@ -231,14 +236,14 @@ impl Network {
         let round_trip = measured.map_or(Duration::ZERO, |measured| measured.time);
         if !self
             .detour
-            .takes(now, message.to, message.body, self.nodes, round_trip)
+            .should_carry(now, message.to, message.body, self.nodes, round_trip)
         {
             return Vec::new();
         }
         // A message of its own: a beat that arrived over a link must be answered again if the answer was lost.
         self.sealer.begin();
         let mut datagrams = Vec::new();
-        for key in self.ring.spoken_to(message.to) {
+        for key in self.keyring.send_keys(message.to) {
             self.sealer
                 .seal(DETOUR_LINK, key, &mut self.datagram, |out| {
                     codec::encode_core(message, 0, Probe::default(), out);
@@ -254,9 +259,10 @@ impl Network {
         let Payload::Core { message, .. } = opened.payload else {
             return None;
         };
-        self.ring
-            .on_heard(opened.seat, opened.key, opened.is_new_session);
-        (!opened.is_copy && self.detour.admits(now, opened.seat, message.body)).then_some(message)
+        self.keyring
+            .on_received(opened.seat, opened.key, opened.is_new_session);
+        (!opened.is_duplicate && self.detour.admits(now, opened.seat, message.body))
+            .then_some(message)
     }
 
     /// Sends a part of the ledger over every link.
@@ -270,9 +276,9 @@ impl Network {
             keys = listed.len(),
             "the files with the heartbeat key have changed"
         );
-        self.ring.on_listed(&ids(&listed));
+        self.keyring.on_files_changed(&ids(&listed));
         self.keys.extend(listed);
-        self.take_keys();
+        self.apply_keys();
     }
 
     /// The present number of nodes.
@@ -283,20 +289,20 @@ impl Network {
     /// The state of key rotation and key mismatches.
     pub fn key_view(&self, now: BootTime) -> KeyView {
         let mut differs = [false; MAX_NODES];
-        for (seat, at) in self.unopened_at.iter().enumerate() {
+        for (seat, at) in self.undecryptable_at.iter().enumerate() {
             let meters = &self.meters[seat];
             let is_silent = meters.iter().all(|meter| !meter.is_up(now, self.silence));
-            differs[seat] = is_silent && at.is_some_and(|at| now.since(at) < OTHER_KEY_LASTS);
+            differs[seat] = is_silent && at.is_some_and(|at| now.since(at) < KEY_MISMATCH_WINDOW);
         }
         KeyView {
-            awaited: self.ring.change(self.nodes),
+            awaited: self.keyring.rotation(self.nodes),
             differs,
         }
     }
 
     /// A peer's address, read from its pod: pods have one link.
-    pub fn note(&mut self, seat: Seat, address: SocketAddr) {
-        self.links[0].book.note(seat, address);
+    pub fn set_peer_address(&mut self, seat: Seat, address: SocketAddr) {
+        self.links[0].peer_addresses.set(seat, address);
     }
 
     /// Where the peers are.
@@ -304,7 +310,7 @@ impl Network {
         let mut addresses = Addresses::default();
         for (number, link) in self.links.iter().enumerate() {
             for (seat, known) in addresses.iter_mut().enumerate() {
-                known[number] = link.book.address(Seat(seat as u8));
+                known[number] = link.peer_addresses.address(Seat(seat as u8));
             }
         }
         addresses
@@ -322,7 +328,7 @@ impl Network {
                 let gauges = if view.is_up {
                     self.metrics.link(seat, link)
                 } else {
-                    self.metrics.known_link(seat, link)
+                    self.metrics.existing_link(seat, link)
                 };
                 if let Some(gauges) = gauges {
                     gauges.up.set(view.is_up.into());
@@ -333,19 +339,19 @@ impl Network {
     }
 
     fn decrypt(&mut self, now: BootTime, datagram: &mut [u8]) -> Result<Opened, OpenError> {
-        let moment = Moment {
+        let context = ReceiveContext {
             now,
             incarnation: self.incarnation,
         };
-        let opened = self.opener.open(moment, datagram);
+        let opened = self.opener.open(context, datagram);
         opened.inspect_err(|error| count_reason(&self.metrics.dropped, error.reason()))
     }
 
-    fn send_to(&mut self, seat: Seat, write: impl Fn(&Meter, &mut Vec<u8>)) {
+    fn send_to(&mut self, seat: Seat, write: impl Fn(&LinkStats, &mut Vec<u8>)) {
         self.sealer.begin();
-        for key in self.ring.spoken_to(seat) {
+        for key in self.keyring.send_keys(seat) {
             for (number, link) in self.links.iter().enumerate() {
-                let Some(address) = link.book.address(seat) else {
+                let Some(address) = link.peer_addresses.address(seat) else {
                     continue;
                 };
                 let meter = &self.meters[usize::from(seat.0)][number];
@@ -363,25 +369,25 @@ impl Network {
     }
 
     /// Passes the ring's keys to the sealer, the opener and the streams.
-    fn take_keys(&mut self) {
+    fn apply_keys(&mut self) {
         let known = std::mem::take(&mut self.keys);
         let find = |id| known.iter().find(|key| key.id() == id).cloned();
-        self.keys = self.ring.held().filter_map(find).collect();
+        self.keys = self.keyring.accepted().filter_map(find).collect();
         self.sealer.set_keys(&self.keys);
         self.opener.set_keys(self.keys.clone());
-        self.channel_keys.send_replace(channel_keys(&self.keys));
+        self.stream_keys.send_replace(stream_keys(&self.keys));
     }
 
-    fn note_unopened(&mut self, now: BootTime, arrival: Arrival) {
-        let book = &self.links[arrival.link].book;
-        for (seat, at) in (0..).zip(&mut self.unopened_at) {
-            if book.address(Seat(seat)) == Some(arrival.from) {
+    fn record_undecryptable(&mut self, now: BootTime, arrival: Arrival) {
+        let peer_addresses = &self.links[arrival.link].peer_addresses;
+        for (seat, at) in (0..).zip(&mut self.undecryptable_at) {
+            if peer_addresses.address(Seat(seat)) == Some(arrival.from) {
                 *at = Some(now);
             }
         }
     }
 
-    fn note_link(&mut self, now: BootTime, arrival: Arrival, opened: &Opened) {
+    fn update_link(&mut self, now: BootTime, arrival: Arrival, opened: &Opened) {
         let Some(link) = self.links.get_mut(opened.link) else {
             return;
         };
@@ -389,19 +395,26 @@ impl Network {
         if opened.link != arrival.link {
             return;
         }
-        link.book.note(opened.seat, arrival.from);
+        link.peer_addresses.set(opened.seat, arrival.from);
         let meter = &mut self.meters[usize::from(opened.seat.0)][opened.link];
         meter.on_datagram(now);
         let Payload::Core { message, probe, .. } = &opened.payload else {
             return;
         };
         let was_slow = meter.is_slow();
-        meter.on_probe(now, message.sent_at, *probe, self.limit);
+        meter.on_probe(now, message.sent_at, *probe, self.max_round_trip);
         let meter = *meter;
-        self.tell(opened.seat, opened.link, was_slow, &meter, *probe);
+        self.report_link(opened.seat, opened.link, was_slow, &meter, *probe);
     }
 
-    fn tell(&self, seat: Seat, link: usize, was_slow: bool, meter: &Meter, probe: Probe) {
+    fn report_link(
+        &self,
+        seat: Seat,
+        link: usize,
+        was_slow: bool,
+        meter: &LinkStats,
+        probe: Probe,
+    ) {
         let Some(gauges) = self.metrics.link(seat, link) else {
             return;
         };
@@ -415,8 +428,8 @@ impl Network {
                 link = gauges.name,
                 round_trip = ?round_trip.time,
                 jitter = ?round_trip.jitter,
-                limit = ?self.limit,
-                "a link is too slow for warntime and deadtime: raise them, or mend the path"
+                limit = ?self.max_round_trip,
+                "a link is too slow for warntime and deadtime: raise them, or repair the path"
             );
         } else if was_slow && !meter.is_slow() {
             tracing::info!(link = gauges.name, round_trip = ?round_trip.time, "a link is fast enough again");
@@ -425,8 +438,8 @@ impl Network {
 }
 
 /// The keys of the streams, the newest first.
-pub fn channel_keys(keys: &[ClusterKey]) -> Vec<ChannelKey> {
-    keys.iter().rev().map(ClusterKey::channel).collect()
+pub fn stream_keys(keys: &[ClusterKey]) -> Vec<StreamKey> {
+    keys.iter().rev().map(ClusterKey::stream_key).collect()
 }
 
 fn ids(keys: &[ClusterKey]) -> Vec<KeyId> {

@@ -16,11 +16,11 @@ use super::MAX_LINKS;
 use super::codec::{self, CodecError, Payload};
 use super::header::{HEADER_BYTES, Header};
 use super::key::{ClusterKey, KeyId};
+use super::replay_window::ReplayWindow;
 use super::seal::{MAX_DATAGRAM_BYTES, TAG_BYTES};
-use super::window::Window;
 
 /// Occupants whose sessions are remembered; more than the seats, since pods are replaced.
-const KEPT_SESSIONS: usize = 16;
+const MAX_SESSIONS: usize = 16;
 
 /// Why a datagram is dropped. Counted by reason, never logged one by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -53,7 +53,7 @@ impl OpenError {
 
 /// The receiver's time and incarnation when a datagram is opened.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct ReceiveContext {
     /// By the clock that this node's stamps are made with.
     pub now: BootTime,
     /// This node's incarnation. Echoed stamps of another boot prove nothing.
@@ -70,7 +70,7 @@ pub struct Opened {
     /// With which key.
     pub key: KeyId,
     /// A duplicate of a message received over another link or under another key. It only shows that the link works.
-    pub is_copy: bool,
+    pub is_duplicate: bool,
     /// The sender has started a new session.
     pub is_new_session: bool,
     /// The decoded payload.
@@ -80,15 +80,15 @@ pub struct Opened {
 /// Opens what peers send.
 pub struct Opener {
     keys: Vec<ClusterKey>,
-    known: Vec<Known>,
+    sessions: Vec<KnownSession>,
     /// A copy of the datagram, since a failed decryption destroys the buffer.
-    kept: Vec<u8>,
+    scratch: Vec<u8>,
 }
 
 /// The newest session of an occupant.
-struct Known {
+struct KnownSession {
     session: Session,
-    heard_at: BootTime,
+    last_seen_at: BootTime,
     /// The latest session start seen, by the sender's clock. A session that began no later must prove by its echo that it is new.
     latest_us: u64,
 }
@@ -97,14 +97,14 @@ struct Session {
     header: Header,
     keys: Vec<OpeningKey>,
     /// Counters seen on any link, with any key.
-    window: Window,
+    window: ReplayWindow,
 }
 
 struct OpeningKey {
     id: KeyId,
     cipher: LessSafeKey,
     /// Counters seen on each link.
-    links: [Window; MAX_LINKS],
+    links: [ReplayWindow; MAX_LINKS],
 }
 
 impl Opener {
@@ -112,96 +112,100 @@ impl Opener {
     pub fn new(keys: Vec<ClusterKey>) -> Self {
         Self {
             keys,
-            known: Vec::with_capacity(KEPT_SESSIONS),
-            kept: Vec::new(),
+            sessions: Vec::with_capacity(MAX_SESSIONS),
+            scratch: Vec::new(),
         }
     }
 
     /// Replaces the accepted keys. Retained keys keep their replay windows.
     pub fn set_keys(&mut self, keys: Vec<ClusterKey>) {
         self.keys = keys;
-        for known in &mut self.known {
+        for known in &mut self.sessions {
             known.session.set_keys(&self.keys);
         }
     }
 
     /// Opens a datagram in place.
-    pub fn open(&mut self, moment: Moment, datagram: &mut [u8]) -> Result<Opened, OpenError> {
+    pub fn open(
+        &mut self,
+        context: ReceiveContext,
+        datagram: &mut [u8],
+    ) -> Result<Opened, OpenError> {
         if datagram.len() > MAX_DATAGRAM_BYTES || datagram.len() < HEADER_BYTES + TAG_BYTES {
             return Err(OpenError::Malformed);
         }
         let header = Header::decode(datagram).ok_or(OpenError::Malformed)?;
         let known = self
-            .known
+            .sessions
             .iter()
             .position(|known| known.session.header.occupant == header.occupant);
         match known {
-            Some(at) if self.known[at].session.header.is_same_session(&header) => {
-                let known = &mut self.known[at];
-                let opened = known.session.open(&header, datagram, &mut self.kept);
+            Some(at) if self.sessions[at].session.header.is_same_session(&header) => {
+                let known = &mut self.sessions[at];
+                let opened = known.session.open(&header, datagram, &mut self.scratch);
                 if opened.is_ok() {
-                    known.heard_at = moment.now;
+                    known.last_seen_at = context.now;
                 }
                 opened
             }
-            _ => self.open_new(moment, known, &header, datagram),
+            _ => self.open_new(context, known, &header, datagram),
         }
     }
 
     /// A session counts only once a datagram of it proved authentic, and newer than the one that is known.
     fn open_new(
         &mut self,
-        moment: Moment,
+        context: ReceiveContext,
         known: Option<usize>,
         header: &Header,
         datagram: &mut [u8],
     ) -> Result<Opened, OpenError> {
         let mut session = Session::new(*header, &self.keys);
-        let opened = session.open(header, datagram, &mut self.kept);
+        let opened = session.open(header, datagram, &mut self.scratch);
         if !matches!(opened, Ok(_) | Err(OpenError::Payload(_))) {
             return opened;
         }
-        let latest_us = known.map_or(0, |at| self.known[at].latest_us);
+        let latest_us = known.map_or(0, |at| self.sessions[at].latest_us);
         if known.is_some() && header.started_us <= latest_us {
             let payload = opened.as_ref().ok().map(|opened| &opened.payload);
-            let heard_at = known.map_or(BootTime(0), |at| self.known[at].heard_at);
-            if !payload.is_some_and(|payload| is_answer(payload, heard_at, moment)) {
+            let last_seen_at = known.map_or(BootTime(0), |at| self.sessions[at].last_seen_at);
+            if !payload.is_some_and(|payload| echoes_fresh_stamp(payload, last_seen_at, context)) {
                 return Err(OpenError::Replayed);
             }
             // This session may have been heard before a late datagram displaced it, so treat its earlier counters as seen.
-            session.window = Window::all_seen(header.counter);
+            session.window = ReplayWindow::all_seen(header.counter);
         }
-        let new = Known {
+        let new = KnownSession {
             session,
-            heard_at: moment.now,
+            last_seen_at: context.now,
             latest_us: latest_us.max(header.started_us),
         };
-        self.keep(known, new);
+        self.store_session(known, new);
         opened.map(|opened| Opened {
             is_new_session: true,
             ..opened
         })
     }
 
-    fn keep(&mut self, known: Option<usize>, new: Known) {
+    fn store_session(&mut self, known: Option<usize>, new: KnownSession) {
         if let Some(at) = known {
-            self.known[at] = new;
+            self.sessions[at] = new;
             return;
         }
-        if self.known.len() == KEPT_SESSIONS {
-            self.known.remove(0);
+        if self.sessions.len() == MAX_SESSIONS {
+            self.sessions.remove(0);
         }
-        self.known.push(new);
+        self.sessions.push(new);
     }
 }
 
-/// Whether the payload echoes a stamp that this node sent after `heard_at`; see the module comment.
-fn is_answer(payload: &Payload, heard_at: BootTime, moment: Moment) -> bool {
+/// Whether the payload echoes a stamp that this node sent after `last_seen_at`; see the module comment.
+fn echoes_fresh_stamp(payload: &Payload, last_seen_at: BootTime, context: ReceiveContext) -> bool {
     let Payload::Core { message, probe, .. } = payload else {
         return false;
     };
-    message.to_incarnation == moment.incarnation
-        && (heard_at < probe.echo && probe.echo <= moment.now)
+    message.to_incarnation == context.incarnation
+        && (last_seen_at < probe.echo && probe.echo <= context.now)
 }
 
 impl Session {
@@ -209,7 +213,7 @@ impl Session {
         let mut session = Self {
             header,
             keys: Vec::new(),
-            window: Window::default(),
+            window: ReplayWindow::default(),
         };
         session.set_keys(keys);
         session
@@ -234,7 +238,7 @@ impl Session {
         &mut self,
         header: &Header,
         datagram: &mut [u8],
-        kept: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
     ) -> Result<Opened, OpenError> {
         if self.window.is_too_old(header.counter) {
             return Err(OpenError::Replayed);
@@ -242,8 +246,8 @@ impl Session {
         let link = usize::from(header.link);
         let has_several = self.keys.len() > 1;
         if has_several {
-            kept.clear();
-            kept.extend_from_slice(datagram);
+            scratch.clear();
+            scratch.extend_from_slice(datagram);
         }
         let mut failure = OpenError::WrongKey;
         for (tried, key) in self.keys.iter_mut().enumerate() {
@@ -252,19 +256,19 @@ impl Session {
                 continue;
             }
             if has_several && tried > 0 {
-                datagram.copy_from_slice(kept);
+                datagram.copy_from_slice(scratch);
             }
             let Some(plain) = decrypt(&key.cipher, header, datagram) else {
                 continue;
             };
-            let is_copy = self.window.has_seen(header.counter);
-            self.window.note(header.counter);
-            key.links[link].note(header.counter);
+            let is_duplicate = self.window.has_seen(header.counter);
+            self.window.mark_seen(header.counter);
+            key.links[link].mark_seen(header.counter);
             return Ok(Opened {
                 seat: header.seat,
                 link,
                 key: key.id,
-                is_copy,
+                is_duplicate,
                 is_new_session: false,
                 payload: codec::decode(header.seat, header.occupant, plain)?,
             });

@@ -4,13 +4,13 @@ use pbx_core::{Body, Epoch, Message, Occupant, PeerCondition};
 use proptest::prelude::*;
 
 use super::super::key::KeyError;
-use super::super::meter::Probe;
-use super::super::window::WINDOW_COUNTERS;
+use super::super::link_stats::Probe;
+use super::super::replay_window::WINDOW_COUNTERS;
 use super::super::{Sealer, header};
 use super::*;
 
 /// Of the receiver.
-const LIFE: Incarnation = Incarnation(7);
+const INCARNATION: Incarnation = Incarnation(7);
 
 fn key(byte: u8) -> ClusterKey {
     ClusterKey::new(&[byte; 32]).unwrap()
@@ -25,10 +25,10 @@ fn opener() -> Opener {
     Opener::new(vec![key(1)])
 }
 
-fn at(now: u64) -> Moment {
-    Moment {
+fn at(now: u64) -> ReceiveContext {
+    ReceiveContext {
         now: BootTime(now),
-        incarnation: LIFE,
+        incarnation: INCARNATION,
     }
 }
 
@@ -53,12 +53,12 @@ fn copy_with(sealer: &mut Sealer, link: usize, key: KeyId) -> Vec<u8> {
     datagram
 }
 
-fn opened(link: usize, is_copy: bool) -> Opened {
+fn opened(link: usize, is_duplicate: bool) -> Opened {
     Opened {
         seat: Seat(1),
         link,
         key: key(1).id(),
-        is_copy,
+        is_duplicate,
         is_new_session: false,
         payload: Payload::Ledger(b"{}".to_vec()),
     }
@@ -105,7 +105,7 @@ fn a_datagram_opens_once() {
 }
 
 #[test]
-fn a_copy_over_another_link_is_told_from_a_replay() {
+fn a_duplicate_over_another_link_is_not_a_replay() {
     let mut sealer = session(1);
     let mut opener = opener();
     assert!(open(&mut opener, &sealed(&mut sealer)).is_ok());
@@ -122,7 +122,7 @@ fn a_copy_over_another_link_is_told_from_a_replay() {
 }
 
 #[test]
-fn nobody_moves_a_datagram_to_another_link() {
+fn the_link_number_is_authenticated() {
     let mut opener = opener();
     let mut datagram = sealed(&mut session(1));
     assert!(open(&mut opener, &datagram).is_ok());
@@ -141,7 +141,7 @@ fn a_message_is_sealed_once_for_each_link() {
 }
 
 #[test]
-fn datagrams_may_overtake_each_other() {
+fn reordered_datagrams_are_accepted() {
     let mut sealer = session(1);
     let mut opener = opener();
     let mut datagrams: Vec<_> = (0..1000).map(|_| sealed(&mut sealer)).collect();
@@ -176,34 +176,39 @@ fn an_old_session_never_returns() {
 }
 
 #[test]
-fn a_peer_restarted_with_its_clock_set_back_is_heard_with_its_first_answer() {
+fn a_peer_restarted_with_its_clock_set_back_is_accepted_with_its_first_answer() {
     let mut opener = opener();
     let mut before = session(5_000);
     assert!(
         opener
-            .open(at(100), &mut hello(&mut before, LIFE, 90))
+            .open(at(100), &mut hello(&mut before, INCARNATION, 90))
             .is_ok()
     );
-    let late = hello(&mut before, LIFE, 95);
+    let late = hello(&mut before, INCARNATION, 95);
 
     let mut after = session(2_000);
-    let mut says = |opener: &mut Opener, now, life, echo| {
-        let said = opener.open(at(now), &mut hello(&mut after, life, echo));
-        said.map(|opened| opened.is_new_session)
+    let mut receive = |opener: &mut Opener, now, incarnation, echo| {
+        let result = opener.open(at(now), &mut hello(&mut after, incarnation, echo));
+        result.map(|opened| opened.is_new_session)
     };
     // The echo is missing or proves nothing: too early, from another boot, or in the future.
-    for (life, echo) in [(LIFE, 0), (LIFE, 100), (Incarnation(6), 110), (LIFE, 121)] {
-        let refused = says(&mut opener, 120, life, echo);
+    for (incarnation, echo) in [
+        (INCARNATION, 0),
+        (INCARNATION, 100),
+        (Incarnation(6), 110),
+        (INCARNATION, 121),
+    ] {
+        let refused = receive(&mut opener, 120, incarnation, echo);
         assert_eq!(refused, Err(OpenError::Replayed), "{echo}");
     }
-    assert_eq!(says(&mut opener, 120, LIFE, 110), Ok(true));
-    assert_eq!(says(&mut opener, 130, LIFE, 0), Ok(false));
+    assert_eq!(receive(&mut opener, 120, INCARNATION, 110), Ok(true));
+    assert_eq!(receive(&mut opener, 130, INCARNATION, 0), Ok(false));
     let late = opener.open(at(140), &mut late.clone());
     assert_eq!(late, Err(OpenError::Replayed));
 }
 
 #[test]
-fn a_copy_with_another_key_is_told_from_a_replay() {
+fn a_duplicate_under_another_key_is_not_a_replay() {
     let (old, new) = (key(1).id(), key(2).id());
     let mut sealer = session(1);
     sealer.set_keys(&[key(1), key(2)]);
@@ -215,12 +220,12 @@ fn a_copy_with_another_key_is_told_from_a_replay() {
     opener.set_keys(vec![key(1), key(2)]);
     // A datagram that was recorded before the key was known is not fresh.
     let late = open(&mut opener, &again).unwrap();
-    assert!(late.is_copy && late.key == new);
+    assert!(late.is_duplicate && late.key == new);
 
     sealer.begin();
     let copies = [new, old].map(|key| copy_with(&mut sealer, 0, key));
-    let is_copy = [0, 1].map(|at| open(&mut opener, &copies[at]).unwrap().is_copy);
-    assert_eq!(is_copy, [false, true]);
+    let is_duplicate = [0, 1].map(|at| open(&mut opener, &copies[at]).unwrap().is_duplicate);
+    assert_eq!(is_duplicate, [false, true]);
     for copy in copies.iter().chain([&early, &again]) {
         assert_eq!(open(&mut opener, copy), Err(OpenError::Replayed));
     }
@@ -262,64 +267,64 @@ enum Event {
     /// The sender hears the receiver.
     Answer,
     /// The sender speaks, and is heard, or not.
-    Speak {
+    Send {
         arrives: bool,
     },
     /// Something that was said before comes again, or late.
-    Repeat(usize),
+    Replay(usize),
 }
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         1 => (0..50_u64).prop_map(|started_us| Event::Restart { started_us }),
         3 => Just(Event::Answer),
-        4 => any::<bool>().prop_map(|arrives| Event::Speak { arrives }),
-        4 => any::<usize>().prop_map(Event::Repeat),
+        4 => any::<bool>().prop_map(|arrives| Event::Send { arrives }),
+        4 => any::<usize>().prop_map(Event::Replay),
     ]
 }
 
 proptest! {
     #[test]
-    fn whatever_clocks_do_nothing_opens_twice_no_session_returns_and_nobody_is_silenced(
+    fn replays_fail_and_restarted_peers_are_accepted_under_any_clock(
         events in proptest::collection::vec(event(), 1..150),
     ) {
         let mut opener = opener();
-        let (mut sealer, mut life, mut echo) = (session(25), 0, 0);
+        let (mut sealer, mut incarnation, mut echo) = (session(25), 0, 0);
         // Each with its life, and whether it opened.
         let mut recorded: Vec<(usize, Vec<u8>, bool)> = Vec::new();
-        let mut lives_heard: Vec<usize> = Vec::new();
+        let mut incarnations_seen: Vec<usize> = Vec::new();
         for (now, event) in (1..).zip(events) {
             let arrives = match event {
                 Event::Restart { started_us } => {
-                    (sealer, life, echo) = (session(started_us), life + 1, 0);
+                    (sealer, incarnation, echo) = (session(started_us), incarnation + 1, 0);
                     continue;
                 }
                 Event::Answer => {
                     echo = now;
                     continue;
                 }
-                Event::Speak { arrives } => {
-                    recorded.push((life, hello(&mut sealer, LIFE, echo), false));
+                Event::Send { arrives } => {
+                    recorded.push((incarnation, hello(&mut sealer, INCARNATION, echo), false));
                     if !arrives { continue; }
                     recorded.len() - 1
                 }
-                Event::Repeat(_) if recorded.is_empty() => continue,
-                Event::Repeat(at) => at % recorded.len(),
+                Event::Replay(_) if recorded.is_empty() => continue,
+                Event::Replay(at) => at % recorded.len(),
             };
-            let (of_life, datagram, has_opened) = &mut recorded[arrives];
+            let (of_incarnation, datagram, has_opened) = &mut recorded[arrives];
             let opened = opener.open(at(now), &mut datagram.clone());
-            if opened.is_ok_and(|opened| !opened.is_copy) {
+            if opened.is_ok_and(|opened| !opened.is_duplicate) {
                 prop_assert!(!*has_opened, "twice");
                 *has_opened = true;
-                if lives_heard.last() != Some(of_life) {
-                    let is_replaced = lives_heard.iter().any(|heard| heard > of_life);
-                    let was_heard = lives_heard.contains(of_life);
-                    prop_assert!(!(was_heard && is_replaced), "a session returned");
-                    lives_heard.push(*of_life);
+                if incarnations_seen.last() != Some(of_incarnation) {
+                    let is_replaced = incarnations_seen.iter().any(|seen| seen > of_incarnation);
+                    let was_seen = incarnations_seen.contains(of_incarnation);
+                    prop_assert!(!(was_seen && is_replaced), "a session returned");
+                    incarnations_seen.push(*of_incarnation);
                 }
             }
         }
-        let mut answer = hello(&mut sealer, LIFE, 1_000);
+        let mut answer = hello(&mut sealer, INCARNATION, 1_000);
         prop_assert!(opener.open(at(1_000), &mut answer).is_ok(), "silenced");
     }
 

@@ -1,7 +1,9 @@
 //! Authenticated encryption of datagrams (I6): ChaCha20-Poly1305 under a key of the sender's session, derived by HKDF-SHA-256
 //! from a key of the cluster. A nonce is a counter that never repeats within a session, and a session never returns.
 //!
-//!     version 1 | seat 1 | occupant 16 | started_us 8 | random 8 | link 4 bits, counter 60 bits | ciphertext | tag 16
+//! ```text
+//! version 1 | seat 1 | occupant 16 | started_us 8 | random 8 | link 4 bits, counter 60 bits | ciphertext | tag 16
+//! ```
 //!
 //! The first 42 bytes are the additional data. A message sent over several links is sealed for each, under one counter: so the link is
 //! authentic, no nonce is used twice, and the second copy is told from a replay. The same holds during a key rotation, when a message is

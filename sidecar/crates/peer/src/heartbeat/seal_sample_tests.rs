@@ -5,11 +5,11 @@ use pbx_core::{
 };
 use pbx_testkit::samples::{assert_encodes, hex_lines};
 
-use super::super::meter::Probe;
-use super::super::open::Moment;
+use super::super::link_stats::Probe;
+use super::super::open::ReceiveContext;
 use super::super::{Opener, Payload};
 use super::{ClusterKey, Sealer, codec};
-use crate::stream::ChannelKey;
+use crate::stream::StreamKey;
 
 fn key() -> ClusterKey {
     ClusterKey::new(&[1; 32]).unwrap()
@@ -105,11 +105,11 @@ fn sealed_datagram() {
     assert_encodes(sample, &[b"{}"], |json| {
         let mut datagram = Vec::new();
         sealer.seal(2, key().id(), &mut datagram, |out| {
-            codec::encode_ledger(*json, out)
+            codec::encode_ledger(*json, out);
         });
         datagram
     });
-    let now = Moment {
+    let now = ReceiveContext {
         now: BootTime(1),
         incarnation: Incarnation(1),
     };
@@ -125,5 +125,5 @@ fn sealed_datagram() {
 #[test]
 fn key_of_the_streams() {
     let bytes = hex_lines(include_str!("samples/0.1.0/stream-key.hex")).remove(0);
-    assert!(key().channel() == ChannelKey::new(bytes.try_into().unwrap()));
+    assert!(key().stream_key() == StreamKey::new(bytes.try_into().unwrap()));
 }

@@ -1,13 +1,13 @@
 //! Frames: a big-endian length of two bytes, then that many bytes of ciphertext and tag. Pure.
 
-use super::ChannelError;
+use super::PeerStreamError;
 
 /// Bytes that the cipher adds.
 pub const TAG_BYTES: usize = 16;
 /// The most plaintext in a frame; a stream's buffers are about this size.
-pub const MAX_TEXT_BYTES: usize = 16 << 10;
+pub const MAX_PLAINTEXT_BYTES: usize = 16 << 10;
 /// The maximum size of a frame, without its length prefix.
-pub const MAX_FRAME_BYTES: usize = MAX_TEXT_BYTES + TAG_BYTES;
+pub const MAX_FRAME_BYTES: usize = MAX_PLAINTEXT_BYTES + TAG_BYTES;
 const LENGTH_BYTES: usize = 2;
 
 /// Splits received bytes into frames. Holds at most the size of one full frame.
@@ -33,14 +33,14 @@ impl FrameBuffer {
     }
 
     /// Takes the next complete frame.
-    pub fn next_frame(&mut self) -> Result<Option<&[u8]>, ChannelError> {
+    pub fn next_frame(&mut self) -> Result<Option<&[u8]>, PeerStreamError> {
         let rest = &self.bytes[self.start..];
         let Some((length, _)) = rest.split_first_chunk::<LENGTH_BYTES>() else {
             return Ok(None);
         };
         let length = usize::from(u16::from_be_bytes(*length));
         if !(TAG_BYTES..=MAX_FRAME_BYTES).contains(&length) {
-            return Err(ChannelError::Length(length));
+            return Err(PeerStreamError::Length(length));
         }
         let end = self.start + LENGTH_BYTES + length;
         if self.bytes.len() < end {
@@ -88,7 +88,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn frames_come_out_as_they_went_in_whatever_the_pieces(
+        fn frames_survive_any_fragmentation(
             frames in prop::collection::vec(prop::collection::vec(any::<u8>(), TAG_BYTES..600), 1..8),
             piece in 1_usize..700,
         ) {
@@ -114,13 +114,13 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_no_frame_has_ends_the_stream() {
+    fn an_invalid_length_ends_the_stream() {
         for length in [0_u16, 15, MAX_FRAME_BYTES as u16 + 1, u16::MAX] {
             let mut buffer = FrameBuffer::default();
             buffer.push(&length.to_be_bytes());
             assert!(matches!(
                 buffer.next_frame(),
-                Err(ChannelError::Length(found)) if found == usize::from(length)
+                Err(PeerStreamError::Length(found)) if found == usize::from(length)
             ));
         }
     }

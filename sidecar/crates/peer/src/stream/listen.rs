@@ -11,18 +11,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
 use super::frame::{self, FrameBuffer};
-use super::noise::{Answering, KeyInUse};
+use super::noise::{KeyInUse, Responder};
 use super::socket::{prepare, read_frame};
-use super::{ChannelError, ChannelKey, PeerStream, Service};
+use super::{PeerStream, PeerStreamError, Service, StreamKey};
 
 /// The most unauthenticated connections per listener.
-const MAX_STRANGERS: usize = 32;
+const MAX_UNAUTHENTICATED: usize = 32;
 /// The handshake timeout.
-const PATIENCE: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Streams that wait to be taken by their service; more are refused.
-const QUEUE: usize = 64;
+const QUEUE_CAPACITY: usize = 64;
 /// The pause after a failed `accept`, such as when descriptors run out.
-const CALM: Duration = Duration::from_millis(50);
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A stream that a peer opened.
 pub struct Incoming {
@@ -35,23 +35,23 @@ pub struct Incoming {
 /// Routes incoming streams to their services.
 #[derive(Clone, Default)]
 pub struct Routes {
-    takers: [Option<mpsc::Sender<Incoming>>; Service::HIGHEST as usize],
+    senders: [Option<mpsc::Sender<Incoming>>; Service::HIGHEST as usize],
 }
 
 impl Routes {
     /// The streams that peers open to `service`, from now on.
-    pub fn take(&mut self, service: Service) -> mpsc::Receiver<Incoming> {
-        let (sender, receiver) = mpsc::channel(QUEUE);
-        self.takers[usize::from(service.byte()) - 1] = Some(sender);
+    pub fn subscribe(&mut self, service: Service) -> mpsc::Receiver<Incoming> {
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        self.senders[usize::from(service.byte()) - 1] = Some(sender);
         receiver
     }
 
-    fn give(&self, service: Service, incoming: Incoming) -> Result<(), ChannelError> {
-        let taker = self.takers[usize::from(service.byte()) - 1].as_ref();
-        let is_taken = taker.is_some_and(|taker| taker.try_send(incoming).is_ok());
+    fn dispatch(&self, service: Service, incoming: Incoming) -> Result<(), PeerStreamError> {
+        let sender = self.senders[usize::from(service.byte()) - 1].as_ref();
+        let is_taken = sender.is_some_and(|sender| sender.try_send(incoming).is_ok());
         is_taken
             .then_some(())
-            .ok_or(ChannelError::UnknownService(service.byte()))
+            .ok_or(PeerStreamError::UnknownService(service.byte()))
     }
 }
 
@@ -62,25 +62,25 @@ pub struct Listeners {
 }
 
 struct Shared {
-    keys: watch::Receiver<Vec<ChannelKey>>,
-    own: u8,
+    keys: watch::Receiver<Vec<StreamKey>>,
+    own_seat: u8,
     routes: Routes,
     /// Called with the reason for each refused or failed connection.
     on_refused: Box<dyn Fn(&'static str) + Send + Sync>,
 }
 
 impl Listeners {
-    /// Listeners for the node in seat `own`, accepting any of `keys`. `on_refused` gets the reason for each refused or failed connection.
+    /// Listeners for the node in seat `own_seat`, accepting any of `keys`. `on_refused` gets the reason for each refused or failed connection.
     pub fn new(
-        keys: watch::Receiver<Vec<ChannelKey>>,
-        own: u8,
+        keys: watch::Receiver<Vec<StreamKey>>,
+        own_seat: u8,
         routes: Routes,
         on_refused: impl Fn(&'static str) + Send + Sync + 'static,
     ) -> Self {
         Self {
             shared: Arc::new(Shared {
                 keys,
-                own,
+                own_seat,
                 routes,
                 on_refused: Box::new(on_refused),
             }),
@@ -89,32 +89,32 @@ impl Listeners {
 
     /// Accepts on `listener` for as long as it is polled.
     pub async fn serve(&self, listener: TcpListener) {
-        let mut waiting: VecDeque<AbortHandle> = VecDeque::with_capacity(MAX_STRANGERS);
+        let mut waiting: VecDeque<AbortHandle> = VecDeque::with_capacity(MAX_UNAUTHENTICATED);
         loop {
             let Ok((socket, _)) = listener.accept().await else {
-                tokio::time::sleep(CALM).await;
+                tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             waiting.retain(|task| !task.is_finished());
-            if waiting.len() >= MAX_STRANGERS
+            if waiting.len() >= MAX_UNAUTHENTICATED
                 && let Some(oldest) = waiting.pop_front()
             {
                 oldest.abort();
                 (self.shared.on_refused)("GaveWay");
             }
             let shared = self.shared.clone();
-            let task = tokio::spawn(async move { shared.welcome(socket).await });
+            let task = tokio::spawn(async move { shared.accept_stream(socket).await });
             waiting.push_back(task.abort_handle());
         }
     }
 }
 
 impl Shared {
-    async fn welcome(&self, socket: TcpStream) {
-        let outcome = match tokio::time::timeout(PATIENCE, self.shake_hands(socket)).await {
-            Ok(Ok((service, incoming))) => self.routes.give(service, incoming),
+    async fn accept_stream(&self, socket: TcpStream) {
+        let outcome = match tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket)).await {
+            Ok(Ok((service, incoming))) => self.routes.dispatch(service, incoming),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(ChannelError::Deadline(PATIENCE)),
+            Err(_) => Err(PeerStreamError::Timeout(HANDSHAKE_TIMEOUT)),
         };
         if let Err(error) = outcome {
             (self.on_refused)(error.reason());
@@ -122,14 +122,14 @@ impl Shared {
     }
 
     /// Answers a hello with whichever of our keys authenticates it.
-    fn answer(&self, hello: &[u8]) -> Result<(KeyInUse, Answering, Vec<u8>), ChannelError> {
+    fn answer(&self, hello: &[u8]) -> Result<(KeyInUse, Responder, Vec<u8>), PeerStreamError> {
         let keys = self.keys.borrow().clone();
-        let mut failure = ChannelError::NotAuthentic;
+        let mut failure = PeerStreamError::NotAuthentic;
         for key in keys {
-            match Answering::new(&key, self.own, hello) {
-                Ok((answering, answer)) => {
+            match Responder::new(&key, self.own_seat, hello) {
+                Ok((responder, answer)) => {
                     let key = KeyInUse::new(key, self.keys.clone());
-                    return Ok((key, answering, answer));
+                    return Ok((key, responder, answer));
                 }
                 Err(error) => failure = error,
             }
@@ -137,23 +137,23 @@ impl Shared {
         Err(failure)
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         mut socket: TcpStream,
-    ) -> Result<(Service, Incoming), ChannelError> {
+    ) -> Result<(Service, Incoming), PeerStreamError> {
         prepare(&socket)?;
-        let mut arrived = FrameBuffer::default();
-        let hello = read_frame(&mut socket, &mut arrived).await?;
-        let (key, answering, answer) = self.answer(&hello)?;
+        let mut received = FrameBuffer::default();
+        let hello = read_frame(&mut socket, &mut received).await?;
+        let (key, responder, answer) = self.answer(&hello)?;
         let mut bytes = Vec::with_capacity(128);
         frame::append(&mut bytes, answer.len(), |room| {
             room.copy_from_slice(&answer);
             answer.len()
         });
         socket.write_all(&bytes).await?;
-        let first = read_frame(&mut socket, &mut arrived).await?;
-        let (session, seat, service) = answering.on_first(&first)?;
-        let stream = PeerStream::new(socket, session, arrived, key);
+        let first = read_frame(&mut socket, &mut received).await?;
+        let (session, seat, service) = responder.on_first_frame(&first)?;
+        let stream = PeerStream::new(socket, session, received, key);
         let seat = usize::from(seat);
         Ok((service, Incoming { seat, stream }))
     }

@@ -2,7 +2,7 @@
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::ChannelError;
+use super::PeerStreamError;
 
 /// So much of a message is written together with its length: each write is encrypted and sent by itself, and wakes the peer.
 const HEAD_BYTES: usize = 16 << 10;
@@ -11,7 +11,7 @@ const HEAD_BYTES: usize = 16 << 10;
 pub async fn read_message(
     stream: &mut (impl AsyncRead + Unpin),
     max_bytes: usize,
-) -> Result<Option<Vec<u8>>, ChannelError> {
+) -> Result<Option<Vec<u8>>, PeerStreamError> {
     let mut length = [0; 4];
     if stream.read(&mut length[..1]).await? == 0 {
         return Ok(None);
@@ -19,7 +19,7 @@ pub async fn read_message(
     stream.read_exact(&mut length[1..]).await?;
     let length = u32::from_be_bytes(length) as usize;
     if length > max_bytes {
-        return Err(ChannelError::TooLong(length));
+        return Err(PeerStreamError::TooLong(length));
     }
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await?;
@@ -30,9 +30,9 @@ pub async fn read_message(
 pub async fn write_message(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &[u8],
-) -> Result<(), ChannelError> {
+) -> Result<(), PeerStreamError> {
     let length = u32::try_from(message.len());
-    let length = length.map_err(|_| ChannelError::TooLong(message.len()))?;
+    let length = length.map_err(|_| PeerStreamError::TooLong(message.len()))?;
     let (head, rest) = message.split_at(message.len().min(HEAD_BYTES));
     stream
         .write_all(&[&length.to_be_bytes(), head].concat())

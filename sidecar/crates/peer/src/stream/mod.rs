@@ -8,18 +8,18 @@
 //! ```
 //!
 //! Each stream is a TCP connection of its own and begins with the byte of its [`Service`]. Reading order: [`noise`] (keys and
-//! handshake), [`frame`] (bytes), [`stream`] (a frame at a time becomes `AsyncRead + AsyncWrite`), [`dial`], [`listen`],
+//! handshake), [`frame`] (bytes), [`encrypted`] (a frame at a time becomes `AsyncRead + AsyncWrite`), [`dial`], [`listen`],
 //! [`message`] (messages over a stream). Peer discovery and the services' own protocols are elsewhere.
 
 pub mod dial;
 mod each_peer;
+pub mod encrypted;
 pub mod frame;
 pub mod listen;
 pub mod message;
 pub mod noise;
 mod retry;
 mod socket;
-pub mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -28,12 +28,12 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-pub use dial::Channel;
+pub use dial::Dialer;
 pub use each_peer::serve_each_peer;
+pub use encrypted::PeerStream;
 pub use listen::{Incoming, Listeners, Routes};
-pub use noise::ChannelKey;
-pub use retry::Retry;
-pub use stream::PeerStream;
+pub use noise::StreamKey;
+pub use retry::Backoff;
 
 /// The purpose of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ pub type PeerAddresses = Vec<Vec<SocketAddr>>;
 
 /// Why a stream cannot be opened, or has failed.
 #[derive(Debug, Error)]
-pub enum ChannelError {
+pub enum PeerStreamError {
     /// The peer's address is not known.
     #[error("the address of seat {0} is not known yet")]
     NoAddress(usize),
@@ -132,7 +132,7 @@ pub enum ChannelError {
     NotAuthentic,
     /// The other side did not answer in time.
     #[error("no answer within {0:?}")]
-    Deadline(Duration),
+    Timeout(Duration),
     /// A message is longer than its kind may be.
     #[error("a message of {0} bytes is too long")]
     TooLong(usize),
@@ -141,7 +141,7 @@ pub enum ChannelError {
     UnknownService(u8),
 }
 
-impl ChannelError {
+impl PeerStreamError {
     /// Stable, for metrics.
     pub fn reason(&self) -> &'static str {
         match self {
@@ -150,17 +150,17 @@ impl ChannelError {
             Self::Transfer(_) => "ConnectionEnded",
             Self::Length(_) => "BadLength",
             Self::NotAuthentic => "NotAuthentic",
-            Self::Deadline(_) => "Deadline",
+            Self::Timeout(_) => "Deadline",
             Self::TooLong(_) => "TooLong",
             Self::UnknownService(_) => "UnknownService",
         }
     }
 }
 
-impl From<ChannelError> for std::io::Error {
-    fn from(error: ChannelError) -> Self {
+impl From<PeerStreamError> for std::io::Error {
+    fn from(error: PeerStreamError) -> Self {
         match error {
-            ChannelError::Transfer(source) => source,
+            PeerStreamError::Transfer(source) => source,
             other => Self::new(std::io::ErrorKind::InvalidData, other),
         }
     }

@@ -5,7 +5,7 @@ use pbx_testkit::samples::{assert_encodes, hex_lines};
 use super::super::frame::{self, FrameBuffer};
 use super::super::message::write_message;
 use super::{
-    ANSWER_BYTES, Answering, ChannelKey, Dialling, HELLO_BYTES, Service, TAG_BYTES, read, write,
+    ANSWER_BYTES, HELLO_BYTES, Initiator, Responder, Service, StreamKey, TAG_BYTES, read, write,
 };
 
 #[test]
@@ -34,7 +34,7 @@ fn service_numbers() {
 async fn handshake_and_frames() {
     let (sample, key) = (
         include_str!("samples/0.1.0/handshake.hex"),
-        ChannelKey::new([1; 32]),
+        StreamKey::new([1; 32]),
     );
     let with_ephemeral = |secret| key.builder().fixed_ephemeral_key_for_testing_only(secret);
     let mut state = with_ephemeral(&[2; 32]).build_initiator().unwrap();
@@ -42,7 +42,7 @@ async fn handshake_and_frames() {
     let hello = write(&mut state, &[0, 1], HELLO_BYTES).unwrap();
     read::<2>(&mut listener, &hello, HELLO_BYTES).unwrap();
     let answer = write(&mut listener, &[1], ANSWER_BYTES).unwrap();
-    let mut session = Dialling { state, to: 1 }.on_answer(&answer).unwrap();
+    let mut session = Initiator { state, to: 1 }.on_answer(&answer).unwrap();
     let mut message = Vec::new();
     write_message(&mut message, b"{}").await.unwrap();
     let mut frames = vec![hello, answer];
@@ -62,5 +62,5 @@ async fn handshake_and_frames() {
     let mut received = FrameBuffer::default();
     received.push(&hex_lines(sample)[0]);
     let hello = received.next_frame().unwrap().unwrap();
-    assert_eq!(Answering::new(&key, 1, hello).unwrap().0.from, 0);
+    assert_eq!(Responder::new(&key, 1, hello).unwrap().0.from, 0);
 }

@@ -4,34 +4,34 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::ChannelError;
+use super::PeerStreamError;
 
-const RETRY_FIRST: Duration = Duration::from_millis(50);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// A node that returns waits this long for its data and for the list of calls.
-const RETRY_MOST: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// A peer that does not know the stream costs a handshake each time.
-const RETRY_OF_UNKNOWN: Duration = Duration::from_secs(3);
+const UNKNOWN_SERVICE_BACKOFF: Duration = Duration::from_secs(3);
 
 /// The growing pause between attempts to open a stream to a peer.
-pub struct Retry(Duration);
+pub struct Backoff(Duration);
 
-impl Default for Retry {
+impl Default for Backoff {
     fn default() -> Self {
-        Self(RETRY_FIRST)
+        Self(MIN_BACKOFF)
     }
 }
 
-impl Retry {
+impl Backoff {
     /// Lengthens the pause for a peer that does not know the stream.
-    pub fn on_error(&mut self, error: &ChannelError) {
-        if self.0 == RETRY_MOST && matches!(error, ChannelError::UnknownService(_)) {
-            self.0 = RETRY_OF_UNKNOWN;
+    pub fn on_error(&mut self, error: &PeerStreamError) {
+        if self.0 == MAX_BACKOFF && matches!(error, PeerStreamError::UnknownService(_)) {
+            self.0 = UNKNOWN_SERVICE_BACKOFF;
         }
     }
 
     /// Sleeps, and doubles the next pause.
     pub async fn wait(&mut self) {
         sleep(self.0).await;
-        self.0 = (self.0 * 2).min(RETRY_MOST);
+        self.0 = (self.0 * 2).min(MAX_BACKOFF);
     }
 }

@@ -6,7 +6,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::ChannelError;
+use super::PeerStreamError;
 use super::frame::FrameBuffer;
 
 /// The idle time before a TCP keepalive probe, and between probes.
@@ -29,17 +29,17 @@ pub fn prepare(socket: &TcpStream) -> std::io::Result<()> {
 /// The next frame of a connection that has no session yet.
 pub async fn read_frame(
     socket: &mut TcpStream,
-    arrived: &mut FrameBuffer,
-) -> Result<Vec<u8>, ChannelError> {
+    received: &mut FrameBuffer,
+) -> Result<Vec<u8>, PeerStreamError> {
     let mut piece = [0; 1024];
     loop {
-        if let Some(frame) = arrived.next_frame()? {
+        if let Some(frame) = received.next_frame()? {
             return Ok(frame.to_vec());
         }
-        let room = arrived.room().min(piece.len());
+        let room = received.room().min(piece.len());
         match socket.read(&mut piece[..room]).await? {
             0 => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
-            length => arrived.push(&piece[..length]),
+            length => received.push(&piece[..length]),
         }
     }
 }

@@ -9,19 +9,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 
 use super::message::{read_message, write_message};
-use super::{Channel, ChannelKey, Incoming, Listeners, Routes, Service};
+use super::{Dialer, Incoming, Listeners, Routes, Service, StreamKey};
 
 struct Node {
     address: std::net::SocketAddr,
     incoming: mpsc::Receiver<Incoming>,
     refused: Arc<Mutex<Vec<&'static str>>>,
-    keys: watch::Sender<Vec<ChannelKey>>,
+    keys: watch::Sender<Vec<StreamKey>>,
 }
 
 /// Listens as seat 1.
 async fn node() -> Node {
     let mut routes = Routes::default();
-    let incoming = routes.take(Service::Ami);
+    let incoming = routes.subscribe(Service::Ami);
     let refused = Arc::new(Mutex::new(Vec::new()));
     let noted = refused.clone();
     let note = move |reason| noted.lock().unwrap().push(reason);
@@ -38,18 +38,18 @@ async fn node() -> Node {
     }
 }
 
-fn key(byte: u8) -> ChannelKey {
-    ChannelKey::new([byte; 32])
+fn key(byte: u8) -> StreamKey {
+    StreamKey::new([byte; 32])
 }
 
-fn channel(node: &Node, byte: u8) -> Channel {
+fn channel(node: &Node, byte: u8) -> Dialer {
     channel_with(node, vec![key(byte)]).0
 }
 
-fn channel_with(node: &Node, keys: Vec<ChannelKey>) -> (Channel, watch::Sender<Vec<ChannelKey>>) {
+fn channel_with(node: &Node, keys: Vec<StreamKey>) -> (Dialer, watch::Sender<Vec<StreamKey>>) {
     let (_, addresses) = watch::channel(vec![vec![], vec![node.address]]);
     let (keys, keys_rx) = watch::channel(keys);
-    (Channel::new(keys_rx, 0, addresses), keys)
+    (Dialer::new(keys_rx, 0, addresses), keys)
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn bytes_arrive_in_order_in_both_directions() {
 }
 
 #[tokio::test]
-async fn messages_keep_their_borders_and_their_bound() {
+async fn messages_keep_their_boundaries_and_size_limit() {
     let mut node = node().await;
     let mut here = channel(&node, 7).open(1, Service::Ami).await.unwrap();
     let mut there = node.incoming.recv().await.unwrap().stream;
@@ -92,7 +92,7 @@ async fn messages_keep_their_borders_and_their_bound() {
 }
 
 #[tokio::test]
-async fn a_cut_connection_is_no_orderly_end() {
+async fn a_cut_connection_is_an_error() {
     let mut node = node().await;
     let here = channel(&node, 7).open(1, Service::Ami).await.unwrap();
     let mut there = node.incoming.recv().await.unwrap().stream;
@@ -103,7 +103,7 @@ async fn a_cut_connection_is_no_orderly_end() {
 
 /// The dialler has the new key first, then both have both, then the listener refuses the old one.
 #[tokio::test]
-async fn streams_go_on_while_the_key_is_changed_and_end_with_the_old_one() {
+async fn streams_survive_a_key_rotation_until_their_key_is_retired() {
     let mut node = node().await;
     let (dialler, _keys) = channel_with(&node, vec![key(8), key(7)]);
     let mut old = dialler.open(1, Service::Ami).await.unwrap();
@@ -119,20 +119,20 @@ async fn streams_go_on_while_the_key_is_changed_and_end_with_the_old_one() {
     assert!(read_message(&mut old_there, 9).await.is_err());
     assert!(write_message(&mut old_there, b"two").await.is_err());
     write_message(&mut new, b"two").await.unwrap();
-    let heard = read_message(&mut new_there, 9).await.unwrap();
-    assert_eq!(heard.as_deref(), Some(&b"two"[..]));
+    let received = read_message(&mut new_there, 9).await.unwrap();
+    assert_eq!(received.as_deref(), Some(&b"two"[..]));
     assert!(channel(&node, 7).open(1, Service::Ami).await.is_err());
 }
 
 #[tokio::test]
-async fn strangers_are_refused_and_keep_nobody_out() {
+async fn unauthenticated_clients_are_refused_and_block_no_peer() {
     let mut node = node().await;
     assert!(channel(&node, 8).open(1, Service::Ami).await.is_err());
     assert!(channel(&node, 7).open(1, Service::Heartbeat).await.is_ok());
     // Many connections that send nothing.
-    let mut crowd = Vec::new();
+    let mut idle_connections = Vec::new();
     for _ in 0..200 {
-        crowd.push(TcpStream::connect(node.address).await.unwrap());
+        idle_connections.push(TcpStream::connect(node.address).await.unwrap());
     }
     let open = channel(&node, 7);
     let opened = tokio::time::timeout(Duration::from_millis(900), open.open(1, Service::Ami));

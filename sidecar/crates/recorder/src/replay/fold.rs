@@ -2,8 +2,8 @@
 
 use pbx_core::{ApiAnswer, ApiCall, Body, Effect, GuardEvent, Input, Message};
 
-use super::Told;
-use super::words::Words;
+use super::StepReport;
+use super::describe::Describer;
 use crate::entry::Mark;
 
 /// Counts of consecutive routine steps.
@@ -13,8 +13,10 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, told: &Told) {
-        let Some(label) = &told.usual else { return };
+    pub(crate) fn add(&mut self, step: &StepReport) {
+        let Some(label) = &step.routine_label else {
+            return;
+        };
         match self.counts.iter_mut().find(|(known, _)| known == label) {
             Some((_, count)) => *count += 1,
             None => self.counts.push((label.clone(), 1)),
@@ -24,17 +26,21 @@ impl Tally {
     /// Returns the counts as text and resets them; `None`: nothing was counted.
     pub(crate) fn take(&mut self) -> Option<String> {
         let counts = std::mem::take(&mut self.counts);
-        let words: Vec<_> = counts
+        let parts: Vec<_> = counts
             .iter()
             .map(|(label, count)| format!("{count} {label}"))
             .collect();
-        (!words.is_empty()).then(|| words.join(", "))
+        (!parts.is_empty()).then(|| parts.join(", "))
     }
 }
 
 /// The label under which a step without changes is counted; `None`: list the step separately.
-pub(crate) fn usual(words: &Words<'_>, input: &Input, effects: &[Effect]) -> Option<String> {
-    if !effects.iter().all(is_usual) {
+pub(crate) fn routine_label(
+    describer: &Describer<'_>,
+    input: &Input,
+    effects: &[Effect],
+) -> Option<String> {
+    if !effects.iter().all(is_routine) {
         return None;
     }
     match input {
@@ -43,7 +49,7 @@ pub(crate) fn usual(words: &Words<'_>, input: &Input, effects: &[Effect]) -> Opt
         }
         Input::Tick if !effects.is_empty() => Some("rounds of signs of life".into()),
         Input::Tick => Some("ticks".into()),
-        Input::Message(message) => usual_message(words, message, effects),
+        Input::Message(message) => routine_message_label(describer, message, effects),
         Input::Guard(GuardEvent::Armed { .. }) => Some("deadlines confirmed".into()),
         Input::Api {
             answer: ApiAnswer::Lease(_),
@@ -54,22 +60,26 @@ pub(crate) fn usual(words: &Words<'_>, input: &Input, effects: &[Effect]) -> Opt
 }
 
 /// Lease calls are routine; any change that an answer causes is shown with its step.
-pub(crate) fn usual_mark(mark: Mark) -> Option<&'static str> {
+pub(crate) fn routine_mark_label(mark: Mark) -> Option<&'static str> {
     match mark {
-        Mark::LeaseAsked(_) => Some("calls sent"),
+        Mark::LeaseRequested(_) => Some("calls sent"),
         Mark::LeaseAnswered(_) => Some("calls answered"),
-        Mark::EndSeen
-        | Mark::AsteriskGone
+        Mark::ExitDetected
+        | Mark::AsteriskReaped
         | Mark::HandoverSent { .. }
-        | Mark::TrafficAsked(_)
+        | Mark::TrafficRequested(_)
         | Mark::TrafficWritten(_)
         | Mark::AsteriskStarted
         | Mark::AsteriskBooted => None,
     }
 }
 
-fn usual_message(words: &Words<'_>, message: &Message, effects: &[Effect]) -> Option<String> {
-    let name = words.name(message.from);
+fn routine_message_label(
+    describer: &Describer<'_>,
+    message: &Message,
+    effects: &[Effect],
+) -> Option<String> {
+    let name = describer.name(message.from);
     match message.body {
         Body::Beat { .. } => effects
             .iter()
@@ -83,7 +93,7 @@ fn usual_message(words: &Words<'_>, message: &Message, effects: &[Effect]) -> Op
     }
 }
 
-fn is_usual(effect: &Effect) -> bool {
+fn is_routine(effect: &Effect) -> bool {
     match effect {
         Effect::Send(message) => {
             matches!(message.body, Body::Hello) || is_beat(message) || is_ack(message)

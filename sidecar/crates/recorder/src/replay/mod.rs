@@ -1,13 +1,13 @@
 //! Replay: runs the core again on a recording, and describes each step's input, state changes and effects.
 //!
-//! [`words`] has the sentences, [`changes`] compares two moments, [`fold`] puts routine steps into one line, and [`show`] prints. A step
+//! [`describe`] has the sentences, [`changes`] compares two states, [`fold`] puts routine steps into one line, and [`print`] prints. A step
 //! whose effects are not the recorded ones, or a checkpoint that the replay does not reach, is flagged: the cause is another build or a
 //! defect, and the rest of the replay cannot be trusted.
 
 mod changes;
+mod describe;
 mod fold;
-mod show;
-mod words;
+mod print;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -16,12 +16,12 @@ use pbx_core::{Ballot, BootTime, Effect, Input, Node, View};
 
 use super::entry::{self, Entry, Mark};
 use super::file::{self, Flight};
-use show::Window;
-use words::Words;
+use describe::Describer;
+use print::TimeRange;
 
 /// The file to replay, and the form of the output.
 #[derive(clap::Args)]
-pub struct Request {
+pub struct ReplayArgs {
     /// A file *.pbxflight, or the body of /debug/flight.
     file: PathBuf,
     /// Tell from this moment on, UTC: 04:50:12.3 (of the day the flight was taken) or 2026-01-02T04:50:12Z.
@@ -36,9 +36,9 @@ pub struct Request {
 }
 
 /// Runs a replay. Exit codes: 0 success, 1 the replay diverged, 2 unusable file or time argument.
-pub fn run(request: &Request) -> ExitCode {
-    let told = tell(request);
-    match told {
+pub fn run(request: &ReplayArgs) -> ExitCode {
+    let result = replay_and_print(request);
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(problem) => {
@@ -50,79 +50,82 @@ pub fn run(request: &Request) -> ExitCode {
 
 /// The description of one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct StepReport {
     /// When, by the node's clock.
     pub at: BootTime,
     /// The input or event.
-    pub what: String,
+    pub event: String,
     /// The resulting state changes.
     pub changes: Vec<String>,
     /// The core's effects.
     pub effects: Vec<String>,
     /// For a routine step, the label under which it is counted.
-    pub usual: Option<String>,
+    pub routine_label: Option<String>,
     /// The replay diverged from the recording.
     pub is_different: bool,
 }
 
 /// The description of a whole flight.
 #[derive(Debug)]
-pub struct Story {
+pub struct ReplayReport {
     /// In the order of time.
-    pub told: Vec<Told>,
+    pub entries: Vec<StepReport>,
     /// Steps of the core.
     pub steps: usize,
     /// Steps and checkpoints that differ from the recording.
-    pub different: usize,
+    pub diverged: usize,
 }
 
 /// Runs the core on a flight.
-pub fn replay(flight: &Flight) -> Story {
+pub fn replay(flight: &Flight) -> ReplayReport {
     let mut player = Player {
-        words: Words::new(&flight.header.names),
+        describer: Describer::new(&flight.header.names),
         node: None,
         before: None,
         steps: 0,
     };
-    let mut told: Vec<Told> = flight
+    let mut described: Vec<StepReport> = flight
         .entries
         .iter()
         .filter_map(|entry| player.play(entry))
         .collect();
     // A mark may be recorded after later events.
-    told.sort_by_key(|told| told.at);
-    let different = told.iter().filter(|told| told.is_different).count();
-    Story {
-        told,
+    described.sort_by_key(|described| described.at);
+    let diverged = described
+        .iter()
+        .filter(|described| described.is_different)
+        .count();
+    ReplayReport {
+        entries: described,
         steps: player.steps,
-        different,
+        diverged,
     }
 }
 
-fn tell(request: &Request) -> Result<bool, String> {
+fn replay_and_print(request: &ReplayArgs) -> Result<bool, String> {
     let flight = file::read(&request.file, super::layout()).map_err(|error| error.to_string())?;
-    let window = Window::new(
+    let window = TimeRange::new(
         &flight.header,
         request.from.as_deref(),
         request.to.as_deref(),
     )?;
-    let story = replay(&flight);
+    let report = replay(&flight);
     if request.json {
-        show::print_json(&flight.header, &story, &window);
+        print::print_json(&flight.header, &report, &window);
     } else {
-        show::print_text(&flight.header, &story, &window);
+        print::print_text(&flight.header, &report, &window);
     }
-    Ok(story.different == 0)
+    Ok(report.diverged == 0)
 }
 
 /// The parts of a node's state that the replay compares between steps.
-pub(crate) struct Moment {
+pub(crate) struct NodeState {
     pub(crate) at: BootTime,
     pub(crate) view: View,
     pub(crate) ballot: Ballot,
 }
 
-impl Moment {
+impl NodeState {
     fn of(node: &Node, at: BootTime) -> Self {
         Self {
             at,
@@ -133,14 +136,14 @@ impl Moment {
 }
 
 struct Player<'a> {
-    words: Words<'a>,
+    describer: Describer<'a>,
     node: Option<Box<Node>>,
-    before: Option<Moment>,
+    before: Option<NodeState>,
     steps: usize,
 }
 
 impl Player<'_> {
-    fn play(&mut self, entry: &Entry) -> Option<Told> {
+    fn play(&mut self, entry: &Entry) -> Option<StepReport> {
         match entry {
             Entry::Start {
                 settings,
@@ -149,12 +152,12 @@ impl Player<'_> {
             } => {
                 let mut effects = Vec::new();
                 let node = Box::new(Node::new(*settings, *start, &mut effects));
-                let after = Moment::of(&node, start.now);
-                let mut told = self.told(start.now, Words::start(start), &effects);
-                told.changes = vec![self.words.state(&after)];
-                told.is_different = entry::digest_of(&effects) != *digest;
+                let after = NodeState::of(&node, start.now);
+                let mut described = self.describe(start.now, Describer::start(start), &effects);
+                described.changes = vec![self.describer.state(&after)];
+                described.is_different = entry::digest_of(&effects) != *digest;
                 (self.node, self.before) = (Some(node), Some(after));
-                Some(told)
+                Some(described)
             }
             Entry::Checkpoint(node) => self.on_checkpoint(node),
             Entry::Step { at, input, digest } => Some(self.on_step(*at, input, *digest)),
@@ -163,7 +166,7 @@ impl Player<'_> {
     }
 
     /// The first checkpoint starts the replay; later ones must match the replayed state.
-    fn on_checkpoint(&mut self, recorded: &Node) -> Option<Told> {
+    fn on_checkpoint(&mut self, recorded: &Node) -> Option<StepReport> {
         let is_first = self.node.is_none();
         let is_reached = self
             .node
@@ -173,57 +176,57 @@ impl Player<'_> {
             return None;
         }
         let at = recorded.stepped_at();
-        let moment = Moment::of(recorded, at);
-        let what = if is_first {
+        let state = NodeState::of(recorded, at);
+        let event = if is_first {
             "the recording begins"
         } else {
             "the recorded state is not the replayed one: goes on from the recorded"
         };
-        let mut told = self.told(at, what.into(), &[]);
-        told.changes = vec![self.words.state(&moment)];
-        told.is_different = !is_first;
-        (self.node, self.before) = (Some(Box::new(recorded.clone())), Some(moment));
-        Some(told)
+        let mut described = self.describe(at, event.into(), &[]);
+        described.changes = vec![self.describer.state(&state)];
+        described.is_different = !is_first;
+        (self.node, self.before) = (Some(Box::new(recorded.clone())), Some(state));
+        Some(described)
     }
 
-    fn on_step(&mut self, at: BootTime, input: &Input, digest: u32) -> Told {
+    fn on_step(&mut self, at: BootTime, input: &Input, digest: u32) -> StepReport {
         let node = self.node.as_mut().expect("a flight begins with a node");
         let before = self.before.as_ref().expect("set with the node");
         let mut effects = Vec::new();
         node.step(at, *input, &mut effects);
         let at = at.max(before.at);
-        let after = Moment::of(node, at);
+        let after = NodeState::of(node, at);
         self.steps += 1;
-        let changes = changes::between(&self.words, before, &after);
-        let usual = changes
+        let changes = changes::between(&self.describer, before, &after);
+        let routine_label = changes
             .is_empty()
-            .then(|| fold::usual(&self.words, input, &effects))
+            .then(|| fold::routine_label(&self.describer, input, &effects))
             .flatten();
-        let what = self.words.input(at, input, &before.view);
-        let mut told = self.told(at, what, &effects);
-        told.is_different = entry::digest_of(&effects) != digest;
-        told.usual = usual.filter(|_| !told.is_different);
-        told.changes = changes;
+        let event = self.describer.input(at, input, &before.view);
+        let mut described = self.describe(at, event, &effects);
+        described.is_different = entry::digest_of(&effects) != digest;
+        described.routine_label = routine_label.filter(|_| !described.is_different);
+        described.changes = changes;
         self.before = Some(after);
-        told
+        described
     }
 
-    fn on_mark(&self, at: BootTime, mark: Mark) -> Told {
-        let mut told = self.told(at, self.words.mark(mark), &[]);
-        told.usual = fold::usual_mark(mark).map(Into::into);
-        told
+    fn on_mark(&self, at: BootTime, mark: Mark) -> StepReport {
+        let mut described = self.describe(at, self.describer.mark(mark), &[]);
+        described.routine_label = fold::routine_mark_label(mark).map(Into::into);
+        described
     }
 
-    fn told(&self, at: BootTime, what: String, effects: &[Effect]) -> Told {
-        Told {
+    fn describe(&self, at: BootTime, event: String, effects: &[Effect]) -> StepReport {
+        StepReport {
             at,
-            what,
+            event,
             changes: Vec::new(),
             effects: effects
                 .iter()
-                .map(|effect| self.words.effect(at, effect))
+                .map(|effect| self.describer.effect(at, effect))
                 .collect(),
-            usual: None,
+            routine_label: None,
             is_different: false,
         }
     }

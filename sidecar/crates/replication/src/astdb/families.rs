@@ -2,17 +2,17 @@
 //!
 //! A key is copied unless an Asterisk module keeps node-specific state in it, or it is replicated another way.
 
-use super::members::QUEUE_MEMBERS;
+use super::queue_members::QUEUE_MEMBERS;
 
 /// The sidecar's own family.
-pub const OWN: &str = "/pbx-ha/";
+pub const SIDECAR_FAMILY: &str = "/pbx-ha/";
 /// Prefix of keys that were set aside.
-pub const KEPT: &str = "/pbx-ha-kept";
+pub const KEPT_FAMILY: &str = "/pbx-ha-kept";
 /// Registrations go by `phones/`; subscriptions belong to a dialog of this node. Both are many and change all the time, so Asterisk is
 /// not even asked for them.
 pub const NEVER_READ: [&str; 2] = ["/registrar/", "/subscription_persistence/"];
 /// Node-specific keys: the node's identity, its connections and its local files.
-const OF_THE_NODE: [&str; 9] = [
+const NODE_LOCAL_PREFIXES: [&str; 9] = [
     "/pbx/UUID",
     "/IAX/Registry/",
     "/iax/provisioning/",
@@ -30,16 +30,16 @@ const PRESENCE_STATES: &str = "/CustomPresence/";
 const HASH_LENGTH: usize = 40;
 
 /// Whether the key is replicated.
-pub fn is_copied(key: &str) -> bool {
-    let is_ours = key.starts_with(OWN) || key.starts_with(KEPT);
-    let is_of_node = OF_THE_NODE
+pub fn is_replicated(key: &str) -> bool {
+    let is_ours = key.starts_with(SIDECAR_FAMILY) || key.starts_with(KEPT_FAMILY);
+    let is_node_local = NODE_LOCAL_PREFIXES
         .iter()
         .chain(&NEVER_READ)
         .any(|family| key.starts_with(family));
-    !is_ours && !is_of_node && !is_of_media(key)
+    !is_ours && !is_node_local && !is_media_cache(key)
 }
 
-fn is_of_media(key: &str) -> bool {
+fn is_media_cache(key: &str) -> bool {
     let family = key.strip_prefix('/').and_then(|key| key.split('/').next());
     family.is_some_and(|family| {
         family.len() == HASH_LENGTH && family.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -48,18 +48,19 @@ fn is_of_media(key: &str) -> bool {
 
 /// State that Asterisk loads only at startup, so a change also needs an AMI action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Live<'a> {
+pub enum RuntimeState<'a> {
     /// Dynamic members of this queue.
-    Members(&'a str),
+    QueueMembers(&'a str),
     /// A variable to set.
-    State(&'static str, &'a str),
+    Variable(&'static str, &'a str),
 }
 
 /// How to apply the key to a running Asterisk; `None` if Asterisk reads it on demand.
-pub fn live(key: &str) -> Option<Live<'_>> {
-    let state = |family, function| Some(Live::State(function, key.strip_prefix(family)?));
+pub fn runtime_state(key: &str) -> Option<RuntimeState<'_>> {
+    let state =
+        |family, function| Some(RuntimeState::Variable(function, key.strip_prefix(family)?));
     key.strip_prefix(QUEUE_MEMBERS)
-        .map(Live::Members)
+        .map(RuntimeState::QueueMembers)
         .or_else(|| state(DEVICE_STATES, "DEVICE_STATE(Custom:"))
         .or_else(|| state(PRESENCE_STATES, "PRESENCE_STATE(CustomPresence:"))
 }
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peoples_keys_are_copied_and_a_nodes_own_keys_are_not() {
+    fn user_keys_are_replicated_and_node_local_keys_are_not() {
         for key in [
             "/CF/100",
             "/DND/100",
@@ -78,7 +79,7 @@ mod tests {
             "/CustomDevstate/lamp",
             "/blacklist/0123",
         ] {
-            assert!(is_copied(key), "{key}");
+            assert!(is_replicated(key), "{key}");
         }
         let media = format!("/{}/path", "0123456789abcdef0123456789abcdef01234567");
         for key in [
@@ -91,20 +92,20 @@ mod tests {
             "/pbx-ha-kept/CF/100",
             &media,
         ] {
-            assert!(!is_copied(key), "{key}");
+            assert!(!is_replicated(key), "{key}");
         }
     }
 
     #[test]
-    fn lamps_and_members_are_told_to_a_running_asterisk() {
-        assert_eq!(live("/CF/100"), None);
+    fn device_states_and_queue_members_need_an_ami_action() {
+        assert_eq!(runtime_state("/CF/100"), None);
         assert_eq!(
-            live("/Queue/PersistentMembers/sales"),
-            Some(Live::Members("sales"))
+            runtime_state("/Queue/PersistentMembers/sales"),
+            Some(RuntimeState::QueueMembers("sales"))
         );
         assert_eq!(
-            live("/CustomDevstate/lamp"),
-            Some(Live::State("DEVICE_STATE(Custom:", "lamp"))
+            runtime_state("/CustomDevstate/lamp"),
+            Some(RuntimeState::Variable("DEVICE_STATE(Custom:", "lamp"))
         );
     }
 }

@@ -1,20 +1,20 @@
-//! Replicates Asterisk's database (call forwards, do-not-disturb, agents, lamps) from the active to every other node.
+//! Replicates Asterisk's database (call forwards, do-not-disturb, agents, BLF states) from the active to every other node.
 //!
 //! ```text
 //!  active's Asterisk ◄── AMI ── replica ══ stream ══► replica of a peer ── AMI ──► standby's Asterisk
 //! ```
 //!
 //! The database is never opened: Asterisk sets no busy timeout, and a reader at the wrong moment makes it roll a second of writes back. So
-//! Asterisk itself is asked, and told. Reading order: [`families`] (which keys), [`queries`] (how Asterisk is asked, and told), [`members`]
-//! (queues), [`book`] (all keys), [`peers`] (what a peer is told), [`replica`] (the machine that joins these, pure); around it [`asterisk`] (a thin
+//! all reads and writes go through Asterisk. Reading order: [`families`] (which keys), [`queries`] (the SQL), [`queue_members`]
+//! (queues), [`change_log`] (all keys), [`cursors`] (each peer's position), [`replica`] (the machine that joins these, pure); around it [`asterisk_client`] (a thin
 //! shell) and this file's loop. Not here: the streams (`telling.rs`), registrations of phones (`phones/`).
 
-mod asterisk;
-mod book;
+mod asterisk_client;
+mod change_log;
+mod cursors;
 mod families;
-mod members;
-mod peers;
 mod queries;
+mod queue_members;
 mod replica;
 #[cfg(test)]
 mod sample_tests;
@@ -22,115 +22,115 @@ mod sample_tests;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::Life;
-use pbx_support::clock::alarm::rest;
+use pbx_asterisk::AsteriskProcess;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
-use pbx_support::role::Office;
+use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
-use self::asterisk::Heard;
-use self::peers::Part;
+use self::asterisk_client::AsteriskEvent;
+use self::cursors::Batch;
 use self::replica::Step;
-pub use self::replica::{KeyReplica, Restored};
-use crate::link::{Tellers, Told, Ways};
+pub use self::replica::{AstDbReplica, RestoreOutcome};
+use crate::link::{LinkEvent, PeerLinks, Replicator};
 use crate::metrics::KeyValueMetrics;
-use crate::status::{Applied, ListProgress, Progress, Reporter};
+use crate::status::{ApplyState, Progress, ProgressReporter, SyncProgress};
 use crate::task_queue::Job;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
-const EVENTS: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 /// Refresh interval of the lag gauge while there is a lag.
-const SHOWN: Duration = Duration::from_secs(1);
-const IDLE: Duration = Duration::from_hours(1);
-const UNREADABLE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
+const LAG_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
+const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
 
 pub struct Inputs {
-    pub progress: Reporter,
+    pub progress: ProgressReporter,
     /// This node's role.
-    pub role: watch::Receiver<Office>,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// This node runs an Asterisk as a standby too.
     pub is_hot: bool,
-    pub ways: Ways,
+    pub links: PeerLinks,
     /// Requests to the replica from other tasks.
-    pub jobs: mpsc::Receiver<Job<KeyReplica>>,
+    pub jobs: mpsc::Receiver<Job<AstDbReplica>>,
     pub metrics: KeyValueMetrics,
 }
 
 enum Event {
     /// An event of the replication streams.
-    Peer(Told<Part>),
+    Peer(LinkEvent<Batch>),
     /// A message from the Asterisk process with this number.
-    Heard(u64, Heard),
+    Asterisk(u64, AsteriskEvent),
 }
 
-impl From<Told<Part>> for Event {
-    fn from(told: Told<Part>) -> Self {
-        Self::Peer(told)
+impl From<LinkEvent<Batch>> for Event {
+    fn from(link_event: LinkEvent<Batch>) -> Self {
+        Self::Peer(link_event)
     }
 }
 
-/// Copies keys for as long as the sidecar lives.
+/// Replicates keys for as long as the sidecar lives.
 pub async fn run(mut inputs: Inputs) {
-    let (events, mut happened) = mpsc::channel(EVENTS);
-    let mut keeper = Keeper {
-        replica: KeyReplica::default(),
-        list: ListProgress::new(inputs.is_hot),
+    let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let mut replication = ReplicationTask {
+        replica: AstDbReplica::default(),
+        sync: SyncProgress::new(inputs.is_hot),
         is_active_unreadable: false,
         progress: inputs.progress,
-        tellers: Tellers::start(inputs.ways, &events),
-        life: None,
+        replicator: Replicator::start(inputs.links, &events),
+        connection: None,
         events,
         metrics: inputs.metrics,
     };
     inputs.asterisk.mark_changed();
     inputs.role.mark_changed();
     loop {
-        let wait = keeper.carry_on();
+        let wait = replication.drive();
         tokio::select! {
-            event = happened.recv() => match event {
-                Some(event) => keeper.on_event(event),
+            event = event_rx.recv() => match event {
+                Some(event) => replication.on_event(event),
                 None => return,
             },
-            Some(job) = inputs.jobs.recv() => job(&mut keeper.replica),
+            Some(job) = inputs.jobs.recv() => job(&mut replication.replica),
             changed = inputs.role.changed() => {
-                let office = *inputs.role.borrow_and_update();
-                keeper.replica.on_office(now(), office);
-                keeper.tellers.set_active(office.is_active);
+                let role = *inputs.role.borrow_and_update();
+                replication.replica.on_role_change(now(), role);
+                replication.replicator.set_active(role.is_active);
                 if changed.is_err() { return }
             }
             changed = inputs.asterisk.changed() => {
-                let life = inputs.asterisk.borrow_and_update().clone();
-                keeper.on_life(life);
+                let process = inputs.asterisk.borrow_and_update().clone();
+                replication.on_asterisk_change(process);
                 if changed.is_err() { return }
             }
-            () = rest(wait) => {}
+            () = sleep_coalesced(wait) => {}
         }
     }
 }
 
 /// The replica, and the connections that carry out its steps.
-struct Keeper {
-    replica: KeyReplica,
-    list: ListProgress,
+struct ReplicationTask {
+    replica: AstDbReplica,
+    sync: SyncProgress,
     is_active_unreadable: bool,
-    progress: Reporter,
-    tellers: Tellers<Part>,
-    life: Option<Serving>,
+    progress: ProgressReporter,
+    replicator: Replicator<Batch>,
+    connection: Option<AsteriskConnection>,
     events: mpsc::Sender<Event>,
     metrics: KeyValueMetrics,
 }
 
 /// The connection to one Asterisk process; closed on drop.
-struct Serving {
-    number: u64,
-    work: mpsc::Sender<Step>,
+struct AsteriskConnection {
+    process_number: u64,
+    requests: mpsc::Sender<Step>,
     tasks: [AbortHandle; 2],
 }
 
-impl Drop for Serving {
+impl Drop for AsteriskConnection {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -138,59 +138,69 @@ impl Drop for Serving {
     }
 }
 
-impl Keeper {
-    fn on_life(&mut self, life: Option<Life>) {
-        self.life = None;
-        self.replica.on_asterisk(now(), life.is_some());
-        let Some(life) = life else { return };
-        let (work, to_do) = mpsc::channel(1);
-        let (heard, mut hearing) = mpsc::channel(1);
-        let configured = Arc::clone(&life.configured);
-        let serving = tokio::spawn(async move { asterisk::serve(&configured, to_do, heard).await });
-        let (number, events) = (life.number, self.events.clone());
-        let passing_on = tokio::spawn(async move {
-            while let Some(heard) = hearing.recv().await {
-                let _ = events.send(Event::Heard(number, heard)).await;
+impl ReplicationTask {
+    fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
+        self.connection = None;
+        self.replica.on_asterisk(now(), process.is_some());
+        let Some(process) = process else { return };
+        let (requests, request_rx) = mpsc::channel(1);
+        let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
+        let configured = Arc::clone(&process.configured);
+        let client_task = tokio::spawn(async move {
+            asterisk_client::serve(&configured, request_rx, asterisk_event).await;
+        });
+        let (process_number, events) = (process.number, self.events.clone());
+        let forwarder = tokio::spawn(async move {
+            while let Some(asterisk_event) = asterisk_rx.recv().await {
+                let _ = events
+                    .send(Event::Asterisk(process_number, asterisk_event))
+                    .await;
             }
         });
-        self.life = Some(Serving {
-            number,
-            work,
-            tasks: [serving.abort_handle(), passing_on.abort_handle()],
+        self.connection = Some(AsteriskConnection {
+            process_number,
+            requests,
+            tasks: [client_task.abort_handle(), forwarder.abort_handle()],
         });
     }
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Peer(told) => match told {
-                Told::Opened(seat) => self.replica.on_opened(seat),
-                Told::Left(seat) => self.replica.on_left(seat),
-                Told::Closed(seat) => self.replica.on_closed(seat),
-                Told::Part(part) => {
-                    self.list.on_part(part.begins, part.is_whole);
-                    self.is_active_unreadable = part.is_unreadable;
-                    self.replica.on_part(part);
+            Event::Peer(link_event) => match link_event {
+                LinkEvent::Opened(seat) => self.replica.on_opened(seat),
+                LinkEvent::Sent(seat) => self.replica.on_sent(seat),
+                LinkEvent::Closed(seat) => self.replica.on_closed(seat),
+                LinkEvent::Batch(batch) => {
+                    self.sync.on_batch(batch.begins_list, batch.ends_list);
+                    self.is_active_unreadable = batch.is_unreadable;
+                    self.replica.on_batch(batch);
                     // Changes are missed from now on, as without a stream.
                     if self.is_active_unreadable {
-                        self.replica.on_silent(now());
+                        self.replica.on_stream_ended(now());
                     }
                 }
-                Told::Silent => {
+                LinkEvent::StreamEnded => {
                     self.is_active_unreadable = false;
-                    self.list.on_silent();
-                    self.replica.on_silent(now());
+                    self.sync.on_stream_ended();
+                    self.replica.on_stream_ended(now());
                 }
             },
-            Event::Heard(number, heard) => {
+            Event::Asterisk(process_number, asterisk_event) => {
                 // Messages from an earlier Asterisk process are ignored.
-                if self.life.as_ref().is_none_or(|life| life.number != number) {
+                if self
+                    .connection
+                    .as_ref()
+                    .is_none_or(|connection| connection.process_number != process_number)
+                {
                     return;
                 }
-                match heard {
-                    Heard::Answer(answer) => self.replica.on_answer(now(), answer),
-                    Heard::Done(is_done) => {
-                        self.list.on_applied(is_done);
-                        self.replica.on_done(now(), is_done);
+                match asterisk_event {
+                    AsteriskEvent::QueryResult(result) => {
+                        self.replica.on_query_result(now(), result);
+                    }
+                    AsteriskEvent::Done(succeeded) => {
+                        self.sync.on_applied(succeeded);
+                        self.replica.on_done(now(), succeeded);
                     }
                 }
             }
@@ -198,27 +208,29 @@ impl Keeper {
     }
 
     /// Runs all due steps; returns the time until the next one.
-    fn carry_on(&mut self) -> Duration {
+    fn drive(&mut self) -> Duration {
         while let Some(step) = self.replica.next_step(now()) {
             match step {
-                Step::Tell(seat, part) => self.tellers.give(seat, part),
+                Step::Replicate(seat, batch) => self.replicator.send(seat, batch),
                 // Only one item is in flight per queue, so the queue has room.
-                work => {
-                    let life = self.life.as_ref();
-                    if life.is_none_or(|life| life.work.try_send(work).is_err()) {
+                request => {
+                    let connection = self.connection.as_ref();
+                    if connection
+                        .is_none_or(|connection| connection.requests.try_send(request).is_err())
+                    {
                         self.replica.on_done(now(), false);
                     }
                 }
             }
         }
         let lag = self.replica.lag(now());
-        let progress = self.list.progress(Applied {
+        let progress = self.sync.progress(ApplyState {
             count: self.replica.count(),
             lag: self.replica.waits_for_asterisk().then_some(lag),
-            is_complete: self.replica.is_in_asterisk(),
+            is_complete: self.replica.is_applied(),
         });
         self.progress.report(if self.is_active_unreadable {
-            Progress::Failed(UNREADABLE.into())
+            Progress::Failed(UNREADABLE_MESSAGE.into())
         } else {
             progress
         });
@@ -226,7 +238,11 @@ impl Keeper {
         self.metrics.count.set(count);
         self.metrics.lag.set(lag.as_secs_f64());
         let due = self.replica.next_deadline().map(|at| at.since(now()));
-        let is_late = (lag > Duration::ZERO).then_some(SHOWN);
-        [due, is_late].into_iter().flatten().min().unwrap_or(IDLE)
+        let refresh = (lag > Duration::ZERO).then_some(LAG_REFRESH_INTERVAL);
+        [due, refresh]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(IDLE_TIMEOUT)
     }
 }

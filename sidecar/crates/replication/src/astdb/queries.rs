@@ -9,22 +9,22 @@ use std::fmt::Write as _;
 
 use pbx_asterisk::raw_text;
 
-use super::families::{KEPT, NEVER_READ};
+use super::families::{KEPT_FAMILY, NEVER_READ};
 
 /// Key that holds the epoch in which this database last matched the active's.
-pub const MARK: &str = "/pbx-ha/astdb";
-/// A long value is put together here, and moved to its key when it is whole.
-const PART: &str = "/pbx-ha/part";
+pub const EPOCH_KEY: &str = "/pbx-ha/astdb";
+/// A long value is put together here, and moved to its key when it is complete.
+const STAGING_KEY: &str = "/pbx-ha/part";
 /// Counts the commands of a [`batch`] that were not rolled back.
-const TALLY: &str = "/pbx-ha/tally";
+const COUNTER_KEY: &str = "/pbx-ha/tally";
 /// Longer keys are not copied: Asterisk's own limit was the same.
 pub const MAX_KEY_BYTES: usize = 256;
 /// Longer values are not copied: a variable of the dialplan has 4,096 bytes.
 pub const MAX_VALUE_BYTES: usize = 8192;
 /// Rows of one answer.
-const PAGE: i64 = 500;
+const PAGE_ROWS: i64 = 500;
 /// Row IDs per output line.
-const ROWS_IN_LINE: i64 = 2048;
+const ROW_IDS_PER_LINE: i64 = 2048;
 /// Limit on the value of one AMI header.
 const MAX_COMMAND_BYTES: usize = 980;
 /// A statement of this length fits into a command beside the tally's.
@@ -32,13 +32,13 @@ const MAX_STATEMENT_BYTES: usize = 800;
 
 /// How far the database has been read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Position {
+pub enum ReadPosition {
     /// A full read has reached this row. Holds the counts from its first page.
-    Page(i64, Option<Counts>),
+    FullScan(i64, Option<Counts>),
     /// An incremental read has reached this row. Holds the counts from its first page.
-    New(i64, Counts),
+    Incremental(i64, Counts),
     /// Fully read, as of these counts.
-    Whole(Counts),
+    Complete(Counts),
 }
 
 /// Counters for detecting changes.
@@ -47,12 +47,12 @@ pub struct Counts {
     /// Number of rows changed since Asterisk started.
     pub changes: i64,
     /// The highest row.
-    pub top: i64,
+    pub max_row_id: i64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
-    pub number: i64,
+pub struct AstDbRow {
+    pub row_id: i64,
     /// `/family/key`.
     pub key: String,
     /// `None` if the value is too long.
@@ -60,80 +60,85 @@ pub struct Row {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Answer {
+pub struct QueryResult {
     /// The counters at the time of the query.
     pub counts: Counts,
-    /// The epoch of the [`MARK`]; 0: there is none.
-    pub mark: u64,
+    /// The epoch of the [`EPOCH_KEY`]; 0: there is none.
+    pub synced_epoch: u64,
     /// Rows of a page, or those that are new.
-    pub rows: Vec<Row>,
+    pub rows: Vec<AstDbRow>,
     /// The numbers of all rows, if [some were deleted](Position::lacks_rows).
-    pub numbers: Vec<i64>,
+    pub row_ids: Vec<i64>,
 }
 
-impl Position {
+impl ReadPosition {
     /// The start of a full read.
-    pub const START: Self = Self::Page(0, None);
+    pub const START: Self = Self::FullScan(0, None);
 
     /// The command that reads on from here.
-    pub fn question(self) -> String {
+    pub fn command(self) -> String {
         let counts = format!(
-            "SELECT total_changes()||' '||ifnull(max(rowid),0)||' '||ifnull((SELECT value FROM astdb WHERE key='{MARK}'),0) AS c FROM astdb"
+            "SELECT total_changes()||' '||ifnull(max(rowid),0)||' '||ifnull((SELECT value FROM astdb WHERE key='{EPOCH_KEY}'),0) AS c FROM astdb"
         );
         let row = format!(
             "SELECT n||' '||hex(key)||' '||CASE WHEN length(hex(value))>{} THEN '-' ELSE hex(value) END AS r FROM",
             2 * MAX_VALUE_BYTES
         );
         match self {
-            Self::Page(after, _) | Self::New(after, _) => {
-                let left_out = NEVER_READ.map(|family| {
+            Self::FullScan(after, _) | Self::Incremental(after, _) => {
+                let excluded = NEVER_READ.map(|family| {
                     // `0` follows `/` in ASCII.
                     let end = family.trim_end_matches('/');
                     format!(" AND NOT(key>'{family}' AND key<'{end}0')")
                 });
                 query(&format!(
-                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE});",
-                    left_out.concat()
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE_ROWS});",
+                    excluded.concat()
                 ))
             }
-            Self::Whole(Counts { changes, top }) => {
+            Self::Complete(Counts {
+                changes,
+                max_row_id,
+            }) => {
                 let new = format!("(total_changes()-({changes}))");
                 query(&format!(
-                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE},abs{new}));\
-                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({top}) GROUP BY rowid/{ROWS_IN_LINE};"
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE_ROWS},abs{new}));\
+                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({max_row_id}) GROUP BY rowid/{ROW_IDS_PER_LINE};"
                 ))
             }
         }
     }
 
     /// Whether rows were deleted since: each new one would have raised both counts.
-    pub fn lacks_rows(self, answer: &Answer) -> bool {
+    pub fn has_deletions(self, answer: &QueryResult) -> bool {
         match self {
-            Self::Page(..) | Self::New(..) => false,
-            Self::Whole(before) => {
+            Self::FullScan(..) | Self::Incremental(..) => false,
+            Self::Complete(before) => {
                 let now = answer.counts;
-                now.changes - before.changes != now.top - before.top
+                now.changes - before.changes != now.max_row_id - before.max_row_id
             }
         }
     }
 
     /// The position after `answer`. If the changes exceed one answer, new rows are read in pages; if rows were also deleted, all rows are.
-    pub fn after(self, answer: &Answer) -> Self {
+    pub fn after(self, answer: &QueryResult) -> Self {
         match self {
-            Self::Page(_, since) => {
+            Self::FullScan(_, since) => {
                 let since = since.unwrap_or(answer.counts);
                 let last = answer.last_of_page();
-                last.map_or(Self::Whole(since), |last| Self::Page(last, Some(since)))
+                last.map_or(Self::Complete(since), |last| {
+                    Self::FullScan(last, Some(since))
+                })
             }
-            Self::New(_, since) => {
+            Self::Incremental(_, since) => {
                 let last = answer.last_of_page();
-                last.map_or(Self::Whole(since), |last| Self::New(last, since))
+                last.map_or(Self::Complete(since), |last| Self::Incremental(last, since))
             }
-            Self::Whole(before) => {
-                if (0..=PAGE).contains(&(answer.counts.changes - before.changes)) {
-                    Self::Whole(answer.counts)
-                } else if !self.lacks_rows(answer) {
-                    Self::New(before.top, answer.counts)
+            Self::Complete(before) => {
+                if (0..=PAGE_ROWS).contains(&(answer.counts.changes - before.changes)) {
+                    Self::Complete(answer.counts)
+                } else if !self.has_deletions(answer) {
+                    Self::Incremental(before.max_row_id, answer.counts)
                 } else {
                     Self::START
                 }
@@ -142,19 +147,19 @@ impl Position {
     }
 }
 
-impl Answer {
+impl QueryResult {
     /// The page's last row ID; `None` on the final page.
     fn last_of_page(&self) -> Option<i64> {
-        let is_full = i64::try_from(self.rows.len()).is_ok_and(|rows| rows >= PAGE);
+        let is_full = i64::try_from(self.rows.len()).is_ok_and(|rows| rows >= PAGE_ROWS);
         let last = self.rows.last().filter(|_| is_full)?;
-        Some(last.number)
+        Some(last.row_id)
     }
 }
 
 /// Parses Asterisk's output; `None` if the query failed.
-pub fn answer(lines: &[String]) -> Option<Answer> {
-    let mut answer = Answer::default();
-    let mut is_counted = false;
+pub fn answer(lines: &[String]) -> Option<QueryResult> {
+    let mut answer = QueryResult::default();
+    let mut has_counts = false;
     for line in lines {
         let Some((column, text)) = line.split_once(':') else {
             continue;
@@ -163,28 +168,31 @@ pub fn answer(lines: &[String]) -> Option<Answer> {
         match column.trim() {
             "c" => {
                 answer.counts.changes = words.next()?.parse().ok()?;
-                answer.counts.top = words.next()?.parse().ok()?;
-                answer.mark = words.next().and_then(|mark| mark.parse().ok()).unwrap_or(0);
-                is_counted = true;
+                answer.counts.max_row_id = words.next()?.parse().ok()?;
+                answer.synced_epoch = words
+                    .next()
+                    .and_then(|synced_epoch| synced_epoch.parse().ok())
+                    .unwrap_or(0);
+                has_counts = true;
             }
-            "r" => answer.rows.push(Row {
-                number: words.next()?.parse().ok()?,
-                key: text_of(words.next()?)?,
+            "r" => answer.rows.push(AstDbRow {
+                row_id: words.next()?.parse().ok()?,
+                key: decode_hex(words.next()?)?,
                 value: match words.next() {
                     None => Some(String::new()),
                     Some("-") => None,
-                    Some(digits) => Some(text_of(digits)?),
+                    Some(hex) => Some(decode_hex(hex)?),
                 },
             }),
             "l" => {
                 answer
-                    .numbers
+                    .row_ids
                     .extend(words.filter_map(|number| number.parse::<i64>().ok()));
             }
             _ => {}
         }
     }
-    (is_counted && is_complete(lines)).then_some(answer)
+    (has_counts && is_complete(lines)).then_some(answer)
 }
 
 /// A write to one key.
@@ -194,13 +202,13 @@ pub struct Write<'a> {
     /// `None` deletes the key.
     pub value: Option<&'a str>,
     /// The existing value is set aside first.
-    pub keeps: bool,
+    pub keeps_old_value: bool,
 }
 
 /// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
 ///
 /// Asterisk keeps a transaction open and commits it once a second. On a nearly full disk it rolls the writes back instead, without a word to their
-/// writer (`db_sync_thread` in main/db.c). So each command raises the [`TALLY`], which starts at `first`, and the last command checks the sum.
+/// writer (`db_sync_thread` in main/db.c). So each command raises the [`COUNTER_KEY`], which starts at `first`, and the last command checks the sum.
 /// `first` must exceed the sum of every earlier batch.
 pub fn batch(all: &[Write], first: u64) -> Vec<String> {
     let mut statements = Vec::new();
@@ -208,12 +216,12 @@ pub fn batch(all: &[Write], first: u64) -> Vec<String> {
         push_statements(write, &mut statements);
     }
     let mut commands = Vec::new();
-    let mut command = format!("REPLACE INTO astdb VALUES('{TALLY}','{first}');");
+    let mut command = format!("REPLACE INTO astdb VALUES('{COUNTER_KEY}','{first}');");
     let mut sum = first;
     for statement in statements {
         if command.len() + statement.len() > MAX_COMMAND_BYTES - QUERY.len() {
             commands.push(query(&command));
-            command = format!("UPDATE astdb SET value=value+1 WHERE key='{TALLY}';");
+            command = format!("UPDATE astdb SET value=value+1 WHERE key='{COUNTER_KEY}';");
             sum += 1;
         }
         command.push_str(&statement);
@@ -221,7 +229,7 @@ pub fn batch(all: &[Write], first: u64) -> Vec<String> {
     commands.push(query(&command));
     // The savepoint opens a transaction if a failure left none.
     commands.push(format!(
-        "database query \"DELETE FROM astdb WHERE key='{TALLY}' AND value='{sum}';SAVEPOINT s;COMMIT;BEGIN;SELECT 1 AS k WHERE changes()=1\""
+        "database query \"DELETE FROM astdb WHERE key='{COUNTER_KEY}' AND value='{sum}';SAVEPOINT s;COMMIT;BEGIN;SELECT 1 AS k WHERE changes()=1\""
     ));
     commands
 }
@@ -245,38 +253,39 @@ fn query(statements: &str) -> String {
 
 fn push_statements(write: &Write, statements: &mut Vec<String>) {
     let key = text(write.key);
-    let keep = format!("REPLACE INTO astdb SELECT '{KEPT}'||key,value FROM astdb WHERE key={key}");
+    let keep =
+        format!("REPLACE INTO astdb SELECT '{KEPT_FAMILY}'||key,value FROM astdb WHERE key={key}");
     let Some(value) = write.value else {
-        statements.extend(write.keeps.then(|| format!("{keep};")));
+        statements.extend(write.keeps_old_value.then(|| format!("{keep};")));
         return statements.push(format!("DELETE FROM astdb WHERE key={key};"));
     };
-    let whole = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
-    if !write.keeps && whole.len() <= MAX_STATEMENT_BYTES {
-        return statements.push(whole);
+    let replace = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
+    if !write.keeps_old_value && replace.len() <= MAX_STATEMENT_BYTES {
+        return statements.push(replace);
     }
-    statements.push(format!("REPLACE INTO astdb VALUES('{PART}','');"));
+    statements.push(format!("REPLACE INTO astdb VALUES('{STAGING_KEY}','');"));
     for bytes in raw_text::encode(value).chunks(MAX_COMMAND_BYTES / 4) {
         statements.push(format!(
-            "UPDATE astdb SET value=value||{} WHERE key='{PART}';",
-            digits(bytes)
+            "UPDATE astdb SET value=value||{} WHERE key='{STAGING_KEY}';",
+            hex_literal(bytes)
         ));
     }
-    if write.keeps {
+    if write.keeps_old_value {
         // A repeated batch may find the new value in place, which must not replace the value that was set aside.
         statements.push(format!(
-            "{keep} AND value<>(SELECT value FROM astdb WHERE key='{PART}');"
+            "{keep} AND value<>(SELECT value FROM astdb WHERE key='{STAGING_KEY}');"
         ));
     }
     statements.push(format!(
-        "UPDATE OR REPLACE astdb SET key={key} WHERE key='{PART}';"
+        "UPDATE OR REPLACE astdb SET key={key} WHERE key='{STAGING_KEY}';"
     ));
 }
 
 fn text(text: &str) -> String {
-    digits(&raw_text::encode(text))
+    hex_literal(&raw_text::encode(text))
 }
 
-fn digits(bytes: &[u8]) -> String {
+fn hex_literal(bytes: &[u8]) -> String {
     let mut literal = String::with_capacity(2 * bytes.len() + 18);
     literal.push_str("CAST(x'");
     for byte in bytes {
@@ -286,9 +295,9 @@ fn digits(bytes: &[u8]) -> String {
     literal
 }
 
-fn text_of(digits: &str) -> Option<String> {
+fn decode_hex(hex: &str) -> Option<String> {
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
+    let bytes: Option<Vec<u8>> = hex.as_bytes().chunks(2).map(byte).collect();
     Some(raw_text::decode(&bytes?).into_owned())
 }
 
@@ -304,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_read_with_any_bytes_in_it() {
+    fn output_with_arbitrary_bytes_is_parsed() {
         let printed = "c    : 12 7 3                                   \n\n\
                        r    : 6 2F43462F313030 42FC726F0A              \n\n\
                        r    : 7 2F444E442F31                           \n\n\
@@ -314,14 +323,14 @@ mod tests {
         let answer = answer(&lines(&format!("{printed}k    : 1\n"))).unwrap();
         let counts = Counts {
             changes: 12,
-            top: 7,
+            max_row_id: 7,
         };
-        assert_eq!((answer.counts, answer.mark), (counts, 3));
-        assert_eq!(answer.numbers, [5, 6, 7]);
+        assert_eq!((answer.counts, answer.synced_epoch), (counts, 3));
+        assert_eq!(answer.row_ids, [5, 6, 7]);
         let [forward, disturb, long] = &answer.rows[..] else {
             panic!("{answer:?}");
         };
-        assert_eq!((forward.number, &*forward.key), (6, "/CF/100"));
+        assert_eq!((forward.row_id, &*forward.key), (6, "/CF/100"));
         let value = forward.value.as_deref().unwrap();
         assert_eq!(*raw_text::encode(value), *b"B\xfcro\n");
         assert_eq!(disturb.value.as_deref(), Some(""));
@@ -329,48 +338,60 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_no_answer() {
+    fn failed_query_has_no_result() {
         assert_eq!(answer(&lines("")), None);
         assert_eq!(answer(&lines("c    : ?")), None);
         assert!(!is_complete(&lines("")) && is_complete(&lines("k    : 1   ")));
     }
 
     #[test]
-    fn rows_are_gone_when_the_counts_grow_apart() {
-        let at = |changes, top| Counts { changes, top };
-        let answered = |changes, top| Answer {
-            counts: at(changes, top),
-            ..Answer::default()
+    fn diverging_counters_reveal_deletions() {
+        let at = |changes, max_row_id| Counts {
+            changes,
+            max_row_id,
         };
-        let before = Position::Whole(at(10, 5));
-        assert!(!before.lacks_rows(&answered(12, 7)));
-        assert!(before.lacks_rows(&answered(12, 6)));
-        assert_eq!(before.after(&answered(12, 6)), Position::Whole(at(12, 6)));
-        let many = answered(2000, 1995);
-        assert_eq!(before.after(&many), Position::New(5, many.counts));
-        assert_eq!(before.after(&answered(2000, 1994)), Position::START);
+        let result_with = |changes, max_row_id| QueryResult {
+            counts: at(changes, max_row_id),
+            ..QueryResult::default()
+        };
+        let before = ReadPosition::Complete(at(10, 5));
+        assert!(!before.has_deletions(&result_with(12, 7)));
+        assert!(before.has_deletions(&result_with(12, 6)));
+        assert_eq!(
+            before.after(&result_with(12, 6)),
+            ReadPosition::Complete(at(12, 6))
+        );
+        let many = result_with(2000, 1995);
+        assert_eq!(
+            before.after(&many),
+            ReadPosition::Incremental(5, many.counts)
+        );
+        assert_eq!(before.after(&result_with(2000, 1994)), ReadPosition::START);
         // Another connection than before.
-        assert_eq!(before.after(&answered(1, 5)), Position::START);
+        assert_eq!(before.after(&result_with(1, 5)), ReadPosition::START);
     }
 
     #[test]
-    fn questions_fit_into_a_line() {
+    fn read_commands_fit_into_an_ami_line() {
         let most = Counts {
             changes: i64::MIN,
-            top: i64::MIN,
+            max_row_id: i64::MIN,
         };
-        for position in [Position::Page(i64::MAX, None), Position::Whole(most)] {
-            let question = position.question();
-            assert!(question.len() <= MAX_COMMAND_BYTES, "{}", question.len());
+        for position in [
+            ReadPosition::FullScan(i64::MAX, None),
+            ReadPosition::Complete(most),
+        ] {
+            let command = position.command();
+            assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
         }
     }
 
     proptest! {
         #[test]
-        fn writes_fit_into_lines_and_nothing_ends_one(
-            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), keeps: bool
+        fn write_commands_fit_into_ami_lines_and_are_escaped(
+            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), keeps_old_value: bool
         ) {
-            let write = Write { key: &key, value: value.as_deref(), keeps };
+            let write = Write { key: &key, value: value.as_deref(), keeps_old_value };
             for command in batch(&[write, write], u64::MAX / 2) {
                 prop_assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
                 prop_assert!(command.is_ascii() && !command.contains(['\n', '\r', '\\']));

@@ -12,34 +12,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_support::role::{COPY_DELAY, Office, SCAN_DELAY};
+use pbx_support::role::{REPLICATION_DELAY, RoleState, SCAN_DELAY};
 
-use super::book::{Book, MAX_KEYS, Own};
-use super::families::is_copied;
-use super::peers::{Part, Peers};
-use super::queries::{Answer, MAX_KEY_BYTES, MAX_VALUE_BYTES, Position, Row};
+use super::change_log::{ChangeLog, LocalValue, MAX_KEYS};
+use super::cursors::{Batch, Cursors};
+use super::families::is_replicated;
+use super::queries::{AstDbRow, MAX_KEY_BYTES, MAX_VALUE_BYTES, QueryResult, ReadPosition};
 
 /// How often the active polls for changes.
-const LOOK: Duration = Duration::from_millis(1200);
+const POLL_INTERVAL: Duration = Duration::from_millis(1200);
 /// Interval of full reads, which catch values updated in place. Asterisk itself never updates in place.
-const READ_ANEW: Duration = Duration::from_mins(10);
+const FULL_READ_INTERVAL: Duration = Duration::from_mins(10);
 /// Retry delay after a failed request to Asterisk.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Keys that are written at a time.
-const BATCH: usize = 64;
+const WRITE_BATCH_SIZE: usize = 64;
 /// A copy does not count as inherited if the active served this long without replicating.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_REPLICATION_GAP: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send the part to this peer, then call [`KeyReplica::on_left`].
-    Tell(usize, Part),
-    /// Ask Asterisk; the answer goes to [`KeyReplica::on_answer`].
-    Read(Position),
-    /// Write the changes to Asterisk, then call [`KeyReplica::on_done`].
+    /// Send the batch to this peer, then call [`AstDbReplica::on_sent`].
+    Replicate(usize, Batch),
+    /// Ask Asterisk; the answer goes to [`AstDbReplica::on_query_result`].
+    Read(ReadPosition),
+    /// Write the changes to Asterisk, then call [`AstDbReplica::on_done`].
     Write(Vec<Change>),
-    /// Record this epoch in the database, then call [`KeyReplica::on_done`].
-    Mark(u64),
+    /// Record this epoch in the database, then call [`AstDbReplica::on_done`].
+    RecordEpoch(u64),
 }
 
 /// A pending write to Asterisk's database.
@@ -51,314 +51,330 @@ pub struct Change {
     /// The new value; none deletes the key.
     pub value: Option<Box<str>>,
     /// The existing value is set aside first.
-    pub keeps: bool,
+    pub keeps_old_value: bool,
 }
 
 /// State for one Asterisk process.
 #[derive(Debug)]
-struct Life {
-    position: Position,
+struct ProcessState {
+    position: ReadPosition,
     /// A full read has completed.
     was_read: bool,
-    /// In this read the database is authoritative; otherwise the book is. On a standby, keys that the active has told meanwhile are excepted.
-    is_truth: bool,
+    /// In this read the database is authoritative; otherwise the change log is. On a standby, keys that the active has sent meanwhile are excepted.
+    is_authoritative: bool,
     /// The last read failed.
     is_unreadable: bool,
-    doing: Option<Step>,
+    in_flight: Option<Step>,
     /// Earliest time of the next write.
     write_at: BootTime,
     /// Earliest time at which the epoch is recorded. Asterisk looks up no contact while it commits, and the first calls after a promotion need theirs.
-    mark_at: BootTime,
+    record_epoch_at: BootTime,
     /// Earliest time of the next read.
-    look_at: BootTime,
+    poll_at: BootTime,
     /// Time of the last full read.
-    read_at: BootTime,
+    full_read_at: BootTime,
 }
 
 /// The active that sent the last full list.
 #[derive(Clone, Copy, Debug)]
 struct Source {
     epoch: u64,
-    heir_of: u64,
+    successor_of: u64,
 }
 
 /// The result of restoring a key from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restored {
+pub enum RestoreOutcome {
     /// The key will be written to Asterisk and replicated.
-    Put,
+    Written,
     /// The key already has this value.
-    Same,
+    Unchanged,
     /// The key exists with another value.
-    Other,
+    Conflict,
     /// The key is specific to a node, or too long.
-    Unfit,
+    Ineligible,
     /// There are too many keys.
     Full,
 }
 
 #[derive(Debug, Default)]
-pub struct KeyReplica {
-    office: Office,
-    book: Book,
-    peers: Peers,
-    life: Option<Life>,
+pub struct AstDbReplica {
+    role: RoleState,
+    change_log: ChangeLog,
+    peers: Cursors,
+    process: Option<ProcessState>,
     /// Keys whose value in Asterisk differs from the wanted one.
-    waiting: BTreeSet<Arc<str>>,
+    pending: BTreeSet<Arc<str>>,
     source: Option<Source>,
     /// A full list is being received.
     is_listing: bool,
     /// The epoch recorded in this node's database.
-    mark: u64,
+    synced_epoch: u64,
     /// On the active: the epoch whose data it inherited, once known.
-    heir_of: Option<u64>,
-    silent_since: Option<BootTime>,
+    successor_of: Option<u64>,
+    disconnected_since: Option<BootTime>,
     /// Another node served until then.
-    served_until: BootTime,
-    waiting_since: Option<BootTime>,
-    has_complained: bool,
+    other_active_until: BootTime,
+    pending_since: Option<BootTime>,
+    has_logged_error: bool,
 }
 
-impl KeyReplica {
+impl AstDbReplica {
     /// The role or the epoch may have changed.
-    pub fn on_office(&mut self, now: BootTime, office: Office) {
-        let before = std::mem::replace(&mut self.office, office);
-        if before.is_served && !before.is_active {
-            self.served_until = now;
+    pub fn on_role_change(&mut self, now: BootTime, role: RoleState) {
+        let before = std::mem::replace(&mut self.role, role);
+        if before.has_active && !before.is_active {
+            self.other_active_until = now;
         }
-        if !office.is_active {
+        if !role.is_active {
             if before.is_active {
-                self.peers = Peers::default();
+                self.peers = Cursors::default();
             }
             return;
         }
-        if before.is_active && before.epoch == office.epoch {
+        if before.is_active && before.epoch == role.epoch {
             return;
         }
         let missed = self
-            .silent_since
-            .map(|since| self.served_until.since(since));
-        let is_behind = missed.is_some_and(|missed| missed > PATIENCE);
-        self.heir_of = is_behind.then_some(0);
+            .disconnected_since
+            .map(|since| self.other_active_until.since(since));
+        let is_behind = missed.is_some_and(|missed| missed > MAX_REPLICATION_GAP);
+        self.successor_of = is_behind.then_some(0);
         self.is_listing = false;
-        if let Some(life) = self.life.as_mut().filter(|life| life.was_read) {
-            life.position = Position::START;
-            life.mark_at = now.after(COPY_DELAY);
-            life.look_at = now.after(SCAN_DELAY);
+        if let Some(process) = self.process.as_mut().filter(|process| process.was_read) {
+            process.position = ReadPosition::START;
+            process.record_epoch_at = now.after(REPLICATION_DELAY);
+            process.poll_at = now.after(SCAN_DELAY);
         }
     }
 
     /// Asterisk is fully booted, or has ended.
-    pub fn on_asterisk(&mut self, now: BootTime, is_there: bool) {
-        self.waiting.clear();
-        for (_, entry) in self.book.iter_mut() {
-            entry.own = Own::Same;
+    pub fn on_asterisk(&mut self, now: BootTime, is_running: bool) {
+        self.pending.clear();
+        for (_, entry) in self.change_log.iter_mut() {
+            entry.local = LocalValue::Current;
         }
-        self.life = is_there.then_some(Life {
-            position: Position::START,
+        self.process = is_running.then_some(ProcessState {
+            position: ReadPosition::START,
             was_read: false,
-            is_truth: true,
+            is_authoritative: true,
             is_unreadable: false,
-            doing: None,
+            in_flight: None,
             write_at: now,
-            mark_at: now,
-            look_at: now,
-            read_at: now,
+            record_epoch_at: now,
+            poll_at: now,
+            full_read_at: now,
         });
     }
 
     /// The answer to a [`Step::Read`].
-    pub fn on_answer(&mut self, now: BootTime, answer: Answer) {
-        let Some(life) = &mut self.life else { return };
-        let asked = life.doing.take();
-        let before = life.position;
-        if asked != Some(Step::Read(before)) {
+    pub fn on_query_result(&mut self, now: BootTime, result: QueryResult) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        let request = process.in_flight.take();
+        let before = process.position;
+        if request != Some(Step::Read(before)) {
             return;
         }
-        life.is_unreadable = false;
-        life.position = before.after(&answer);
-        life.look_at = now;
-        if before == Position::START {
-            self.mark = answer.mark;
-            life.read_at = now;
-            let is_older = self.source.is_some_and(|source| self.mark < source.epoch);
-            life.is_truth =
-                self.source.is_none() || self.office.is_active && (life.was_read || !is_older);
-            for (_, entry) in self.book.iter_mut() {
-                entry.row = 0;
+        process.is_unreadable = false;
+        process.position = before.after(&result);
+        process.poll_at = now;
+        if before == ReadPosition::START {
+            self.synced_epoch = result.synced_epoch;
+            process.full_read_at = now;
+            let is_older = self
+                .source
+                .is_some_and(|source| self.synced_epoch < source.epoch);
+            process.is_authoritative =
+                self.source.is_none() || self.role.is_active && (process.was_read || !is_older);
+            for (_, entry) in self.change_log.iter_mut() {
+                entry.row_id = 0;
             }
         }
-        match (before, life.position) {
-            (Position::Page(_, since), after) => {
-                let (is_truth, since) = (life.is_truth, since.unwrap_or(answer.counts));
-                for row in answer.rows {
-                    // A row written since the read began is newer than the book's value.
-                    let is_new = self.office.is_active && row.number > since.top;
-                    self.on_row(row, is_truth || is_new);
+        match (before, process.position) {
+            (ReadPosition::FullScan(_, since), after) => {
+                let (is_authoritative, since) =
+                    (process.is_authoritative, since.unwrap_or(result.counts));
+                for row in result.rows {
+                    // A row written since the read began is newer than the change log's value.
+                    let is_new = self.role.is_active && row.row_id > since.max_row_id;
+                    self.on_row(row, is_authoritative || is_new);
                 }
-                if let Position::Whole(_) = after {
-                    self.on_read(now, is_truth);
+                if let ReadPosition::Complete(_) = after {
+                    self.on_full_read(now, is_authoritative);
                 }
             }
             (_, after) => {
-                if matches!(after, Position::Whole(_)) && before.lacks_rows(&answer) {
-                    self.find_deleted(&answer);
+                if matches!(after, ReadPosition::Complete(_)) && before.has_deletions(&result) {
+                    self.find_deleted(&result);
                 }
-                for row in answer.rows {
+                for row in result.rows {
                     self.on_row(row, true);
                 }
-                if !matches!(after, Position::New(..))
-                    && let Some(life) = &mut self.life
+                if !matches!(after, ReadPosition::Incremental(..))
+                    && let Some(process) = &mut self.process
                 {
-                    life.look_at = now.after(LOOK);
+                    process.poll_at = now.after(POLL_INTERVAL);
                 }
             }
         }
     }
 
-    fn on_row(&mut self, row: Row, is_truth: bool) {
-        if !is_copied(&row.key) {
+    fn on_row(&mut self, row: AstDbRow, is_authoritative: bool) {
+        if !is_replicated(&row.key) {
             return;
         }
         let value = row.value.filter(|_| row.key.len() <= MAX_KEY_BYTES);
         let Some(value) = value else {
-            self.complain(&row.key, "it is too long");
-            if let Some(entry) = self.book.get_mut(&row.key) {
-                entry.row = row.number;
+            self.log_error_once(&row.key, "it is too long");
+            if let Some(entry) = self.change_log.get_mut(&row.key) {
+                entry.row_id = row.row_id;
             }
             return;
         };
-        let known = self.book.get_mut(&row.key);
+        let known = self.change_log.get_mut(&row.key);
         let found = Some(value.as_str());
-        let is_told = !self.office.is_active && known.as_ref().is_some_and(|entry| entry.is_told);
-        let is_truth = is_truth && !is_told;
+        let is_from_active =
+            !self.role.is_active && known.as_ref().is_some_and(|entry| entry.is_listed);
+        let is_authoritative = is_authoritative && !is_from_active;
         match known {
-            Some(entry) if entry.value.as_deref() == found => entry.own = Own::Same,
+            Some(entry) if entry.value.as_deref() == found => entry.local = LocalValue::Current,
             // The write that replaces this value is still pending.
-            Some(entry) if matches!(&entry.own, Own::Other(old) if old.as_deref() == found) => {
-                entry.row = row.number;
+            Some(entry) if matches!(&entry.local, LocalValue::Outdated(old) if old.as_deref() == found) =>
+            {
+                entry.row_id = row.row_id;
                 return;
             }
-            Some(entry) if !is_truth => {
-                entry.own = Own::Other(Some(value.into()));
-                entry.row = row.number;
-                self.look_at(&row.key);
+            Some(entry) if !is_authoritative => {
+                entry.local = LocalValue::Outdated(Some(value.into()));
+                entry.row_id = row.row_id;
+                self.enqueue(&row.key);
                 return;
             }
-            None if !is_truth => {
-                self.book.add_stray(&row.key, row.number, value.into());
-                self.look_at(&row.key);
+            None if !is_authoritative => {
+                self.change_log
+                    .add_local_only(&row.key, row.row_id, value.into());
+                self.enqueue(&row.key);
                 return;
             }
             _ => {
-                if self.book.put_own(&row.key, &value).is_none() {
-                    return self.complain(&row.key, "there are too many keys");
+                if self.change_log.put_local(&row.key, &value).is_none() {
+                    return self.log_error_once(&row.key, "there are too many keys");
                 }
             }
         }
-        if let Some(entry) = self.book.get_mut(&row.key) {
-            entry.own = Own::Same;
-            entry.row = row.number;
+        if let Some(entry) = self.change_log.get_mut(&row.key) {
+            entry.local = LocalValue::Current;
+            entry.row_id = row.row_id;
         }
-        self.waiting.remove(&*row.key);
+        self.pending.remove(&*row.key);
     }
 
     /// Ends a full read: keys that were not seen are absent from the database.
-    fn on_read(&mut self, now: BootTime, is_truth: bool) {
+    fn on_full_read(&mut self, now: BootTime, is_authoritative: bool) {
         let mut deleted = Vec::new();
-        for (key, entry) in self.book.iter_mut().filter(|(_, entry)| entry.row == 0) {
-            let is_truth = is_truth && (self.office.is_active || !entry.is_told);
+        for (key, entry) in self
+            .change_log
+            .iter_mut()
+            .filter(|(_, entry)| entry.row_id == 0)
+        {
+            let is_authoritative = is_authoritative && (self.role.is_active || !entry.is_listed);
             if entry.value.is_none() {
-                entry.own = Own::Same;
-            } else if is_truth && entry.own == Own::Same {
+                entry.local = LocalValue::Current;
+            } else if is_authoritative && entry.local == LocalValue::Current {
                 deleted.push(key.clone());
             } else {
-                entry.own = Own::Other(None);
-                self.waiting.insert(key.clone());
+                entry.local = LocalValue::Outdated(None);
+                self.pending.insert(key.clone());
             }
         }
         for key in deleted {
-            self.book.delete(&key);
-            if let Some(entry) = self.book.get_mut(&key) {
-                entry.own = Own::Same;
+            self.change_log.delete(&key);
+            if let Some(entry) = self.change_log.get_mut(&key) {
+                entry.local = LocalValue::Current;
             }
         }
-        if let Some(life) = &mut self.life {
-            life.was_read = true;
-            life.look_at = now.after(LOOK);
+        if let Some(process) = &mut self.process {
+            process.was_read = true;
+            process.poll_at = now.after(POLL_INTERVAL);
         }
     }
 
     /// Rows that are gone, or whose number another key has now.
-    fn find_deleted(&mut self, answer: &Answer) {
-        let there: BTreeSet<i64> = answer.numbers.iter().copied().collect();
-        let new: BTreeMap<i64, &str> = answer
+    fn find_deleted(&mut self, result: &QueryResult) {
+        let existing: BTreeSet<i64> = result.row_ids.iter().copied().collect();
+        let new: BTreeMap<i64, &str> = result
             .rows
             .iter()
-            .map(|row| (row.number, &*row.key))
+            .map(|row| (row.row_id, &*row.key))
             .collect();
         let is_gone = |key: &str, row: i64| {
-            row != 0 && (!there.contains(&row) || new.get(&row).is_some_and(|other| *other != key))
+            row != 0
+                && (!existing.contains(&row) || new.get(&row).is_some_and(|other| *other != key))
         };
-        let all = self.book.iter();
-        let gone = all.filter(|(key, entry)| is_gone(key, entry.row));
+        let all = self.change_log.iter();
+        let gone = all.filter(|(key, entry)| is_gone(key, entry.row_id));
         let gone: Vec<Arc<str>> = gone.map(|(key, _)| key.clone()).collect();
         for key in gone {
-            let is_waiting = self.waiting.contains(&key);
-            if !is_waiting {
-                self.book.delete(&key);
+            let is_pending = self.pending.contains(&key);
+            if !is_pending {
+                self.change_log.delete(&key);
             }
-            if let Some(entry) = self.book.get_mut(&key) {
-                entry.row = 0;
-                entry.own = if is_waiting {
-                    Own::Other(None)
+            if let Some(entry) = self.change_log.get_mut(&key) {
+                entry.row_id = 0;
+                entry.local = if is_pending {
+                    LocalValue::Outdated(None)
                 } else {
-                    Own::Same
+                    LocalValue::Current
                 };
             }
         }
     }
 
-    /// Applies a part from the active.
-    pub fn on_part(&mut self, part: Part) {
-        let is_old = self.source.is_some_and(|source| source.epoch > part.epoch);
-        if self.office.is_active || is_old {
+    /// Applies a batch from the active.
+    pub fn on_batch(&mut self, batch: Batch) {
+        let is_stale = self.source.is_some_and(|source| source.epoch > batch.epoch);
+        if self.role.is_active || is_stale {
             return;
         }
-        self.silent_since = None;
-        if part.begins {
+        self.disconnected_since = None;
+        if batch.begins_list {
             self.is_listing = true;
-            self.book.begin_list();
+            self.change_log.begin_list();
         }
-        for (key, value) in part.keys {
-            if !is_copied(&key) {
+        for (key, value) in batch.keys {
+            if !is_replicated(&key) {
                 continue;
             }
-            match self.book.put(&key, &value) {
-                Some(true) => self.look_at(&key),
+            match self.change_log.put(&key, &value) {
+                Some(true) => self.enqueue(&key),
                 Some(false) => {}
-                None => self.complain(&key, "there are too many keys"),
+                None => self.log_error_once(&key, "there are too many keys"),
             }
         }
-        for key in part.deleted {
-            if self.book.delete(&key) {
-                self.look_at(&key);
+        for key in batch.deleted {
+            if self.change_log.delete(&key) {
+                self.enqueue(&key);
             }
         }
-        if part.is_whole {
+        if batch.ends_list {
             self.is_listing = false;
-            self.waiting.extend(self.book.end_list());
-            let (epoch, heir_of) = (part.epoch, part.heir_of);
-            self.source = Some(Source { epoch, heir_of });
-            if let Some(life) = &mut self.life {
-                life.is_truth = false;
+            self.pending.extend(self.change_log.end_list());
+            let (epoch, successor_of) = (batch.epoch, batch.successor_of);
+            self.source = Some(Source {
+                epoch,
+                successor_of,
+            });
+            if let Some(process) = &mut self.process {
+                process.is_authoritative = false;
             }
         }
     }
 
     /// The active's stream has ended.
-    pub fn on_silent(&mut self, now: BootTime) {
-        self.silent_since.get_or_insert(now);
+    pub fn on_stream_ended(&mut self, now: BootTime) {
+        self.disconnected_since.get_or_insert(now);
     }
 
     /// A peer has connected.
@@ -366,9 +382,9 @@ impl KeyReplica {
         self.peers.on_opened(seat);
     }
 
-    /// The previous part has been sent to the peer.
-    pub fn on_left(&mut self, seat: usize) {
-        self.peers.on_left(seat);
+    /// The previous batch has been sent to the peer.
+    pub fn on_sent(&mut self, seat: usize) {
+        self.peers.on_sent(seat);
     }
 
     /// The peer's stream has closed.
@@ -377,145 +393,164 @@ impl KeyReplica {
     }
 
     /// Handles the result of a request to Asterisk. A failed write is retried shortly.
-    pub fn on_done(&mut self, now: BootTime, is_done: bool) {
-        let Some(life) = &mut self.life else { return };
-        let done = life.doing.take();
-        if !is_done {
-            life.write_at = now.after(RETRY);
-            life.look_at = life.look_at.max(life.write_at);
+    pub fn on_done(&mut self, now: BootTime, succeeded: bool) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        let done = process.in_flight.take();
+        if !succeeded {
+            process.write_at = now.after(RETRY_DELAY);
+            process.poll_at = process.poll_at.max(process.write_at);
         }
         match done {
-            Some(Step::Read(_)) => life.is_unreadable = true,
-            Some(Step::Mark(epoch)) if is_done => self.mark = epoch,
+            Some(Step::Read(_)) => process.is_unreadable = true,
+            Some(Step::RecordEpoch(epoch)) if succeeded => self.synced_epoch = epoch,
             Some(Step::Write(changes)) => {
                 for change in changes {
-                    self.on_written(change, is_done);
+                    self.on_written(change, succeeded);
                 }
             }
             _ => {}
         }
     }
 
-    fn on_written(&mut self, change: Change, is_done: bool) {
-        let Some(entry) = self.book.get_mut(&change.key) else {
+    fn on_written(&mut self, change: Change, succeeded: bool) {
+        let Some(entry) = self.change_log.get_mut(&change.key) else {
             return;
         };
-        if is_done {
-            entry.row = 0;
-            entry.own = if entry.value == change.value {
-                Own::Same
+        if succeeded {
+            entry.row_id = 0;
+            entry.local = if entry.value == change.value {
+                LocalValue::Current
             } else {
-                Own::Other(change.value)
+                LocalValue::Outdated(change.value)
             };
         }
-        if entry.own != Own::Same {
-            self.waiting.insert(change.key);
+        if entry.local != LocalValue::Current {
+            self.pending.insert(change.key);
         }
     }
 
     /// The next step, until there is none.
     pub fn next_step(&mut self, now: BootTime) -> Option<Step> {
-        if let Some((seat, part)) = self.next_part() {
-            return Some(Step::Tell(seat, part));
+        if let Some((seat, batch)) = self.next_batch() {
+            return Some(Step::Replicate(seat, batch));
         }
-        let life = self.life.as_ref().filter(|life| life.doing.is_none())?;
-        let (write_at, look_at) = (life.write_at, life.look_at);
+        let process = self
+            .process
+            .as_ref()
+            .filter(|process| process.in_flight.is_none())?;
+        let (write_at, poll_at) = (process.write_at, process.poll_at);
         let mut step = None;
         if write_at <= now {
             step = self.next_write(now);
         }
-        if step.is_none() && look_at <= now && self.is_reading() {
+        if step.is_none() && poll_at <= now && self.is_reading() {
             step = self.next_read(now);
         }
-        self.life.as_mut()?.doing.clone_from(&step);
+        self.process.as_mut()?.in_flight.clone_from(&step);
         step
     }
 
-    fn next_part(&mut self) -> Option<(usize, Part)> {
-        let life = self.life.as_ref().filter(|_| self.office.is_active)?;
-        let (epoch, is_unreadable) = (self.office.epoch, life.is_unreadable);
-        let (seat, part) = if let Some(seat) = self.peers.next_uninformed(is_unreadable) {
-            (seat, Part::default())
-        } else if life.was_read {
-            let told = self.source.map_or(0, |source| source.epoch);
-            let heir_of = *self.heir_of.get_or_insert(self.mark.max(told));
-            let (seat, part) = self.peers.next(&self.book)?;
-            (seat, Part { heir_of, ..part })
+    fn next_batch(&mut self) -> Option<(usize, Batch)> {
+        let process = self.process.as_ref().filter(|_| self.role.is_active)?;
+        let (epoch, is_unreadable) = (self.role.epoch, process.is_unreadable);
+        let (seat, batch) = if let Some(seat) = self.peers.next_uninformed(is_unreadable) {
+            (seat, Batch::default())
+        } else if process.was_read {
+            let source_epoch = self.source.map_or(0, |source| source.epoch);
+            let successor_of = *self
+                .successor_of
+                .get_or_insert(self.synced_epoch.max(source_epoch));
+            let (seat, batch) = self.peers.next(&self.change_log)?;
+            (
+                seat,
+                Batch {
+                    successor_of,
+                    ..batch
+                },
+            )
         } else {
             return None;
         };
         Some((
             seat,
-            Part {
+            Batch {
                 epoch,
                 is_unreadable,
-                ..part
+                ..batch
             },
         ))
     }
 
     /// The epoch to record once all writes are done; none while the wanted content is unknown.
-    fn epoch_to_reach(&self) -> Option<u64> {
-        self.life.as_ref().filter(|life| life.was_read)?;
-        if self.office.is_active {
-            return Some(self.office.epoch);
+    fn target_epoch(&self) -> Option<u64> {
+        self.process.as_ref().filter(|process| process.was_read)?;
+        if self.role.is_active {
+            return Some(self.role.epoch);
         }
         let source = self.source.filter(|_| !self.is_listing)?;
         Some(source.epoch)
     }
 
     fn next_write(&mut self, now: BootTime) -> Option<Step> {
-        let epoch = self.epoch_to_reach()?;
+        let epoch = self.target_epoch()?;
         let changes = self.next_changes();
         if !changes.is_empty() {
             return Some(Step::Write(changes));
         }
-        let is_due = self.life.as_ref()?.mark_at <= now;
-        (self.mark != epoch && is_due).then_some(Step::Mark(epoch))
+        let is_due = self.process.as_ref()?.record_epoch_at <= now;
+        (self.synced_epoch != epoch && is_due).then_some(Step::RecordEpoch(epoch))
     }
 
     /// A standby's database is read once: only this replica writes to it.
     fn is_reading(&self) -> bool {
-        let is_whole = |life: &Life| matches!(life.position, Position::Whole(_));
-        self.office.is_active || !self.life.as_ref().is_some_and(is_whole)
+        let is_complete =
+            |process: &ProcessState| matches!(process.position, ReadPosition::Complete(_));
+        self.role.is_active || !self.process.as_ref().is_some_and(is_complete)
     }
 
     fn next_read(&mut self, now: BootTime) -> Option<Step> {
-        let life = self.life.as_mut()?;
-        if now.since(life.read_at) > READ_ANEW && matches!(life.position, Position::Whole(_)) {
-            life.position = Position::START;
+        let process = self.process.as_mut()?;
+        if now.since(process.full_read_at) > FULL_READ_INTERVAL
+            && matches!(process.position, ReadPosition::Complete(_))
+        {
+            process.position = ReadPosition::START;
         }
-        Some(Step::Read(life.position))
+        Some(Step::Read(process.position))
     }
 
     fn next_changes(&mut self) -> Vec<Change> {
-        let keeps = !self.office.is_active && !self.may_replace();
+        let keeps_old_value = !self.role.is_active && !self.may_replace();
         let mut changes = Vec::new();
-        while changes.len() < BATCH
-            && let Some(key) = self.waiting.pop_first()
+        while changes.len() < WRITE_BATCH_SIZE
+            && let Some(key) = self.pending.pop_first()
         {
-            let Some(entry) = self.book.get_mut(&key) else {
+            let Some(entry) = self.change_log.get_mut(&key) else {
                 continue;
             };
-            let Own::Other(before) = &entry.own else {
+            let LocalValue::Outdated(before) = &entry.local else {
                 continue;
             };
             if *before == entry.value {
-                entry.own = Own::Same;
+                entry.local = LocalValue::Current;
                 continue;
             }
             changes.push(Change {
-                keeps: keeps && before.is_some(),
+                keeps_old_value: keeps_old_value && before.is_some(),
                 before: before.clone(),
                 value: entry.value.clone(),
                 key,
             });
         }
-        let kept = changes.iter().filter(|change| change.keeps).count();
+        let kept = changes
+            .iter()
+            .filter(|change| change.keeps_old_value)
+            .count();
         if kept > 0 {
             tracing::warn!(
                 keys = kept,
-                "Asterisk's database had what the serving node never knew: it was set aside, see family pbx-ha-kept"
+                "AstDB had data unknown to the active: it was set aside, see family pbx-ha-kept"
             );
         }
         changes
@@ -523,39 +558,47 @@ impl KeyReplica {
 
     /// Whether the active had all of this database's data when it was promoted.
     fn may_replace(&self) -> bool {
-        let is_heir = |source: Source| self.mark <= source.heir_of || self.mark == source.epoch;
-        self.mark != 0 && self.source.is_some_and(is_heir)
+        let is_successor = |source: Source| {
+            self.synced_epoch <= source.successor_of || self.synced_epoch == source.epoch
+        };
+        self.synced_epoch != 0 && self.source.is_some_and(is_successor)
     }
 
     /// Keys that this node knows.
     pub fn count(&self) -> usize {
-        self.book.len()
+        self.change_log.len()
     }
 
     /// Whether this node has all of the active's keys.
-    pub fn is_whole(&self) -> bool {
-        if self.office.is_active {
-            return self.life.as_ref().is_some_and(|life| life.was_read);
+    pub fn is_complete(&self) -> bool {
+        if self.role.is_active {
+            return self
+                .process
+                .as_ref()
+                .is_some_and(|process| process.was_read);
         }
         self.source.is_some() && !self.is_listing
     }
 
     /// Whether this node's Asterisk has all of the active's keys.
-    pub fn is_in_asterisk(&self) -> bool {
-        let was_read = self.life.as_ref().is_some_and(|life| life.was_read);
-        was_read && self.is_whole() && self.unwritten() == 0
+    pub fn is_applied(&self) -> bool {
+        let was_read = self
+            .process
+            .as_ref()
+            .is_some_and(|process| process.was_read);
+        was_read && self.is_complete() && self.pending_writes() == 0
     }
 
     /// Whether a running Asterisk has keys still to write, or cannot tell which keys it has.
     pub fn waits_for_asterisk(&self) -> bool {
-        let waits = |life: &Life| life.is_unreadable || self.unwritten() > 0;
-        self.life.as_ref().is_some_and(waits)
+        let waits = |process: &ProcessState| process.is_unreadable || self.pending_writes() > 0;
+        self.process.as_ref().is_some_and(waits)
     }
 
     /// About `bytes` of keys and values following `after`, in order; empty at the end.
     pub fn page(&self, after: Option<&Arc<str>>, bytes: usize) -> Vec<(Arc<str>, Box<str>)> {
         let (mut page, mut length) = (Vec::new(), 0);
-        for (key, entry) in self.book.after(after) {
+        for (key, entry) in self.change_log.after(after) {
             let Some(value) = &entry.value else { continue };
             if length >= bytes {
                 break;
@@ -567,73 +610,83 @@ impl KeyReplica {
     }
 
     /// Restores a key from a backup, on the active.
-    pub fn restore(&mut self, key: &str, value: &str, replaces: bool) -> Restored {
-        let is_fit = key.len() <= MAX_KEY_BYTES && value.len() <= MAX_VALUE_BYTES;
-        if !is_fit || !is_copied(key) {
-            return Restored::Unfit;
+    pub fn restore(&mut self, key: &str, value: &str, replaces: bool) -> RestoreOutcome {
+        let is_within_limits = key.len() <= MAX_KEY_BYTES && value.len() <= MAX_VALUE_BYTES;
+        if !is_within_limits || !is_replicated(key) {
+            return RestoreOutcome::Ineligible;
         }
-        let known = self.book.get(key).and_then(|entry| entry.value.as_deref());
+        let known = self
+            .change_log
+            .get(key)
+            .and_then(|entry| entry.value.as_deref());
         match known {
-            Some(known) if known == value => return Restored::Same,
-            Some(_) if !replaces => return Restored::Other,
+            Some(known) if known == value => return RestoreOutcome::Unchanged,
+            Some(_) if !replaces => return RestoreOutcome::Conflict,
             _ => {}
         }
-        if self.book.put(key, value).is_none() {
-            return Restored::Full;
+        if self.change_log.put(key, value).is_none() {
+            return RestoreOutcome::Full;
         }
-        self.look_at(key);
-        Restored::Put
+        self.enqueue(key);
+        RestoreOutcome::Written
     }
 
     /// How many keys this node's Asterisk has still to write.
-    pub fn unwritten(&self) -> usize {
-        let doing = self.life.as_ref().and_then(|life| life.doing.as_ref());
-        let written = match doing {
+    pub fn pending_writes(&self) -> usize {
+        let in_flight = self
+            .process
+            .as_ref()
+            .and_then(|process| process.in_flight.as_ref());
+        let written = match in_flight {
             Some(Step::Write(changes)) => changes.len(),
             _ => 0,
         };
-        self.waiting.len() + written
+        self.pending.len() + written
     }
 
     /// How long changes have been waiting for a connected peer or for this node's Asterisk.
     pub fn lag(&mut self, now: BootTime) -> Duration {
-        let is_writing = |life: &Life| matches!(life.doing, Some(Step::Write(_)));
-        let is_written = self.waiting.is_empty() && !self.life.as_ref().is_some_and(is_writing);
-        let is_told = !self.office.is_active || self.peers.are_told(&self.book);
-        if self.life.is_none() || is_written && is_told {
-            self.waiting_since = None;
+        let is_writing = |process: &ProcessState| matches!(process.in_flight, Some(Step::Write(_)));
+        let is_written = self.pending.is_empty() && !self.process.as_ref().is_some_and(is_writing);
+        let are_peers_up_to_date =
+            !self.role.is_active || self.peers.are_up_to_date(&self.change_log);
+        if self.process.is_none() || is_written && are_peers_up_to_date {
+            self.pending_since = None;
             return Duration::ZERO;
         }
-        now.since(*self.waiting_since.get_or_insert(now))
+        now.since(*self.pending_since.get_or_insert(now))
     }
 
     /// When the next timer expires.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let life = self.life.as_ref().filter(|life| life.doing.is_none())?;
-        let epoch = self.epoch_to_reach();
-        let writes = epoch.is_some() && !self.waiting.is_empty();
-        let marks = epoch.is_some_and(|epoch| self.mark != epoch);
+        let process = self
+            .process
+            .as_ref()
+            .filter(|process| process.in_flight.is_none())?;
+        let epoch = self.target_epoch();
+        let writes = epoch.is_some() && !self.pending.is_empty();
+        let records_epoch = epoch.is_some_and(|epoch| self.synced_epoch != epoch);
         let due = [
-            writes.then_some(life.write_at),
-            marks.then_some(life.write_at.max(life.mark_at)),
-            self.is_reading().then_some(life.look_at),
+            writes.then_some(process.write_at),
+            records_epoch.then_some(process.write_at.max(process.record_epoch_at)),
+            self.is_reading().then_some(process.poll_at),
         ];
         due.into_iter().flatten().min()
     }
 
-    fn look_at(&mut self, key: &str) {
-        if self.life.is_some() {
-            self.waiting.insert(key.into());
+    fn enqueue(&mut self, key: &str) {
+        if self.process.is_some() {
+            self.pending.insert(key.into());
         }
     }
 
-    fn complain(&mut self, key: &str, why: &'static str) {
-        if !std::mem::replace(&mut self.has_complained, true) {
+    fn log_error_once(&mut self, key: &str, why: &'static str) {
+        if !std::mem::replace(&mut self.has_logged_error, true) {
             tracing::error!(
                 key,
                 why,
                 most = MAX_KEYS,
-                "a key of Asterisk's database is not copied, and perhaps others: after a failover it is missing"
+                "cannot replicate an AstDB key (logged once): it will be missing after a failover"
             );
         }
     }

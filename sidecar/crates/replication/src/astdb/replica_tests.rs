@@ -5,19 +5,19 @@ use proptest::prelude::*;
 use super::super::queries::Counts;
 use super::*;
 
-const PAGE: usize = 500;
+const PAGE_ROWS: usize = 500;
 
 /// Asterisk's database.
 #[derive(Clone, Debug, Default)]
 struct Database {
     rows: BTreeMap<i64, (String, String)>,
     changes: i64,
-    mark: u64,
+    synced_epoch: u64,
     kept: BTreeMap<String, String>,
 }
 
 impl Database {
-    fn top(&self) -> i64 {
+    fn max_row_id(&self) -> i64 {
         self.rows.last_key_value().map_or(0, |(number, _)| *number)
     }
 
@@ -28,7 +28,7 @@ impl Database {
     }
 
     fn put(&mut self, key: &str, value: &str) {
-        let number = self.top() + 1;
+        let number = self.max_row_id() + 1;
         self.rows.retain(|_, (found, _)| found != key);
         self.rows.insert(number, (key.into(), value.into()));
         self.changes += 1;
@@ -40,45 +40,48 @@ impl Database {
         self.changes += i64::from(self.rows.len() < before);
     }
 
-    fn answer(&self, position: Position) -> Answer {
-        let row = |(number, (key, value)): (&i64, &(String, String))| Row {
-            number: *number,
+    fn query(&self, position: ReadPosition) -> QueryResult {
+        let row = |(number, (key, value)): (&i64, &(String, String))| AstDbRow {
+            row_id: *number,
             key: key.clone(),
             value: Some(value.clone()),
         };
         let rows = match position {
-            Position::Page(after, _) | Position::New(after, _) => {
-                self.rows.range(after + 1..).take(PAGE).map(row).collect()
-            }
-            Position::Whole(before) => {
+            ReadPosition::FullScan(after, _) | ReadPosition::Incremental(after, _) => self
+                .rows
+                .range(after + 1..)
+                .take(PAGE_ROWS)
+                .map(row)
+                .collect(),
+            ReadPosition::Complete(before) => {
                 let new = usize::try_from(self.changes - before.changes).unwrap();
                 self.rows
                     .iter()
                     .rev()
-                    .take(new.min(PAGE))
+                    .take(new.min(PAGE_ROWS))
                     .map(row)
                     .collect()
             }
         };
         let counts = Counts {
             changes: self.changes,
-            top: self.top(),
+            max_row_id: self.max_row_id(),
         };
-        let mut answer = Answer {
+        let mut answer = QueryResult {
             counts,
-            mark: self.mark,
+            synced_epoch: self.synced_epoch,
             rows,
-            numbers: Vec::new(),
+            row_ids: Vec::new(),
         };
-        if position.lacks_rows(&answer) {
-            answer.numbers = self.rows.keys().copied().collect();
+        if position.has_deletions(&answer) {
+            answer.row_ids = self.rows.keys().copied().collect();
         }
         answer
     }
 
     fn write(&mut self, change: &Change) {
         assert_eq!(self.get(&change.key), change.before.as_deref());
-        if change.keeps {
+        if change.keeps_old_value {
             let before = self.get(&change.key).unwrap().to_owned();
             self.kept.insert(change.key.to_string(), before);
         }
@@ -96,15 +99,15 @@ impl Database {
 
 #[derive(Default)]
 struct Node {
-    replica: KeyReplica,
+    replica: AstDbReplica,
     database: Database,
-    /// Parts on their way out.
-    told: Vec<(usize, Part)>,
+    /// Batches not delivered yet.
+    outbox: Vec<(usize, Batch)>,
 }
 
 impl Node {
     /// Takes all steps that are due.
-    fn carry_on(&mut self, now: BootTime) {
+    fn drive(&mut self, now: BootTime) {
         while self.take_step(now) {}
     }
 
@@ -112,10 +115,10 @@ impl Node {
     fn take_step(&mut self, now: BootTime) -> bool {
         let step = self.replica.next_step(now);
         step.map(|step| match step {
-            Step::Tell(seat, part) => self.told.push((seat, part)),
+            Step::Replicate(seat, batch) => self.outbox.push((seat, batch)),
             Step::Read(position) => {
-                let answer = self.database.answer(position);
-                self.replica.on_answer(now, answer);
+                let answer = self.database.query(position);
+                self.replica.on_query_result(now, answer);
             }
             Step::Write(changes) => {
                 for change in &changes {
@@ -123,8 +126,8 @@ impl Node {
                 }
                 self.replica.on_done(now, true);
             }
-            Step::Mark(epoch) => {
-                self.database.mark = epoch;
+            Step::RecordEpoch(epoch) => {
+                self.database.synced_epoch = epoch;
                 self.database.changes += 1;
                 self.replica.on_done(now, true);
             }
@@ -140,7 +143,7 @@ struct World {
     nodes: [Node; 2],
     active: Option<usize>,
     epoch: u64,
-    is_cut: bool,
+    is_partitioned: bool,
 }
 
 impl World {
@@ -165,26 +168,26 @@ impl World {
         self.epoch += 1;
         self.active = Some(active);
         for (index, node) in self.nodes.iter_mut().enumerate() {
-            let office = Office {
+            let role = RoleState {
                 is_active: index == active,
-                is_served: true,
+                has_active: true,
                 epoch: self.epoch,
             };
-            node.replica.on_office(self.now, office);
+            node.replica.on_role_change(self.now, role);
             node.replica.on_closed(1 - index);
         }
-        self.nodes[1 - active].replica.on_silent(self.now);
-        if !self.is_cut {
+        self.nodes[1 - active].replica.on_stream_ended(self.now);
+        if !self.is_partitioned {
             self.nodes[active].replica.on_opened(1 - active);
         }
     }
 
-    fn cut(&mut self, is_cut: bool) {
+    fn set_partitioned(&mut self, is_partitioned: bool) {
         let active = self.active.unwrap();
-        self.is_cut = is_cut;
-        if is_cut {
+        self.is_partitioned = is_partitioned;
+        if is_partitioned {
             self.nodes[active].replica.on_closed(1 - active);
-            self.nodes[1 - active].replica.on_silent(self.now);
+            self.nodes[1 - active].replica.on_stream_ended(self.now);
         } else {
             self.nodes[active].replica.on_opened(1 - active);
         }
@@ -194,18 +197,18 @@ impl World {
         for _ in 0..10 * seconds {
             self.now = self.now.after(Duration::from_millis(100));
             for index in 0..2 {
-                self.nodes[index].carry_on(self.now);
-                while let Some((seat, part)) = self.nodes[index].told.pop() {
-                    self.nodes[seat].replica.on_part(part);
-                    self.nodes[index].replica.on_left(seat);
-                    self.nodes[index].carry_on(self.now);
+                self.nodes[index].drive(self.now);
+                while let Some((seat, batch)) = self.nodes[index].outbox.pop() {
+                    self.nodes[seat].replica.on_batch(batch);
+                    self.nodes[index].replica.on_sent(seat);
+                    self.nodes[index].drive(self.now);
                 }
             }
         }
     }
 
     /// Asserts that the nodes converge within two seconds, with nothing pending.
-    fn assert_same(&mut self) {
+    fn assert_converged(&mut self) {
         self.run(2);
         let [one, other] = &self.nodes;
         assert_eq!(one.database.all(), other.database.all());
@@ -229,45 +232,45 @@ fn database(keys: &[(&str, &str)]) -> Database {
 }
 
 #[test]
-fn a_key_is_on_the_standby_within_two_seconds_and_so_is_its_end() {
+fn puts_and_deletes_replicate_within_two_seconds() {
     let mut world = World::with(0, [database(&[("/CF/1", "9")]), Database::default()]);
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(1).get("/CF/1"), Some("9"));
     world.database(0).put("/CF/1", "8");
     world.database(0).put("/CF/2", "7");
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(1).get("/CF/1"), Some("8"));
     world.database(0).delete("/CF/1");
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(1).get("/CF/1"), None);
     // The row of a deleted key goes to the next one that is written.
     world.database(0).delete("/CF/2");
     world.database(0).put("/CF/3", "6");
-    world.assert_same();
+    world.assert_converged();
     world.database(0).delete("/CF/3");
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(1).all(), BTreeMap::new());
 }
 
 #[test]
 fn thousands_at_once_are_read_in_pages() {
     let mut world = World::with(0, Default::default());
-    world.assert_same();
+    world.assert_converged();
     for number in 0..3000 {
         world.database(0).put(&format!("/CF/{number}"), "1");
     }
-    world.assert_same();
+    world.assert_converged();
     for number in 2000..5000 {
         world.database(0).put(&format!("/CF/{number}"), "2");
     }
     world.database(0).delete("/CF/5");
     world.run(2);
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.nodes[1].replica.count(), 4999);
 }
 
 #[test]
-fn the_heir_goes_on_and_the_node_before_it_is_brought_up_to_date() {
+fn former_active_catches_up_with_successor() {
     let mut world = World::with(
         0,
         [
@@ -275,7 +278,7 @@ fn the_heir_goes_on_and_the_node_before_it_is_brought_up_to_date() {
             Database::default(),
         ],
     );
-    world.assert_same();
+    world.assert_converged();
     world.promote(1);
     world.nodes[0].replica.on_asterisk(world.now, false);
     // A key that is saved right after the promotion counts.
@@ -283,7 +286,7 @@ fn the_heir_goes_on_and_the_node_before_it_is_brought_up_to_date() {
     world.database(1).delete("/CF/2");
     world.run(5);
     world.boot(0);
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(0).all(), [("/CF/1", "8")].into());
     assert!(world.database(0).kept.is_empty(), "the heir knew all of it");
 }
@@ -300,11 +303,11 @@ fn a_cold_standby_gets_all_when_it_boots_as_the_active() {
     world.boot(1);
     world.run(3);
     assert_eq!(world.database(1).get("/CF/1"), Some("9"));
-    world.assert_same();
+    world.assert_converged();
 }
 
 #[test]
-fn an_empty_node_may_serve_and_deletes_nothing_for_good() {
+fn keys_unknown_to_an_empty_active_are_set_aside() {
     let mut world = World::with(
         0,
         [
@@ -313,25 +316,25 @@ fn an_empty_node_may_serve_and_deletes_nothing_for_good() {
         ],
     );
     world.database(0).put("/CF/2", "new");
-    world.assert_same();
+    world.assert_converged();
     let kept = &world.database(1).kept;
     assert_eq!(kept["/CF/1"], "9");
     assert_eq!(kept["/CF/2"], "9");
 }
 
 #[test]
-fn the_heir_of_a_copy_that_was_cut_off_replaces_nothing_for_good() {
+fn keys_unknown_to_a_partitioned_successor_are_set_aside() {
     let mut world = World::with(0, [database(&[("/CF/1", "9")]), Database::default()]);
-    world.assert_same();
-    world.cut(true);
+    world.assert_converged();
+    world.set_partitioned(true);
     world.run(1);
     world.database(0).put("/CF/3", "new");
     world.run(60);
     world.promote(0);
     world.run(1);
-    world.is_cut = false;
+    world.is_partitioned = false;
     world.promote(1);
-    world.assert_same();
+    world.assert_converged();
     assert_eq!(world.database(0).get("/CF/3"), None);
     assert_eq!(world.database(0).kept["/CF/3"], "new");
 }
@@ -339,35 +342,38 @@ fn the_heir_of_a_copy_that_was_cut_off_replaces_nothing_for_good() {
 #[test]
 fn a_restart_of_the_sidecar_changes_nothing() {
     let mut world = World::with(0, [database(&[("/CF/1", "9")]), Database::default()]);
-    world.assert_same();
+    world.assert_converged();
     for node in 0..2 {
-        world.nodes[node].replica = KeyReplica::default();
+        world.nodes[node].replica = AstDbReplica::default();
         world.nodes[node].replica.on_asterisk(world.now, true);
     }
     world.database(0).delete("/CF/1");
     world.promote(0);
-    world.assert_same();
+    world.assert_converged();
     assert!(world.database(1).all().is_empty() && world.database(1).kept.is_empty());
 }
 
 #[test]
 fn a_write_that_failed_is_tried_again() {
-    let mut replica = KeyReplica::default();
+    let mut replica = AstDbReplica::default();
     let now = BootTime(0);
-    replica.on_office(now, Office::default());
+    replica.on_role_change(now, RoleState::default());
     replica.on_asterisk(now, true);
-    assert_eq!(replica.next_step(now), Some(Step::Read(Position::START)));
-    replica.on_answer(now, Answer::default());
+    assert_eq!(
+        replica.next_step(now),
+        Some(Step::Read(ReadPosition::START))
+    );
+    replica.on_query_result(now, QueryResult::default());
     assert_eq!(replica.next_step(now), None);
-    replica.on_part(Part {
+    replica.on_batch(Batch {
         epoch: 3,
-        begins: true,
+        begins_list: true,
         keys: vec![
             ("/CF/1".into(), "9".into()),
             ("/pbx/UUID".into(), "x".into()),
         ],
-        is_whole: true,
-        ..Part::default()
+        ends_list: true,
+        ..Batch::default()
     });
     let Some(Step::Write(changes)) = replica.next_step(now) else {
         panic!("there is something to write");
@@ -376,12 +382,12 @@ fn a_write_that_failed_is_tried_again() {
     replica.on_done(now, false);
     assert_eq!(replica.next_step(now), None);
     assert!(
-        replica.lag(now.after(RETRY)) == Duration::ZERO
-            && replica.lag(now.after(2 * RETRY)) > Duration::ZERO
+        replica.lag(now.after(RETRY_DELAY)) == Duration::ZERO
+            && replica.lag(now.after(2 * RETRY_DELAY)) > Duration::ZERO
     );
-    assert_eq!(replica.next_deadline(), Some(now.after(RETRY)));
+    assert_eq!(replica.next_deadline(), Some(now.after(RETRY_DELAY)));
     assert_eq!(
-        replica.next_step(now.after(RETRY)),
+        replica.next_step(now.after(RETRY_DELAY)),
         Some(Step::Write(changes))
     );
 }
@@ -394,24 +400,27 @@ fn restored_keys_are_on_both_nodes_and_others_keep_their_values() {
     let mut world = World::with(0, [database, Database::default()]);
     world.run(3);
     let replica = &mut world.nodes[0].replica;
-    assert!(replica.is_whole());
+    assert!(replica.is_complete());
     let mut restore = |key, value, replaces| replica.restore(key, value, replaces);
-    assert_eq!(restore("/CF/100", "200", false), Restored::Same);
-    assert_eq!(restore("/CF/100", "7", false), Restored::Other);
-    assert_eq!(restore("/CF/300", "7", true), Restored::Put);
-    assert_eq!(restore("/DND/100", "YES", false), Restored::Put);
-    assert_eq!(restore("/registrar/contact/1", "{}", true), Restored::Unfit);
+    assert_eq!(restore("/CF/100", "200", false), RestoreOutcome::Unchanged);
+    assert_eq!(restore("/CF/100", "7", false), RestoreOutcome::Conflict);
+    assert_eq!(restore("/CF/300", "7", true), RestoreOutcome::Written);
+    assert_eq!(restore("/DND/100", "YES", false), RestoreOutcome::Written);
+    assert_eq!(
+        restore("/registrar/contact/1", "{}", true),
+        RestoreOutcome::Ineligible
+    );
     assert_eq!(
         restore(&format!("/{}", "x".repeat(300)), "", true),
-        Restored::Unfit
+        RestoreOutcome::Ineligible
     );
-    assert_eq!(replica.unwritten(), 2);
+    assert_eq!(replica.pending_writes(), 2);
     world.run(3);
     let expected = BTreeMap::from([("/CF/100", "200"), ("/CF/300", "7"), ("/DND/100", "YES")]);
     for node in &world.nodes {
         assert_eq!(node.database.all(), expected);
-        assert_eq!(node.replica.unwritten(), 0);
-        assert!(node.replica.is_whole());
+        assert_eq!(node.replica.pending_writes(), 0);
+        assert!(node.replica.is_complete());
     }
     let replica = &world.nodes[1].replica;
     let first = replica.page(None, 1);
@@ -422,50 +431,51 @@ fn restored_keys_are_on_both_nodes_and_others_keep_their_values() {
 }
 
 #[test]
-fn a_promotion_leaves_the_database_alone_while_the_first_calls_come() {
+fn epoch_is_recorded_with_a_delay_after_promotion() {
     let mut world = World::with(0, [database(&[("/CF/1", "9")]), Database::default()]);
-    world.assert_same();
+    world.assert_converged();
     world.promote(1);
-    let (heir, due) = (&mut world.nodes[1], world.now.after(COPY_DELAY));
-    heir.carry_on(world.now);
-    assert_eq!(heir.database.mark, 1);
-    assert_eq!(heir.replica.next_deadline(), Some(due));
-    heir.carry_on(due);
-    assert_eq!(heir.database.mark, 2);
+    let (successor, due) = (&mut world.nodes[1], world.now.after(REPLICATION_DELAY));
+    successor.drive(world.now);
+    assert_eq!(successor.database.synced_epoch, 1);
+    assert_eq!(successor.replica.next_deadline(), Some(due));
+    successor.drive(due);
+    assert_eq!(successor.database.synced_epoch, 2);
 }
 
 /// A restarted sidecar reads its database while the active's list arrives.
 #[test]
-fn the_actives_list_wins_wherever_it_meets_the_first_read_of_a_standby() {
+fn full_list_wins_over_concurrent_first_read_on_standby() {
     let keys = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("/CF/{number}"));
     for (begins_after, ends_after) in [(0, 0), (0, 2), (1, 1), (1, 2), (1, 3), (2, 3)] {
         let (mut node, now) = (Node::default(), BootTime(0));
         keys(0..1200).for_each(|key| node.database.put(&key, "old"));
         node.replica.on_asterisk(now, true);
-        let part = |numbers, begins: bool| Part {
+        let batch = |numbers, begins: bool| Batch {
             epoch: 1,
-            begins,
-            is_whole: !begins,
+            begins_list: begins,
+            ends_list: !begins,
             keys: keys(numbers)
                 .map(|key| (key.into(), "new".into()))
                 .collect(),
-            ..Part::default()
+            ..Batch::default()
         };
         for pages in 0..=3 {
             if pages == begins_after {
-                node.replica.on_part(part(700..1100, true));
+                node.replica.on_batch(batch(700..1100, true));
             }
             if pages == ends_after {
-                node.replica.on_part(part(100..600, false));
+                node.replica.on_batch(batch(100..600, false));
             }
             if pages < 3 {
                 let Some(Step::Read(position)) = node.replica.next_step(now) else {
                     panic!("a page is left to read");
                 };
-                node.replica.on_answer(now, node.database.answer(position));
+                node.replica
+                    .on_query_result(now, node.database.query(position));
             }
         }
-        node.carry_on(now);
+        node.drive(now);
         let found = node.database.all();
         let new = found.values().filter(|value| **value == "new").count();
         assert_eq!(
@@ -505,37 +515,37 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 impl World {
-    fn suffer(&mut self, event: &Event) {
+    fn apply_event(&mut self, event: &Event) {
         let key = |number| format!("/CF/{number}");
         match *event {
             Event::Put(number) => {
-                let value = self.database(0).top().to_string();
+                let value = self.database(0).max_row_id().to_string();
                 self.database(0).put(&key(number), &value);
             }
             Event::Delete(number) => self.database(0).delete(&key(number)),
             Event::Step(node) => drop(self.nodes[node].take_step(self.now)),
             Event::Deliver => {
-                if let Some((seat, part)) = self.nodes[0].told.pop() {
-                    self.nodes[seat].replica.on_part(part);
-                    self.nodes[0].replica.on_left(seat);
+                if let Some((seat, batch)) = self.nodes[0].outbox.pop() {
+                    self.nodes[seat].replica.on_batch(batch);
+                    self.nodes[0].replica.on_sent(seat);
                 }
             }
-            Event::Wait => self.now = self.now.after(LOOK),
+            Event::Wait => self.now = self.now.after(POLL_INTERVAL),
             Event::RestartSidecar(node) => {
                 let replica = &mut self.nodes[node].replica;
-                let office = std::mem::take(replica).office;
-                replica.on_office(self.now, office);
+                let role = std::mem::take(replica).role;
+                replica.on_role_change(self.now, role);
                 replica.on_asterisk(self.now, true);
-                self.suffer(&Event::Reconnect);
+                self.apply_event(&Event::Reconnect);
             }
             Event::RestartAsterisk(number) => {
                 self.database(1).delete(&key(number));
                 self.boot(1);
             }
             Event::Reconnect => {
-                self.nodes[0].told.clear();
-                self.cut(true);
-                self.cut(false);
+                self.nodes[0].outbox.clear();
+                self.set_partitioned(true);
+                self.set_partitioned(false);
             }
         }
     }
@@ -544,7 +554,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The database has two pages, and its list two parts.
+    /// The database has two pages, and its list two batches.
     #[test]
     fn in_any_order_of_events_the_standby_gets_the_actives_keys_and_the_active_keeps_them(
         events in prop::collection::vec(event(), 0..60)
@@ -555,11 +565,11 @@ proptest! {
         }
         let mut world = World::with(0, [database.clone(), database]);
         for event in &events {
-            world.suffer(event);
+            world.apply_event(event);
         }
         let saved = world.database(0).clone();
         world.run(2);
-        world.assert_same();
+        world.assert_converged();
         prop_assert!(world.database(0).all() == saved.all());
     }
 }

@@ -2,19 +2,19 @@
 
 use pbx_testkit::samples::{assert_has_lines, assert_round_trip};
 
-use super::{families, peers, queries};
+use super::{cursors, families, queries};
 
 #[test]
 fn replication_messages() {
-    assert_round_trip::<peers::Part>(include_str!("samples/0.1.0/stream.json"));
+    assert_round_trip::<cursors::Batch>(include_str!("samples/0.1.0/stream.json"));
 }
 
 #[test]
 fn own_keys() {
     let constants = [
-        format!("own family: {}", families::OWN),
-        format!("keys set aside: {}", families::KEPT),
-        format!("marker: {}", queries::MARK),
+        format!("own family: {}", families::SIDECAR_FAMILY),
+        format!("keys set aside: {}", families::KEPT_FAMILY),
+        format!("marker: {}", queries::EPOCH_KEY),
     ];
     assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);
 }

@@ -72,7 +72,7 @@ pub struct LeftOut {
 
 /// The part of a manifest that every format has.
 #[derive(Deserialize)]
-struct Any {
+struct VersionProbe {
     format: u32,
     #[serde(default)]
     version: String,
@@ -83,7 +83,7 @@ struct Any {
 pub enum ManifestError {
     /// The JSON is not a manifest.
     #[error("{MANIFEST} is not what a backup of pbx-ha has there")]
-    Unread(#[from] serde_json::Error),
+    Invalid(#[from] serde_json::Error),
     /// Another release wrote the archive, in another format.
     #[error(
         "the archive has format {0} and this sidecar reads format {FORMAT}: restore it with pbx-ha {1}, which made it, or a later one"
@@ -94,9 +94,9 @@ pub enum ManifestError {
 impl Manifest {
     /// Parses a manifest and checks its format version.
     pub fn read(json: &[u8]) -> Result<Self, ManifestError> {
-        let any: Any = serde_json::from_slice(json)?;
-        if any.format != FORMAT {
-            return Err(ManifestError::Format(any.format, any.version));
+        let probe: VersionProbe = serde_json::from_slice(json)?;
+        if probe.format != FORMAT {
+            return Err(ManifestError::Format(probe.format, probe.version));
         }
         Ok(serde_json::from_slice(json)?)
     }
@@ -123,7 +123,7 @@ pub struct RegistrationLine {
 
 /// The kind of a file in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum EntryKind {
     Manifest,
     /// One of the user's files.
     Configuration,
@@ -140,7 +140,7 @@ pub enum Part {
 }
 
 /// Classifies a path; `None` if it escapes the archive.
-pub fn part_of(path: &Path) -> Option<Part> {
+pub fn entry_kind(path: &Path) -> Option<EntryKind> {
     let mut names = Vec::new();
     for component in path.components() {
         match component {
@@ -153,54 +153,57 @@ pub fn part_of(path: &Path) -> Option<Part> {
     let rest = |from: usize| names[from..].iter().collect::<PathBuf>();
     for (at, name) in names.iter().enumerate().take(2) {
         let is_last = at + 1 == names.len();
-        let part = match name.to_str().unwrap_or_default() {
-            MANIFEST if is_last => Part::Manifest,
-            CONFIGURATION if !is_last => Part::Configuration,
-            KEYS if !is_last => Part::Keys,
-            REGISTRATIONS if !is_last => Part::Registrations,
-            SPOOL if !is_last => Part::Spool,
-            VOICEMAIL if !is_last => Part::Voicemail(rest(at + 1)),
+        let kind = match name.to_str().unwrap_or_default() {
+            MANIFEST if is_last => EntryKind::Manifest,
+            CONFIGURATION if !is_last => EntryKind::Configuration,
+            KEYS if !is_last => EntryKind::Keys,
+            REGISTRATIONS if !is_last => EntryKind::Registrations,
+            SPOOL if !is_last => EntryKind::Spool,
+            VOICEMAIL if !is_last => EntryKind::Voicemail(rest(at + 1)),
             _ => continue,
         };
-        return Some(part);
+        return Some(kind);
     }
-    Some(Part::Foreign)
+    Some(EntryKind::Foreign)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn part(path: &str) -> Option<Part> {
-        part_of(Path::new(path))
+    fn kind(path: &str) -> Option<EntryKind> {
+        entry_kind(Path::new(path))
     }
 
     #[test]
-    fn a_path_says_what_a_file_is() {
-        let message = Part::Voicemail("default/100/INBOX/msg0000.txt".into());
+    fn entries_are_classified_by_path() {
+        let message = EntryKind::Voicemail("default/100/INBOX/msg0000.txt".into());
         for (path, expected) in [
-            ("manifest.json", Part::Manifest),
-            ("./manifest.json", Part::Manifest),
-            ("office/manifest.json", Part::Manifest),
-            ("configuration/pjsip.d/a.conf", Part::Configuration),
-            ("astdb/0000.jsonl", Part::Keys),
-            ("office/./registrations/0000.jsonl", Part::Registrations),
+            ("manifest.json", EntryKind::Manifest),
+            ("./manifest.json", EntryKind::Manifest),
+            ("office/manifest.json", EntryKind::Manifest),
+            ("configuration/pjsip.d/a.conf", EntryKind::Configuration),
+            ("astdb/0000.jsonl", EntryKind::Keys),
+            (
+                "office/./registrations/0000.jsonl",
+                EntryKind::Registrations,
+            ),
             ("voicemail/default/100/INBOX/msg0000.txt", message.clone()),
             ("./x/voicemail/default/100/INBOX/msg0000.txt", message),
-            ("spool/monitor/voicemail/a", Part::Spool),
-            ("x/y/manifest.json", Part::Foreign),
-            ("notes.txt", Part::Foreign),
-            ("voicemail", Part::Foreign),
-            ("", Part::Foreign),
+            ("spool/monitor/voicemail/a", EntryKind::Spool),
+            ("x/y/manifest.json", EntryKind::Foreign),
+            ("notes.txt", EntryKind::Foreign),
+            ("voicemail", EntryKind::Foreign),
+            ("", EntryKind::Foreign),
         ] {
-            assert_eq!(part(path), Some(expected), "{path}");
+            assert_eq!(kind(path), Some(expected), "{path}");
         }
     }
 
     #[test]
-    fn no_path_leads_out() {
+    fn escaping_paths_are_rejected() {
         for path in ["/etc/passwd", "../manifest.json", "voicemail/../../a", ".."] {
-            assert_eq!(part(path), None, "{path}");
+            assert_eq!(kind(path), None, "{path}");
         }
     }
 
@@ -211,7 +214,7 @@ mod tests {
         assert!(error.to_string().contains("pbx-ha 3.1.0"), "{error}");
         for text in ["", "[]", "{}", r#"{"format":1}"#] {
             let error = Manifest::read(text.as_bytes()).unwrap_err();
-            assert!(matches!(error, ManifestError::Unread(_)), "{text}");
+            assert!(matches!(error, ManifestError::Invalid(_)), "{text}");
         }
     }
 

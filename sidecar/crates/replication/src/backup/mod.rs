@@ -4,97 +4,97 @@
 //!  user's files, astdb's replica, phones' replica, folder of voicemail ── save ──► archive ── entries ──► restore ──► the same, but the files
 //! ```
 //!
-//! Reading order: [`format`] (what is in an archive), [`save`], [`folders`] (by choice), [`entries`] (reading one that nobody vouches for), [`restore`], [`report`] (what
-//! became of everything), [`pace`]. Each works on a thread of its own, streams, and keeps some hundred kilobytes in memory; a restore also all
+//! Reading order: [`format`] (what is in an archive), [`save`], [`spool_folders`] (by choice), [`archive_reader`] (reading an untrusted one), [`restore`], [`report`] (what
+//! became of everything), [`throttle`]. Each works on a thread of its own, streams, and keeps some hundred kilobytes in memory; a restore also all
 //! keys and registrations. Not here: who may ask (`doors/http/backup.rs`), and what Kubernetes has.
 
-mod entries;
-pub mod folders;
+mod archive_reader;
 mod format;
-mod pace;
 mod report;
 mod restore;
 mod revisions;
 #[cfg(test)]
 mod sample_tests;
 mod save;
+pub mod spool_folders;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::Life;
-use pbx_support::role::Office;
+use pbx_asterisk::AsteriskProcess;
+use pbx_support::role::RoleState;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 pub use self::format::Manifest;
-pub use self::restore::Refusal as RestoreRefusal;
+pub use self::restore::RestoreError;
 pub use self::revisions::Revisions;
-pub use self::save::{Archive, Refusal as SaveRefusal};
-use crate::task_queue::JobLine;
-use crate::voicemail::restoring;
+pub use self::save::{Archive, BackupError};
+use crate::task_queue::TaskQueue;
+use crate::voicemail::import;
 use crate::{Settings, astdb, registrations};
 
 /// Idle timeout for a client.
-const PATIENCE: Duration = Duration::from_mins(1);
+const CLIENT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The sources of backups and targets of restores. Cheap to clone.
 #[derive(Clone)]
 pub struct Backups {
     settings: Arc<Settings>,
     /// This node's role.
-    role: watch::Receiver<Office>,
+    role: watch::Receiver<RoleState>,
     /// The running Asterisk.
-    asterisk: watch::Receiver<Option<Life>>,
+    asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The replica of Asterisk's database.
-    keys: JobLine<astdb::KeyReplica>,
-    phones: JobLine<registrations::PhoneReplica>,
+    astdb: TaskQueue<astdb::AstDbReplica>,
+    registrations: TaskQueue<registrations::RegistrationReplica>,
     /// The last configurations of this node.
     pub revisions: Revisions,
     /// One archive at a time is written or read.
-    place: Arc<Semaphore>,
+    semaphore: Arc<Semaphore>,
 }
 
 impl Backups {
     /// Also removes files left by a restore that a sidecar exit interrupted.
     pub(crate) fn new(
         settings: Arc<Settings>,
-        role: watch::Receiver<Office>,
-        asterisk: watch::Receiver<Option<Life>>,
-        keys: JobLine<astdb::KeyReplica>,
-        phones: JobLine<registrations::PhoneReplica>,
+        role: watch::Receiver<RoleState>,
+        asterisk: watch::Receiver<Option<AsteriskProcess>>,
+        astdb: TaskQueue<astdb::AstDbReplica>,
+        registrations: TaskQueue<registrations::RegistrationReplica>,
         revisions: Revisions,
     ) -> Self {
         let backups = Self {
             settings,
             role,
             asterisk,
-            keys,
-            phones,
+            astdb,
+            registrations,
             revisions,
-            place: Arc::new(Semaphore::new(1)),
+            semaphore: Arc::new(Semaphore::new(1)),
         };
-        let folder = backups.voicemail();
-        tokio::task::spawn_blocking(move || restoring::clear(&folder));
+        let folder = backups.voicemail_dir();
+        tokio::task::spawn_blocking(move || import::clear(&folder));
         backups
     }
 
-    fn voicemail(&self) -> PathBuf {
+    fn voicemail_dir(&self) -> PathBuf {
         self.settings.asterisk.voicemail_folder()
     }
 
-    fn spool(&self) -> PathBuf {
-        let voicemail = self.voicemail();
-        voicemail.parent().unwrap_or(&voicemail).to_owned()
+    fn spool_dir(&self) -> PathBuf {
+        let voicemail_dir = self.voicemail_dir();
+        voicemail_dir.parent().unwrap_or(&voicemail_dir).to_owned()
     }
 
     fn is_active(&self) -> bool {
         self.role.borrow().is_active
     }
 
-    fn take_place(&self) -> Option<OwnedSemaphorePermit> {
-        self.place.clone().try_acquire_owned().ok()
+    fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
+        self.semaphore.clone().try_acquire_owned().ok()
     }
 }

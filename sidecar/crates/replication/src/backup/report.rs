@@ -4,21 +4,21 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 /// Limit on listed items; further ones are only counted.
-const MAX_NAMED: usize = 200;
+const MAX_LISTED: usize = 200;
 
 /// The answer to a restore.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Report {
+pub struct RestoreReport {
     pub archive: Origin,
-    pub messages: Tally,
+    pub messages: RestoreCounts,
     /// Greetings and PINs.
-    pub greetings: Tally,
+    pub greetings: RestoreCounts,
     /// Keys of Asterisk's database.
-    pub keys: Tally,
-    pub registrations: Tally,
+    pub keys: RestoreCounts,
+    pub registrations: RestoreCounts,
     /// Items that were not restored, with reasons.
-    pub left: Vec<Left>,
+    pub left: Vec<SkippedItem>,
     /// Number of items omitted from `left`.
     #[serde(skip_serializing_if = "is_zero")]
     pub left_unnamed: usize,
@@ -36,7 +36,7 @@ pub struct Origin {
 
 /// Restore counts for one kind of item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Tally {
+pub struct RestoreCounts {
     /// Restored from the archive.
     pub restored: usize,
     /// Already present.
@@ -47,7 +47,7 @@ pub struct Tally {
 
 /// Something that was not restored.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub struct Left {
+pub struct SkippedItem {
     pub what: String,
     pub why: String,
 }
@@ -57,26 +57,26 @@ fn is_zero(number: &usize) -> bool {
     *number == 0
 }
 
-impl Report {
+impl RestoreReport {
     pub fn new(archive: Origin) -> Self {
         Self {
             archive,
-            messages: Tally::default(),
-            greetings: Tally::default(),
-            keys: Tally::default(),
-            registrations: Tally::default(),
+            messages: RestoreCounts::default(),
+            greetings: RestoreCounts::default(),
+            keys: RestoreCounts::default(),
+            registrations: RestoreCounts::default(),
             left: Vec::new(),
             left_unnamed: 0,
         }
     }
 
     /// Lists an item that was not restored. The caller updates the tally.
-    pub fn name(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        if self.left.len() == MAX_NAMED {
+    pub fn add_skipped(&mut self, what: impl Into<String>, why: impl Into<String>) {
+        if self.left.len() == MAX_LISTED {
             self.left_unnamed += 1;
             return;
         }
         let (what, why) = (what.into(), why.into());
-        self.left.push(Left { what, why });
+        self.left.push(SkippedItem { what, why });
     }
 }

@@ -16,15 +16,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::entries::{self, ArchiveError, Content, File};
-use super::format::{KeyLine, Manifest, Part, RegistrationLine, part_of};
-use super::pace::Pace;
-use super::report::{Origin, Report};
-use super::{Backups, PATIENCE};
-use crate::astdb::Restored;
+use super::archive_reader::{self, ArchiveError, ArchiveFile, Content};
+use super::format::{EntryKind, KeyLine, Manifest, RegistrationLine, entry_kind};
+use super::report::{Origin, RestoreReport};
+use super::throttle::Throttle;
+use super::{Backups, CLIENT_TIMEOUT};
+use crate::astdb::RestoreOutcome;
 use crate::registrations::Registration;
-use crate::voicemail::restoring::{Fate, Staging};
-use crate::voicemail::{count_anew, saving};
+use crate::voicemail::import::{ImportOutcome, Staging};
+use crate::voicemail::{export, refresh_all_mwi};
 
 /// Size limit of a JSON Lines file or the manifest.
 const MAX_LINES_BYTES: u64 = 4 << 20;
@@ -32,16 +32,16 @@ const MAX_LINES_BYTES: u64 = 4 << 20;
 const MAX_MEMORY_BYTES: usize = 32 << 20;
 /// Size limit for skipped files that are not part of a backup, such as a user's notes.
 const MAX_FOREIGN_BYTES: u64 = 64 << 20;
-const MAX_FOREIGN_NAMED: usize = 20;
+const MAX_FOREIGN_LISTED: usize = 20;
 /// Keys that the replica takes at a time.
-const BATCH: usize = 500;
+const KEY_BATCH_SIZE: usize = 500;
 /// Asterisk writes thousands of keys in a second.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(100);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why nothing was restored. Nothing was changed then.
 #[derive(Debug, Error)]
-pub enum Refusal {
+pub enum RestoreError {
     /// Only the active's data is replicated.
     #[error("this node is not active: send the archive to the one that is")]
     NotActive,
@@ -52,206 +52,215 @@ pub enum Refusal {
     #[error(
         "this node does not know yet what is in Asterisk's database: ask again in some seconds"
     )]
-    NotKnown,
+    AstDbNotLoaded,
     /// The archive is invalid, or the disk failed.
     #[error("nothing was restored")]
     Archive(#[from] ArchiveError),
     /// The thread is gone.
     #[error("this node is ending")]
-    Ending,
+    ShuttingDown,
 }
 
 impl Backups {
     /// Restores the archive in `body`. The restore continues if the future is dropped.
-    pub async fn restore(&self, body: Body, replaces: bool) -> Result<Report, Refusal> {
-        self.check().await?;
-        let place = self.take_place().ok_or(Refusal::Busy)?;
+    pub async fn restore(&self, body: Body, replaces: bool) -> Result<RestoreReport, RestoreError> {
+        self.check_ready().await?;
+        let permit = self.try_acquire().ok_or(RestoreError::Busy)?;
         let (done, outcome) = oneshot::channel();
         let (backups, runtime) = (self.clone(), Handle::current());
-        let work = move || drop(done.send(backups.take(&runtime, body, replaces, place)));
+        let work = move || drop(done.send(backups.run_restore(&runtime, body, replaces, permit)));
         let thread = std::thread::Builder::new().name("restore".into());
-        thread.spawn(work).map_err(|_| Refusal::Ending)?;
-        outcome.await.map_err(|_| Refusal::Ending)?
+        thread.spawn(work).map_err(|_| RestoreError::ShuttingDown)?;
+        outcome.await.map_err(|_| RestoreError::ShuttingDown)?
     }
 
-    async fn check(&self) -> Result<(), Refusal> {
+    async fn check_ready(&self) -> Result<(), RestoreError> {
         if !self.is_active() {
-            return Err(Refusal::NotActive);
+            return Err(RestoreError::NotActive);
         }
-        match self.keys.ask(|replica| replica.is_whole()).await {
+        match self.astdb.run(|replica| replica.is_complete()).await {
             Some(true) => Ok(()),
-            Some(false) => Err(Refusal::NotKnown),
-            None => Err(Refusal::Ending),
+            Some(false) => Err(RestoreError::AstDbNotLoaded),
+            None => Err(RestoreError::ShuttingDown),
         }
     }
 
-    fn take(
+    fn run_restore(
         &self,
         runtime: &Handle,
         body: Body,
         replaces: bool,
-        _place: OwnedSemaphorePermit,
-    ) -> Result<Report, Refusal> {
-        let mut sender = Sender {
+        _permit: OwnedSemaphorePermit,
+    ) -> Result<RestoreReport, RestoreError> {
+        let mut reader = BodyReader {
             runtime,
             stream: body.into_data_stream(),
             rest: Bytes::new(),
         };
-        let folder = self.voicemail();
-        let unseen = saving::why_unseen(&folder);
-        let staging = unseen.is_none().then(|| Staging::begin(folder));
+        let folder = self.voicemail_dir();
+        let inaccessible = export::why_inaccessible(&folder);
+        let staging = inaccessible.is_none().then(|| Staging::begin(folder));
         let staging = staging.transpose().map_err(ArchiveError::from)?;
-        let mut stage = Stage::read(&mut sender, staging)?;
-        stage.passed_over.why_no_voicemail = unseen.unwrap_or_default();
-        runtime.block_on(self.check())?;
-        runtime.block_on(self.apply(stage, replaces))
+        let mut staged = StagedArchive::read(&mut reader, staging)?;
+        staged.skipped.why_no_voicemail = inaccessible.unwrap_or_default();
+        runtime.block_on(self.check_ready())?;
+        runtime.block_on(self.apply(staged, replaces))
     }
 
-    async fn apply(&self, stage: Stage, replaces: bool) -> Result<Report, Refusal> {
-        let manifest = stage.manifest.ok_or(ArchiveError::NoManifest)?;
-        let mut report = Report::new(Origin {
+    async fn apply(
+        &self,
+        staged: StagedArchive,
+        replaces: bool,
+    ) -> Result<RestoreReport, RestoreError> {
+        let manifest = staged.manifest.ok_or(ArchiveError::NoManifest)?;
+        let mut report = RestoreReport::new(Origin {
             cluster: manifest.cluster,
             node: manifest.node,
             created_at: manifest.created_at,
         });
-        name_passed_over(&stage.passed_over, &mut report);
-        if let Some(staging) = stage.staging {
-            let placed = staging.place(
+        report_skipped(&staged.skipped, &mut report);
+        if let Some(staging) = staged.staging {
+            let committed = staging.commit(
                 replaces,
                 || self.is_active(),
-                |path, is_message, fate| {
+                |path, is_message, outcome| {
                     let tally = if is_message {
                         &mut report.messages
                     } else {
                         &mut report.greetings
                     };
-                    match fate {
-                        Fate::Restored => tally.restored += 1,
-                        Fate::Present => tally.present += 1,
-                        Fate::Left(why) => {
+                    match outcome {
+                        ImportOutcome::Restored => tally.restored += 1,
+                        ImportOutcome::Present => tally.present += 1,
+                        ImportOutcome::Skipped(reason) => {
                             tally.left += 1;
-                            report.name(path.display().to_string(), why);
+                            report.add_skipped(path.display().to_string(), reason);
                         }
                     }
                 },
             );
-            if let Err(error) = placed {
-                report.name("voicemail", pbx_crds::error_chain::chain(&error));
+            if let Err(error) = committed {
+                report.add_skipped("voicemail", pbx_crds::error_chain::chain(&error));
             }
-            let life = self.asterisk.borrow().clone();
-            // By the doors' own thread: this one hears nothing of Asterisk's answers.
-            let counted = tokio::spawn(async move {
-                match life {
-                    Some(life) => count_anew(&life).await,
+            let process = self.asterisk.borrow().clone();
+            // On the runtime's own thread: this one does not receive Asterisk's responses.
+            let refreshed = tokio::spawn(async move {
+                match process {
+                    Some(process) => refresh_all_mwi(&process).await,
                     None => true,
                 }
             });
-            if !counted.await.unwrap_or_default() {
-                let why = "Asterisk did not count them anew: they are right after the next message";
-                report.name("lamps of mailboxes", why);
+            if !refreshed.await.unwrap_or_default() {
+                let reason =
+                    "Asterisk did not count them anew: they are right after the next message";
+                report.add_skipped("lamps of mailboxes", reason);
             }
         }
-        self.apply_keys(stage.keys, replaces, &mut report).await;
-        self.apply_registrations(stage.registrations, &mut report)
+        self.apply_keys(staged.keys, replaces, &mut report).await;
+        self.apply_registrations(staged.registrations, &mut report)
             .await;
         Ok(report)
     }
 
-    async fn apply_keys(&self, mut keys: Vec<KeyLine>, replaces: bool, report: &mut Report) {
+    async fn apply_keys(&self, mut keys: Vec<KeyLine>, replaces: bool, report: &mut RestoreReport) {
         while !keys.is_empty() {
-            let batch = keys.split_off(keys.len().saturating_sub(BATCH));
-            let taken = self.keys.ask(move |replica| {
-                let fate = |line: &KeyLine| replica.restore(&line.key, &line.value, replaces);
-                let fates: Vec<Restored> = batch.iter().map(fate).collect();
-                (batch, fates)
+            let batch = keys.split_off(keys.len().saturating_sub(KEY_BATCH_SIZE));
+            let result = self.astdb.run(move |replica| {
+                let outcome = |line: &KeyLine| replica.restore(&line.key, &line.value, replaces);
+                let outcomes: Vec<RestoreOutcome> = batch.iter().map(outcome).collect();
+                (batch, outcomes)
             });
-            let Some((batch, fates)) = taken.await else {
-                return report.name("keys", "this node is ending");
+            let Some((batch, outcomes)) = result.await else {
+                return report.add_skipped("keys", "this node is ending");
             };
-            for (line, fate) in batch.iter().zip(fates) {
-                let why = match fate {
-                    Restored::Put => {
+            for (line, outcome) in batch.iter().zip(outcomes) {
+                let reason = match outcome {
+                    RestoreOutcome::Written => {
                         report.keys.restored += 1;
                         continue;
                     }
-                    Restored::Same => {
+                    RestoreOutcome::Unchanged => {
                         report.keys.present += 1;
                         continue;
                     }
-                    Restored::Other => "it has another value: that is replaced with ?replace=true",
-                    Restored::Unfit => "it belongs to one node, or is too long",
-                    Restored::Full => "there are 50,000 keys already",
+                    RestoreOutcome::Conflict => {
+                        "it has another value: that is replaced with ?replace=true"
+                    }
+                    RestoreOutcome::Ineligible => "it belongs to one node, or is too long",
+                    RestoreOutcome::Full => "there are 50,000 keys already",
                 };
                 report.keys.left += 1;
-                report.name(&*line.key, why);
+                report.add_skipped(&*line.key, reason);
             }
         }
-        let written = timeout(WRITTEN_WITHIN, async {
-            while self.keys.ask(|replica| replica.unwritten()).await > Some(0) {
-                sleep(LOOK).await;
+        let written = timeout(WRITE_TIMEOUT, async {
+            while self.astdb.run(|replica| replica.pending_writes()).await > Some(0) {
+                sleep(POLL_INTERVAL).await;
             }
         });
         if written.await.is_err() {
-            let why = "Asterisk has not written all of them yet: its log says why, and it is tried again every second";
-            report.name("keys", why);
+            let reason = "Asterisk has not written all of them yet: its log says why, and it is tried again every second";
+            report.add_skipped("keys", reason);
         }
     }
 
     async fn apply_registrations(
         &self,
         registrations: Vec<(Registration, Timestamp)>,
-        report: &mut Report,
+        report: &mut RestoreReport,
     ) {
         let now = Timestamp::now();
-        let all = registrations.len();
-        let living = registrations.into_iter().filter_map(|(one, expires_at)| {
-            let left = expires_at.as_second().saturating_sub(now.as_second());
-            let seconds_left = u32::try_from(left).ok().filter(|left| *left > 0)?;
-            Some(Registration {
-                seconds_left,
-                ..one
-            })
-        });
-        let living: Vec<Registration> = living.collect();
-        let expired = all - living.len();
+        let total = registrations.len();
+        let unexpired = registrations
+            .into_iter()
+            .filter_map(|(registration, expires_at)| {
+                let left = expires_at.as_second().saturating_sub(now.as_second());
+                let seconds_left = u32::try_from(left).ok().filter(|left| *left > 0)?;
+                Some(Registration {
+                    seconds_left,
+                    ..registration
+                })
+            });
+        let unexpired: Vec<Registration> = unexpired.collect();
+        let expired = total - unexpired.len();
         if expired > 0 {
-            let why = "they have expired since: phones register again by themselves";
-            report.name(format!("registrations ({expired})"), why);
+            let reason = "they have expired since: phones register again by themselves";
+            report.add_skipped(format!("registrations ({expired})"), reason);
         }
-        let fresh = living.len();
-        let taken = self.phones.ask(move |replica| {
-            let is_known = replica.is_whole();
-            is_known.then(|| replica.restore(clock::now(), living))
+        let fresh = unexpired.len();
+        let result = self.registrations.run(move |replica| {
+            let is_known = replica.is_complete();
+            is_known.then(|| replica.restore(clock::now(), unexpired))
         });
-        let taken = taken.await.flatten();
-        let restored = taken.unwrap_or_default();
+        let result = result.await.flatten();
+        let restored = result.unwrap_or_default();
         if restored < fresh {
-            let why = if taken.is_some() {
+            let reason = if result.is_some() {
                 "their phones have registered since"
             } else {
                 "this node does not copy registrations: phones register again by themselves"
             };
-            report.name(format!("registrations ({})", fresh - restored), why);
+            report.add_skipped(format!("registrations ({})", fresh - restored), reason);
         }
         report.registrations.restored = restored;
-        report.registrations.left = all - restored;
+        report.registrations.left = total - restored;
     }
 }
 
 /// Adapts the request body to `Read`.
-struct Sender<'a> {
+struct BodyReader<'a> {
     runtime: &'a Handle,
     stream: BodyDataStream,
     rest: Bytes,
 }
 
-impl Read for Sender<'_> {
+impl Read for BodyReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             let next = self.stream.next();
             match self
                 .runtime
-                .block_on(async { timeout(PATIENCE, next).await })
+                .block_on(async { timeout(CLIENT_TIMEOUT, next).await })
             {
                 Ok(None) => return Ok(0),
                 Ok(Some(Ok(bytes))) => self.rest = bytes,
@@ -269,7 +278,7 @@ impl Read for Sender<'_> {
 
 /// Counts of archive files that the sidecar does not restore.
 #[derive(Debug, Default)]
-struct PassedOver {
+struct Skipped {
     configuration: usize,
     /// Voicemail skipped because this node has no folder for it.
     voicemail: usize,
@@ -281,139 +290,140 @@ struct PassedOver {
     bytes: u64,
 }
 
-fn name_passed_over(passed_over: &PassedOver, report: &mut Report) {
-    if passed_over.configuration > 0 {
-        report.name(
-            format!("configuration ({} files)", passed_over.configuration),
+fn report_skipped(skipped: &Skipped, report: &mut RestoreReport) {
+    if skipped.configuration > 0 {
+        report.add_skipped(
+            format!("configuration ({} files)", skipped.configuration),
             "Asterisk's files are yours: put them into your ConfigMap, or into userDirs on servers",
         );
     }
-    if passed_over.voicemail > 0 {
-        report.name(
-            format!("voicemail ({} files)", passed_over.voicemail),
-            passed_over.why_no_voicemail,
+    if skipped.voicemail > 0 {
+        report.add_skipped(
+            format!("voicemail ({} files)", skipped.voicemail),
+            skipped.why_no_voicemail,
         );
     }
-    if passed_over.spool > 0 {
-        report.name(
-            format!(
-                "recordings and further folders ({} files)",
-                passed_over.spool
-            ),
+    if skipped.spool > 0 {
+        report.add_skipped(
+            format!("recordings and further folders ({} files)", skipped.spool),
             "no node but one has them: put them where you want them by tar -xzf ARCHIVE spool",
         );
     }
-    for name in &passed_over.foreign {
-        report.name(name, "no backup has it");
+    for name in &skipped.foreign {
+        report.add_skipped(name, "no backup has it");
     }
-    report.left_unnamed += passed_over.foreign_files - passed_over.foreign.len();
+    report.left_unnamed += skipped.foreign_files - skipped.foreign.len();
 }
 
 /// An archive that was read to its end.
 #[derive(Debug)]
-pub(super) struct Stage {
+pub(super) struct StagedArchive {
     manifest: Option<Manifest>,
     pub(super) keys: Vec<KeyLine>,
     /// Registrations with their expiry times.
     pub(super) registrations: Vec<(Registration, Timestamp)>,
-    memory: usize,
+    memory_bytes: usize,
     /// None: this node has no folder for voicemail.
     pub(super) staging: Option<Staging>,
-    passed_over: PassedOver,
+    skipped: Skipped,
 }
 
-impl Stage {
+impl StagedArchive {
     /// Reads and stages an archive. An error leaves nothing behind.
     pub(super) fn read(source: impl Read, staging: Option<Staging>) -> Result<Self, ArchiveError> {
-        let mut stage = Self {
+        let mut staged = Self {
             manifest: None,
             keys: Vec::new(),
             registrations: Vec::new(),
-            memory: 0,
+            memory_bytes: 0,
             staging,
-            passed_over: PassedOver::default(),
+            skipped: Skipped::default(),
         };
-        let mut pace = Pace::begin();
-        entries::read(source, |file, content| {
-            stage.take(file, &mut |buffer| {
+        let mut throttle = Throttle::begin();
+        archive_reader::read(source, |file, content| {
+            staged.read_entry(file, &mut |buffer| {
                 let length = content(buffer)?;
-                pace.after(length);
+                throttle.consume(length);
                 Ok(length)
             })
         })?;
-        if stage.manifest.is_none() {
+        if staged.manifest.is_none() {
             return Err(ArchiveError::NoManifest);
         }
-        Ok(stage)
+        Ok(staged)
     }
 
-    fn take(&mut self, file: &File, content: &mut Content) -> Result<(), ArchiveError> {
-        let part = part_of(file.path);
-        match part.ok_or_else(|| ArchiveError::LeadsOut(file.path.to_owned()))? {
-            Part::Manifest => {
+    fn read_entry(
+        &mut self,
+        file: &ArchiveFile,
+        content: &mut Content,
+    ) -> Result<(), ArchiveError> {
+        let kind = entry_kind(file.path);
+        match kind.ok_or_else(|| ArchiveError::PathTraversal(file.path.to_owned()))? {
+            EntryKind::Manifest => {
                 self.manifest = Some(Manifest::read(&read_all(file, content)?)?);
             }
-            Part::Keys => {
+            EntryKind::Keys => {
                 let lines = self.lines(file, content)?;
                 self.keys.extend(lines);
             }
-            Part::Registrations => {
+            EntryKind::Registrations => {
                 let lines = self.lines::<RegistrationLine>(file, content)?;
                 self.registrations
                     .extend(lines.into_iter().map(registration));
             }
-            Part::Voicemail(path) => {
+            EntryKind::Voicemail(path) => {
                 let Some(staging) = &mut self.staging else {
-                    self.passed_over.voicemail += 1;
+                    self.skipped.voicemail += 1;
                     return skip(content);
                 };
-                if !staging.take(&path, (file.bytes, file.modified), content)? {
-                    self.pass_over(file)?;
+                if !staging.stage_file(&path, (file.bytes, file.modified), content)? {
+                    self.skip_foreign(file)?;
                 }
             }
-            Part::Spool => {
-                self.passed_over.spool += 1;
+            EntryKind::Spool => {
+                self.skipped.spool += 1;
                 skip(content)?;
             }
-            Part::Configuration => {
-                self.passed_over.configuration += 1;
-                self.weigh(file)?;
+            EntryKind::Configuration => {
+                self.skipped.configuration += 1;
+                self.count_skipped_bytes(file)?;
             }
-            Part::Foreign => self.pass_over(file)?,
+            EntryKind::Foreign => self.skip_foreign(file)?,
         }
         Ok(())
     }
 
-    fn pass_over(&mut self, file: &File) -> Result<(), ArchiveError> {
-        self.weigh(file)?;
-        let passed_over = &mut self.passed_over;
-        passed_over.foreign_files += 1;
-        if passed_over.foreign.len() < MAX_FOREIGN_NAMED {
-            passed_over.foreign.push(file.path.display().to_string());
+    fn skip_foreign(&mut self, file: &ArchiveFile) -> Result<(), ArchiveError> {
+        self.count_skipped_bytes(file)?;
+        let skipped = &mut self.skipped;
+        skipped.foreign_files += 1;
+        if skipped.foreign.len() < MAX_FOREIGN_LISTED {
+            skipped.foreign.push(file.path.display().to_string());
         }
         Ok(())
     }
 
     /// Skipped files count too, because they still have to be decompressed.
-    fn weigh(&mut self, file: &File) -> Result<(), ArchiveError> {
-        self.passed_over.bytes += file.bytes;
-        if self.passed_over.bytes > MAX_FOREIGN_BYTES {
-            let why = "no backup has it";
-            return Err(ArchiveError::TooMuch(file.path.to_owned(), why));
+    fn count_skipped_bytes(&mut self, file: &ArchiveFile) -> Result<(), ArchiveError> {
+        self.skipped.bytes += file.bytes;
+        if self.skipped.bytes > MAX_FOREIGN_BYTES {
+            let reason = "no backup has it";
+            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
         }
         Ok(())
     }
 
     fn lines<T: DeserializeOwned>(
         &mut self,
-        file: &File,
+        file: &ArchiveFile,
         content: &mut Content,
     ) -> Result<Vec<T>, ArchiveError> {
         let text = read_all(file, content)?;
-        self.memory += text.len();
-        if self.memory > MAX_MEMORY_BYTES {
-            let why = "no cluster has so many keys and registrations";
-            return Err(ArchiveError::TooMuch(file.path.to_owned(), why));
+        self.memory_bytes += text.len();
+        if self.memory_bytes > MAX_MEMORY_BYTES {
+            let reason = "no cluster has so many keys and registrations";
+            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
         }
         parse_lines(file.path, &text)
     }
@@ -434,7 +444,7 @@ fn parse_lines<T: DeserializeOwned>(path: &Path, text: &[u8]) -> Result<Vec<T>, 
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
     let parsed = lines.map(|(number, line)| {
         serde_json::from_slice(line)
-            .map_err(|error| ArchiveError::Line(path.to_owned(), number + 1, error))
+            .map_err(|error| ArchiveError::InvalidLine(path.to_owned(), number + 1, error))
     });
     parsed.collect()
 }
@@ -446,10 +456,10 @@ fn skip(content: &mut Content) -> Result<(), ArchiveError> {
     Ok(())
 }
 
-fn read_all(file: &File, content: &mut Content) -> Result<Vec<u8>, ArchiveError> {
+fn read_all(file: &ArchiveFile, content: &mut Content) -> Result<Vec<u8>, ArchiveError> {
     if file.bytes > MAX_LINES_BYTES {
-        let why = "a file of this kind has less than 4 MiB";
-        return Err(ArchiveError::TooMuch(file.path.to_owned(), why));
+        let reason = "a file of this kind has less than 4 MiB";
+        return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
     }
     let mut bytes = vec![0; file.bytes as usize];
     let mut filled = 0;

@@ -7,7 +7,7 @@ use pbx_asterisk::config::Snapshot;
 use serde::Serialize;
 use tokio::sync::watch;
 
-const KEPT: usize = 5;
+const MAX_REVISIONS: usize = 5;
 
 #[derive(Clone, Serialize)]
 pub struct Revision {
@@ -50,7 +50,7 @@ impl Revisions {
                             sources: Arc::clone(sources),
                         },
                     );
-                    list.truncate(KEPT);
+                    list.truncate(MAX_REVISIONS);
                 });
             }
         });

@@ -2,10 +2,10 @@
 
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
-use super::entries;
-use super::format::{KeyLine, Manifest, Part, RegistrationLine, part_of};
-use super::report::{Left, Origin, Report, Tally};
-use super::restore::Stage;
+use super::archive_reader;
+use super::format::{EntryKind, KeyLine, Manifest, RegistrationLine, entry_kind};
+use super::report::{Origin, RestoreCounts, RestoreReport, SkippedItem};
+use super::restore::StagedArchive;
 
 #[test]
 fn fields() {
@@ -17,18 +17,22 @@ fn fields() {
 #[test]
 fn archive() {
     let sample = &include_bytes!("samples/0.1.0/backup.tar.gz")[..];
-    entries::read(sample, |file, _| {
-        assert_ne!(part_of(file.path).unwrap(), Part::Foreign, "{file:?}");
+    archive_reader::read(sample, |file, _| {
+        assert_ne!(
+            entry_kind(file.path).unwrap(),
+            EntryKind::Foreign,
+            "{file:?}"
+        );
         Ok(())
     })
     .unwrap();
-    let stage = Stage::read(sample, None).unwrap();
+    let stage = StagedArchive::read(sample, None).unwrap();
     assert_eq!((stage.keys.len(), stage.registrations.len()), (3, 1));
 }
 
 #[test]
 fn restore_report() {
-    let counts = Tally {
+    let counts = RestoreCounts {
         restored: 1,
         present: 2,
         left: 3,
@@ -38,13 +42,13 @@ fn restore_report() {
         node: "office-0".into(),
         created_at: "2026-01-02T03:04:05Z".parse().unwrap(),
     };
-    let report = Report {
+    let report = RestoreReport {
         archive,
         messages: counts,
         greetings: counts,
         keys: counts,
         registrations: counts,
-        left: vec![Left {
+        left: vec![SkippedItem {
             what: "a".into(),
             why: "b".into(),
         }],

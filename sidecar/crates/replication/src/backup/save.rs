@@ -23,24 +23,24 @@ use super::format::{
     CONFIGURATION, Counts, FORMAT, KEYS, KeyLine, LeftOut, MANIFEST, Manifest, REGISTRATIONS,
     RegistrationLine, SPOOL, VOICEMAIL,
 };
-use super::pace::Pace;
-use super::{Backups, PATIENCE, folders};
-use crate::voicemail::{StoreError, saving};
+use super::throttle::Throttle;
+use super::{Backups, CLIENT_TIMEOUT, spool_folders};
+use crate::voicemail::{StoreError, export};
 
-/// Pieces of the archive that wait for the reader.
-const PIECES: usize = 2;
-const PIECE_BYTES: usize = 64 << 10;
+/// Chunks of the archive that wait for the reader.
+const CHUNK_QUEUE_CAPACITY: usize = 2;
+const CHUNK_BYTES: usize = 64 << 10;
 /// Text of the keys in one file.
-const KEYS_BYTES: usize = 64 << 10;
+const KEY_BYTES_PER_FILE: usize = 64 << 10;
 /// Registrations in one file.
-const REGISTRATIONS_AT_ONCE: usize = 200;
+const REGISTRATIONS_PER_FILE: usize = 200;
 /// Asterisk's database is read within this after a start.
-const KNOWN_WITHIN: Duration = Duration::from_secs(10);
-const LOOK: Duration = Duration::from_millis(250);
+const ASTDB_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why there is no archive.
 #[derive(Debug, Error)]
-pub enum Refusal {
+pub enum BackupError {
     /// Another backup or restore is running.
     #[error(
         "another archive is being written or read here: ask again when that is done, or ask another node"
@@ -50,7 +50,7 @@ pub enum Refusal {
     #[error(
         "this node does not know yet what is in Asterisk's database: ask again in some seconds, or ask another node"
     )]
-    NotKnown,
+    AstDbNotLoaded,
     /// The user's configuration files cannot be read.
     #[error("Asterisk's files cannot be read")]
     Configuration(#[from] ConfigError),
@@ -64,7 +64,7 @@ pub enum Refusal {
     NoFolder(String),
     /// The thread is gone.
     #[error("this node is ending")]
-    Ending,
+    ShuttingDown,
 }
 
 /// An archive that has been begun.
@@ -73,13 +73,13 @@ pub struct Archive {
     /// The archive's first entry.
     pub manifest: Manifest,
     /// The archive's bytes. A final error means that it is incomplete.
-    pub pieces: mpsc::Receiver<io::Result<Bytes>>,
+    pub chunks: mpsc::Receiver<io::Result<Bytes>>,
 }
 
 /// Why an archive ends in the middle.
 #[derive(Debug, Error)]
-enum Broken {
-    #[error("the reader is gone, or has not read for {PATIENCE:?}")]
+enum StreamError {
+    #[error("the reader is gone, or has not read for {CLIENT_TIMEOUT:?}")]
     Write(#[from] io::Error),
     /// The mailboxes cannot be read.
     #[error("voicemail cannot be read")]
@@ -88,111 +88,122 @@ enum Broken {
 
 impl Backups {
     /// Begins an archive that has these folders of the spool, too.
-    pub async fn save(&self, folders: Vec<String>) -> Result<Archive, Refusal> {
-        let spool = self.spool();
-        if let Some(lacking) = folders.iter().find(|name| !folders::is_there(&spool, name)) {
-            return Err(Refusal::NoFolder(lacking.clone()));
+    pub async fn save(&self, folders: Vec<String>) -> Result<Archive, BackupError> {
+        let spool = self.spool_dir();
+        if let Some(missing) = folders
+            .iter()
+            .find(|name| !spool_folders::exists(&spool, name))
+        {
+            return Err(BackupError::NoFolder(missing.clone()));
         }
-        let place = self.take_place().ok_or(Refusal::Busy)?;
-        let known = timeout(KNOWN_WITHIN, async {
-            while self.keys.ask(|replica| replica.is_whole()).await == Some(false) {
-                sleep(LOOK).await;
+        let permit = self.try_acquire().ok_or(BackupError::Busy)?;
+        let plan = timeout(ASTDB_LOAD_TIMEOUT, async {
+            while self.astdb.run(|replica| replica.is_complete()).await == Some(false) {
+                sleep(POLL_INTERVAL).await;
             }
         });
-        known.await.map_err(|_elapsed| Refusal::NotKnown)?;
-        let keys = self.keys.ask(|replica| replica.count()).await;
-        let phones = self
-            .phones
-            .ask(|replica| (replica.is_whole(), replica.count()));
-        let (has_phones, phones) = phones.await.ok_or(Refusal::Ending)?;
-        let known = Known {
-            keys: keys.ok_or(Refusal::Ending)?,
-            registrations: has_phones.then_some(phones),
+        plan.await.map_err(|_elapsed| BackupError::AstDbNotLoaded)?;
+        let keys = self.astdb.run(|replica| replica.count()).await;
+        let registrations = self
+            .registrations
+            .run(|replica| (replica.is_complete(), replica.count()));
+        let (has_registrations, registrations) =
+            registrations.await.ok_or(BackupError::ShuttingDown)?;
+        let plan = BackupPlan {
+            keys: keys.ok_or(BackupError::ShuttingDown)?,
+            registrations: has_registrations.then_some(registrations),
             folders,
         };
-        let (begun, begins) = oneshot::channel();
-        let (pieces, to_read) = mpsc::channel(PIECES);
+        let (manifest_tx, manifest_rx) = oneshot::channel();
+        let (chunks, chunk_rx) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
         let (backups, runtime) = (self.clone(), Handle::current());
-        let work = move || backups.work(&runtime, &known, begun, &pieces, place);
+        let work = move || backups.write_archive(&runtime, &plan, manifest_tx, &chunks, permit);
         let thread = std::thread::Builder::new().name("backup".into());
-        thread.spawn(work).map_err(|_| Refusal::Ending)?;
-        let manifest = begins.await.map_err(|_| Refusal::Ending)??;
+        thread.spawn(work).map_err(|_| BackupError::ShuttingDown)?;
+        let manifest = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
         Ok(Archive {
             manifest,
-            pieces: to_read,
+            chunks: chunk_rx,
         })
     }
 
-    fn work(
+    fn write_archive(
         &self,
         runtime: &Handle,
-        known: &Known,
-        begun: oneshot::Sender<Result<Manifest, Refusal>>,
-        pieces: &mpsc::Sender<io::Result<Bytes>>,
-        _place: OwnedSemaphorePermit,
+        plan: &BackupPlan,
+        manifest_tx: oneshot::Sender<Result<Manifest, BackupError>>,
+        chunks: &mpsc::Sender<io::Result<Bytes>>,
+        _permit: OwnedSemaphorePermit,
     ) {
-        let pace = Pace::begin();
-        let (manifest, files) = match self.prepare(known) {
+        let throttle = Throttle::begin();
+        let (manifest, files) = match self.prepare(plan) {
             Ok(prepared) => prepared,
-            Err(refusal) => return drop(begun.send(Err(refusal))),
+            Err(refusal) => return drop(manifest_tx.send(Err(refusal))),
         };
-        let has = |what: &str| manifest.left_out.iter().all(|left| left.what != what);
-        let (has_phones, has_voicemail) = (has(REGISTRATIONS), has(VOICEMAIL));
+        let has = |what: &str| {
+            manifest
+                .left_out
+                .iter()
+                .all(|omission| omission.what != what)
+        };
+        let (has_registrations, has_voicemail) = (has(REGISTRATIONS), has(VOICEMAIL));
         let text = serde_json::to_vec_pretty(&manifest).expect("a manifest is JSON");
-        if begun.send(Ok(manifest)).is_err() {
+        if manifest_tx.send(Ok(manifest)).is_err() {
             return;
         }
-        let reader = Reader {
+        let body = BodyWriter {
             runtime: runtime.clone(),
-            pieces: pieces.clone(),
+            chunks: chunks.clone(),
         };
-        let mut writer = Writer::new(reader, pace);
-        let write = || -> Result<(), Broken> {
+        let mut writer = ArchiveWriter::new(body, throttle);
+        let write = || -> Result<(), StreamError> {
             writer.add_bytes(Path::new(MANIFEST), &text)?;
             for (name, bytes) in files {
                 writer.add_bytes(&Path::new(CONFIGURATION).join(name), &bytes)?;
             }
             self.write_keys(runtime, &mut writer)?;
-            if has_phones {
+            if has_registrations {
                 self.write_registrations(runtime, &mut writer)?;
             }
             if has_voicemail {
-                saving::save(&self.voicemail(), |file| {
+                export::save(&self.voicemail_dir(), |file| {
                     let path = Path::new(VOICEMAIL).join(&file.path);
-                    let about = (file.bytes, file.modified);
-                    writer.add(&path, about, file.disk).map_err(Broken::from)
+                    let metadata = (file.bytes, file.modified);
+                    writer
+                        .add(&path, metadata, file.handle)
+                        .map_err(StreamError::from)
                 })?;
             }
-            for folder in &known.folders {
-                folders::each(&self.spool(), folder, |file| {
+            for folder in &plan.folders {
+                spool_folders::for_each_file(&self.spool_dir(), folder, |file| {
                     let path = Path::new(SPOOL).join(&file.path);
-                    writer.add(&path, (file.bytes, file.modified), file.disk)
+                    writer.add(&path, (file.bytes, file.modified), file.handle)
                 })?;
             }
             Ok(())
         };
-        let written = write().and_then(|()| Ok(writer.end()?));
+        let written = write().and_then(|()| Ok(writer.finish()?));
         if let Err(error) = written {
             let error = chain(&error);
-            tracing::warn!(error, "a backup was cut off: the archive is not whole");
-            // So that the client is told as well.
-            let broken = Err(io::Error::other(error));
-            let _ = runtime.block_on(timeout(PATIENCE, pieces.send(broken)));
+            tracing::warn!(error, "backup aborted: the archive is incomplete");
+            // So that the client sees the error too.
+            let failure = Err(io::Error::other(error));
+            let _ = runtime.block_on(timeout(CLIENT_TIMEOUT, chunks.send(failure)));
         }
     }
 
-    fn prepare(&self, known: &Known) -> Result<(Manifest, UserFiles), Refusal> {
+    fn prepare(&self, plan: &BackupPlan) -> Result<(Manifest, UserFiles), BackupError> {
         let files = user_files(&self.settings.asterisk.user_dirs)?;
-        let folder = self.voicemail();
-        let census = match saving::why_unseen(&folder) {
-            None => Ok(saving::count(&folder)?),
+        let folder = self.voicemail_dir();
+        let message_counts = match export::why_inaccessible(&folder) {
+            None => Ok(export::count(&folder)?),
             Some(why) => Err(why),
         };
         let counts = Counts {
             configuration_files: files.len(),
-            keys: known.keys,
-            registrations: known.registrations.unwrap_or_default(),
-            messages: census.map_or(0, |census| census.messages),
+            keys: plan.keys,
+            registrations: plan.registrations.unwrap_or_default(),
+            messages: message_counts.map_or(0, |message_counts| message_counts.messages),
         };
         let manifest = Manifest {
             format: FORMAT,
@@ -207,18 +218,18 @@ impl Backups {
             .into(),
             created_at: Timestamp::now(),
             counts,
-            left_out: left_out(known, census),
+            left_out: left_out(plan, message_counts),
         };
         Ok((manifest, files))
     }
 
-    fn write_keys(&self, runtime: &Handle, writer: &mut Writer) -> io::Result<()> {
+    fn write_keys(&self, runtime: &Handle, writer: &mut ArchiveWriter) -> io::Result<()> {
         let mut last = None;
         for number in 0.. {
             let after = last.take();
             let page = self
-                .keys
-                .ask(move |replica| replica.page(after.as_ref(), KEYS_BYTES));
+                .astdb
+                .run(move |replica| replica.page(after.as_ref(), KEY_BYTES_PER_FILE));
             let page = runtime.block_on(page).ok_or(ErrorKind::Interrupted)?;
             let Some((key, _)) = page.last() else { break };
             last = Some(Arc::clone(key));
@@ -226,31 +237,31 @@ impl Backups {
                 key: (*key).into(),
                 value,
             });
-            writer.add_bytes(&part(KEYS, number), &json_lines(lines))?;
+            writer.add_bytes(&page_path(KEYS, number), &json_lines(lines))?;
         }
         Ok(())
     }
 
-    fn write_registrations(&self, runtime: &Handle, writer: &mut Writer) -> io::Result<()> {
+    fn write_registrations(&self, runtime: &Handle, writer: &mut ArchiveWriter) -> io::Result<()> {
         let mut last: Option<Arc<str>> = None;
         for number in 0.. {
             let after = last.take();
             let now = now();
             let page = self
-                .phones
-                .ask(move |replica| replica.page(now, after.as_ref(), REGISTRATIONS_AT_ONCE));
+                .registrations
+                .run(move |replica| replica.page(now, after.as_ref(), REGISTRATIONS_PER_FILE));
             let page = runtime.block_on(page).ok_or(ErrorKind::Interrupted)?;
             let Some(registration) = page.last() else {
                 break;
             };
             last = Some(Arc::from(&*registration.id));
             let now = Timestamp::now();
-            let lines = page.into_iter().map(|one| RegistrationLine {
-                expires_at: now + SignedDuration::from_secs(one.seconds_left.into()),
-                fields: serde_json::from_str(&one.fields).unwrap_or_default(),
-                contact: one.id,
+            let lines = page.into_iter().map(|contact| RegistrationLine {
+                expires_at: now + SignedDuration::from_secs(contact.seconds_left.into()),
+                fields: serde_json::from_str(&contact.fields).unwrap_or_default(),
+                contact: contact.id,
             });
-            writer.add_bytes(&part(REGISTRATIONS, number), &json_lines(lines))?;
+            writer.add_bytes(&page_path(REGISTRATIONS, number), &json_lines(lines))?;
         }
         Ok(())
     }
@@ -259,7 +270,7 @@ impl Backups {
 type UserFiles = std::collections::BTreeMap<String, Vec<u8>>;
 
 /// The replicas' counts, and the requested folders.
-struct Known {
+struct BackupPlan {
     keys: usize,
     /// `None` if this cluster does not replicate registrations.
     registrations: Option<usize>,
@@ -267,32 +278,35 @@ struct Known {
 }
 
 /// Lists the omitted data, so that a gap is not first discovered during a restore.
-fn left_out(known: &Known, census: Result<saving::Census, &str>) -> Vec<LeftOut> {
-    let lacks = |what: &str, why: String| LeftOut {
+fn left_out(
+    plan: &BackupPlan,
+    message_counts: Result<export::MessageCounts, &str>,
+) -> Vec<LeftOut> {
+    let omission = |what: &str, why: String| LeftOut {
         what: what.into(),
         why,
     };
     let mut left_out = Vec::new();
-    if known.folders.is_empty() {
-        left_out.push(lacks(
+    if plan.folders.is_empty() {
+        left_out.push(omission(
             "recordings",
             "they are large: ask with ?include=monitor, or for any folder of /var/spool/asterisk"
                 .into(),
         ));
     }
-    if known.registrations.is_none() {
-        left_out.push(lacks(
+    if plan.registrations.is_none() {
+        left_out.push(omission(
             REGISTRATIONS,
             "they are in a database of yours, or Asterisk has no ARI here: back up that database; phones register again by themselves".into(),
         ));
     }
-    match census {
-        Err(why) => left_out.push(lacks(VOICEMAIL, why.into())),
-        Ok(census) if census.too_long > 0 => left_out.push(lacks(
+    match message_counts {
+        Err(why) => left_out.push(omission(VOICEMAIL, why.into())),
+        Ok(message_counts) if message_counts.too_long > 0 => left_out.push(omission(
             "long messages",
             format!(
                 "{} of more than 256 MiB: copy them by hand",
-                census.too_long
+                message_counts.too_long
             ),
         )),
         Ok(_) => {}
@@ -300,7 +314,7 @@ fn left_out(known: &Known, census: Result<saving::Census, &str>) -> Vec<LeftOut>
     left_out
 }
 
-fn part(folder: &str, number: usize) -> std::path::PathBuf {
+fn page_path(folder: &str, number: usize) -> std::path::PathBuf {
     Path::new(folder).join(format!("{number:04}.jsonl"))
 }
 
@@ -314,17 +328,17 @@ fn json_lines(lines: impl Iterator<Item = impl Serialize>) -> Vec<u8> {
 }
 
 /// Adapts the response body to `Write`.
-struct Reader {
+struct BodyWriter {
     runtime: Handle,
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
 }
 
-impl Write for Reader {
+impl Write for BodyWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.pieces.send(Ok(Bytes::copy_from_slice(bytes)));
+        let sent = self.chunks.send(Ok(Bytes::copy_from_slice(bytes)));
         match self
             .runtime
-            .block_on(async { timeout(PATIENCE, sent).await })
+            .block_on(async { timeout(CLIENT_TIMEOUT, sent).await })
         {
             Ok(Ok(())) => Ok(bytes.len()),
             Ok(Err(_)) => Err(ErrorKind::BrokenPipe.into()),
@@ -338,22 +352,22 @@ impl Write for Reader {
 }
 
 /// An archive being written.
-struct Writer {
-    tar: Builder<GzEncoder<BufWriter<Reader>>>,
-    pace: Pace,
+struct ArchiveWriter {
+    tar: Builder<GzEncoder<BufWriter<BodyWriter>>>,
+    throttle: Throttle,
 }
 
-impl Writer {
-    fn new(reader: Reader, pace: Pace) -> Self {
-        let pieces = BufWriter::with_capacity(PIECE_BYTES, reader);
+impl ArchiveWriter {
+    fn new(body: BodyWriter, throttle: Throttle) -> Self {
+        let chunks = BufWriter::with_capacity(CHUNK_BYTES, body);
         // Higher compression levels hardly shrink audio.
-        let tar = Builder::new(GzEncoder::new(pieces, Compression::fast()));
-        Self { tar, pace }
+        let tar = Builder::new(GzEncoder::new(chunks, Compression::fast()));
+        Self { tar, throttle }
     }
 
     fn add_bytes(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let about = (bytes.len() as u64, unix_time());
-        self.add(path, about, Cursor::new(bytes))
+        let metadata = (bytes.len() as u64, unix_time());
+        self.add(path, metadata, Cursor::new(bytes))
     }
 
     /// Appends a file with the given size and Unix modification time.
@@ -370,40 +384,40 @@ impl Writer {
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(modified.as_secs());
-        let content = Content {
+        let content = ExactSizeReader {
             source: content,
-            left: bytes,
-            pace: &mut self.pace,
+            remaining: bytes,
+            throttle: &mut self.throttle,
         };
         self.tar.append_data(&mut header, path, content)
     }
 
-    fn end(self) -> io::Result<()> {
+    fn finish(self) -> io::Result<()> {
         self.tar.into_inner()?.finish()?.flush()
     }
 }
 
 /// Yields exactly the size in the tar header: the offsets of all later entries depend on it.
-struct Content<'a, R> {
+struct ExactSizeReader<'a, R> {
     source: R,
-    left: u64,
-    pace: &'a mut Pace,
+    remaining: u64,
+    throttle: &'a mut Throttle,
 }
 
-impl<R: Read> Read for Content<'_, R> {
+impl<R: Read> Read for ExactSizeReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let most = most.min(buffer.len());
-        if most == 0 {
+        let limit = usize::try_from(self.remaining).unwrap_or(usize::MAX);
+        let limit = limit.min(buffer.len());
+        if limit == 0 {
             return Ok(0);
         }
-        let length = self.source.read(&mut buffer[..most])?;
+        let length = self.source.read(&mut buffer[..limit])?;
         if length == 0 {
             let why = "a file became shorter while it was read";
             return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
         }
-        self.left -= length as u64;
-        self.pace.after(length);
+        self.remaining -= length as u64;
+        self.throttle.consume(length);
         Ok(length)
     }
 }

@@ -9,21 +9,21 @@ use flate2::write::GzEncoder;
 use proptest::prelude::*;
 use tar::{Builder, EntryType, Header};
 
-use super::entries::ArchiveError;
-use super::restore::Stage;
-use crate::voicemail::restoring::{Fate, Staging};
+use super::archive_reader::ArchiveError;
+use super::restore::StagedArchive;
+use crate::voicemail::import::{ImportOutcome, Staging};
 
 const MANIFEST: &str = r#"{"format":1,"version":"0.1.0","cluster":"office","node":"office-0","role":"active","createdAt":"2026-12-01T08:00:00Z","counts":{"keys":2},"leftOut":[]}"#;
 const KEYS: &str = "{\"key\":\"/CF/100\",\"value\":\"200\"}\n{\"key\":\"/DND/1\",\"value\":\"\"}\n";
-const PHONES: &str = "{\"contact\":\"100;@5d\",\"expiresAt\":\"2026-12-01T09:00:00Z\",\"fields\":{\"uri\":\"sip:a@b\"}}\n";
+const REGISTRATIONS: &str = "{\"contact\":\"100;@5d\",\"expiresAt\":\"2026-12-01T09:00:00Z\",\"fields\":{\"uri\":\"sip:a@b\"}}\n";
 const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
 
 /// The entries of every backup.
-const WHOLE: [(&str, &str); 6] = [
+const ALL_ENTRIES: [(&str, &str); 6] = [
     ("manifest.json", MANIFEST),
     ("configuration/pjsip.conf", "[100]\n"),
     ("astdb/0000.jsonl", KEYS),
-    ("registrations/0000.jsonl", PHONES),
+    ("registrations/0000.jsonl", REGISTRATIONS),
     (MESSAGE, "msg_id=1\n"),
     ("voicemail/default/100/INBOX/msg0000.wav", "sound"),
 ];
@@ -57,31 +57,34 @@ const TERABYTE: u64 = 1 << 40;
 
 /// The data held in memory, and the planned restore of the voicemail.
 #[derive(Debug, PartialEq)]
-struct Found {
+struct Contents {
     keys: usize,
     registrations: usize,
     voicemail: Vec<(String, bool)>,
 }
 
-fn read(bytes: &[u8]) -> Result<Found, ArchiveError> {
+fn read(bytes: &[u8]) -> Result<Contents, ArchiveError> {
     let spool = tempfile::tempdir().unwrap();
     let staging = Staging::begin(spool.path().join("voicemail")).unwrap();
-    let stage = Stage::read(bytes, Some(staging))?;
+    let stage = StagedArchive::read(bytes, Some(staging))?;
     let mut voicemail = Vec::new();
-    let tell = |path: &Path, _: bool, fate| {
-        voicemail.push((path.display().to_string(), fate == Fate::Restored));
+    let report = |path: &Path, _: bool, outcome| {
+        voicemail.push((
+            path.display().to_string(),
+            outcome == ImportOutcome::Restored,
+        ));
     };
     let staging = stage.staging.unwrap();
-    staging.place(false, || true, tell).unwrap();
-    Ok(Found {
+    staging.commit(false, || true, report).unwrap();
+    Ok(Contents {
         keys: stage.keys.len(),
         registrations: stage.registrations.len(),
         voicemail,
     })
 }
 
-fn whole() -> Found {
-    Found {
+fn all_contents() -> Contents {
+    Contents {
         keys: 2,
         registrations: 1,
         voicemail: vec![("default/100/INBOX/msg0000.txt".into(), true)],
@@ -91,16 +94,16 @@ fn whole() -> Found {
 /// Why these bytes are refused.
 fn refusal(bytes: &[u8]) -> String {
     let error = read(bytes).expect_err("it is refused");
-    assert!(error.is_of_archive());
+    assert!(error.is_invalid_archive());
     pbx_crds::error_chain::chain(&error)
 }
 
 #[test]
 fn a_backup_is_read_in_any_order() {
-    assert_eq!(read(&archive(&WHOLE)).unwrap(), whole());
-    let mut reversed = WHOLE;
+    assert_eq!(read(&archive(&ALL_ENTRIES)).unwrap(), all_contents());
+    let mut reversed = ALL_ENTRIES;
     reversed.reverse();
-    assert_eq!(read(&archive(&reversed)).unwrap(), whole());
+    assert_eq!(read(&archive(&reversed)).unwrap(), all_contents());
 }
 
 #[test]
@@ -108,9 +111,9 @@ fn an_archive_that_a_person_repacked_is_read() {
     let folder = tempfile::tempdir().unwrap();
     let unpacked = folder.path().join("office backup");
     let long = format!("voicemail/{}/100/INBOX/msg0000", "long".repeat(40));
-    let (text, sound) = (format!("{long}.txt"), format!("{long}.wav"));
-    let more = [(&*text, "msg_id=2\n"), (&*sound, "sound")];
-    for (path, text) in WHOLE.iter().chain(&more) {
+    let (text, audio) = (format!("{long}.txt"), format!("{long}.wav"));
+    let more = [(&*text, "msg_id=2\n"), (&*audio, "sound")];
+    for (path, text) in ALL_ENTRIES.iter().chain(&more) {
         let path = unpacked.join(path);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, text).unwrap();
@@ -131,7 +134,7 @@ fn an_archive_that_a_person_repacked_is_read() {
 }
 
 #[test]
-fn an_entry_that_no_backup_has_is_refused_by_name() {
+fn links_devices_and_escaping_paths_are_refused_by_name() {
     let with = |kind: EntryType, path: &str| {
         packed(|tar| {
             let mut header = header(kind, 0);
@@ -155,8 +158,8 @@ fn an_entry_that_no_backup_has_is_refused_by_name() {
         (EntryType::Regular, "/etc/passwd", "leads out"),
         (EntryType::Regular, "voicemail/../../x/y", "leads out"),
     ] {
-        let said = refusal(&with(kind, path));
-        assert!(said.contains(path) && said.contains(why), "{said}");
+        let message = refusal(&with(kind, path));
+        assert!(message.contains(path) && message.contains(why), "{message}");
     }
 }
 
@@ -170,40 +173,40 @@ fn a_file_that_is_no_backup_is_refused_with_a_remedy() {
         "astdb/0000.jsonl",
         "{\"key\":\"/CF/1\",\"value\":\"\"}\n{\"key\":",
     );
-    let plain = WHOLE.map(|(_, text)| text).concat();
+    let plain = ALL_ENTRIES.map(|(_, text)| text).concat();
     for (bytes, why) in [
         (Vec::new(), "no archive in gzip's format"),
         (plain.into_bytes(), "no archive in gzip's format"),
         (archive(&[]), "no manifest.json"),
-        (archive(&WHOLE[1..]), "no manifest.json"),
+        (archive(&ALL_ENTRIES[1..]), "no manifest.json"),
         (archive(&[("manifest.json", "{}")]), "manifest.json is not"),
         (
             archive(&[("manifest.json", &manifest)]),
             "restore it with pbx-ha 2.0.0",
         ),
         (
-            archive(&[WHOLE[0], unfinished]),
+            archive(&[ALL_ENTRIES[0], unfinished]),
             "astdb/0000.jsonl, line 2,",
         ),
     ] {
-        let said = refusal(&bytes);
-        assert!(said.contains(why), "{said}");
+        let message = refusal(&bytes);
+        assert!(message.contains(why), "{message}");
     }
 }
 
 #[test]
-fn an_archive_that_was_cut_off_is_refused_wherever_that_was() {
-    let whole = archive(&WHOLE);
-    for length in 0..whole.len() {
-        let said = refusal(&whole[..length]);
-        let is_named = said.contains("ends in the middle") || length < 2;
-        assert!(is_named, "{length}: {said}");
+fn truncated_archive_is_refused_at_any_length() {
+    let complete = archive(&ALL_ENTRIES);
+    for length in 0..complete.len() {
+        let message = refusal(&complete[..length]);
+        let is_named = message.contains("ends in the middle") || length < 2;
+        assert!(is_named, "{length}: {message}");
     }
 }
 
 /// The declared size is enough to refuse it: the content is never read or kept in memory.
 #[test]
-fn a_bomb_is_refused_before_it_is_unpacked() {
+fn decompression_bomb_is_refused_before_unpacking() {
     let with = |kind: EntryType, path: &str, bytes: u64| {
         let mut tar = Vec::new();
         let mut header = header(kind, bytes);
@@ -226,34 +229,34 @@ fn a_bomb_is_refused_before_it_is_unpacked() {
         (EntryType::XHeader, "a", TERABYTE),
         (EntryType::XGlobalHeader, "a", TERABYTE),
     ] {
-        let said = refusal(&with(kind, path, bytes));
-        assert!(said.contains("too much"), "{path}: {said}");
+        let message = refusal(&with(kind, path, bytes));
+        assert!(message.contains("too much"), "{path}: {message}");
     }
 }
 
 proptest! {
     /// The checksum covers all data: damage is either refused or harmless.
     #[test]
-    fn a_damaged_archive_is_refused_or_right(
+    fn corrupt_archive_is_refused_or_unaffected(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4)
     ) {
-        let mut bytes = archive(&WHOLE);
+        let mut bytes = archive(&ALL_ENTRIES);
         for (index, value) in changes {
             let at = index.index(bytes.len());
             bytes[at] = value;
         }
         if let Ok(found) = read(&bytes) {
-            prop_assert_eq!(found, whole());
+            prop_assert_eq!(found, all_contents());
         }
     }
 
     /// Without the checksum's protection, reading must still terminate and not panic.
     #[test]
-    fn any_bytes_are_read_to_an_end(
+    fn arbitrary_tar_bytes_never_panic_or_hang(
         changes in proptest::collection::vec((0_usize..4096, any::<u8>()), 0..20)
     ) {
         let mut tar = Vec::new();
-        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(&archive(&WHOLE)[..]), &mut tar).unwrap();
+        std::io::Read::read_to_end(&mut flate2::read::GzDecoder::new(&archive(&ALL_ENTRIES)[..]), &mut tar).unwrap();
         for (at, value) in changes {
             tar[at] = value;
         }

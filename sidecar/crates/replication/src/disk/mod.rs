@@ -1,8 +1,8 @@
-//! Disk helpers shared by `voicemail/` and `files/`: [`thread`] (blocking I/O), [`place`] (paths on the wire), [`recent`] (recent deletions), and folder
+//! Disk helpers shared by `voicemail/` and `files/`: [`thread`] (blocking I/O), [`raw_path`] (paths on the wire), [`recent_set`] (recent deletions), and folder
 //! operations in this file.
 
-mod place;
-mod recent;
+mod raw_path;
+mod recent_set;
 #[cfg(test)]
 mod sample_tests;
 mod thread;
@@ -17,20 +17,21 @@ use jiff::Timestamp;
 use rustix::fs::OFlags;
 use thiserror::Error;
 
-pub use self::place::Place;
-pub use self::recent::Recent;
-pub use self::thread::{Disk, is_anothers};
+pub use self::raw_path::RawPath;
+pub use self::recent_set::RecentSet;
+pub use self::thread::{DiskThread, is_owned_by_other_user};
 
 /// Names with this prefix in a copied folder belong to the sidecar, and are never copied.
-const OWN_PREFIX: &str = "pbx-ha-";
+const RESERVED_PREFIX: &str = "pbx-ha-";
 /// Staging folder for incoming files. It also holds the marker that detects a shared volume.
-pub const NEW: &str = "pbx-ha-new";
+pub const STAGING_DIR: &str = "pbx-ha-new";
 /// Folder for files that were set aside.
-pub const KEPT: &str = "pbx-ha-kept";
+pub const KEPT_DIR: &str = "pbx-ha-kept";
 
 /// Whether a file or folder is the sidecar's own.
-pub fn is_own(name: &OsStr) -> bool {
-    name.as_encoded_bytes().starts_with(OWN_PREFIX.as_bytes())
+pub fn is_reserved(name: &OsStr) -> bool {
+    name.as_encoded_bytes()
+        .starts_with(RESERVED_PREFIX.as_bytes())
 }
 
 /// Why a disk operation failed.
@@ -38,14 +39,14 @@ pub fn is_own(name: &OsStr) -> bool {
 pub enum DiskError {
     /// An I/O or permission error.
     #[error("{} cannot be read or written: give the user of the sidecar that right, or free the disk", path.display())]
-    Failed {
+    Io {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
     /// Too little free space.
     #[error("less than {} MiB would be left free on the disk of {}: free some", needed >> 20, path.display())]
-    NoRoom {
+    NoSpace {
         path: PathBuf,
         /// The required free space.
         needed: u64,
@@ -53,9 +54,9 @@ pub enum DiskError {
 }
 
 /// Adds the path to an I/O error.
-pub fn failed(path: &Path) -> impl Fn(io::Error) -> DiskError + use<> {
+pub fn io_error_at(path: &Path) -> impl Fn(io::Error) -> DiskError + use<> {
     let path = path.to_owned();
-    move |source| DiskError::Failed {
+    move |source| DiskError::Io {
         path: path.clone(),
         source,
     }
@@ -76,44 +77,48 @@ pub fn modified_ns(metadata: &Metadata) -> u64 {
 }
 
 /// Checks that writing `bytes` leaves a reserve free, which `reserve` computes from the disk's size.
-pub fn check_room(root: &Path, bytes: u64, reserve: impl Fn(u64) -> u64) -> Result<(), DiskError> {
-    let disk = rustix::fs::statvfs(root).map_err(|error| failed(root)(error.into()))?;
+pub fn check_free_space(
+    root: &Path,
+    bytes: u64,
+    reserve: impl Fn(u64) -> u64,
+) -> Result<(), DiskError> {
+    let disk = rustix::fs::statvfs(root).map_err(|error| io_error_at(root)(error.into()))?;
     let needed = bytes.saturating_add(reserve(disk.f_blocks.saturating_mul(disk.f_frsize)));
     if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
         let path = root.to_owned();
-        return Err(DiskError::NoRoom { path, needed });
+        return Err(DiskError::NoSpace { path, needed });
     }
     Ok(())
 }
 
 /// Gives `path` the owner of `root`, so that Asterisk can write to it when running as another user than the sidecar.
-pub fn give_away(root: &Path, path: &Path) -> io::Result<()> {
-    let above = root.parent().filter(|_| path == root);
-    let owner = fs::metadata(above.unwrap_or(root))?;
-    let own = fs::symlink_metadata(path)?;
-    if (own.uid(), own.gid()) != (owner.uid(), owner.gid()) {
+pub fn inherit_owner(root: &Path, path: &Path) -> io::Result<()> {
+    let parent = root.parent().filter(|_| path == root);
+    let owner = fs::metadata(parent.unwrap_or(root))?;
+    let current = fs::symlink_metadata(path)?;
+    if (current.uid(), current.gid()) != (owner.uid(), owner.gid()) {
         let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
     }
     Ok(())
 }
 
 /// Makes a folder below `root`, and those above it; no symbolic link is followed.
-pub fn make_folder(root: &Path, below: &Path) -> Result<(), DiskError> {
+pub fn create_dirs(root: &Path, relative: &Path) -> Result<(), DiskError> {
     let mut path = root.to_owned();
-    for part in std::iter::once(Path::new("")).chain(below.iter().map(Path::new)) {
-        if !part.as_os_str().is_empty() {
-            path.push(part);
+    for component in std::iter::once(Path::new("")).chain(relative.iter().map(Path::new)) {
+        if !component.as_os_str().is_empty() {
+            path.push(component);
         }
         match fs::create_dir(&path) {
-            Ok(()) => give_away(root, &path).map_err(failed(&path))?,
+            Ok(()) => inherit_owner(root, &path).map_err(io_error_at(&path))?,
             Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-                return Err(failed(&path)(error));
+                return Err(io_error_at(&path)(error));
             }
             Err(_) => {
                 let is_root = path == root;
                 let is_folder = fs::symlink_metadata(&path).is_ok_and(|found| found.is_dir());
                 if !(is_folder || is_root && path.is_dir()) {
-                    return Err(failed(&path)(ErrorKind::NotADirectory.into()));
+                    return Err(io_error_at(&path)(ErrorKind::NotADirectory.into()));
                 }
             }
         }
@@ -122,34 +127,34 @@ pub fn make_folder(root: &Path, below: &Path) -> Result<(), DiskError> {
 }
 
 /// Fails if a folder on the path below `root` is a symbolic link, which could escape `root`.
-pub fn refuse_links(root: &Path, below: &Path) -> Result<(), DiskError> {
+pub fn reject_symlinks(root: &Path, relative: &Path) -> Result<(), DiskError> {
     let mut path = root.to_owned();
-    for part in below {
-        path.push(part);
+    for component in relative {
+        path.push(component);
         if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_dir()) {
-            return Err(failed(&path)(ErrorKind::NotADirectory.into()));
+            return Err(io_error_at(&path)(ErrorKind::NotADirectory.into()));
         }
     }
     Ok(())
 }
 
 /// Writes a marker that only a node sharing this folder can see.
-pub fn leave_mark(root: &Path, seat: usize, mark: &str) -> Result<(), DiskError> {
-    make_folder(root, Path::new(NEW))?;
-    let path = mark_of(root, seat);
-    fs::write(&path, mark).map_err(failed(&path))
+pub fn write_marker(root: &Path, seat: usize, marker: &str) -> Result<(), DiskError> {
+    create_dirs(root, Path::new(STAGING_DIR))?;
+    let path = marker_path(root, seat);
+    fs::write(&path, marker).map_err(io_error_at(&path))
 }
 
 /// Whether the node in this seat has the same folder: on a shared volume nothing is copied.
-pub fn has_mark(root: &Path, seat: usize, mark: &str) -> bool {
-    fs::read_to_string(mark_of(root, seat)).is_ok_and(|found| found == mark)
+pub fn has_marker(root: &Path, seat: usize, marker: &str) -> bool {
+    fs::read_to_string(marker_path(root, seat)).is_ok_and(|found| found == marker)
 }
 
-fn mark_of(root: &Path, seat: usize) -> PathBuf {
-    root.join(NEW).join(format!("mark-{seat}"))
+fn marker_path(root: &Path, seat: usize) -> PathBuf {
+    root.join(STAGING_DIR).join(format!("mark-{seat}"))
 }
 
-/// A timestamp that names a new folder in [`KEPT`].
-pub fn time_of_finding() -> String {
+/// A timestamp that names a new folder in [`KEPT_DIR`].
+pub fn kept_dir_timestamp() -> String {
     Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string()
 }

@@ -4,16 +4,16 @@ use std::path::Path;
 
 use pbx_testkit::samples::assert_has_lines;
 
-use super::{KEPT, NEW, mark_of};
+use super::{KEPT_DIR, STAGING_DIR, marker_path};
 
 #[test]
 fn names() {
     let constants = [
-        format!("staging folder: {NEW}"),
-        format!("files set aside: {KEPT}"),
+        format!("staging folder: {STAGING_DIR}"),
+        format!("files set aside: {KEPT_DIR}"),
         format!(
             "marker of a shared volume: {}",
-            mark_of(Path::new(""), 1).display()
+            marker_path(Path::new(""), 1).display()
         ),
     ];
     assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);

@@ -4,18 +4,18 @@ use pbx_crds::names::ASTERISK_UID_VARIABLE;
 use rustix::process::{Uid, setpriority_process};
 use rustix::thread::set_thread_uid;
 
-use crate::task_queue::JobLine;
+use crate::task_queue::TaskQueue;
 
 /// The lowest priority: Asterisk, calls and votes come first.
 const HIGHEST_NICE: i32 = 19;
 
 /// Whether Asterisk's folders belong to another user. Then only disk threads may write there, and other threads may be unable to read.
-pub fn is_anothers() -> bool {
+pub fn is_owned_by_other_user() -> bool {
     std::env::var_os(ASTERISK_UID_VARIABLE).is_some()
 }
 
 /// Switches only this thread to Asterisk's user: the others need root's privileges.
-fn become_asterisk() {
+fn switch_to_asterisk_user() {
     let user = std::env::var(ASTERISK_UID_VARIABLE)
         .ok()
         .and_then(|user| user.parse().ok());
@@ -27,35 +27,35 @@ fn become_asterisk() {
 
 /// Handle to the thread that owns a file store. The thread ends when the last handle is dropped.
 #[derive(Debug)]
-pub struct Disk<S>(JobLine<S>);
+pub struct DiskThread<S>(TaskQueue<S>);
 
-impl<S> Clone for Disk<S> {
+impl<S> Clone for DiskThread<S> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<S: Send + 'static> Disk<S> {
+impl<S: Send + 'static> DiskThread<S> {
     /// Starts the thread, under this name.
     pub fn start(name: &str, mut store: S) -> std::io::Result<Self> {
-        let (line, mut to_do) = JobLine::new();
+        let (queue, mut job_rx) = TaskQueue::new();
         let work = move || {
             let _ = setpriority_process(None, HIGHEST_NICE);
-            become_asterisk();
-            while let Some(job) = to_do.blocking_recv() {
+            switch_to_asterisk_user();
+            while let Some(job) = job_rx.blocking_recv() {
                 job(&mut store);
             }
         };
         std::thread::Builder::new().name(name.into()).spawn(work)?;
-        Ok(Self(line))
+        Ok(Self(queue))
     }
 
     /// Runs a job on the disk thread, and returns its result.
-    pub async fn ask<T: Send + 'static>(
+    pub async fn run<T: Send + 'static>(
         &self,
         job: impl FnOnce(&mut S) -> T + Send + 'static,
     ) -> T {
-        let done = self.0.ask(job).await;
-        done.expect("the thread lives as long as there is a way to it, and no job panics")
+        let result = self.0.run(job).await;
+        result.expect("the thread outlives its handles, and no job panics")
     }
 }

@@ -5,12 +5,12 @@ use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::Place;
+use crate::disk::RawPath;
 
 /// The metadata that identifies a version of a file. Copies preserve it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct State {
+pub struct FileVersion {
     pub bytes: u64,
     /// Modification time since the Unix epoch.
     pub modified_ns: u64,
@@ -19,40 +19,40 @@ pub struct State {
 }
 
 /// The files of a folder, by name.
-pub type Names = BTreeMap<Place, State>;
+pub type FolderFiles = BTreeMap<RawPath, FileVersion>;
 
 /// A file of a folder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct File {
+pub struct FileEntry {
     /// Without its folder.
-    pub name: Place,
-    pub state: State,
+    pub name: RawPath,
+    pub state: FileVersion,
 }
 
 /// A range of file names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range {
+pub struct NameRange {
     /// Inclusive start; `None` is unbounded.
-    pub from: Option<Place>,
+    pub from: Option<RawPath>,
     /// Exclusive end; `None` is unbounded.
-    pub before: Option<Place>,
+    pub before: Option<RawPath>,
 }
 
 /// The active's listing of a folder, or of its changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Part {
+pub struct Listing {
     /// As Asterisk names it: `/var/spool/asterisk/monitor/2026`.
-    pub folder: Place,
+    pub folder: RawPath,
     /// If set, `files` lists all files in this range of names; otherwise only changed ones.
-    pub range: Option<Range>,
-    pub files: Vec<File>,
+    pub range: Option<NameRange>,
+    pub files: Vec<FileEntry>,
     /// Files deleted on the active, in their last state.
-    pub removed: Vec<File>,
+    pub removed: Vec<FileEntry>,
 }
 
-impl Range {
+impl NameRange {
     /// The bounds for a map's range query.
-    pub fn bounds(&self) -> (Bound<&Place>, Bound<&Place>) {
+    pub fn bounds(&self) -> (Bound<&RawPath>, Bound<&RawPath>) {
         let from = self.from.as_ref();
         let before = self.before.as_ref();
         (
@@ -61,21 +61,22 @@ impl Range {
         )
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let both = self.from.as_ref().zip(self.before.as_ref());
         both.is_none_or(|(from, before)| from <= before)
     }
 }
 
-impl Part {
+impl Listing {
     /// Whether no path escapes its folder.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let files = self.files.iter().chain(&self.removed);
-        files.map(|file| &file.name).all(is_name) && self.range.as_ref().is_none_or(Range::is_sound)
+        files.map(|file| &file.name).all(is_file_name)
+            && self.range.as_ref().is_none_or(NameRange::is_valid)
     }
 }
 
 /// Whether this is the name of a file, without a folder.
-pub fn is_name(name: &Place) -> bool {
-    name.names() == Some(1)
+pub fn is_file_name(name: &RawPath) -> bool {
+    name.component_count() == Some(1)
 }

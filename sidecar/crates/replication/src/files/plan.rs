@@ -4,44 +4,44 @@
 
 use std::collections::BTreeSet;
 
-use super::listing::{Names, Part, State};
-use crate::disk::Place;
+use super::listing::{FileVersion, FolderFiles, Listing};
+use crate::disk::RawPath;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Indexes of the listed files that are missing or different here.
-    pub lacking: Vec<usize>,
+    pub missing: Vec<usize>,
     /// Local files to delete.
-    pub deleted: Vec<Place>,
+    pub deleted: Vec<RawPath>,
     /// Own files that the active never had.
-    pub unknown: Vec<Place>,
+    pub unknown: Vec<RawPath>,
 }
 
-/// Compares the local files `own` with a part.
-pub fn plan(own: &Names, part: &Part) -> Plan {
-    let files = part.files.iter().enumerate();
-    let lacking = files.filter(|(_, file)| own.get(&file.name) != Some(&file.state));
+/// Compares the local files `local` with a listing.
+pub fn plan(local: &FolderFiles, listing: &Listing) -> Plan {
+    let files = listing.files.iter().enumerate();
+    let missing = files.filter(|(_, file)| local.get(&file.name) != Some(&file.state));
     let mut plan = Plan {
-        lacking: lacking.map(|(index, _)| index).collect(),
+        missing: missing.map(|(index, _)| index).collect(),
         ..Plan::default()
     };
-    let told: BTreeSet<&Place> = part.files.iter().map(|file| &file.name).collect();
-    let removed = part.removed.iter().map(|file| (&file.name, file.state));
-    let removed: BTreeSet<(&Place, State)> = removed.collect();
-    let concerned: Vec<(&Place, &State)> = if let Some(range) = &part.range {
-        own.range::<Place, _>(range.bounds()).collect()
+    let listed: BTreeSet<&RawPath> = listing.files.iter().map(|file| &file.name).collect();
+    let removed = listing.removed.iter().map(|file| (&file.name, file.state));
+    let removed: BTreeSet<(&RawPath, FileVersion)> = removed.collect();
+    let candidates: Vec<(&RawPath, &FileVersion)> = if let Some(range) = &listing.range {
+        local.range::<RawPath, _>(range.bounds()).collect()
     } else {
         let names: BTreeSet<_> = removed.iter().map(|(name, _)| *name).collect();
-        let own = names.iter().filter_map(|name| own.get_key_value(*name));
-        own.collect()
+        let local = names.iter().filter_map(|name| local.get_key_value(*name));
+        local.collect()
     };
-    for (name, state) in concerned {
-        if told.contains(name) {
+    for (name, state) in candidates {
+        if listed.contains(name) {
             continue;
         }
         if removed.contains(&(name, *state)) {
             plan.deleted.push(name.clone());
-        } else if part.range.is_some() {
+        } else if listing.range.is_some() {
             plan.unknown.push(name.clone());
         }
     }
@@ -50,18 +50,22 @@ pub fn plan(own: &Names, part: &Part) -> Plan {
 
 #[cfg(test)]
 mod tests {
-    use super::super::listing::Range;
+    use super::super::listing::NameRange;
     use super::super::tests::{file, names};
     use super::*;
 
-    const ALL: Range = Range {
+    const ALL: NameRange = NameRange {
         from: None,
         before: None,
     };
 
-    fn part(files: &[(&str, u64)], removed: &[(&str, u64)], range: Option<Range>) -> Part {
+    fn listing(
+        files: &[(&str, u64)],
+        removed: &[(&str, u64)],
+        range: Option<NameRange>,
+    ) -> Listing {
         let one = |(name, bytes): &(&str, u64)| file(name, *bytes);
-        Part {
+        Listing {
             folder: "/monitor".into(),
             range,
             files: files.iter().map(one).collect(),
@@ -69,40 +73,46 @@ mod tests {
         }
     }
 
-    fn planned(own: &[(&str, u64)], part: &Part) -> (Vec<usize>, Vec<Place>, Vec<Place>) {
+    fn planned(
+        local: &[(&str, u64)],
+        listing: &Listing,
+    ) -> (Vec<usize>, Vec<RawPath>, Vec<RawPath>) {
         let Plan {
-            lacking,
+            missing,
             deleted,
             unknown,
-        } = plan(&names(own), part);
-        (lacking, deleted, unknown)
+        } = plan(&names(local), listing);
+        (missing, deleted, unknown)
     }
 
     #[test]
-    fn files_that_the_active_removed_go_and_those_it_never_had_are_named() {
-        let own = [("a", 1), ("b", 2), ("c", 3), ("d", 4)];
+    fn removed_files_are_deleted_and_unknown_ones_reported() {
+        let local = [("a", 1), ("b", 2), ("c", 3), ("d", 4)];
         // The active deleted a different version of `c`.
         let removed = [("b", 2), ("c", 9), ("d", 3)];
-        let told = part(&[("d", 5), ("a", 1)], &removed, Some(ALL));
+        let remote = listing(&[("d", 5), ("a", 1)], &removed, Some(ALL));
         let expected = (vec![0], vec!["b".into()], vec!["c".into()]);
-        assert_eq!(planned(&own, &told), expected);
+        assert_eq!(planned(&local, &remote), expected);
     }
 
     #[test]
-    fn news_say_nothing_of_other_files() {
-        let own = [("a", 1), ("b", 2), ("c", 3)];
-        let told = part(&[("d", 5)], &[("b", 2), ("c", 9)], None);
-        assert_eq!(planned(&own, &told), (vec![0], vec!["b".into()], vec![]));
+    fn change_listing_leaves_other_files_alone() {
+        let local = [("a", 1), ("b", 2), ("c", 3)];
+        let remote = listing(&[("d", 5)], &[("b", 2), ("c", 9)], None);
+        assert_eq!(
+            planned(&local, &remote),
+            (vec![0], vec!["b".into()], vec![])
+        );
     }
 
     #[test]
     fn only_names_in_its_range_are_compared() {
-        let own = [("a", 1), ("b", 1), ("c", 1)];
-        let range = Range {
+        let local = [("a", 1), ("b", 1), ("c", 1)];
+        let range = NameRange {
             from: Some("b".into()),
             before: Some("c".into()),
         };
-        let told = part(&[], &[], Some(range));
-        assert_eq!(planned(&own, &told), (vec![], vec![], vec!["b".into()]));
+        let remote = listing(&[], &[], Some(range));
+        assert_eq!(planned(&local, &remote), (vec![], vec![], vec!["b".into()]));
     }
 }

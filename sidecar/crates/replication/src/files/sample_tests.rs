@@ -2,9 +2,9 @@
 
 use pbx_testkit::samples::{assert_encodes, assert_has_lines, assert_round_trip, hex_lines};
 
-use super::content::{decode, signature};
-use super::tell::{Hello, Lacking, Say};
-use crate::transfer::PART_BYTES;
+use super::delta::{decode, signature};
+use super::sender::{Hello, MissingFiles, SenderMessage};
+use crate::transfer::CHUNK_BYTES;
 
 fn older_version() -> Vec<u8> {
     b"0123456789abcdef".repeat(64)
@@ -13,8 +13,8 @@ fn older_version() -> Vec<u8> {
 #[test]
 fn replication_messages() {
     assert_round_trip::<Hello>(include_str!("samples/0.1.0/hello.json"));
-    assert_round_trip::<Say>(include_str!("samples/0.1.0/requests.jsonl"));
-    assert_round_trip::<Lacking>(include_str!("samples/0.1.0/response.json"));
+    assert_round_trip::<SenderMessage>(include_str!("samples/0.1.0/requests.jsonl"));
+    assert_round_trip::<MissingFiles>(include_str!("samples/0.1.0/response.json"));
 }
 
 #[test]
@@ -43,6 +43,6 @@ fn chunks() {
 /// Both ends cut a file at the same offsets, and no message names them.
 #[test]
 fn chunk_size() {
-    let constants = [format!("bytes of a chunk: {PART_BYTES}")];
+    let constants = [format!("bytes of a chunk: {CHUNK_BYTES}")];
     assert_has_lines(include_str!("samples/0.1.0/constants.txt"), &constants);
 }

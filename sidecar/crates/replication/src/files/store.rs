@@ -1,4 +1,4 @@
-//! Scans this node's replicated folders. Owned by one thread, which may block on the disk. Writing received files is in `placing.rs`.
+//! Scans this node's replicated folders. Owned by one thread, which may block on the disk. Writing received files is in `apply.rs`.
 //!
 //! Symbolic links below the folders are not followed. A file is ignored while it is being written.
 
@@ -14,16 +14,16 @@ use pbx_crds::error_chain::chain;
 use pbx_guard::writers::has_writer;
 use thiserror::Error;
 
-use super::catalogue::Catalogue;
-use super::content::Outgoing;
-use super::listing::{File, Names, State};
-use super::watch::Watch;
-use crate::disk::{DiskError, Place, failed, is_own, make_folder, open};
+use super::delta::OutgoingFile;
+use super::index::FileIndex;
+use super::inotify::Inotify;
+use super::listing::{FileEntry, FileVersion, FolderFiles};
+use crate::disk::{DiskError, RawPath, create_dirs, io_error_at, is_reserved, open};
 
 /// Limit on scanned files: 25 MiB of the sidecar's memory.
 const MAX_FILES: usize = 200_000;
 /// If the kernel cannot report a file's writers, the file counts as complete after this long without a write.
-const QUIET: Duration = Duration::from_mins(1);
+const WRITE_IDLE_TIME: Duration = Duration::from_mins(1);
 
 /// Why a store operation failed.
 #[derive(Debug, Error)]
@@ -31,27 +31,27 @@ pub enum FilesError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The peer sent invalid data.
-    #[error("a peer tells of files with impossible names: run the same version on all nodes")]
-    Unsound,
+    #[error("a peer sent files with invalid names: run the same version on all nodes")]
+    InvalidPath,
     /// The folder is not replicated in this node's configuration.
     #[error("{} is not copied to this node: name the same asterisk.copiedFolders on all nodes", .0.display())]
-    Unknown(PathBuf),
+    UnknownFolder(PathBuf),
     /// The file was corrupted or changed during the transfer.
     #[error("{} did not arrive as it is at the serving node", .0.display())]
     Changed(PathBuf),
     /// This node is active, so its files must not be replaced.
     #[error("this node serves by now")]
-    Serves,
+    IsActive,
     /// A folder has too many files.
     #[error("{} has more than {MAX_FILES} files: move some into folders of their own, or delete some", .0.display())]
-    TooMany(PathBuf),
+    TooManyFiles(PathBuf),
 }
 
 /// When Asterisk dies, the node is demoted first and learns of the death afterwards.
-const AT_ONCE: Duration = Duration::from_secs(2);
+const CRASH_DEMOTION_WINDOW: Duration = Duration::from_secs(2);
 
 /// The staging path of an incoming file.
-pub(super) const NEW_FILE: &str = "pbx-ha-new/file";
+pub(super) const STAGING_FILE: &str = "pbx-ha-new/file";
 
 /// A folder that is copied with all below it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,58 +70,58 @@ pub struct Unsent {
 }
 
 /// Files, by folder and name.
-pub(super) type Files = BTreeSet<(Place, Place)>;
+pub(super) type Files = BTreeSet<(RawPath, RawPath)>;
 
 #[derive(Debug)]
 pub struct Store {
     pub(super) roots: Vec<Root>,
-    pub(super) catalogue: Catalogue,
-    watch: Option<Watch>,
+    pub(super) index: FileIndex,
+    watch: Option<Inotify>,
     /// Files that are open for writing.
     writing: Files,
     /// When the current role began.
-    began: Instant,
+    role_since: Instant,
     /// Files whose writer died.
-    pub(super) cut_off: Files,
+    pub(super) truncated: Files,
     /// Names the folder of what is set aside for the present stream.
-    pub(super) kept_at: Option<String>,
+    pub(super) kept_timestamp: Option<String>,
     /// Whether the previous scan and this one failed, so that an error is logged once.
-    was_wrong: bool,
-    is_wrong: bool,
+    had_error: bool,
+    has_error: bool,
     /// The last error, for the status.
-    pub(super) problem: Option<String>,
+    pub(super) last_error: Option<String>,
 }
 
 impl Store {
-    pub fn new(roots: Vec<Root>, watch: Option<Watch>) -> Self {
+    pub fn new(roots: Vec<Root>, watch: Option<Inotify>) -> Self {
         Self {
             roots,
-            catalogue: Catalogue::default(),
+            index: FileIndex::default(),
             watch,
             writing: Files::new(),
-            began: Instant::now(),
-            cut_off: Files::new(),
-            kept_at: None,
-            was_wrong: false,
-            is_wrong: false,
-            problem: None,
+            role_since: Instant::now(),
+            truncated: Files::new(),
+            kept_timestamp: None,
+            had_error: false,
+            has_error: false,
+            last_error: None,
         }
     }
 
     /// Starts a new role.
-    pub fn begin(&mut self, serves: bool) {
-        self.catalogue.begin(serves);
-        self.began = Instant::now();
+    pub fn on_role_change(&mut self, is_active: bool) {
+        self.index.reset(is_active);
+        self.role_since = Instant::now();
         for root in &self.roots {
             // Discard a partial file from the previous active.
-            let _ = fs::remove_file(root.path.join(NEW_FILE));
-            // The kernel tells of the first recording only if its folder is there.
-            if serves
+            let _ = fs::remove_file(root.path.join(STAGING_FILE));
+            // Inotify reports the first recording only if its folder is there.
+            if is_active
                 && !root.path.is_dir()
-                && let Err(error) = make_folder(&root.path, Path::new(""))
+                && let Err(error) = create_dirs(&root.path, Path::new(""))
                 && !ALWAYS.iter().any(|always| root.name == Path::new(always))
             {
-                tracing::warn!(error = %chain(&error), "a folder is not there, and nothing of it is copied: correct asterisk.copiedFolders, or make it");
+                tracing::warn!(error = %chain(&error), "cannot create a replicated folder: correct asterisk.copiedFolders, or create it");
             }
         }
         if let Some(watch) = &mut self.watch {
@@ -130,8 +130,8 @@ impl Store {
     }
 
     /// Marks the files that Asterisk was writing as truncated. An Asterisk that kept running after the demotion has finished its calls by now.
-    pub fn asterisk_has_died(&mut self) {
-        if !self.catalogue.serves() && self.began.elapsed() > AT_ONCE {
+    pub fn on_asterisk_exit(&mut self) {
+        if !self.index.is_active() && self.role_since.elapsed() > CRASH_DEMOTION_WINDOW {
             self.writing.clear();
         }
         if let Some((folder, name)) = self.writing.first() {
@@ -141,88 +141,95 @@ impl Store {
                 "recordings were cut off when Asterisk died"
             );
         }
-        self.cut_off.append(&mut self.writing);
+        self.truncated.append(&mut self.writing);
     }
 
     /// Processes inotify events; returns whether a full scan is needed.
-    pub fn look_at_news(&mut self) -> bool {
+    pub fn process_inotify_events(&mut self) -> bool {
         let Some(watch) = &mut self.watch else {
             return true;
         };
-        let events = watch.take();
-        if !self.catalogue.serves() {
+        let events = watch.drain();
+        if !self.index.is_active() {
             return false;
         }
         for folder in events.folders {
-            if let Ok((root, below)) = self.place_of(&folder) {
-                self.look_below(&root, below);
+            if let Ok((root, relative)) = self.resolve(&folder) {
+                self.scan_tree(&root, relative);
             }
         }
         for (folder, name) in events.files {
-            self.see(&folder, &name);
+            self.scan_file(&folder, &name);
         }
-        events.is_more
+        events.needs_full_scan
     }
 
     /// Scans all folders; returns whether inotify covers them all.
-    pub fn look(&mut self) -> bool {
-        self.was_wrong = std::mem::take(&mut self.is_wrong);
-        self.catalogue.begin_look();
-        let mut is_whole = true;
+    pub fn scan(&mut self) -> bool {
+        self.had_error = std::mem::take(&mut self.has_error);
+        self.index.begin_scan();
+        let mut is_complete = true;
         for root in self.roots.clone() {
-            is_whole &= self.look_below(&root, PathBuf::new());
+            is_complete &= self.scan_tree(&root, PathBuf::new());
         }
-        if self.catalogue.seen() > MAX_FILES {
-            self.catalogue.forget_unseen();
-            if self.is_news() {
+        if self.index.scanned_files() > MAX_FILES {
+            self.index.forget_unscanned();
+            if self.should_log_error() {
                 tracing::error!(
                     most = MAX_FILES,
                     "there are too many files: the folders whose names come last are copied, the others not. Move old recordings elsewhere"
                 );
             }
-        } else if is_whole {
-            self.catalogue.end_look();
+        } else if is_complete {
+            self.index.end_scan();
         }
-        self.watch.as_ref().is_some_and(Watch::is_whole)
+        self.watch.as_ref().is_some_and(Inotify::is_complete)
     }
 
     /// Scans a folder recursively, in reverse order; returns whether that succeeded.
-    fn look_below(&mut self, root: &Root, below: PathBuf) -> bool {
-        let (mut folders, mut is_whole) = (vec![below], true);
-        while self.catalogue.seen() <= MAX_FILES
-            && let Some(below) = folders.pop()
+    fn scan_tree(&mut self, root: &Root, relative: PathBuf) -> bool {
+        let (mut folders, mut is_complete) = (vec![relative], true);
+        while self.index.scanned_files() <= MAX_FILES
+            && let Some(relative) = folders.pop()
         {
-            let folder = below_of(&root.name, &below).into();
-            match self.list(&folder, &below_of(&root.path, &below)) {
+            let folder = join_relative(&root.name, &relative).into();
+            match self.scan_folder(&folder, &join_relative(&root.path, &relative)) {
                 Ok(mut found) => {
                     found.sort_unstable();
-                    folders.extend(found.into_iter().map(|name| below.join(name)));
+                    folders.extend(found.into_iter().map(|name| relative.join(name)));
                 }
                 Err(error) => {
-                    is_whole = false;
-                    self.complain(&error);
+                    is_complete = false;
+                    self.log_error_once(&error);
                 }
             }
         }
-        is_whole
+        is_complete
     }
 
     /// Scans a folder if it exists; returns its subfolders.
-    pub(super) fn list(&mut self, folder: &Place, path: &Path) -> Result<Vec<PathBuf>, FilesError> {
+    pub(super) fn scan_folder(
+        &mut self,
+        folder: &RawPath,
+        path: &Path,
+    ) -> Result<Vec<PathBuf>, FilesError> {
         let identity = match fs::metadata(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            metadata => identity(&metadata.map_err(failed(path))?),
+            metadata => identity(&metadata.map_err(io_error_at(path))?),
         };
-        if self.catalogue.serves()
+        if self.index.is_active()
             && let Some(watch) = &mut self.watch
         {
             watch.add(path, folder);
         }
-        let (mut names, mut folders) = (Names::new(), Vec::new());
-        for entry in fs::read_dir(path).map_err(failed(path))? {
-            let entry = entry.map_err(failed(path))?;
-            let (name, kind) = (entry.file_name(), entry.file_type().map_err(failed(path))?);
-            if is_own(&name) {
+        let (mut names, mut folders) = (FolderFiles::new(), Vec::new());
+        for entry in fs::read_dir(path).map_err(io_error_at(path))? {
+            let entry = entry.map_err(io_error_at(path))?;
+            let (name, kind) = (
+                entry.file_name(),
+                entry.file_type().map_err(io_error_at(path))?,
+            );
+            if is_reserved(&name) {
                 continue;
             }
             if kind.is_dir() {
@@ -231,54 +238,60 @@ impl Store {
                 let name = name.into();
                 let state = match entry.metadata() {
                     Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                    metadata => State::of(&metadata.map_err(failed(path))?),
+                    metadata => FileVersion::of(&metadata.map_err(io_error_at(path))?),
                 };
-                let whole = self.whole(folder, &name, path, state);
-                whole.map(|state| names.insert(name, state));
+                let settled = self.settled_state(folder, &name, path, state);
+                settled.map(|state| names.insert(name, state));
             }
             if names.len() > MAX_FILES {
-                return Err(FilesError::TooMany(path.to_owned()));
+                return Err(FilesError::TooManyFiles(path.to_owned()));
             }
         }
-        self.catalogue.see_folder(folder, identity, names);
+        self.index.record_folder(folder, identity, names);
         Ok(folders)
     }
 
     /// Rescans one file of a known folder.
-    pub(super) fn see(&mut self, folder: &Place, name: &Place) {
-        let Ok((root, below)) = self.place_of(folder) else {
+    pub(super) fn scan_file(&mut self, folder: &RawPath, name: &RawPath) {
+        let Ok((root, relative)) = self.resolve(folder) else {
             return;
         };
-        let path = below_of(&root.path, &below);
+        let path = join_relative(&root.path, &relative);
         let Ok(now) = fs::metadata(&path) else { return };
-        if self.catalogue.identity(folder) != Some(identity(&now)) {
+        if self.index.identity(folder) != Some(identity(&now)) {
             // A standby recreates folders, so it rescans. On the active, a replaced folder must not count as deleted files.
-            if !self.catalogue.serves()
-                && let Err(error) = self.list(folder, &path)
+            if !self.index.is_active()
+                && let Err(error) = self.scan_folder(folder, &path)
             {
-                self.complain(&error);
+                self.log_error_once(&error);
             }
             return;
         }
         let state = match fs::symlink_metadata(path.join(name)) {
             Ok(metadata) if metadata.is_file() => {
-                self.whole(folder, name, &path, State::of(&metadata))
+                self.settled_state(folder, name, &path, FileVersion::of(&metadata))
             }
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                return self.complain(&failed(&path.join(name))(error).into());
+                return self.log_error_once(&io_error_at(&path.join(name))(error).into());
             }
             _ => {
                 self.writing.remove(&(folder.clone(), name.clone()));
                 None
             }
         };
-        self.catalogue.see(folder, name, state);
+        self.index.record_file(folder, name, state);
     }
 
     /// The state to record for a file: while it is open for writing, its previous state.
-    fn whole(&mut self, folder: &Place, name: &Place, path: &Path, state: State) -> Option<State> {
-        let known = self.catalogue.state(folder, name);
-        if !self.catalogue.serves() || known == Some(state) && self.writing.is_empty() {
+    fn settled_state(
+        &mut self,
+        folder: &RawPath,
+        name: &RawPath,
+        path: &Path,
+        state: FileVersion,
+    ) -> Option<FileVersion> {
+        let known = self.index.state(folder, name);
+        if !self.index.is_active() || known == Some(state) && self.writing.is_empty() {
             return Some(state);
         }
         let (file, path) = ((folder.clone(), name.clone()), path.join(name));
@@ -287,40 +300,44 @@ impl Store {
             self.writing.remove(&file);
             return known;
         }
-        match is_written(&path, state) {
+        match is_being_written(&path, state) {
             Ok(false) => {
                 self.writing.remove(&file);
                 return Some(state);
             }
             Ok(true) => drop(self.writing.insert(file)),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => self.complain(&failed(&path)(error).into()),
+            Err(error) => self.log_error_once(&io_error_at(&path)(error).into()),
         }
         known
     }
 
     /// Resolves a folder to its root and the path below that root.
-    pub(super) fn place_of(&self, folder: &Place) -> Result<(Root, PathBuf), FilesError> {
+    pub(super) fn resolve(&self, folder: &RawPath) -> Result<(Root, PathBuf), FilesError> {
         let folder = folder.as_ref();
         let found = self.roots.iter().find_map(|root| {
-            let below = folder.strip_prefix(&root.name).ok()?;
-            Place::from(below.to_owned()).names()?;
-            Some((root.clone(), below.to_owned()))
+            let relative = folder.strip_prefix(&root.name).ok()?;
+            RawPath::from(relative.to_owned()).component_count()?;
+            Some((root.clone(), relative.to_owned()))
         });
-        found.ok_or_else(|| FilesError::Unknown(folder.to_owned()))
+        found.ok_or_else(|| FilesError::UnknownFolder(folder.to_owned()))
     }
 
     /// Opens a file for sending, if it still has the announced state.
-    pub fn outgoing(&mut self, folder: &Place, file: &File) -> Result<Outgoing, Unsent> {
-        let Ok((root, below)) = self.place_of(folder) else {
+    pub fn open_outgoing(
+        &mut self,
+        folder: &RawPath,
+        file: &FileEntry,
+    ) -> Result<OutgoingFile, Unsent> {
+        let Ok((root, relative)) = self.resolve(folder) else {
             return Err(Unsent { has_changed: true });
         };
-        let path = below_of(&root.path, &below).join(&file.name);
-        self.explained(Outgoing::open(&path, file.state), &path)
+        let path = join_relative(&root.path, &relative).join(&file.name);
+        self.check_sent(OutgoingFile::open(&path, file.state), &path)
     }
 
     /// Logs why a file was not sent, unless the reason is that it changed.
-    pub fn explained<T>(&mut self, sent: io::Result<T>, path: &Path) -> Result<T, Unsent> {
+    pub fn check_sent<T>(&mut self, sent: io::Result<T>, path: &Path) -> Result<T, Unsent> {
         sent.map_err(|error| {
             let changes = [
                 ErrorKind::NotFound,
@@ -329,21 +346,21 @@ impl Store {
             ];
             let has_changed = changes.contains(&error.kind());
             if !has_changed {
-                self.complain(&failed(path)(error).into());
+                self.log_error_once(&io_error_at(path)(error).into());
             }
             Unsent { has_changed }
         })
     }
 
-    fn is_news(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_wrong, true) && !self.was_wrong
+    fn should_log_error(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_error, true) && !self.had_error
     }
 
     /// Logs the error; other files are still copied.
-    pub(super) fn complain(&mut self, error: &FilesError) {
-        self.problem = Some(chain(error));
-        if !matches!(error, FilesError::Serves) && self.is_news() {
-            tracing::error!(error = %chain(error), "files are not copied for now, and perhaps others");
+    pub(super) fn log_error_once(&mut self, error: &FilesError) {
+        self.last_error = Some(chain(error));
+        if !matches!(error, FilesError::IsActive) && self.should_log_error() {
+            tracing::error!(error = %chain(error), "cannot replicate some files (logged once)");
         }
     }
 }
@@ -353,17 +370,17 @@ fn identity(metadata: &Metadata) -> (u64, u64) {
 }
 
 /// Joins the paths without a trailing slash.
-pub(super) fn below_of(root: &Path, below: &Path) -> PathBuf {
-    root.iter().chain(below).collect()
+pub(super) fn join_relative(root: &Path, relative: &Path) -> PathBuf {
+    root.iter().chain(relative).collect()
 }
 
 /// Whether the file is still being written.
-fn is_written(path: &Path, state: State) -> io::Result<bool> {
+fn is_being_written(path: &Path, state: FileVersion) -> io::Result<bool> {
     let file = open(path)?;
     Ok(has_writer(&file).unwrap_or_else(|| {
         let modified = UNIX_EPOCH + Duration::from_nanos(state.modified_ns);
         let age = SystemTime::now().duration_since(modified);
         // A modification time in the future comes from another clock.
-        age.is_ok_and(|age| age < QUIET)
+        age.is_ok_and(|age| age < WRITE_IDLE_TIME)
     }))
 }

@@ -4,108 +4,108 @@
 //!  active's Asterisk ── AMI ──► replica ══ stream ══► replica of a peer ── ARI ──► standby's Asterisk
 //! ```
 //!
-//! Reading order: [`registration`] (one of them), [`book`] (all of them), [`peers`] (what a peer is told), [`backlog`] and [`placing`] (what Asterisk is told),
-//! [`replica`] (the machine that joins these, pure); around it [`asterisk`] (a thin shell) and this file's loop. Not here: the
-//! streams (`telling.rs`), which node serves, and what a standby's files say (`asterisk/config/phones.rs`).
+//! Reading order: [`registration`] (one of them), [`change_log`] (all of them), [`cursors`] (each peer's position), [`backlog`] and [`apply`] (writes to Asterisk),
+//! [`replica`] (the machine that joins these, pure); around it [`asterisk_client`] (a thin shell) and this file's loop. Not here: the
+//! streams (`telling.rs`), which node serves, and what a standby's files say (`asterisk/config/contacts.rs`).
 
-mod asterisk;
+mod apply;
+mod asterisk_client;
 mod backlog;
-mod book;
-mod peers;
-mod placing;
+mod change_log;
+mod cursors;
 mod registration;
 mod replica;
 #[cfg(test)]
 mod sample_tests;
-mod served_time;
+mod service_clock;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_asterisk::Life;
+use pbx_asterisk::AsteriskProcess;
 use pbx_core::MAX_NODES;
 use pbx_support::clock::now;
-use pbx_support::role::Office;
+use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 
-use self::asterisk::Heard;
-use self::peers::Part;
-use self::placing::Work;
+use self::apply::ContactRequest;
+use self::asterisk_client::AsteriskEvent;
+use self::cursors::Batch;
 pub use self::registration::Registration;
-pub use self::replica::PhoneReplica;
+pub use self::replica::RegistrationReplica;
 use self::replica::Step;
-use crate::link::{Tellers, Told, Ways};
+use crate::link::{LinkEvent, PeerLinks, Replicator};
 use crate::metrics::KeyValueMetrics;
-use crate::status::{Applied, ListProgress, Progress, Reporter};
+use crate::status::{ApplyState, Progress, ProgressReporter, SyncProgress};
 use crate::task_queue::Job;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
-const EVENTS: usize = 64;
+const EVENT_QUEUE_CAPACITY: usize = 64;
 /// Refresh interval of the lag gauge while there is a lag.
-const SHOWN: Duration = Duration::from_secs(1);
-const IDLE: Duration = Duration::from_hours(1);
+const LAG_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 pub struct Inputs {
-    pub progress: Reporter,
+    pub progress: ProgressReporter,
     /// This node's role.
-    pub role: watch::Receiver<Office>,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// This node runs an Asterisk as a standby too.
     pub is_hot: bool,
-    pub ways: Ways,
+    pub links: PeerLinks,
     /// Requests to the replica from other tasks.
-    pub jobs: mpsc::Receiver<Job<PhoneReplica>>,
+    pub jobs: mpsc::Receiver<Job<RegistrationReplica>>,
     pub metrics: KeyValueMetrics,
 }
 
 pub enum Event {
     /// An event of the replication streams.
-    Peer(Told<Part>),
+    Peer(LinkEvent<Batch>),
     /// A message from the Asterisk process with this number.
-    Heard(u64, Heard),
+    Asterisk(u64, AsteriskEvent),
 }
 
-impl From<Told<Part>> for Event {
-    fn from(told: Told<Part>) -> Self {
-        Self::Peer(told)
+impl From<LinkEvent<Batch>> for Event {
+    fn from(link_event: LinkEvent<Batch>) -> Self {
+        Self::Peer(link_event)
     }
 }
 
 /// Copies registrations for as long as the sidecar lives.
 pub async fn run(mut inputs: Inputs) {
-    let (events, mut happened) = mpsc::channel(EVENTS);
-    let tellers = Tellers::start(inputs.ways, &events);
-    let mut keeper = Keeper {
-        replica: PhoneReplica::default(),
-        list: ListProgress::new(inputs.is_hot),
+    let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let replicator = Replicator::start(inputs.links, &events);
+    let mut replication = ReplicationTask {
+        replica: RegistrationReplica::default(),
+        sync: SyncProgress::new(inputs.is_hot),
         progress: inputs.progress,
-        tellers,
-        life: None,
+        replicator,
+        connection: None,
         events,
         metrics: inputs.metrics,
-        told_why_not: None,
-        active_does_not_copy: None,
+        disabled_reason: None,
+        active_disabled_reason: None,
     };
     inputs.asterisk.mark_changed();
     inputs.role.mark_changed();
     loop {
-        let wait = keeper.carry_on();
+        let wait = replication.drive();
         tokio::select! {
-            event = happened.recv() => match event {
-                Some(event) => keeper.on_event(event),
+            event = event_rx.recv() => match event {
+                Some(event) => replication.on_event(event),
                 None => return,
             },
-            Some(job) = inputs.jobs.recv() => job(&mut keeper.replica),
+            Some(job) = inputs.jobs.recv() => job(&mut replication.replica),
             changed = inputs.role.changed() => {
                 let role = *inputs.role.borrow_and_update();
-                keeper.on_role_change(role);
+                replication.on_role_change(role);
                 if changed.is_err() { return }
             }
             changed = inputs.asterisk.changed() => {
-                let life = inputs.asterisk.borrow_and_update().clone();
-                keeper.on_life(life);
+                let process = inputs.asterisk.borrow_and_update().clone();
+                replication.on_asterisk_change(process);
                 if changed.is_err() { return }
             }
             () = tokio::time::sleep(wait) => {}
@@ -114,28 +114,28 @@ pub async fn run(mut inputs: Inputs) {
 }
 
 /// The replica, and the connections that carry out its steps.
-struct Keeper {
-    replica: PhoneReplica,
-    list: ListProgress,
-    progress: Reporter,
-    tellers: Tellers<Part>,
-    life: Option<Serving>,
+struct ReplicationTask {
+    replica: RegistrationReplica,
+    sync: SyncProgress,
+    progress: ProgressReporter,
+    replicator: Replicator<Batch>,
+    connection: Option<AsteriskConnection>,
     events: mpsc::Sender<Event>,
     metrics: KeyValueMetrics,
     /// The last logged reason why nothing is copied.
-    told_why_not: Option<String>,
-    /// The same reason from the active: a cold standby has no Asterisk whose files would tell.
-    active_does_not_copy: Option<String>,
+    disabled_reason: Option<String>,
+    /// The same reason from the active: a cold standby has no Asterisk whose files would show it.
+    active_disabled_reason: Option<String>,
 }
 
 /// The connection to one Asterisk process; closed on drop.
-struct Serving {
-    number: u64,
-    work: mpsc::Sender<Work>,
+struct AsteriskConnection {
+    process_number: u64,
+    requests: mpsc::Sender<ContactRequest>,
     tasks: [AbortHandle; 2],
 }
 
-impl Drop for Serving {
+impl Drop for AsteriskConnection {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -143,132 +143,151 @@ impl Drop for Serving {
     }
 }
 
-impl Keeper {
-    fn on_role_change(&mut self, office: Office) {
-        self.replica.on_office(now(), office);
-        self.tellers.set_active(office.is_active);
+impl ReplicationTask {
+    fn on_role_change(&mut self, role: RoleState) {
+        self.replica.on_role_change(now(), role);
+        self.replicator.set_active(role.is_active);
     }
 
-    fn on_life(&mut self, life: Option<Life>) {
-        self.life = None;
-        let Some(life) = life else {
+    fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
+        self.connection = None;
+        let Some(process) = process else {
             return self.replica.on_asterisk(now(), None);
         };
-        let ari = match life.configured.ari() {
+        let ari = match process.configured.ari() {
             Ok(ari) => ari,
-            Err(why) => {
-                if self.told_why_not.as_ref() != Some(&why) {
-                    tracing::info!(why, "registrations of phones are not copied");
-                    self.told_why_not = Some(why);
-                    (0..MAX_NODES).for_each(|seat| self.tell_why_not(seat));
+            Err(reason) => {
+                if self.disabled_reason.as_ref() != Some(&reason) {
+                    tracing::info!(why = reason, "registrations are not replicated");
+                    self.disabled_reason = Some(reason);
+                    (0..MAX_NODES).for_each(|seat| self.send_disabled_reason(seat));
                 }
                 return self.replica.on_asterisk(now(), None);
             }
         };
-        self.told_why_not = None;
-        let quiet = life.configured.snapshot.phones.quiet.clone();
-        self.replica.on_asterisk(now(), Some(quiet));
-        let (work, to_do) = mpsc::channel(1);
-        let (heard, mut hearing) = mpsc::channel(1);
-        let (configured, role) = (Arc::clone(&life.configured), self.tellers.role());
-        let serving = tokio::spawn(async move {
-            asterisk::serve(&configured, ari, role, to_do, heard).await;
+        self.disabled_reason = None;
+        let unqualified_aors = process
+            .configured
+            .snapshot
+            .contacts
+            .unqualified_aors
+            .clone();
+        self.replica.on_asterisk(now(), Some(unqualified_aors));
+        let (requests, request_rx) = mpsc::channel(1);
+        let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
+        let (configured, active_rx) = (
+            Arc::clone(&process.configured),
+            self.replicator.subscribe_active(),
+        );
+        let client_task = tokio::spawn(async move {
+            asterisk_client::serve(&configured, ari, active_rx, request_rx, asterisk_event).await;
         });
-        let (number, events) = (life.number, self.events.clone());
-        let passing_on = tokio::spawn(async move {
-            while let Some(heard) = hearing.recv().await {
-                let _ = events.send(Event::Heard(number, heard)).await;
+        let (process_number, events) = (process.number, self.events.clone());
+        let forwarder = tokio::spawn(async move {
+            while let Some(asterisk_event) = asterisk_rx.recv().await {
+                let _ = events
+                    .send(Event::Asterisk(process_number, asterisk_event))
+                    .await;
             }
         });
-        self.life = Some(Serving {
-            number,
-            work,
-            tasks: [serving.abort_handle(), passing_on.abort_handle()],
+        self.connection = Some(AsteriskConnection {
+            process_number,
+            requests,
+            tasks: [client_task.abort_handle(), forwarder.abort_handle()],
         });
     }
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Peer(told) => match told {
-                Told::Opened(seat) => {
+            Event::Peer(link_event) => match link_event {
+                LinkEvent::Opened(seat) => {
                     self.replica.on_opened(seat);
-                    self.tell_why_not(seat);
+                    self.send_disabled_reason(seat);
                 }
-                Told::Part(Part {
-                    not_copied: Some(why),
+                LinkEvent::Batch(Batch {
+                    disabled_reason: Some(reason),
                     ..
-                }) => self.active_does_not_copy = Some(why),
-                Told::Left(seat) => self.replica.on_told(seat),
-                Told::Closed(seat) => self.replica.on_closed(seat),
-                Told::Part(part) => {
-                    self.list.on_part(part.begins, part.is_whole);
-                    self.active_does_not_copy = None;
-                    self.replica.on_part(now(), part);
+                }) => self.active_disabled_reason = Some(reason),
+                LinkEvent::Sent(seat) => self.replica.on_sent(seat),
+                LinkEvent::Closed(seat) => self.replica.on_closed(seat),
+                LinkEvent::Batch(batch) => {
+                    self.sync.on_batch(batch.begins_list, batch.ends_list);
+                    self.active_disabled_reason = None;
+                    self.replica.on_batch(now(), batch);
                 }
-                Told::Silent => self.list.on_silent(),
+                LinkEvent::StreamEnded => self.sync.on_stream_ended(),
             },
-            Event::Heard(number, heard) => {
+            Event::Asterisk(process_number, asterisk_event) => {
                 // Messages from an earlier Asterisk process are ignored.
-                if self.life.as_ref().is_some_and(|life| life.number == number) {
-                    self.on_heard(heard);
+                if self
+                    .connection
+                    .as_ref()
+                    .is_some_and(|connection| connection.process_number == process_number)
+                {
+                    self.on_asterisk_event(asterisk_event);
                 }
             }
         }
     }
 
-    fn tell_why_not(&self, seat: usize) {
-        if let Some(why) = &self.told_why_not {
-            self.tellers.give(
+    fn send_disabled_reason(&self, seat: usize) {
+        if let Some(reason) = &self.disabled_reason {
+            self.replicator.send(
                 seat,
-                Part {
-                    not_copied: Some(why.clone()),
-                    ..Part::default()
+                Batch {
+                    disabled_reason: Some(reason.clone()),
+                    ..Batch::default()
                 },
             );
         }
     }
 
-    fn on_heard(&mut self, heard: Heard) {
-        match heard {
-            Heard::List(list) => self.replica.on_list(now(), list),
-            Heard::One(id, found) => self.replica.on_registration(now(), &id, found),
-            Heard::Done(is_done) => {
-                self.list.on_applied(is_done);
-                self.replica.on_done(now(), is_done);
+    fn on_asterisk_event(&mut self, asterisk_event: AsteriskEvent) {
+        match asterisk_event {
+            AsteriskEvent::List(list) => self.replica.on_list(now(), list),
+            AsteriskEvent::Changed(id, found) => self.replica.on_registration(now(), &id, found),
+            AsteriskEvent::Done(succeeded) => {
+                self.sync.on_applied(succeeded);
+                self.replica.on_done(now(), succeeded);
             }
         }
     }
 
     /// Runs all due steps; returns the time until the next one.
-    fn carry_on(&mut self) -> Duration {
+    fn drive(&mut self) -> Duration {
         while let Some(step) = self.replica.next_step(now()) {
             match step {
-                Step::Tell(seat, part) => self.tellers.give(seat, part),
+                Step::Replicate(seat, batch) => self.replicator.send(seat, batch),
                 // Only one item is in flight per queue, so the queue has room.
-                Step::Do(work) => {
-                    let life = self.life.as_ref();
-                    let is_given = life.is_some_and(|life| life.work.try_send(work).is_ok());
-                    if !is_given {
+                Step::Request(request) => {
+                    let connection = self.connection.as_ref();
+                    let is_queued = connection
+                        .is_some_and(|connection| connection.requests.try_send(request).is_ok());
+                    if !is_queued {
                         self.replica.on_done(now(), false);
                     }
                 }
             }
         }
         let lag = self.replica.lag(now());
-        let progress = self.list.progress(Applied {
+        let progress = self.sync.progress(ApplyState {
             count: self.replica.count(),
             lag,
-            is_complete: self.told_why_not.is_some() || self.replica.is_in_asterisk(),
+            is_complete: self.disabled_reason.is_some() || self.replica.is_applied(),
         });
-        self.progress.report(match &self.active_does_not_copy {
-            Some(why) => Progress::NotCopied(why.clone()),
+        self.progress.report(match &self.active_disabled_reason {
+            Some(reason) => Progress::NotReplicated(reason.clone()),
             None => progress,
         });
         let count = i64::try_from(self.replica.count()).unwrap_or(i64::MAX);
         self.metrics.count.set(count);
         self.metrics.lag.set(lag.unwrap_or_default().as_secs_f64());
         let due = self.replica.next_deadline().map(|at| at.since(now()));
-        let is_late = lag.map(|_| SHOWN);
-        [due, is_late].into_iter().flatten().min().unwrap_or(IDLE)
+        let refresh = lag.map(|_| LAG_REFRESH_INTERVAL);
+        [due, refresh]
+            .into_iter()
+            .flatten()
+            .min()
+            .unwrap_or(IDLE_TIMEOUT)
     }
 }

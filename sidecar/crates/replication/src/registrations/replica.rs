@@ -6,30 +6,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_support::role::Office;
+use pbx_support::role::RoleState;
 
-use super::book::{Book, MAX_REGISTRATIONS, Placed, Taken};
-use super::peers::{Part, Peers};
-use super::placing::{Placing, Work};
-use super::registration::{Registration, aor_of, is_bound};
-use super::served_time::ServedTime;
+use super::apply::{Applier, ContactRequest};
+use super::change_log::{ChangeLog, ContactState, MAX_REGISTRATIONS, UpsertOutcome};
+use super::cursors::{Batch, Cursors};
+use super::registration::{Registration, aor_of, is_connection_bound};
+use super::service_clock::ServiceClock;
 
 /// Registrations that have expired are looked for this often.
-const SWEEP: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Asterisk removes expired registrations and the active reports that. After this grace period they are dropped without a report.
 const EXPIRY_GRACE_SECONDS: u32 = 60;
 /// Tolerance in seconds: both clocks are read in whole seconds.
-const ROUNDING: u32 = 2;
+const ROUNDING_SECONDS: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send the part to this peer, then call [`PhoneReplica::on_told`].
-    Tell(usize, Part),
-    /// Send the request to Asterisk, then call [`PhoneReplica::on_done`].
-    Do(Work),
+    /// Send the batch to this peer, then call [`RegistrationReplica::on_sent`].
+    Replicate(usize, Batch),
+    /// Send the request to Asterisk, then call [`RegistrationReplica::on_done`].
+    Request(ContactRequest),
 }
 
-/// How much the book knows of the contacts in Asterisk.
+/// How much the change log knows of the contacts in Asterisk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Listing {
     /// Asterisk has booted or was demoted, and its list is awaited.
@@ -42,170 +42,175 @@ enum Listing {
 }
 
 #[derive(Debug, Default)]
-pub struct PhoneReplica {
-    office: Office,
-    time: ServedTime,
-    book: Book,
-    peers: Peers,
+pub struct RegistrationReplica {
+    role: RoleState,
+    clock: ServiceClock,
+    change_log: ChangeLog,
+    peers: Cursors,
     /// Pending work for the running Asterisk.
-    placing: Option<Placing>,
+    applier: Option<Applier>,
     listing: Listing,
     /// The epoch of the list that this node received, if any.
-    told_under: Option<u64>,
+    source_epoch: Option<u64>,
     /// Contacts found in Asterisk before any list came from an active.
-    strays: Vec<Arc<str>>,
+    unmatched_contacts: Vec<Arc<str>>,
     is_full: bool,
     swept_at: BootTime,
     /// Since when a connected peer has lacked a change.
-    untold_since: Option<BootTime>,
+    unsent_since: Option<BootTime>,
 }
 
-impl PhoneReplica {
+impl RegistrationReplica {
     /// The role or the epoch may have changed.
-    pub fn on_office(&mut self, now: BootTime, office: Office) {
-        self.time.set_served(now, office.is_served);
-        let before = std::mem::replace(&mut self.office, office);
-        if before.is_active == office.is_active {
+    pub fn on_role_change(&mut self, now: BootTime, role: RoleState) {
+        self.clock.set_running(now, role.has_active);
+        let before = std::mem::replace(&mut self.role, role);
+        if before.is_active == role.is_active {
             return;
         }
-        if !office.is_active {
+        if !role.is_active {
             self.listing = Listing::Unknown;
-            self.peers = Peers::default();
+            self.peers = Cursors::default();
             return;
         }
         if self.listing == Listing::Current {
             self.listing = Listing::BeforePromotion;
         }
-        let lost = self.book.end_where(|entry| entry.is_bound);
+        let lost = self
+            .change_log
+            .remove_where(|entry| entry.is_connection_bound);
         if !lost.is_empty() {
             tracing::info!(
                 phones = lost.len(),
-                "phones that were reached by a connection to the node before register again"
+                "dropped registrations bound to connections of the previous active: these phones must register again"
             );
         }
-        if let Some(placing) = &mut self.placing {
-            placing.on_promoted(now);
+        if let Some(applier) = &mut self.applier {
+            applier.on_promoted(now);
         }
-        self.look_at_all(now);
+        self.enqueue_all(now);
     }
 
     /// Asterisk has booted, with the AORs that it does not qualify as a standby; or has exited (`None`).
-    pub fn on_asterisk(&mut self, now: BootTime, quiet: Option<Arc<BTreeSet<String>>>) {
-        self.book.forget_placed();
+    pub fn on_asterisk(&mut self, now: BootTime, unqualified_aors: Option<Arc<BTreeSet<String>>>) {
+        self.change_log.reset_states();
         self.listing = Listing::Unknown;
-        self.placing = quiet.map(Placing::new);
-        if let (Some(placing), true) = (&mut self.placing, self.office.is_active) {
-            placing.on_promoted(now);
+        self.applier = unqualified_aors.map(Applier::new);
+        if let (Some(applier), true) = (&mut self.applier, self.role.is_active) {
+            applier.on_promoted(now);
         }
     }
 
     /// Handles Asterisk's full list of contacts. The first list after a boot or role change shows which contacts Asterisk lacks; later lists show changes
     /// that raised no event.
     pub fn on_list(&mut self, now: BootTime, list: Vec<Registration>) {
-        let Some(placing) = &self.placing else { return };
-        let is_busy = !placing.is_done();
-        let served = self.time.seconds(now);
+        let Some(applier) = &self.applier else { return };
+        let is_busy = !applier.is_idle();
+        let service_time = self.clock.seconds(now);
         let is_first = std::mem::replace(&mut self.listing, Listing::Current) != Listing::Current;
-        let found: BTreeSet<Box<str>> = list.iter().map(|one| one.id.clone()).collect();
-        self.strays.clear();
+        let found: BTreeSet<Box<str>> = list.iter().map(|entry| entry.id.clone()).collect();
+        self.unmatched_contacts.clear();
         for registration in list {
             if is_first {
-                self.compare(served, registration);
+                self.compare(service_time, registration);
             } else {
                 self.on_registration(now, &registration.id.clone(), Some(registration));
             }
         }
         let missing = self
-            .book
+            .change_log
             .after(None)
-            .filter(|(id, one)| one.placed != Placed::Absent && !found.contains(&***id));
+            .filter(|(id, entry)| entry.state != ContactState::Absent && !found.contains(&***id));
         let missing: Vec<Arc<str>> = missing.map(|(id, _)| id.clone()).collect();
         for id in missing {
             if is_first {
-                self.book.set_placed(&id, Placed::Absent);
+                self.change_log.set_state(&id, ContactState::Absent);
             } else if !is_busy {
                 self.on_registration(now, &id, None);
             }
         }
         if is_first {
-            self.look_at_all(now);
+            self.enqueue_all(now);
         }
     }
 
-    /// Compares a contact found in Asterisk after a boot or role change with the book. Asterisk's database may lack the last moments before a crash, and
+    /// Compares a contact found in Asterisk after a boot or role change with the change log. Asterisk's database may lack the last moments before a crash, and
     /// may hold stale contacts from this node's last time as active.
-    fn compare(&mut self, served: u32, found: Registration) {
+    fn compare(&mut self, service_time: u32, found: Registration) {
         let id: Arc<str> = Arc::from(&*found.id);
-        let found_until = served.saturating_add(found.seconds_left);
-        let placed = match self.book.get(&id) {
-            None if self.office.is_active => Placed::Right,
-            None if self.told_under.is_some() => return self.book.add_ended(id),
-            None => return self.strays.push(id),
-            Some(known) if known.fields.is_none() => Placed::Differing,
-            Some(known) if found_until > known.expires_at + ROUNDING && self.office.is_active => {
-                Placed::Right
+        let found_expires_at = service_time.saturating_add(found.seconds_left);
+        let state = match self.change_log.get(&id) {
+            None if self.role.is_active => ContactState::Current,
+            None if self.source_epoch.is_some() => return self.change_log.add_tombstone(id),
+            None => return self.unmatched_contacts.push(id),
+            Some(known) if known.fields.is_none() => ContactState::Outdated,
+            Some(known)
+                if found_expires_at > known.expires_at + ROUNDING_SECONDS
+                    && self.role.is_active =>
+            {
+                ContactState::Current
             }
-            Some(known) if found_until.abs_diff(known.expires_at) <= ROUNDING => {
-                return self.book.set_placed(&id, Placed::Right);
+            Some(known) if found_expires_at.abs_diff(known.expires_at) <= ROUNDING_SECONDS => {
+                return self.change_log.set_state(&id, ContactState::Current);
             }
-            Some(_) => Placed::Differing,
+            Some(_) => ContactState::Outdated,
         };
-        if placed == Placed::Right {
+        if state == ContactState::Current {
             // It registered here.
-            self.take(served, found);
+            self.upsert(service_time, found);
         }
-        self.book.set_placed(&id, placed);
+        self.change_log.set_state(&id, state);
     }
 
     /// Handles a registration that changed in the local Asterisk, or ended (`None`).
     pub fn on_registration(&mut self, now: BootTime, id: &str, found: Option<Registration>) {
-        if !self.office.is_active {
+        if !self.role.is_active {
             return;
         }
-        let served = self.time.seconds(now);
+        let service_time = self.clock.seconds(now);
         if let Some(found) = found {
-            self.take(served, found);
-            self.book.set_placed(id, Placed::Right);
+            self.upsert(service_time, found);
+            self.change_log.set_state(id, ContactState::Current);
         } else if self
-            .book
+            .change_log
             .get(id)
-            .is_some_and(|one| one.placed != Placed::Absent)
+            .is_some_and(|entry| entry.state != ContactState::Absent)
         {
-            self.book.set_placed(id, Placed::Absent);
-            self.book.end(id);
+            self.change_log.set_state(id, ContactState::Absent);
+            self.change_log.remove(id);
         }
     }
 
-    /// Applies a part from the active.
-    pub fn on_part(&mut self, now: BootTime, part: Part) {
-        let is_old = self.told_under.is_some_and(|epoch| epoch > part.epoch);
-        if self.office.is_active || is_old {
+    /// Applies a batch from the active.
+    pub fn on_batch(&mut self, now: BootTime, batch: Batch) {
+        let is_stale = self.source_epoch.is_some_and(|epoch| epoch > batch.epoch);
+        if self.role.is_active || is_stale {
             return;
         }
-        let served = self.time.seconds(now);
-        if part.begins {
-            self.book.begin_list();
+        let service_time = self.clock.seconds(now);
+        if batch.begins_list {
+            self.change_log.begin_list();
         }
-        for registration in part.registrations {
+        for registration in batch.registrations {
             let id: Arc<str> = Arc::from(&*registration.id);
-            if self.take(served, registration) == Taken::Changed {
-                self.look_at(now, id);
+            if self.upsert(service_time, registration) == UpsertOutcome::Changed {
+                self.enqueue(now, id);
             }
         }
-        for id in part.ended {
-            if self.book.end(&id) {
-                self.look_at(now, Arc::from(id));
+        for id in batch.ended {
+            if self.change_log.remove(&id) {
+                self.enqueue(now, Arc::from(id));
             }
         }
-        if part.is_whole {
-            self.told_under = Some(part.epoch);
-            self.book.end_list();
-            for id in std::mem::take(&mut self.strays) {
-                if self.book.get(&id).is_none() {
-                    self.book.add_ended(id);
+        if batch.ends_list {
+            self.source_epoch = Some(batch.epoch);
+            self.change_log.end_list();
+            for id in std::mem::take(&mut self.unmatched_contacts) {
+                if self.change_log.get(&id).is_none() {
+                    self.change_log.add_tombstone(id);
                 }
             }
-            self.look_at_all(now);
+            self.enqueue_all(now);
         }
     }
 
@@ -214,9 +219,9 @@ impl PhoneReplica {
         self.peers.on_opened(seat);
     }
 
-    /// The previous part has been sent to the peer.
-    pub fn on_told(&mut self, seat: usize) {
-        self.peers.on_idle(seat);
+    /// The previous batch has been sent to the peer.
+    pub fn on_sent(&mut self, seat: usize) {
+        self.peers.on_sent(seat);
     }
 
     /// The peer's stream has closed.
@@ -224,136 +229,144 @@ impl PhoneReplica {
         self.peers.on_closed(seat);
     }
 
-    /// Handles the result of the last [`Step::Do`].
-    pub fn on_done(&mut self, now: BootTime, is_done: bool) {
-        if let Some(placing) = &mut self.placing {
-            placing.on_done(now, &mut self.book, is_done);
+    /// Handles the result of the last [`Step::Request`].
+    pub fn on_done(&mut self, now: BootTime, succeeded: bool) {
+        if let Some(applier) = &mut self.applier {
+            applier.on_done(now, &mut self.change_log, succeeded);
         }
     }
 
     /// The next step, until there is none.
     pub fn next_step(&mut self, now: BootTime) -> Option<Step> {
         self.sweep(now);
-        let served = self.time.seconds(now);
-        let is_active = self.office.is_active;
+        let service_time = self.clock.seconds(now);
+        let is_active = self.role.is_active;
         if is_active && self.listing == Listing::Current {
-            let told = self.peers.next(&self.book, served, self.office.epoch);
-            if let Some((seat, part)) = told {
-                return Some(Step::Tell(seat, part));
+            let next_batch = self
+                .peers
+                .next(&self.change_log, service_time, self.role.epoch);
+            if let Some((seat, batch)) = next_batch {
+                return Some(Step::Replicate(seat, batch));
             }
         }
-        let may_place = self.listing != Listing::Unknown;
-        let placing = self.placing.as_mut().filter(|_| may_place)?;
-        let work = placing.next(now, &mut self.book, served, is_active);
-        work.map(Step::Do)
+        let may_apply = self.listing != Listing::Unknown;
+        let applier = self.applier.as_mut().filter(|_| may_apply)?;
+        let request = applier.next(now, &mut self.change_log, service_time, is_active);
+        request.map(Step::Request)
     }
 
     /// Registrations that this node knows.
     pub fn count(&self) -> usize {
-        self.book.len()
+        self.change_log.len()
     }
 
     /// Whether this node has all of the active's registrations. Always false if they are not replicated.
-    pub fn is_whole(&self) -> bool {
-        if self.office.is_active {
+    pub fn is_complete(&self) -> bool {
+        if self.role.is_active {
             return self.listing == Listing::Current;
         }
-        self.told_under.is_some()
+        self.source_epoch.is_some()
     }
 
     /// Whether this node's Asterisk has all of the active's registrations that belong there.
-    pub fn is_in_asterisk(&self) -> bool {
+    pub fn is_applied(&self) -> bool {
         self.listing == Listing::Current
-            && self.is_whole()
-            && self.placing.as_ref().is_some_and(Placing::is_done)
+            && self.is_complete()
+            && self.applier.as_ref().is_some_and(Applier::is_idle)
     }
 
-    /// Up to `most` registrations following `after`, in order, except those bound to a connection.
-    pub fn page(&self, now: BootTime, after: Option<&Arc<str>>, most: usize) -> Vec<Registration> {
-        let served = self.time.seconds(now);
-        let lasting = self.book.after(after).filter(|(_, one)| !one.is_bound);
-        let told = lasting.filter_map(|(id, one)| one.registration(id, served));
-        told.take(most).collect()
+    /// Up to `limit` registrations following `after`, in order, except those bound to a connection.
+    pub fn page(&self, now: BootTime, after: Option<&Arc<str>>, limit: usize) -> Vec<Registration> {
+        let service_time = self.clock.seconds(now);
+        let unbound = self
+            .change_log
+            .after(after)
+            .filter(|(_, entry)| !entry.is_connection_bound);
+        let registrations = unbound.filter_map(|(id, entry)| entry.registration(id, service_time));
+        registrations.take(limit).collect()
     }
 
     /// Restores registrations from a backup on the active; returns the number restored. An AOR with a current registration is skipped: that one is newer, and
     /// an old contact would count towards `max_contacts`.
     pub fn restore(&mut self, now: BootTime, registrations: Vec<Registration>) -> usize {
-        let living = self
-            .book
+        let live = self
+            .change_log
             .after(None)
-            .filter(|(_, one)| one.fields.is_some());
-        let present: BTreeSet<String> = living.map(|(id, _)| aor_of(id).to_owned()).collect();
-        let served = self.time.seconds(now);
-        let mut taken = 0;
+            .filter(|(_, entry)| entry.fields.is_some());
+        let present: BTreeSet<String> = live.map(|(id, _)| aor_of(id).to_owned()).collect();
+        let service_time = self.clock.seconds(now);
+        let mut restored = 0;
         for registration in registrations {
             let id: Arc<str> = Arc::from(&*registration.id);
-            if present.contains(aor_of(&id)) || is_bound(&registration.fields) {
+            if present.contains(aor_of(&id)) || is_connection_bound(&registration.fields) {
                 continue;
             }
-            if self.take(served, registration) == Taken::Changed {
-                self.look_at(now, id);
-                taken += 1;
+            if self.upsert(service_time, registration) == UpsertOutcome::Changed {
+                self.enqueue(now, id);
+                restored += 1;
             }
         }
-        taken
+        restored
     }
 
     /// The age of the oldest change that waits for a connected peer or for this node's Asterisk, if any waits.
     pub fn lag(&mut self, now: BootTime) -> Option<Duration> {
-        let is_untold = self.office.is_active && !self.peers.are_told(&self.book);
-        self.untold_since = is_untold.then(|| self.untold_since.unwrap_or(now));
-        let unplaced_since = self.placing.as_ref().and_then(Placing::waiting_since);
-        let oldest = self.untold_since.into_iter().chain(unplaced_since).min();
+        let has_unsent = self.role.is_active && !self.peers.are_up_to_date(&self.change_log);
+        self.unsent_since = has_unsent.then(|| self.unsent_since.unwrap_or(now));
+        let unapplied_since = self.applier.as_ref().and_then(Applier::pending_since);
+        let oldest = self.unsent_since.into_iter().chain(unapplied_since).min();
         oldest.map(|since| now.since(since))
     }
 
     /// When the next timer expires.
     pub fn next_deadline(&self) -> Option<BootTime> {
-        let may_place = self.listing != Listing::Unknown;
-        let placing = self.placing.as_ref().filter(|_| may_place);
-        let swept = (self.book.len() > 0).then(|| self.swept_at.after(SWEEP));
-        let due = [placing.and_then(Placing::next_deadline), swept];
+        let may_apply = self.listing != Listing::Unknown;
+        let applier = self.applier.as_ref().filter(|_| may_apply);
+        let next_sweep = (self.change_log.len() > 0).then(|| self.swept_at.after(SWEEP_INTERVAL));
+        let due = [applier.and_then(Applier::next_deadline), next_sweep];
         due.into_iter().flatten().min()
     }
 
-    fn take(&mut self, served: u32, registration: Registration) -> Taken {
-        let taken = self.book.take(registration, served);
-        let is_full = taken == Taken::Full;
+    fn upsert(&mut self, service_time: u32, registration: Registration) -> UpsertOutcome {
+        let outcome = self.change_log.upsert(registration, service_time);
+        let is_full = outcome == UpsertOutcome::Full;
         if is_full && !self.is_full {
             tracing::error!(
                 most = MAX_REGISTRATIONS,
-                "more phones are registered than are copied: after a failover, those beyond cannot be called before they register again; \
+                "too many registrations to replicate: after a failover, those beyond cannot be called before they register again; \
                  spread them over several clusters"
             );
         }
         self.is_full |= is_full;
-        taken
+        outcome
     }
 
-    fn look_at(&mut self, now: BootTime, id: Arc<str>) {
-        if let Some(placing) = &mut self.placing {
-            placing.look_at(now, id);
+    fn enqueue(&mut self, now: BootTime, id: Arc<str>) {
+        if let Some(applier) = &mut self.applier {
+            applier.enqueue(now, id);
         }
     }
 
-    fn look_at_all(&mut self, now: BootTime) {
-        if let Some(placing) = &mut self.placing {
-            for (id, _) in self.book.after(None) {
-                placing.look_at(now, id.clone());
+    fn enqueue_all(&mut self, now: BootTime) {
+        if let Some(applier) = &mut self.applier {
+            for (id, _) in self.change_log.after(None) {
+                applier.enqueue(now, id.clone());
             }
         }
     }
 
     fn sweep(&mut self, now: BootTime) {
-        if now.since(self.swept_at) < SWEEP {
+        if now.since(self.swept_at) < SWEEP_INTERVAL {
             return;
         }
         self.swept_at = now;
-        let served = self.time.seconds(now);
-        let is_over = |at: u32| at.saturating_add(EXPIRY_GRACE_SECONDS) < served;
-        for id in self.book.end_where(|entry| is_over(entry.expires_at)) {
-            self.look_at(now, id);
+        let service_time = self.clock.seconds(now);
+        let is_expired = |at: u32| at.saturating_add(EXPIRY_GRACE_SECONDS) < service_time;
+        for id in self
+            .change_log
+            .remove_where(|entry| is_expired(entry.expires_at))
+        {
+            self.enqueue(now, id);
         }
     }
 }

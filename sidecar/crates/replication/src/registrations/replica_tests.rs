@@ -2,21 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::super::registration::is_asked;
+use super::super::registration::is_qualified;
 use super::*;
 
-const ACTIVE: Office = Office {
+const ACTIVE: RoleState = RoleState {
     is_active: true,
-    is_served: true,
+    has_active: true,
     epoch: 7,
 };
-const STANDBY: Office = Office {
+const STANDBY: RoleState = RoleState {
     is_active: false,
     ..ACTIVE
 };
-const NOBODY: Office = Office {
+const NO_ACTIVE: RoleState = RoleState {
     is_active: false,
-    is_served: false,
+    has_active: false,
     epoch: 7,
 };
 
@@ -44,23 +44,27 @@ fn bound(name: &str) -> Registration {
 /// A node whose Asterisk takes everything.
 #[derive(Default)]
 struct Node {
-    replica: PhoneReplica,
+    replica: RegistrationReplica,
     asterisk: BTreeMap<String, Registration>,
-    told: Vec<Part>,
-    did: Vec<Work>,
+    sent: Vec<Batch>,
+    requests: Vec<ContactRequest>,
 }
 
 impl Node {
-    fn booted(office: Office, quiet: &[&str]) -> Self {
+    fn booted(role: RoleState, unqualified_aors: &[&str]) -> Self {
         let mut node = Self::default();
-        node.replica.on_office(at(0), office);
-        node.boot(at(0), quiet);
+        node.replica.on_role_change(at(0), role);
+        node.boot(at(0), unqualified_aors);
         node
     }
 
-    fn boot(&mut self, now: BootTime, quiet: &[&str]) {
-        let quiet = quiet.iter().map(|name| (*name).to_owned()).collect();
-        self.replica.on_asterisk(now, Some(Arc::new(quiet)));
+    fn boot(&mut self, now: BootTime, unqualified_aors: &[&str]) {
+        let unqualified_aors = unqualified_aors
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect();
+        self.replica
+            .on_asterisk(now, Some(Arc::new(unqualified_aors)));
         self.list(now);
     }
 
@@ -81,17 +85,20 @@ impl Node {
     fn run(&mut self, now: BootTime) {
         while let Some(step) = self.replica.next_step(now) {
             match step {
-                Step::Tell(seat, part) => {
-                    self.told.push(part);
-                    self.replica.on_told(seat);
+                Step::Replicate(seat, batch) => {
+                    self.sent.push(batch);
+                    self.replica.on_sent(seat);
                 }
-                Step::Do(work) => {
-                    match work.clone() {
-                        Work::Put(one) => drop(self.asterisk.insert(one.id.to_string(), one)),
-                        Work::Remove(id) => drop(self.asterisk.remove(&*id)),
-                        Work::ReadAors | Work::Ask { .. } => {}
+                Step::Request(request) => {
+                    match request.clone() {
+                        ContactRequest::Put(registration) => drop(
+                            self.asterisk
+                                .insert(registration.id.to_string(), registration),
+                        ),
+                        ContactRequest::Remove(id) => drop(self.asterisk.remove(&*id)),
+                        ContactRequest::ReloadAors | ContactRequest::Qualify { .. } => {}
                     }
-                    self.did.push(work);
+                    self.requests.push(request);
                     self.replica.on_done(now, true);
                 }
             }
@@ -104,47 +111,47 @@ impl Node {
     }
 }
 
-/// Delivers the pending parts of `from` to `to`.
+/// Delivers the pending batches of `from` to `to`.
 fn deliver(now: BootTime, from: &mut Node, to: &mut Node) {
-    for part in from.told.drain(..) {
-        to.replica.on_part(now, part);
+    for batch in from.sent.drain(..) {
+        to.replica.on_batch(now, batch);
     }
     to.run(now);
 }
 
-fn pair(quiet: &[&str]) -> (Node, Node) {
-    let mut active = Node::booted(ACTIVE, quiet);
+fn pair(unqualified_aors: &[&str]) -> (Node, Node) {
+    let mut active = Node::booted(ACTIVE, unqualified_aors);
     active.replica.on_opened(1);
     active.run(at(0));
-    let mut standby = Node::booted(STANDBY, quiet);
+    let mut standby = Node::booted(STANDBY, unqualified_aors);
     deliver(at(0), &mut active, &mut standby);
     (active, standby)
 }
 
 #[test]
-fn a_phone_is_at_the_standby_before_the_failover_and_nobody_asks_it_there() {
+fn standby_has_contact_and_qualifies_it_only_after_promotion() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(1), &phone("100", ""));
     deliver(at(1), &mut active, &mut standby);
     assert_eq!(standby.names(), ["100"]);
-    assert!(!is_asked(&standby.asterisk["100;@1"].fields));
+    assert!(!is_qualified(&standby.asterisk["100;@1"].fields));
     assert_eq!(standby.replica.lag(at(1)), None);
 
-    standby.did.clear();
-    standby.replica.on_office(at(2), ACTIVE);
+    standby.requests.clear();
+    standby.replica.on_role_change(at(2), ACTIVE);
     standby.list(at(2));
-    assert_eq!(standby.did, [], "all is there already");
+    assert_eq!(standby.requests, [], "all is there already");
     standby.run(at(13));
     standby.run(at(14));
-    let asked = Work::Ask {
+    let qualify = ContactRequest::Qualify {
         aor: "100".into(),
         endpoint: "100".into(),
     };
-    assert_eq!(standby.did, [Work::ReadAors, asked]);
+    assert_eq!(standby.requests, [ContactRequest::ReloadAors, qualify]);
 }
 
 #[test]
-fn one_that_unregistered_is_gone_at_the_standby_too() {
+fn unregistration_is_replicated() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(1), &phone("100", ""));
     deliver(at(1), &mut active, &mut standby);
@@ -157,52 +164,52 @@ fn one_that_unregistered_is_gone_at_the_standby_too() {
 }
 
 #[test]
-fn connections_and_phones_that_do_not_answer_stay_out_of_a_standby() {
+fn connection_bound_and_unreachable_contacts_are_not_applied_on_standby() {
     let (mut active, mut standby) = pair(&["100", "200"]);
-    let silent = Registration {
+    let unreachable = Registration {
         is_reachable: false,
         ..phone("200", "")
     };
     active.register(at(1), &bound("100"));
-    active.register(at(1), &silent);
+    active.register(at(1), &unreachable);
     deliver(at(1), &mut active, &mut standby);
     assert_eq!(standby.names(), [""; 0]);
     assert_eq!(standby.replica.count(), 2);
 
-    standby.replica.on_office(at(2), ACTIVE);
+    standby.replica.on_role_change(at(2), ACTIVE);
     standby.list(at(2));
     assert_eq!(standby.names(), [""; 0]);
     for second in 12..16 {
         standby.run(at(second));
     }
-    assert_eq!(standby.names(), ["200"], "asked here as well");
+    assert_eq!(standby.names(), ["200"], "qualified here as well");
     assert_eq!(standby.replica.count(), 1);
 }
 
-/// Its AOR is in a database, so its own Asterisk would ask it.
+/// Its AOR is in a database, so its own Asterisk would qualify it.
 #[test]
-fn a_phone_that_a_standby_would_ask_is_given_at_the_promotion() {
+fn contact_that_standby_would_qualify_is_applied_at_promotion() {
     let (mut active, mut standby) = pair(&[]);
     active.register(at(1), &phone("100", ""));
     deliver(at(1), &mut active, &mut standby);
     assert_eq!(standby.names(), [""; 0]);
-    standby.replica.on_office(at(2), ACTIVE);
+    standby.replica.on_role_change(at(2), ACTIVE);
     standby.run(at(2));
     assert_eq!(standby.names(), ["100"], "without waiting for a list");
 }
 
 #[test]
-fn a_cold_standby_gets_them_after_its_boot_and_loses_what_is_long_over() {
+fn cold_standby_applies_contacts_after_boot_and_removes_stale_ones() {
     // It served before, and its database still has that.
     let mut standby = Node::booted(ACTIVE, &["100", "300"]);
     standby.register(at(0), &phone("300", ""));
-    standby.replica.on_office(at(1), STANDBY);
+    standby.replica.on_role_change(at(1), STANDBY);
     standby.replica.on_asterisk(at(1), None);
     let mut active = Node::booted(ACTIVE, &["100", "300"]);
     active.replica.on_opened(1);
     active.register(at(1), &phone("100", ""));
     deliver(at(2), &mut active, &mut standby);
-    standby.replica.on_office(at(3), ACTIVE);
+    standby.replica.on_role_change(at(3), ACTIVE);
     standby.boot(at(4), &["100", "300"]);
     assert_eq!(standby.names(), ["100"]);
 }
@@ -216,16 +223,16 @@ fn registrations_lost_in_a_crash_are_put_back_and_the_others_stay() {
     active.replica.on_asterisk(at(2), None);
     active.boot(at(3), &["100"]);
     assert_eq!(active.names(), ["100", "200"]);
-    assert_eq!(active.did.len(), 1, "{:?}", active.did);
+    assert_eq!(active.requests.len(), 1, "{:?}", active.requests);
 }
 
 #[test]
-fn a_standby_forgets_what_it_had_when_it_served() {
+fn standby_removes_contacts_from_its_time_as_active() {
     let mut standby = Node::default();
-    standby.replica.on_office(at(0), STANDBY);
+    standby.replica.on_role_change(at(0), STANDBY);
     standby.asterisk.insert("old;@1".into(), phone("old", ""));
     standby.boot(at(0), &["old"]);
-    assert_eq!(standby.names(), ["old"], "nobody has told anything yet");
+    assert_eq!(standby.names(), ["old"], "no list has arrived yet");
     let mut active = Node::booted(ACTIVE, &["old"]);
     active.replica.on_opened(1);
     active.run(at(1));
@@ -234,13 +241,13 @@ fn a_standby_forgets_what_it_had_when_it_served() {
 }
 
 #[test]
-fn time_in_which_nobody_served_is_added() {
+fn time_without_an_active_extends_expiry() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(0), &phone("100", ""));
     deliver(at(0), &mut active, &mut standby);
-    standby.replica.on_office(at(100), NOBODY);
+    standby.replica.on_role_change(at(100), NO_ACTIVE);
     standby.run(at(900));
-    standby.replica.on_office(at(1000), ACTIVE);
+    standby.replica.on_role_change(at(1000), ACTIVE);
     // Its Asterisk expired the contacts by wall-clock time.
     standby.asterisk.clear();
     standby.list(at(1000));
@@ -249,7 +256,7 @@ fn time_in_which_nobody_served_is_added() {
 }
 
 #[test]
-fn a_change_that_was_not_told_is_found_by_the_next_list() {
+fn change_without_event_is_found_by_next_list() {
     let mut active = Node::booted(ACTIVE, &[]);
     active.register(at(1), &phone("100", ""));
     active.asterisk.clear();
@@ -260,17 +267,17 @@ fn a_change_that_was_not_told_is_found_by_the_next_list() {
 }
 
 #[test]
-fn an_older_active_is_not_believed() {
+fn batch_of_older_epoch_is_ignored() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(1), &phone("100", ""));
     deliver(at(1), &mut active, &mut standby);
-    let older = Part {
+    let older = Batch {
         epoch: 6,
-        begins: true,
-        is_whole: true,
-        ..Part::default()
+        begins_list: true,
+        ends_list: true,
+        ..Batch::default()
     };
-    standby.replica.on_part(at(2), older);
+    standby.replica.on_batch(at(2), older);
     standby.run(at(2));
     assert_eq!(standby.names(), ["100"]);
 }
@@ -279,12 +286,12 @@ fn an_older_active_is_not_believed() {
 fn a_refused_registration_is_tried_again_and_reported_as_a_lag() {
     let (mut active, mut standby) = pair(&["100"]);
     active.register(at(1), &phone("100", ""));
-    for part in active.told.drain(..) {
-        standby.replica.on_part(at(1), part);
+    for batch in active.sent.drain(..) {
+        standby.replica.on_batch(at(1), batch);
     }
     assert!(matches!(
         standby.replica.next_step(at(1)),
-        Some(Step::Do(Work::Put(_)))
+        Some(Step::Request(ContactRequest::Put(_)))
     ));
     assert_eq!(standby.replica.lag(at(1)), Some(Duration::ZERO));
     standby.replica.on_done(at(1), false);
@@ -296,24 +303,26 @@ fn a_refused_registration_is_tried_again_and_reported_as_a_lag() {
 }
 
 #[test]
-fn a_busy_standby_writes_the_oldest_change_first_and_tells_its_age() {
+fn busy_standby_applies_oldest_change_first_and_reports_its_age() {
     let (mut active, mut standby) = pair(&["100", "200"]);
     for (second, name) in [(1, "200"), (2, "100")] {
         active.register(at(second), &phone(name, ""));
-        for part in active.told.drain(..) {
-            standby.replica.on_part(at(second), part);
+        for batch in active.sent.drain(..) {
+            standby.replica.on_batch(at(second), batch);
         }
     }
     for (name, age) in [("200", 2), ("100", 1)] {
         let step = standby.replica.next_step(at(3));
-        assert!(matches!(step, Some(Step::Do(Work::Put(one))) if one.id.starts_with(name)));
+        assert!(
+            matches!(step, Some(Step::Request(ContactRequest::Put(registration))) if registration.id.starts_with(name))
+        );
         assert_eq!(standby.replica.lag(at(3)), Some(Duration::from_secs(age)));
         standby.replica.on_done(at(3), true);
     }
 }
 
 #[test]
-fn a_restored_phone_is_everywhere_and_one_that_registered_since_stays_as_it_is() {
+fn restore_is_replicated_and_keeps_newer_registrations() {
     let (mut active, mut standby) = pair(&["100", "200", "300"]);
     active.register(at(1), &phone("100", ""));
     let old = |name: &str| {
@@ -325,10 +334,10 @@ fn a_restored_phone_is_everywhere_and_one_that_registered_since_stays_as_it_is()
     assert_eq!(active.replica.restore(at(2), archive), 1);
     active.run(at(2));
     deliver(at(2), &mut active, &mut standby);
-    let there = ["100;@1", "200;@old"];
-    assert_eq!(active.asterisk.keys().collect::<Vec<_>>(), there);
-    assert_eq!(standby.asterisk.keys().collect::<Vec<_>>(), there);
-    assert!(active.replica.is_whole() && standby.replica.is_whole());
+    let expected = ["100;@1", "200;@old"];
+    assert_eq!(active.asterisk.keys().collect::<Vec<_>>(), expected);
+    assert_eq!(standby.asterisk.keys().collect::<Vec<_>>(), expected);
+    assert!(active.replica.is_complete() && standby.replica.is_complete());
     let first = standby.replica.page(at(2), None, 1);
     assert_eq!(first[0].id, "100;@1".into());
     let rest = standby.replica.page(at(2), Some(&"100;@1".into()), 9);

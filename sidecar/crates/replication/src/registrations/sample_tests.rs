@@ -2,7 +2,7 @@
 
 #[test]
 fn replication_messages() {
-    pbx_testkit::samples::assert_round_trip::<super::peers::Part>(include_str!(
+    pbx_testkit::samples::assert_round_trip::<super::cursors::Batch>(include_str!(
         "samples/0.1.0/stream.json"
     ));
 }

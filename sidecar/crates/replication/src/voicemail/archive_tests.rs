@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::restoring::{Fate, Staging};
-use super::saving::{Census, Saved, count, save, why_unseen};
+use super::export::{ExportedFile, MessageCounts, count, save, why_inaccessible};
+use super::import::{ImportOutcome, Staging};
 use super::store::StoreError;
 
 const INBOX: &str = "default/100/INBOX";
@@ -31,19 +31,16 @@ impl Node {
         self.0.path().join("voicemail")
     }
 
-    fn write(&self, below: &str, text: &str) {
-        let path = self.root().join(below);
+    fn write(&self, relative: &str, text: &str) {
+        let path = self.root().join(relative);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
 
     /// A message with this ID, as Asterisk leaves it.
-    fn leave(&self, place: &str, id: &str) {
-        self.write(&format!("{place}.wav"), &format!("sound of {id}"));
-        self.write(
-            &format!("{place}.txt"),
-            &format!("[message]\nmsg_id={id}\n"),
-        );
+    fn leave_message(&self, stem: &str, id: &str) {
+        self.write(&format!("{stem}.wav"), &format!("sound of {id}"));
+        self.write(&format!("{stem}.txt"), &format!("[message]\nmsg_id={id}\n"));
     }
 
     fn rename(&self, from: &str, to: &str) {
@@ -62,42 +59,42 @@ impl Node {
     /// The files that a backup saves; `meanwhile` runs after each file.
     fn saved(&self, mut meanwhile: impl FnMut(&Path)) -> Files {
         let mut files = Files::new();
-        let take = |mut saved: Saved| -> Result<(), StoreError> {
+        let visit = |mut saved: ExportedFile| -> Result<(), StoreError> {
             let mut bytes = Vec::new();
-            saved.disk.read_to_end(&mut bytes).unwrap();
+            saved.handle.read_to_end(&mut bytes).unwrap();
             assert_eq!(bytes.len() as u64, saved.bytes);
             meanwhile(&saved.path);
             let before = files.insert(saved.path.clone(), bytes);
             assert_eq!(before, None, "{} twice", saved.path.display());
             Ok(())
         };
-        save(&self.root(), take).unwrap();
+        save(&self.root(), visit).unwrap();
         files
     }
 
     fn stage(&self, files: &Files) -> Staging {
         let mut staging = Staging::begin(self.root()).unwrap();
         for (path, bytes) in files {
-            let about = (bytes.len() as u64, Duration::from_secs(7));
+            let metadata = (bytes.len() as u64, Duration::from_secs(7));
             let mut rest = &bytes[..];
             let read =
                 |buffer: &mut [u8]| -> Result<usize, StoreError> { Ok(rest.read(buffer).unwrap()) };
-            assert!(staging.take(path, about, read).unwrap());
+            assert!(staging.stage_file(path, metadata, read).unwrap());
         }
         staging
     }
 
     /// The outcome for each message and each greeting.
-    fn restore(&self, files: &Files, replaces: bool) -> BTreeMap<String, Fate> {
-        let mut fates = BTreeMap::new();
-        let tell = |path: &Path, _: bool, fate| {
-            fates.insert(path.display().to_string(), fate);
+    fn restore(&self, files: &Files, replaces: bool) -> BTreeMap<String, ImportOutcome> {
+        let mut outcomes = BTreeMap::new();
+        let report = |path: &Path, _: bool, outcome| {
+            outcomes.insert(path.display().to_string(), outcome);
         };
-        self.stage(files).place(replaces, || true, tell).unwrap();
+        self.stage(files).commit(replaces, || true, report).unwrap();
         let own = fs::read_dir(self.root()).unwrap().flatten();
         let own = own.filter(|entry| entry.file_name().to_string_lossy().starts_with("pbx-ha"));
         assert_eq!(own.count(), 0, "nothing is left of the archive");
-        fates
+        outcomes
     }
 
     /// IDs of a folder's messages, each with its own sound beside it, in order.
@@ -109,8 +106,8 @@ impl Node {
         let id = |path: &PathBuf| {
             let text = fs::read_to_string(path).unwrap();
             let id = text.split("msg_id=").nth(1).unwrap().trim();
-            let sound = fs::read_to_string(path.with_extension("wav")).unwrap();
-            assert_eq!(sound, format!("sound of {id}"));
+            let audio = fs::read_to_string(path.with_extension("wav")).unwrap();
+            assert_eq!(audio, format!("sound of {id}"));
             format!("{} {id}", path.file_stem().unwrap().display())
         };
         texts.iter().map(id).collect()
@@ -120,57 +117,65 @@ impl Node {
 #[test]
 fn a_mailbox_comes_back_on_an_empty_disk() {
     let (old, new) = (Node::new(), Node::new());
-    old.leave(&format!("{INBOX}/msg0000"), "a");
-    old.leave(&format!("{INBOX}/msg0001"), "b");
-    old.leave("default/100/Old/msg0000", "c");
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
+    old.leave_message(&format!("{INBOX}/msg0001"), "b");
+    old.leave_message("default/100/Old/msg0000", "c");
     old.write("default/100/unavail.wav", "hello");
     old.write("default/100/secret.conf", "password=1234");
     old.write("default/100/tmp/half", "being recorded");
     old.write(&format!("{INBOX}/msg0002.wav"), "no text yet");
     old.write("pbx-ha-kept/x/default/100/INBOX/msg0000.txt", "set aside");
-    let census = Census {
+    let counts = MessageCounts {
         messages: 3,
         too_long: 0,
     };
-    assert_eq!(count(&old.root()).unwrap(), census);
+    assert_eq!(count(&old.root()).unwrap(), counts);
     let archive = old.saved(|_| {});
     assert_eq!(archive.len(), 8);
-    let fates = new.restore(&archive, false);
+    let outcomes = new.restore(&archive, false);
     assert!(
-        fates.values().all(|fate| *fate == Fate::Restored),
-        "{fates:?}"
+        outcomes
+            .values()
+            .all(|outcome| *outcome == ImportOutcome::Restored),
+        "{outcomes:?}"
     );
-    assert_eq!(fates.len(), 5);
+    assert_eq!(outcomes.len(), 5);
     assert_eq!(new.messages(INBOX), ["msg0000 a", "msg0001 b"]);
     assert_eq!(new.messages("default/100/Old"), ["msg0000 c"]);
     assert_eq!(new.saved(|_| {}), archive);
 }
 
 #[test]
-fn a_restore_adds_behind_what_is_there_and_overwrites_nothing() {
+fn restore_appends_and_overwrites_nothing() {
     let (old, new) = (Node::new(), Node::new());
-    old.leave(&format!("{INBOX}/msg0000"), "a");
-    old.leave(&format!("{INBOX}/msg0001"), "b");
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
+    old.leave_message(&format!("{INBOX}/msg0001"), "b");
     old.write("default/100/unavail.wav", "old greeting");
     old.write("default/100/busy.wav", "busy");
-    new.leave(&format!("{INBOX}/msg0000"), "new");
+    new.leave_message(&format!("{INBOX}/msg0000"), "new");
     // Heard since, and so moved.
-    new.leave("default/100/Old/msg0003", "b");
+    new.leave_message("default/100/Old/msg0003", "b");
     new.write("default/100/unavail.gsm", "new greeting");
     let archive = old.saved(|_| {});
-    let fates = new.restore(&archive, false);
+    let outcomes = new.restore(&archive, false);
     assert_eq!(new.messages(INBOX), ["msg0000 new", "msg0001 a"]);
     assert_eq!(new.messages("default/100/Old"), ["msg0003 b"]);
-    assert_eq!(fates[&format!("{INBOX}/msg0001.txt")], Fate::Present);
+    assert_eq!(
+        outcomes[&format!("{INBOX}/msg0001.txt")],
+        ImportOutcome::Present
+    );
     assert!(
-        matches!(&fates["default/100/unavail.wav"], Fate::Left(why) if why.contains("replace=true"))
+        matches!(&outcomes["default/100/unavail.wav"], ImportOutcome::Skipped(why) if why.contains("replace=true"))
     );
     let greeting = |kind: &str| fs::read_to_string(new.root().join("default/100").join(kind));
     assert_eq!(greeting("unavail.gsm").unwrap(), "new greeting");
     assert_eq!(greeting("busy.wav").unwrap(), "busy");
 
-    let fates = new.restore(&archive, true);
-    assert_eq!(fates[&format!("{INBOX}/msg0000.txt")], Fate::Present);
+    let outcomes = new.restore(&archive, true);
+    assert_eq!(
+        outcomes[&format!("{INBOX}/msg0000.txt")],
+        ImportOutcome::Present
+    );
     assert_eq!(new.messages(INBOX).len(), 2, "twice is once");
     assert_eq!(greeting("unavail.wav").unwrap(), "old greeting");
     assert!(
@@ -184,7 +189,7 @@ fn a_restore_adds_behind_what_is_there_and_overwrites_nothing() {
 fn no_message_is_missed_while_asterisk_renumbers_them() {
     let (old, new) = (Node::new(), Node::new());
     for (number, id) in ["a", "b", "c", "d"].into_iter().enumerate() {
-        old.leave(&format!("{INBOX}/msg000{number}"), id);
+        old.leave_message(&format!("{INBOX}/msg000{number}"), id);
     }
     let mut is_done = false;
     let archive = old.saved(|_| {
@@ -197,7 +202,7 @@ fn no_message_is_missed_while_asterisk_renumbers_them() {
             ] {
                 old.rename(from, to);
             }
-            old.leave(&format!("{INBOX}/msg0003"), "e");
+            old.leave_message(&format!("{INBOX}/msg0003"), "e");
         }
     });
     new.restore(&archive, false);
@@ -210,35 +215,35 @@ fn no_message_is_missed_while_asterisk_renumbers_them() {
 }
 
 #[test]
-fn a_node_that_serves_no_more_takes_nothing() {
+fn demoted_node_restores_nothing() {
     let (old, new) = (Node::new(), Node::new());
-    old.leave(&format!("{INBOX}/msg0000"), "a");
-    let mut fates = Vec::new();
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
+    let mut outcomes = Vec::new();
     let staging = new.stage(&old.saved(|_| {}));
     staging
-        .place(
+        .commit(
             false,
             || false,
-            |_, is_message, fate| fates.push((is_message, fate)),
+            |_, is_message, outcome| outcomes.push((is_message, outcome)),
         )
         .unwrap();
     assert!(
-        matches!(&fates[..], [(true, Fate::Left(why))] if why.contains("serves no more")),
-        "{fates:?}"
+        matches!(&outcomes[..], [(true, ImportOutcome::Skipped(why))] if why.contains("serves no more")),
+        "{outcomes:?}"
     );
     assert_eq!(new.messages(INBOX), [""; 0]);
 }
 
 #[test]
-fn an_archive_that_was_spoilt_in_the_middle_leaves_nothing() {
+fn aborted_restore_leaves_no_files() {
     let (old, new) = (Node::new(), Node::new());
-    old.leave(&format!("{INBOX}/msg0000"), "a");
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
     drop(new.stage(&old.saved(|_| {})));
     assert_eq!(fs::read_dir(new.root()).unwrap().count(), 0);
 }
 
 #[test]
-fn paths_and_links_lead_nowhere_else() {
+fn paths_and_symlinks_cannot_escape() {
     let (new, elsewhere) = (Node::new(), Node::new());
     let mut staging = Staging::begin(new.root()).unwrap();
     for path in [
@@ -250,7 +255,7 @@ fn paths_and_links_lead_nowhere_else() {
         let read = |_: &mut [u8]| -> Result<usize, StoreError> { panic!("{path} is read") };
         assert!(
             !staging
-                .take(Path::new(path), (1, Duration::ZERO), read)
+                .stage_file(Path::new(path), (1, Duration::ZERO), read)
                 .unwrap(),
             "{path}"
         );
@@ -258,24 +263,27 @@ fn paths_and_links_lead_nowhere_else() {
     std::os::unix::fs::symlink(elsewhere.root(), new.root().join("default")).unwrap();
     let mut files = Files::new();
     files.insert("default/100/unavail.wav".into(), b"hello".to_vec());
-    let fates = new.restore(&files, true);
+    let outcomes = new.restore(&files, true);
     assert!(
-        matches!(&fates["default/100/unavail.wav"], Fate::Left(_)),
-        "{fates:?}"
+        matches!(
+            &outcomes["default/100/unavail.wav"],
+            ImportOutcome::Skipped(_)
+        ),
+        "{outcomes:?}"
     );
     assert_eq!(fs::read_dir(elsewhere.root()).unwrap().count(), 0);
 }
 
 #[test]
-fn a_node_that_does_not_see_the_spool_says_so() {
+fn inaccessible_spool_is_reported() {
     let node = Node::new();
-    assert_eq!(why_unseen(&node.root()), None);
+    assert_eq!(why_inaccessible(&node.root()), None);
     fs::remove_dir(node.root()).unwrap();
     assert_eq!(
-        why_unseen(&node.root()),
+        why_inaccessible(&node.root()),
         None,
         "nobody has left a message yet"
     );
-    let why = why_unseen(&node.root().join("voicemail")).unwrap();
+    let why = why_inaccessible(&node.root().join("voicemail")).unwrap();
     assert!(why.contains("network.mode: Host"), "{why}");
 }

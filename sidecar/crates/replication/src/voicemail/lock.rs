@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The name of a lock that is held.
-pub const LOCK: &str = ".lock";
+pub const LOCK_FILE: &str = ".lock";
 /// The lock file's temporary name before it is acquired.
-const OWN: &str = ".lock-pbx-ha";
+const TEMP_LOCK_FILE: &str = ".lock-pbx-ha";
 /// The same timeout as Asterisk's.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(20);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A lock that is held until it is dropped.
 #[derive(Debug)]
@@ -19,23 +19,23 @@ pub struct FolderLock(PathBuf);
 
 impl FolderLock {
     /// Waits for the folder's lock; `TimedOut`: somebody else keeps it.
-    pub fn take(folder: &Path) -> io::Result<Self> {
-        let (own, lock) = (folder.join(OWN), folder.join(LOCK));
-        File::create(&own)?;
-        let began = Instant::now();
-        let taken = loop {
-            match fs::hard_link(&own, &lock) {
+    pub fn acquire(folder: &Path) -> io::Result<Self> {
+        let (temp, lock) = (folder.join(TEMP_LOCK_FILE), folder.join(LOCK_FILE));
+        File::create(&temp)?;
+        let started_at = Instant::now();
+        let result = loop {
+            match fs::hard_link(&temp, &lock) {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                    if began.elapsed() > PATIENCE {
+                    if started_at.elapsed() > LOCK_TIMEOUT {
                         break Err(ErrorKind::TimedOut.into());
                     }
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
-                taken => break taken,
+                result => break result,
             }
         };
-        let _ = fs::remove_file(&own);
-        taken.map(|()| Self(lock))
+        let _ = fs::remove_file(&temp);
+        result.map(|()| Self(lock))
     }
 }
 
@@ -50,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_holds_it_at_a_time() {
+    fn lock_is_exclusive() {
         let folder = tempfile::tempdir().unwrap();
-        let held = FolderLock::take(folder.path()).unwrap();
-        assert!(folder.path().join(LOCK).exists());
+        let held = FolderLock::acquire(folder.path()).unwrap();
+        assert!(folder.path().join(LOCK_FILE).exists());
         let path = folder.path().to_owned();
-        let other = std::thread::spawn(move || FolderLock::take(&path).map(drop));
-        std::thread::sleep(4 * PAUSE);
+        let other = std::thread::spawn(move || FolderLock::acquire(&path).map(drop));
+        std::thread::sleep(4 * RETRY_INTERVAL);
         assert!(!other.is_finished(), "the other one waits");
         drop(held);
         other.join().unwrap().unwrap();

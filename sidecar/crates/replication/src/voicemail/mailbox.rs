@@ -7,22 +7,23 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Place, is_own};
+use crate::disk::{RawPath, is_reserved};
 
 /// A longer file is not copied: an hour of sound has 58 MB as a WAV file.
 pub const MAX_FILE_BYTES: u64 = 256 << 20;
 
 /// The prefix of a message's file names.
-const MESSAGE: &[u8] = b"msg";
+const MESSAGE_PREFIX: &[u8] = b"msg";
 
 /// A SHA-256, as four numbers.
 pub type Digest = [u64; 4];
 
 /// Of a mailbox below the folder of voicemail (`default/100`), or of a file below its mailbox (`INBOX/msg0000.txt`).
-impl Place {
+impl RawPath {
     /// Whether the path has only normal components, as many as one of `counts`, and so cannot escape its folder.
-    fn has_names(&self, counts: &[usize]) -> bool {
-        self.names().is_some_and(|names| counts.contains(&names))
+    fn has_depth(&self, counts: &[usize]) -> bool {
+        self.component_count()
+            .is_some_and(|depth| counts.contains(&depth))
     }
 
     /// Context and number of a mailbox, where they are text.
@@ -36,27 +37,27 @@ impl Place {
     }
 
     /// Whether a file is the text of a message.
-    pub fn is_message(&self) -> bool {
-        self.is_text() && self.is_of_message()
+    pub fn is_message_text(&self) -> bool {
+        self.is_text() && self.is_message_file()
     }
 
     /// Whether a file is the text or the sound of a message.
-    pub fn is_of_message(&self) -> bool {
+    pub fn is_message_file(&self) -> bool {
         let name = self.as_ref().file_name().unwrap_or_default();
-        name.as_bytes().starts_with(MESSAGE)
+        name.as_bytes().starts_with(MESSAGE_PREFIX)
     }
 
     /// The number of the message that a file belongs to.
     pub fn number(&self) -> Option<u32> {
-        let (_, stem) = self.message();
-        let digits = std::str::from_utf8(stem.strip_prefix(MESSAGE)?).ok()?;
+        let (_, stem) = self.message_key();
+        let digits = std::str::from_utf8(stem.strip_prefix(MESSAGE_PREFIX)?).ok()?;
         digits.parse().ok()
     }
 
     /// The same file of a message with another number.
     #[must_use]
     pub fn renumbered(&self, number: u32) -> Self {
-        let (folder, stem) = self.message();
+        let (folder, stem) = self.message_key();
         let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
         let mut renamed = format!("msg{number:04}").into_bytes();
         renamed.extend(&name[stem.len()..]);
@@ -65,7 +66,7 @@ impl Place {
     }
 
     /// A key that all files of one message share.
-    pub fn message(&self) -> (Option<&Path>, &[u8]) {
+    pub fn message_key(&self) -> (Option<&Path>, &[u8]) {
         let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
         let stem = name.split(|byte| *byte == b'.').next();
         (self.as_ref().parent(), stem.unwrap_or_default())
@@ -75,9 +76,10 @@ impl Place {
 /// A file of a mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct File {
+pub struct MailboxFile {
     /// Below the mailbox.
-    pub place: Place,
+    #[serde(rename = "place")]
+    pub relative_path: RawPath,
     pub bytes: u64,
     /// Modification time since the Unix epoch.
     pub modified_ns: u64,
@@ -92,8 +94,8 @@ pub struct File {
 #[serde(rename_all = "camelCase")]
 pub struct Mailbox {
     /// Below the folder of voicemail.
-    pub name: Place,
-    pub files: Vec<File>,
+    pub name: RawPath,
+    pub files: Vec<MailboxFile>,
     /// Digests of files that were deleted on an active.
     #[serde(default)]
     pub removed: Vec<Digest>,
@@ -101,28 +103,28 @@ pub struct Mailbox {
 
 impl Mailbox {
     /// Whether no path escapes its folder.
-    pub fn is_sound(&self) -> bool {
-        let is_sound = |file: &File| file.place.has_names(&[1, 2]);
-        self.name.has_names(&[2]) && self.files.iter().all(is_sound)
+    pub fn is_valid(&self) -> bool {
+        let is_valid = |file: &MailboxFile| file.relative_path.has_depth(&[1, 2]);
+        self.name.has_depth(&[2]) && self.files.iter().all(is_valid)
     }
 
     /// Drops oversized files and the other files of their messages; returns whether there were any.
-    pub fn drop_long_files(&mut self) -> bool {
-        let is_long = |file: &&File| file.bytes > MAX_FILE_BYTES;
-        let long: Vec<Place> = self
+    pub fn drop_oversized_files(&mut self) -> bool {
+        let is_oversized = |file: &&MailboxFile| file.bytes > MAX_FILE_BYTES;
+        let oversized: Vec<RawPath> = self
             .files
             .iter()
-            .filter(is_long)
-            .map(|file| file.place.clone())
+            .filter(is_oversized)
+            .map(|file| file.relative_path.clone())
             .collect();
-        let long: BTreeSet<_> = long.iter().map(Place::message).collect();
+        let oversized: BTreeSet<_> = oversized.iter().map(RawPath::message_key).collect();
         self.files
-            .retain(|file| !long.contains(&file.place.message()));
-        !long.is_empty()
+            .retain(|file| !oversized.contains(&file.relative_path.message_key()));
+        !oversized.is_empty()
     }
 
     /// When its newest file was written.
-    pub fn newest(&self) -> u64 {
+    pub fn last_modified(&self) -> u64 {
         self.files
             .iter()
             .map(|file| file.modified_ns)
@@ -132,9 +134,9 @@ impl Mailbox {
 }
 
 /// Whether a path below the folder of voicemail is that of a file that Asterisk keeps in a mailbox: `default/100/INBOX/msg0000.txt`.
-pub fn file_of_mailbox(path: &Path) -> bool {
-    Place::from(path.to_owned()).has_names(&[3, 4])
-        && !path.iter().next().is_some_and(is_own)
+pub fn is_mailbox_file(path: &Path) -> bool {
+    RawPath::from(path.to_owned()).has_depth(&[3, 4])
+        && !path.iter().next().is_some_and(is_reserved)
         && !path.iter().any(is_temporary)
 }
 
@@ -161,10 +163,10 @@ pub fn is_temporary(name: &OsStr) -> bool {
 mod tests {
     use super::*;
 
-    fn file(place: &str, bytes: u64) -> File {
-        let place = place.into();
-        File {
-            place,
+    fn file(relative_path: &str, bytes: u64) -> MailboxFile {
+        let relative_path = relative_path.into();
+        MailboxFile {
+            relative_path,
             bytes,
             modified_ns: 0,
             mode: 0o644,
@@ -173,15 +175,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_out_of_a_mailbox() {
-        let mailbox = |name: &str, place: &str| Mailbox {
+    fn paths_that_escape_a_mailbox_are_invalid() {
+        let mailbox = |name: &str, relative_path: &str| Mailbox {
             name: name.into(),
-            files: vec![file(place, 1)],
+            files: vec![file(relative_path, 1)],
             removed: vec![],
         };
-        assert!(mailbox("default/100", "INBOX/msg0000.txt").is_sound());
-        assert!(mailbox("default/100", "unavail.wav").is_sound());
-        for (name, place) in [
+        assert!(mailbox("default/100", "INBOX/msg0000.txt").is_valid());
+        assert!(mailbox("default/100", "unavail.wav").is_valid());
+        for (name, relative_path) in [
             ("default/..", "a"),
             ("default", "a"),
             ("/default/100", "a"),
@@ -190,12 +192,15 @@ mod tests {
             ("default/100", "a/b/c"),
             ("default/100", ""),
         ] {
-            assert!(!mailbox(name, place).is_sound(), "{name} {place}");
+            assert!(
+                !mailbox(name, relative_path).is_valid(),
+                "{name} {relative_path}"
+            );
         }
     }
 
     #[test]
-    fn temporary_files_are_told_from_others() {
+    fn temporary_files_are_recognized() {
         for name in [
             "tmp",
             "unavail.tmp.wav",
@@ -219,9 +224,9 @@ mod tests {
     }
 
     #[test]
-    fn files_of_mailboxes_are_told_from_others() {
+    fn mailbox_files_are_recognized() {
         for path in ["default/100/INBOX/msg0000.txt", "default/100/unavail.wav"] {
-            assert!(file_of_mailbox(Path::new(path)), "{path}");
+            assert!(is_mailbox_file(Path::new(path)), "{path}");
         }
         for path in [
             "default/100",
@@ -233,34 +238,36 @@ mod tests {
             "default/100/INBOX/.lock",
             "",
         ] {
-            assert!(!file_of_mailbox(Path::new(path)), "{path}");
+            assert!(!is_mailbox_file(Path::new(path)), "{path}");
         }
     }
 
     #[test]
     fn a_message_gets_another_number() {
-        let place: Place = "INBOX/msg0007.wav".into();
-        assert_eq!(place.number(), Some(7));
-        assert_eq!(place.renumbered(12), "INBOX/msg0012.wav".into());
-        assert_eq!(Place::from("unavail.wav").number(), None);
-        assert_eq!(Place::from("msg.txt").number(), None);
+        let relative_path: RawPath = "INBOX/msg0007.wav".into();
+        assert_eq!(relative_path.number(), Some(7));
+        assert_eq!(relative_path.renumbered(12), "INBOX/msg0012.wav".into());
+        assert_eq!(RawPath::from("unavail.wav").number(), None);
+        assert_eq!(RawPath::from("msg.txt").number(), None);
     }
 
     #[test]
-    fn a_message_is_left_out_as_a_whole() {
-        let long = MAX_FILE_BYTES + 1;
+    fn oversized_message_is_dropped_with_all_its_files() {
+        let oversized = MAX_FILE_BYTES + 1;
         let files = [
             ("INBOX/msg0000.txt", 1),
-            ("INBOX/msg0000.wav", long),
+            ("INBOX/msg0000.wav", oversized),
             ("Old/msg0000.txt", 1),
         ];
         let mut mailbox = Mailbox {
             name: "default/100".into(),
-            files: files.map(|(place, bytes)| file(place, bytes)).into(),
+            files: files
+                .map(|(relative_path, bytes)| file(relative_path, bytes))
+                .into(),
             removed: vec![],
         };
-        assert!(mailbox.drop_long_files());
+        assert!(mailbox.drop_oversized_files());
         assert_eq!(mailbox.files, [file("Old/msg0000.txt", 1)]);
-        assert!(!mailbox.drop_long_files());
+        assert!(!mailbox.drop_oversized_files());
     }
 }

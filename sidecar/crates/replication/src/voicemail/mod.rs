@@ -1,126 +1,126 @@
 //! Replicates voicemail messages and greetings from the active to every other node.
 //!
 //! ```text
-//!  active's folder ── store ── tell ══ stream ══► hear ── store ──► standby's folder ── lamps ──► standby's Asterisk
+//!  active's folder ── store ── sender ══ stream ══► receiver ── store ──► standby's folder ── mwi ──► standby's Asterisk
 //! ```
 //!
-//! Reading order: [`mailbox`] (what is told), [`removals`] (what may be deleted elsewhere), [`plan`] (how a mailbox becomes another one), all
-//! pure; [`store`] and [`placing`] (the folder, on a thread of `disk/`); [`tell`], [`hear`] (the stream), [`lamps`], and this file's loop. Beside
-//! it [`saving`] and [`restoring`], for archives (`backup/`). Not here: recordings of calls, and anything else below Asterisk's spool.
+//! Reading order: [`mailbox`] (the wire format), [`tombstones`] (what may be deleted elsewhere), [`plan`] (how a mailbox becomes another one), all
+//! pure; [`store`] and [`apply`] (the folder, on a thread of `disk/`); [`sender`], [`receiver`] (the stream), [`mwi`], and this file's loop. Beside
+//! it [`export`] and [`import`], for archives (`backup/`). Not here: recordings of calls, and anything else below Asterisk's spool.
 
+mod apply;
 #[cfg(test)]
 mod archive_tests;
-mod hear;
-mod lamps;
+pub mod export;
+pub mod import;
 mod lock;
 mod mailbox;
-mod placing;
+mod mwi;
 mod plan;
-mod removals;
-pub mod restoring;
+mod receiver;
 #[cfg(test)]
 mod sample_tests;
-pub mod saving;
+mod sender;
 mod store;
-mod tell;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use pbx_asterisk::Life;
-use pbx_support::clock::alarm::{rest, sleep};
+use pbx_asterisk::AsteriskProcess;
+use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use pbx_support::clock::now;
-use pbx_support::role::{Office, SCAN_DELAY};
+use pbx_support::role::{RoleState, SCAN_DELAY};
 use tokio::sync::{mpsc, watch};
 
-use self::hear::Hearer;
-use self::lamps::Stale;
-pub use self::lamps::count_anew;
+use self::mwi::MwiRefresh;
+pub use self::mwi::refresh_all_mwi;
+use self::receiver::MailboxReceiver;
+use self::sender::{MailboxSender, Offer};
 use self::store::Store;
 pub use self::store::StoreError;
-use self::tell::{Offer, Teller};
-use crate::disk::Disk;
-use crate::link::Ways;
+use crate::disk::DiskThread;
+use crate::link::PeerLinks;
 use crate::metrics::VoicemailMetrics;
-use crate::status::Reporter;
-use crate::transfer::{Behind, talk_to_all};
+use crate::status::ProgressReporter;
+use crate::transfer::{PeerLag, replicate_to_peers};
 
 /// How often the active polls for changes.
-const LOOK: Duration = Duration::from_millis(1200);
+const POLL_INTERVAL: Duration = Duration::from_millis(1200);
 /// Delay of the follow-up scan, which checks that a change has settled.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const SETTLE_DELAY: Duration = Duration::from_millis(250);
 /// Scan interval on a standby. Only the sidecar writes there, so the scan is for stale locks.
-const LOOK_BESIDE: Duration = Duration::from_mins(1);
-/// Scans use at most 1/`SHARE` of a processor, and 1/`BUSY_SHARE` while mailboxes change.
-const SHARE: u32 = 50;
-const BUSY_SHARE: u32 = 10;
+const STANDBY_SCAN_INTERVAL: Duration = Duration::from_mins(1);
+/// Scans use at most 1/`CPU_SHARE_DIVISOR` of a processor, and 1/`BUSY_CPU_SHARE_DIVISOR` while mailboxes change.
+const CPU_SHARE_DIVISOR: u32 = 50;
+const BUSY_CPU_SHARE_DIVISOR: u32 = 10;
 /// Capacity of the queue of mailboxes to recount.
-const STALE: usize = 64;
+const MWI_QUEUE_CAPACITY: usize = 64;
 
 pub struct Inputs {
-    pub progress: Reporter,
+    pub progress: ProgressReporter,
     /// Where Asterisk keeps voicemail.
     pub folder: PathBuf,
     /// This node's seat.
     pub seat: usize,
     /// This node's role.
-    pub role: watch::Receiver<Office>,
+    pub active_rx: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
-    pub asterisk: watch::Receiver<Option<Life>>,
-    pub ways: Ways,
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    pub links: PeerLinks,
     pub metrics: VoicemailMetrics,
 }
 
-/// Copies voicemail for as long as the sidecar lives.
+/// Replicates voicemail for as long as the sidecar lives.
 pub async fn run(mut inputs: Inputs) {
-    let disk = match Disk::start("voicemail", Store::new(inputs.folder)) {
+    let disk = match DiskThread::start("voicemail", Store::new(inputs.folder)) {
         Ok(disk) => disk,
         Err(error) => {
-            tracing::error!(%error, "voicemail is not copied: its thread cannot be started");
+            tracing::error!(%error, "cannot start the disk thread: voicemail is not replicated");
             return;
         }
     };
-    let (is_active, role) = watch::channel(false);
-    let (book, to_tell) = watch::channel(Offer::default());
-    let (stale, lamps) = mpsc::channel(STALE);
-    tokio::spawn(lamps::keep_right(inputs.asterisk.clone(), lamps));
-    let hearer = Hearer {
+    let (is_active, active_rx) = watch::channel(false);
+    let (offer_tx, offer_rx) = watch::channel(Offer::default());
+    let (mwi_refresh, mwi_rx) = mpsc::channel(MWI_QUEUE_CAPACITY);
+    tokio::spawn(mwi::run(inputs.asterisk.clone(), mwi_rx));
+    let receiver = MailboxReceiver {
         progress: inputs.progress,
         disk: disk.clone(),
-        is_active: role.clone(),
-        stale: stale.clone(),
+        is_active: active_rx.clone(),
+        mwi_refresh: mwi_refresh.clone(),
         metrics: inputs.metrics.clone(),
     };
-    let lines = inputs.ways.lines();
-    tokio::spawn(hearer.run(inputs.ways.incoming));
-    let behind = talk_to_all(lines, &role, |line, behind| Teller {
-        line,
-        own: inputs.seat,
-        book: to_tell.clone(),
+    let peer_links = inputs.links.links();
+    tokio::spawn(receiver.run(inputs.links.incoming));
+    let lag = replicate_to_peers(peer_links, &active_rx, |link, lag| MailboxSender {
+        link,
+        own_seat: inputs.seat,
+        offer: offer_rx.clone(),
         disk: disk.clone(),
-        behind,
+        lag,
     });
     // A lock older than the machine's boot belongs to a dead Asterisk.
     let mut died_at = SystemTime::now() - Duration::from_nanos(now().0);
-    let mut look_at = now();
-    inputs.role.mark_changed();
+    let mut scan_at = now();
+    inputs.active_rx.mark_changed();
     loop {
         tokio::select! {
-            changed = inputs.role.changed() => {
-                let serves = inputs.role.borrow_and_update().is_active;
-                if *is_active.borrow() != serves {
-                    book.send_replace(Offer::default());
-                    is_active.send_replace(serves);
-                    look_at = now().after(SCAN_DELAY);
-                    if serves {
+            changed = inputs.active_rx.changed() => {
+                let is_serving = inputs.active_rx.borrow_and_update().is_active;
+                if *is_active.borrow() != is_serving {
+                    offer_tx.send_replace(Offer::default());
+                    is_active.send_replace(is_serving);
+                    scan_at = now().after(SCAN_DELAY);
+                    if is_serving {
                         // On a shared volume, the locks of the active before are here too.
                         died_at = SystemTime::now();
-                        let stale = stale.clone();
+                        let mwi_refresh = mwi_refresh.clone();
                         tokio::spawn(async move {
                             sleep(SCAN_DELAY).await;
-                            stale.send(Stale::All).await
+                            mwi_refresh.send(MwiRefresh::All).await
                         });
                     }
                 }
@@ -129,32 +129,29 @@ pub async fn run(mut inputs: Inputs) {
             changed = inputs.asterisk.changed() => {
                 if inputs.asterisk.borrow_and_update().is_none() {
                     died_at = SystemTime::now();
-                    look_at = now();
+                    scan_at = now();
                 }
                 if changed.is_err() { return }
             }
-            () = rest(look_at.since(now())) => {
-                let serves = *is_active.borrow();
-                let look = disk.ask(move |store| {
-                    let began = Instant::now();
-                    let look = store.look(serves, died_at);
-                    (look.is_changed.then(|| store.book()), store.messages(), look.is_unfinished, began.elapsed())
+            () = sleep_coalesced(scan_at.since(now())) => {
+                let is_serving = *is_active.borrow();
+                let scan = disk.run(move |store| {
+                    let started_at = Instant::now();
+                    let scan = store.scan(is_serving, died_at);
+                    (scan.is_changed.then(|| store.published()), store.message_count(), scan.is_unfinished, started_at.elapsed())
                 });
-                let (changed, messages, is_unfinished, took) = look.await;
-                let share = if is_unfinished || changed.is_some() { BUSY_SHARE } else { SHARE };
-                book.send_if_modified(|offer| offer.update(changed, serves && !is_unfinished));
+                let (changed, messages, is_unfinished, duration) = scan.await;
+                let share = if is_unfinished || changed.is_some() { BUSY_CPU_SHARE_DIVISOR } else { CPU_SHARE_DIVISOR };
+                offer_tx.send_if_modified(|offer| offer.update(changed, is_serving && !is_unfinished));
                 inputs.metrics.set_messages(messages);
-                let pause = match (serves, is_unfinished) {
-                    (true, true) => LOOK_AGAIN,
-                    (true, false) => LOOK,
-                    (false, _) => LOOK_BESIDE,
+                let pause = match (is_serving, is_unfinished) {
+                    (true, true) => SETTLE_DELAY,
+                    (true, false) => POLL_INTERVAL,
+                    (false, _) => STANDBY_SCAN_INTERVAL,
                 };
-                look_at = now().after(pause.max(took * share));
+                scan_at = now().after(pause.max(duration * share));
             }
         }
-        inputs
-            .metrics
-            .lag
-            .set(Behind::longest(&behind).as_secs_f64());
+        inputs.metrics.lag.set(PeerLag::longest(&lag).as_secs_f64());
     }
 }

@@ -5,54 +5,61 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::mailbox::{Digest, File, Mailbox};
-use crate::disk::Place;
+use super::mailbox::{Digest, Mailbox, MailboxFile};
+use crate::disk::RawPath;
 
 /// The file operations, in order of execution.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan<'a> {
     /// Own files that are set aside.
-    pub kept: Vec<&'a Place>,
+    pub set_aside: Vec<&'a RawPath>,
     /// The active's files to put in place; texts last, since Asterisk detects a message by its text file.
-    pub put: Vec<&'a File>,
+    pub put: Vec<&'a MailboxFile>,
     /// Local files to delete; texts first.
-    pub deleted: Vec<&'a Place>,
+    pub deleted: Vec<&'a RawPath>,
 }
 
 /// Indexes of the active's files whose content the local mailbox lacks, without duplicates.
-pub fn lacking(own: &[(Place, Digest)], told: &Mailbox) -> Vec<usize> {
-    let mut had: BTreeSet<Digest> = own.iter().map(|(_, digest)| *digest).collect();
-    let files = told.files.iter().enumerate();
+pub fn missing_contents(local: &[(RawPath, Digest)], remote: &Mailbox) -> Vec<usize> {
+    let mut existing: BTreeSet<Digest> = local.iter().map(|(_, digest)| *digest).collect();
+    let files = remote.files.iter().enumerate();
     files
-        .filter(|(_, file)| had.insert(file.digest))
+        .filter(|(_, file)| existing.insert(file.digest))
         .map(|(index, _)| index)
         .collect()
 }
 
-/// The operations that turn `own` into `told`.
-pub fn plan<'a>(own: &'a [(Place, Digest)], told: &'a Mailbox) -> Plan<'a> {
-    let wanted: BTreeMap<&Place, Digest> = told
+/// The operations that turn `local` into `remote`.
+pub fn plan<'a>(local: &'a [(RawPath, Digest)], remote: &'a Mailbox) -> Plan<'a> {
+    let wanted: BTreeMap<&RawPath, Digest> = remote
         .files
         .iter()
-        .map(|file| (&file.place, file.digest))
+        .map(|file| (&file.relative_path, file.digest))
         .collect();
-    let mut known: BTreeSet<Digest> = told.removed.iter().copied().collect();
+    let mut known: BTreeSet<Digest> = remote.removed.iter().copied().collect();
     known.extend(wanted.values());
     let mut plan = Plan::default();
-    for (place, digest) in own {
-        let stays = wanted.get(place) == Some(digest);
-        if !stays && !known.contains(digest) {
-            plan.kept.push(place);
-        } else if !wanted.contains_key(place) {
-            plan.deleted.push(place);
+    for (relative_path, digest) in local {
+        let is_unchanged = wanted.get(relative_path) == Some(digest);
+        if !is_unchanged && !known.contains(digest) {
+            plan.set_aside.push(relative_path);
+        } else if !wanted.contains_key(relative_path) {
+            plan.deleted.push(relative_path);
         }
     }
-    let had: BTreeMap<&Place, Digest> =
-        own.iter().map(|(place, digest)| (place, *digest)).collect();
-    let is_there = |file: &&File| had.get(&file.place) == Some(&file.digest);
-    plan.put = told.files.iter().filter(|file| !is_there(file)).collect();
-    plan.put.sort_by_key(|file| file.place.is_text());
-    plan.deleted.sort_by_key(|place| !place.is_text());
+    let existing: BTreeMap<&RawPath, Digest> = local
+        .iter()
+        .map(|(relative_path, digest)| (relative_path, *digest))
+        .collect();
+    let is_present = |file: &&MailboxFile| existing.get(&file.relative_path) == Some(&file.digest);
+    plan.put = remote
+        .files
+        .iter()
+        .filter(|file| !is_present(file))
+        .collect();
+    plan.put.sort_by_key(|file| file.relative_path.is_text());
+    plan.deleted
+        .sort_by_key(|relative_path| !relative_path.is_text());
     plan
 }
 
@@ -62,14 +69,14 @@ mod tests {
 
     type Named<'a> = (&'a str, u64);
 
-    fn own(files: &[Named]) -> Vec<(Place, Digest)> {
-        let one = |(place, content): &Named| ((*place).into(), [*content; 4]);
+    fn local(files: &[Named]) -> Vec<(RawPath, Digest)> {
+        let one = |(relative_path, content): &Named| ((*relative_path).into(), [*content; 4]);
         files.iter().map(one).collect()
     }
 
-    fn told(files: &[Named], removed: &[u64]) -> Mailbox {
-        let file = |(place, content): &Named| File {
-            place: (*place).into(),
+    fn remote(files: &[Named], removed: &[u64]) -> Mailbox {
+        let file = |(relative_path, content): &Named| MailboxFile {
+            relative_path: (*relative_path).into(),
             bytes: 1,
             modified_ns: 0,
             mode: 0o644,
@@ -84,54 +91,57 @@ mod tests {
 
     /// Kept, put and deleted, by name.
     fn names(plan: &Plan) -> [Vec<String>; 3] {
-        let name = |place: &Place| place.as_ref().display().to_string();
+        let name = |relative_path: &RawPath| relative_path.as_ref().display().to_string();
         [
-            plan.kept.iter().copied().map(name).collect(),
-            plan.put.iter().map(|file| name(&file.place)).collect(),
+            plan.set_aside.iter().copied().map(name).collect(),
+            plan.put
+                .iter()
+                .map(|file| name(&file.relative_path))
+                .collect(),
             plan.deleted.iter().copied().map(name).collect(),
         ]
     }
 
     #[test]
     fn a_new_message_comes_with_its_text_last() {
-        let told = told(&[("INBOX/msg0000.txt", 1), ("INBOX/msg0000.wav", 2)], &[]);
-        assert_eq!(lacking(&[], &told), [0, 1]);
+        let remote = remote(&[("INBOX/msg0000.txt", 1), ("INBOX/msg0000.wav", 2)], &[]);
+        assert_eq!(missing_contents(&[], &remote), [0, 1]);
         let put = ["INBOX/msg0000.wav", "INBOX/msg0000.txt"].map(String::from);
-        assert_eq!(names(&plan(&[], &told)), [vec![], put.into(), vec![]]);
+        assert_eq!(names(&plan(&[], &remote)), [vec![], put.into(), vec![]]);
     }
 
     #[test]
     fn a_renumbered_message_is_not_sent_again() {
-        let own = own(&[
+        let local = local(&[
             ("I/0.txt", 1),
             ("I/0.wav", 2),
             ("I/1.txt", 3),
             ("I/1.wav", 4),
         ]);
-        let told = told(&[("I/0.txt", 3), ("I/0.wav", 4)], &[1, 2]);
-        assert_eq!(lacking(&own, &told), [0; 0]);
+        let remote = remote(&[("I/0.txt", 3), ("I/0.wav", 4)], &[1, 2]);
+        assert_eq!(missing_contents(&local, &remote), [0; 0]);
         let put = ["I/0.wav", "I/0.txt"].map(String::from);
         let deleted = ["I/1.txt", "I/1.wav"].map(String::from);
         assert_eq!(
-            names(&plan(&own, &told)),
+            names(&plan(&local, &remote)),
             [vec![], put.into(), deleted.into()]
         );
     }
 
     #[test]
     fn a_message_that_the_active_never_had_is_set_aside() {
-        let own = own(&[("I/0.txt", 1), ("I/0.wav", 2), ("I/1.txt", 3)]);
-        let told = told(&[("I/0.txt", 5), ("I/0.wav", 2)], &[3]);
-        assert_eq!(lacking(&own, &told), [0]);
-        let [kept, put, deleted] =
+        let local = local(&[("I/0.txt", 1), ("I/0.wav", 2), ("I/1.txt", 3)]);
+        let remote = remote(&[("I/0.txt", 5), ("I/0.wav", 2)], &[3]);
+        assert_eq!(missing_contents(&local, &remote), [0]);
+        let [set_aside, put, deleted] =
             [["I/0.txt"], ["I/0.txt"], ["I/1.txt"]].map(|one| one.map(String::from).to_vec());
-        assert_eq!(names(&plan(&own, &told)), [kept, put, deleted]);
+        assert_eq!(names(&plan(&local, &remote)), [set_aside, put, deleted]);
     }
 
     #[test]
     fn two_files_of_one_content_are_sent_once() {
-        let told = told(&[("a.wav", 1), ("b.wav", 1)], &[]);
-        assert_eq!(lacking(&[], &told), [0]);
-        assert_eq!(plan(&[], &told).put.len(), 2);
+        let remote = remote(&[("a.wav", 1), ("b.wav", 1)], &[]);
+        assert_eq!(missing_contents(&[], &remote), [0]);
+        assert_eq!(plan(&[], &remote).put.len(), 2);
     }
 }

@@ -1,7 +1,7 @@
 //! This node's voicemail folder: its mailboxes and their files. Owned by one thread (`disk/thread.rs`), which may block on the disk.
 //!
 //! A mailbox is published once two scans agree: Asterisk renumbers its messages one file after the other. Symbolic links are not
-//! followed. What is written for a peer's sake is in `placing.rs`.
+//! followed. What is written for a peer's sake is in `apply.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -16,17 +16,17 @@ use pbx_crds::error_chain::chain;
 use sha2::{Digest as _, Sha256};
 use thiserror::Error;
 
-use super::mailbox::{Digest, File, MAX_FILE_BYTES, Mailbox, is_lock, is_temporary};
-use super::removals::Removals;
-use crate::disk::{DiskError, Place, failed, is_own, modified_ns, open};
+use super::mailbox::{Digest, MAX_FILE_BYTES, Mailbox, MailboxFile, is_lock, is_temporary};
+use super::tombstones::Tombstones;
+use crate::disk::{DiskError, RawPath, io_error_at, is_reserved, modified_ns, open};
 
 /// Limit on scanned files: 15 MiB of the sidecar's memory.
 pub(super) const MAX_FILES: usize = 50_000;
 /// Read limit per scan, so that a new message does not wait for all old ones.
-const READ_AT_ONCE: u64 = 32 << 20;
+const MAX_READ_BYTES_PER_SCAN: u64 = 32 << 20;
 /// No Asterisk holds a lock for so long; it gives up after five seconds itself.
-const STALE: Duration = Duration::from_mins(1);
-const BUFFER: usize = 64 << 10;
+const STALE_LOCK_AGE: Duration = Duration::from_mins(1);
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Why a store operation failed.
 #[derive(Debug, Error)]
@@ -37,28 +37,28 @@ pub enum StoreError {
     #[error("{} was changed while it was read", .0.display())]
     Changed(PathBuf),
     /// The peer sent invalid data.
-    #[error("a peer tells of a mailbox with impossible names: run the same version on all nodes")]
-    Unsound,
+    #[error("a peer sent a mailbox with invalid paths: run the same version on all nodes")]
+    InvalidPath,
     /// This node is active, so its files must not be replaced.
     #[error("this node serves by now")]
-    Serves,
+    IsActive,
     /// Only the serving node's mailboxes are added to.
     #[error("this node serves no more: restore the archive again at the node that does")]
-    ServesNot,
+    NotActive,
     /// An archive exceeds the limit on file size or count.
     #[error(
         "{} is too much: a file may have {} MiB, and an archive {MAX_FILES} files of voicemail",
         .0.display(), MAX_FILE_BYTES >> 20
     )]
-    TooMuch(PathBuf),
+    LimitExceeded(PathBuf),
 }
 
 /// All mailboxes published for replication.
-pub type Book = BTreeMap<Place, Arc<Mailbox>>;
+pub type Mailboxes = BTreeMap<RawPath, Arc<Mailbox>>;
 
 /// The metadata that identifies a version of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct State {
+pub(super) struct FileVersion {
     inode: u64,
     pub(super) bytes: u64,
     pub(super) modified_ns: u64,
@@ -67,54 +67,57 @@ pub(super) struct State {
 
 /// A file that was seen.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
-    pub(super) place: Place,
-    pub(super) state: State,
+pub(super) struct ScannedFile {
+    pub(super) relative_path: RawPath,
+    pub(super) state: FileVersion,
     /// Set once the file has been read.
     digest: Option<Digest>,
 }
 
 /// A mailbox on the disk.
 #[derive(Debug, Default)]
-struct Shelf {
-    seen: Vec<Seen>,
+struct MailboxState {
+    scanned: Vec<ScannedFile>,
     /// The mailbox was identical in two successive scans.
     is_settled: bool,
     /// The version published while this node is active.
-    told: Option<Arc<Mailbox>>,
+    published: Option<Arc<Mailbox>>,
     /// The mailbox has changed since it was published.
-    is_old: bool,
+    is_dirty: bool,
 }
 
-impl Shelf {
+impl MailboxState {
     /// Records a scan. Known digests are kept across renames.
-    fn see(&mut self, mut seen: Vec<Seen>) {
-        let same = |(old, new): (&Seen, &Seen)| old.place == new.place && old.state == new.state;
-        self.is_settled = self.seen.len() == seen.len() && self.seen.iter().zip(&seen).all(same);
+    fn record_scan(&mut self, mut scanned: Vec<ScannedFile>) {
+        let same = |(old, new): (&ScannedFile, &ScannedFile)| {
+            old.relative_path == new.relative_path && old.state == new.state
+        };
+        self.is_settled =
+            self.scanned.len() == scanned.len() && self.scanned.iter().zip(&scanned).all(same);
         if self.is_settled {
             return;
         }
-        self.is_old = true;
-        let digests: BTreeMap<State, Digest> = self
-            .seen
+        self.is_dirty = true;
+        let digests: BTreeMap<FileVersion, Digest> = self
+            .scanned
             .iter()
             .filter_map(|old| Some((old.state, old.digest?)))
             .collect();
-        for new in &mut seen {
+        for new in &mut scanned {
             new.digest = digests.get(&new.state).copied();
         }
-        self.seen = seen;
+        self.scanned = scanned;
     }
 
-    fn newest(&self) -> u64 {
-        let times = self.seen.iter().map(|file| file.state.modified_ns);
+    fn last_modified(&self) -> u64 {
+        let times = self.scanned.iter().map(|file| file.state.modified_ns);
         times.max().unwrap_or_default()
     }
 }
 
 /// The result of a scan.
 #[derive(Debug, Default)]
-pub struct Look {
+pub struct ScanResult {
     /// The mailboxes to replicate have changed.
     pub is_changed: bool,
     /// A mailbox still needs reading or another scan.
@@ -124,212 +127,233 @@ pub struct Look {
 #[derive(Debug)]
 pub struct Store {
     pub(super) root: PathBuf,
-    shelves: BTreeMap<Place, Shelf>,
-    pub(super) removals: Removals,
+    mailbox_states: BTreeMap<RawPath, MailboxState>,
+    pub(super) tombstones: Tombstones,
     /// Whether the previous scan and this one failed, so that an error is logged once.
-    was_wrong: bool,
-    is_wrong: bool,
+    had_error: bool,
+    has_error: bool,
 }
 
 impl Store {
     pub fn new(root: PathBuf) -> Self {
         Self {
             root,
-            shelves: BTreeMap::new(),
-            removals: Removals::default(),
-            was_wrong: false,
-            is_wrong: false,
+            mailbox_states: BTreeMap::new(),
+            tombstones: Tombstones::default(),
+            had_error: false,
+            has_error: false,
         }
     }
 
     /// Whether Asterisk can have voicemail here: a node that only votes has no such folder.
-    pub fn is_there(&self) -> bool {
+    pub fn has_spool(&self) -> bool {
         self.root.parent().is_some_and(Path::is_dir)
     }
 
     /// Scans for changes, and removes locks older than `died_at`. On the active it also hashes the mailboxes, newest first.
-    pub fn look(&mut self, is_active: bool, died_at: SystemTime) -> Look {
-        self.was_wrong = std::mem::take(&mut self.is_wrong);
-        let stale = died_at.max(SystemTime::now() - STALE);
+    pub fn scan(&mut self, is_active: bool, died_at: SystemTime) -> ScanResult {
+        self.had_error = std::mem::take(&mut self.has_error);
+        let stale_before = died_at.max(SystemTime::now() - STALE_LOCK_AGE);
         let names = mailboxes(&self.root).unwrap_or_else(|error| {
-            self.complain(&error);
+            self.log_error_once(&error);
             Vec::new()
         });
-        let before = self.shelves.len();
+        let before = self.mailbox_states.len();
         // A folder that is gone is no deletion: a volume may be missing.
-        self.shelves
+        self.mailbox_states
             .retain(|name, _| names.binary_search(name).is_ok());
-        let mut look = Look {
-            is_changed: self.shelves.len() < before,
-            ..Look::default()
+        let mut scan = ScanResult {
+            is_changed: self.mailbox_states.len() < before,
+            ..ScanResult::default()
         };
         let (mut files, mut unread) = (0, Vec::new());
         for name in names {
-            let seen = match list(&self.root.join(&name), stale) {
-                Ok(seen) => seen,
+            let scanned = match list_files(&self.root.join(&name), stale_before) {
+                Ok(scanned) => scanned,
                 Err(error) => {
-                    self.complain(&error);
+                    self.log_error_once(&error);
                     continue;
                 }
             };
-            files += seen.len();
+            files += scanned.len();
             if files > MAX_FILES {
-                self.complain_of_number(&name);
+                self.log_too_many_files(&name);
                 break;
             }
-            let known = self.shelves.entry(name.clone()).or_default();
-            known.see(seen);
-            look.is_unfinished |= !known.is_settled;
+            let known = self.mailbox_states.entry(name.clone()).or_default();
+            known.record_scan(scanned);
+            scan.is_unfinished |= !known.is_settled;
             if !is_active {
-                known.told = None;
-            } else if known.is_settled && (known.is_old || known.told.is_none()) {
-                unread.push((known.newest(), name));
+                known.published = None;
+            } else if known.is_settled && (known.is_dirty || known.published.is_none()) {
+                unread.push((known.last_modified(), name));
             }
         }
         unread.sort_unstable();
         let mut read = 0;
-        while read < READ_AT_ONCE
+        while read < MAX_READ_BYTES_PER_SCAN
             && let Some((_, name)) = unread.pop()
         {
             match self.publish(&name, &mut read) {
-                Ok(()) => look.is_changed = true,
+                Ok(()) => scan.is_changed = true,
                 // The next scan picks up the change.
-                Err(StoreError::Changed(_)) => look.is_unfinished = true,
-                Err(error) => self.complain(&error),
+                Err(StoreError::Changed(_)) => scan.is_unfinished = true,
+                Err(error) => self.log_error_once(&error),
             }
         }
-        look.is_unfinished |= !unread.is_empty();
-        look
+        scan.is_unfinished |= !unread.is_empty();
+        scan
     }
 
     /// Publishes a mailbox of the active for replication. Files missing since its last publication count as deleted.
-    fn publish(&mut self, name: &Place, read: &mut u64) -> Result<(), StoreError> {
+    fn publish(&mut self, name: &RawPath, read: &mut u64) -> Result<(), StoreError> {
         let mut now = Mailbox {
             name: name.clone(),
-            files: self.read(name, read)?,
+            files: self.hash_files(name, read)?,
             removed: Vec::new(),
         };
-        let Some(known) = self.shelves.get_mut(name) else {
+        let Some(known) = self.mailbox_states.get_mut(name) else {
             return Ok(());
         };
-        self.removals.forget_present(&now);
-        if let Some(before) = &known.told {
+        self.tombstones.forget_present(&now);
+        if let Some(before) = &known.published {
             let present: BTreeSet<_> = now.files.iter().map(|file| file.digest).collect();
             let before = before.files.iter().map(|file| file.digest);
-            self.removals
+            self.tombstones
                 .add(name, before.filter(|digest| !present.contains(digest)));
         }
-        now.removed = self.removals.of(name);
-        known.told = Some(Arc::new(now));
-        known.is_old = false;
+        now.removed = self.tombstones.for_mailbox(name);
+        known.published = Some(Arc::new(now));
+        known.is_dirty = false;
         Ok(())
     }
 
     /// All files of a mailbox that was seen, with their contents' digests; adds how much was read for that.
-    pub(super) fn read(&mut self, name: &Place, read: &mut u64) -> Result<Vec<File>, StoreError> {
-        let Some(known) = self.shelves.get_mut(name) else {
+    pub(super) fn hash_files(
+        &mut self,
+        name: &RawPath,
+        read: &mut u64,
+    ) -> Result<Vec<MailboxFile>, StoreError> {
+        let Some(known) = self.mailbox_states.get_mut(name) else {
             return Ok(Vec::new());
         };
         let folder = self.root.join(name);
-        let mut files = Vec::with_capacity(known.seen.len());
-        for seen in &mut known.seen {
-            let digest = if let Some(digest) = seen.digest {
+        let mut files = Vec::with_capacity(known.scanned.len());
+        for scanned in &mut known.scanned {
+            let digest = if let Some(digest) = scanned.digest {
                 digest
             } else {
-                *read += seen.state.bytes;
-                digest(&folder.join(&seen.place), seen.state)?
+                *read += scanned.state.bytes;
+                digest(&folder.join(&scanned.relative_path), scanned.state)?
             };
-            seen.digest = Some(digest);
-            files.push(File {
-                place: seen.place.clone(),
-                bytes: seen.state.bytes,
-                modified_ns: seen.state.modified_ns,
-                mode: seen.state.mode,
+            scanned.digest = Some(digest);
+            files.push(MailboxFile {
+                relative_path: scanned.relative_path.clone(),
+                bytes: scanned.state.bytes,
+                modified_ns: scanned.state.modified_ns,
+                mode: scanned.state.mode,
                 digest,
             });
         }
         Ok(files)
     }
 
-    /// Rescans one mailbox on a standby. Files in `placed` are not hashed again.
-    pub(super) fn see(&mut self, name: &Place, placed: &[File]) -> Result<(), StoreError> {
+    /// Rescans one mailbox on a standby. Files in `applied` are not hashed again.
+    pub(super) fn rescan(
+        &mut self,
+        name: &RawPath,
+        applied: &[MailboxFile],
+    ) -> Result<(), StoreError> {
         let folder = self.root.join(name);
-        let mut seen = if folder.is_dir() {
-            list(&folder, UNIX_EPOCH)?
+        let mut scanned = if folder.is_dir() {
+            list_files(&folder, UNIX_EPOCH)?
         } else {
             Vec::new()
         };
-        let known = self.shelves.entry(name.clone()).or_default();
-        known.told = None;
-        if !placed.is_empty() {
-            let placed = placed.iter().map(|file| (&file.place, file));
-            let placed: BTreeMap<_, _> = placed.collect();
-            for seen in &mut seen {
-                let file = placed.get(&seen.place);
-                seen.digest = file.map(|file| file.digest);
+        let known = self.mailbox_states.entry(name.clone()).or_default();
+        known.published = None;
+        if !applied.is_empty() {
+            let applied = applied.iter().map(|file| (&file.relative_path, file));
+            let applied: BTreeMap<_, _> = applied.collect();
+            for scanned in &mut scanned {
+                let file = applied.get(&scanned.relative_path);
+                scanned.digest = file.map(|file| file.digest);
             }
-            known.seen = seen;
+            known.scanned = scanned;
             return Ok(());
         }
-        known.see(seen);
+        known.record_scan(scanned);
         Ok(())
     }
 
     /// Messages on the disk.
-    pub fn messages(&self) -> usize {
-        let files = self.shelves.values().flat_map(|known| &known.seen);
-        files.filter(|file| file.place.is_message()).count()
+    pub fn message_count(&self) -> usize {
+        let files = self
+            .mailbox_states
+            .values()
+            .flat_map(|known| &known.scanned);
+        files
+            .filter(|file| file.relative_path.is_message_text())
+            .count()
     }
 
     /// All mailboxes published for replication.
-    pub fn book(&self) -> Book {
-        let told = |(name, known): (&Place, &Shelf)| Some((name.clone(), known.told.clone()?));
-        self.shelves.iter().filter_map(told).collect()
+    pub fn published(&self) -> Mailboxes {
+        let published = |(name, known): (&RawPath, &MailboxState)| {
+            Some((name.clone(), known.published.clone()?))
+        };
+        self.mailbox_states.iter().filter_map(published).collect()
     }
 
     /// Reads a chunk of a published file; empty if the file has changed.
-    pub fn part(&self, mailbox: &Place, file: &File, from: u64, most: usize) -> Vec<u8> {
-        let path = self.root.join(mailbox).join(&file.place);
+    pub fn read_chunk(
+        &self,
+        mailbox: &RawPath,
+        file: &MailboxFile,
+        from: u64,
+        limit: usize,
+    ) -> Vec<u8> {
+        let path = self.root.join(mailbox).join(&file.relative_path);
         let read = || -> io::Result<Vec<u8>> {
-            let mut disk = open(&path)?;
-            let state = State::of(&disk.metadata()?);
+            let mut handle = open(&path)?;
+            let state = FileVersion::of(&handle.metadata()?);
             if (state.bytes, state.modified_ns) != (file.bytes, file.modified_ns) {
                 return Ok(Vec::new());
             }
-            disk.seek(SeekFrom::Start(from))?;
-            let mut part = Vec::new();
-            disk.take(most as u64).read_to_end(&mut part)?;
-            Ok(part)
+            handle.seek(SeekFrom::Start(from))?;
+            let mut chunk = Vec::new();
+            handle.take(limit as u64).read_to_end(&mut chunk)?;
+            Ok(chunk)
         };
         read().unwrap_or_default()
     }
 
-    fn is_news(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_wrong, true) && !self.was_wrong
+    fn should_log_error(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_error, true) && !self.had_error
     }
 
     /// Logs the error; other files are still copied.
-    fn complain(&mut self, error: &StoreError) {
-        if self.is_news() {
+    fn log_error_once(&mut self, error: &StoreError) {
+        if self.should_log_error() {
             tracing::error!(
                 error = %chain(error),
-                "a mailbox is not copied for now, and perhaps others: after a failover its last messages are missing"
+                "cannot read a mailbox for replication (logged once): its latest messages will be missing after a failover"
             );
         }
     }
 
-    fn complain_of_number(&mut self, mailbox: &Place) {
-        if self.is_news() {
+    fn log_too_many_files(&mut self, mailbox: &RawPath) {
+        if self.should_log_error() {
             tracing::error!(
                 mailbox = %mailbox.as_ref().display(),
                 most = MAX_FILES,
-                "there are too many files of voicemail: this mailbox and those after it are not copied. Delete old messages"
+                "too many voicemail files: this mailbox and later ones are not replicated. Delete old messages"
             );
         }
     }
 }
 
-impl State {
+impl FileVersion {
     pub(super) fn of(metadata: &Metadata) -> Self {
         Self {
             inode: metadata.ino(),
@@ -341,10 +365,10 @@ impl State {
 }
 
 /// Names of all mailboxes, in order: the folders in the folders of contexts.
-pub(super) fn mailboxes(root: &Path) -> Result<Vec<Place>, StoreError> {
+pub(super) fn mailboxes(root: &Path) -> Result<Vec<RawPath>, StoreError> {
     let mut names = Vec::new();
     for context in folders(root)? {
-        if is_own(&context) {
+        if is_reserved(&context) {
             continue;
         }
         for number in folders(&root.join(&context))? {
@@ -369,78 +393,86 @@ fn folders(path: &Path) -> Result<Vec<OsString>, StoreError> {
     };
     match read() {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        names => names.map_err(at(path)),
+        names => names.map_err(store_error_at(path)),
     }
 }
 
-/// The files of a mailbox, in order; removes locks from before `stale`.
-pub(super) fn list(mailbox: &Path, stale: SystemTime) -> Result<Vec<Seen>, StoreError> {
-    let (mut seen, mut folders) = (Vec::new(), vec![PathBuf::new()]);
+/// The files of a mailbox, in order; removes locks from before `stale_before`.
+pub(super) fn list_files(
+    mailbox: &Path,
+    stale_before: SystemTime,
+) -> Result<Vec<ScannedFile>, StoreError> {
+    let (mut scanned, mut folders) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(folder) = folders.pop() {
         let path = mailbox.join(&folder);
-        for entry in fs::read_dir(&path).map_err(at(&path))? {
-            let entry = entry.map_err(at(&path))?;
-            let (name, kind) = (entry.file_name(), entry.file_type().map_err(at(&path))?);
+        for entry in fs::read_dir(&path).map_err(store_error_at(&path))? {
+            let entry = entry.map_err(store_error_at(&path))?;
+            let (name, kind) = (
+                entry.file_name(),
+                entry.file_type().map_err(store_error_at(&path))?,
+            );
             if is_lock(&name) {
-                remove_stale_lock(&entry, stale);
+                remove_stale_lock(&entry, stale_before);
             }
             if is_temporary(&name) {
                 continue;
             }
-            let place = folder.join(&name);
+            let relative_path = folder.join(&name);
             if kind.is_dir() && folder.as_os_str().is_empty() {
-                folders.push(place);
+                folders.push(relative_path);
             } else if kind.is_file() {
                 match entry.metadata() {
-                    Ok(metadata) => seen.push(Seen {
-                        place: place.into(),
-                        state: State::of(&metadata),
+                    Ok(metadata) => scanned.push(ScannedFile {
+                        relative_path: relative_path.into(),
+                        state: FileVersion::of(&metadata),
                         digest: None,
                     }),
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
-                    Err(error) => return Err(at(&path)(error)),
+                    Err(error) => return Err(store_error_at(&path)(error)),
                 }
             }
         }
     }
-    seen.sort_unstable_by(|one, other| one.place.cmp(&other.place));
-    Ok(seen)
+    scanned.sort_unstable_by(|one, other| one.relative_path.cmp(&other.relative_path));
+    Ok(scanned)
 }
 
 /// A lock left by a killed Asterisk would block the folder for every later Asterisk.
-fn remove_stale_lock(lock: &DirEntry, stale: SystemTime) {
-    let taken_at = lock.metadata().and_then(|metadata| metadata.modified());
-    if taken_at.is_ok_and(|taken_at| taken_at < stale) && fs::remove_file(lock.path()).is_ok() {
-        tracing::info!(lock = %lock.path().display(), "a lock that a dead Asterisk left on a mailbox was removed");
+fn remove_stale_lock(lock: &DirEntry, stale_before: SystemTime) {
+    let locked_at = lock.metadata().and_then(|metadata| metadata.modified());
+    if locked_at.is_ok_and(|locked_at| locked_at < stale_before)
+        && fs::remove_file(lock.path()).is_ok()
+    {
+        tracing::info!(lock = %lock.path().display(), "removed a stale mailbox lock");
     }
 }
 
 /// Hashes a file in the given state. A file too large to copy is identified by its state alone.
-pub(super) fn digest(path: &Path, state: State) -> Result<Digest, StoreError> {
+pub(super) fn digest(path: &Path, state: FileVersion) -> Result<Digest, StoreError> {
     let mut hasher = Sha256::new();
     if state.bytes > MAX_FILE_BYTES {
         hasher.update(format!("{state:?}"));
-        return Ok(finish(hasher));
+        return Ok(finish_digest(hasher));
     }
     let changed = || StoreError::Changed(path.to_owned());
     let mut file = match open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Err(changed()),
-        file => file.map_err(at(path))?,
+        file => file.map_err(store_error_at(path))?,
     };
-    let mut buffer = vec![0; BUFFER];
+    let mut buffer = vec![0; BUFFER_BYTES];
     loop {
-        match file.read(&mut buffer).map_err(at(path))? {
+        match file.read(&mut buffer).map_err(store_error_at(path))? {
             0 => break,
             length => hasher.update(&buffer[..length]),
         }
     }
-    if State::of(&file.metadata().map_err(at(path))?) != state {
+    if FileVersion::of(&file.metadata().map_err(store_error_at(path))?) != state {
         return Err(changed());
     }
-    Ok(finish(hasher))
+    Ok(finish_digest(hasher))
 }
 
-pub(super) fn finish(hasher: Sha256) -> Digest {
+pub(super) fn finish_digest(hasher: Sha256) -> Digest {
     let bytes = hasher.finalize();
     let number = |index: usize| {
         let bytes = bytes[index * 8..][..8].try_into();
@@ -450,7 +482,7 @@ pub(super) fn finish(hasher: Sha256) -> Digest {
 }
 
 /// Adds the path to an I/O error.
-pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> StoreError + use<> {
-    let failed = failed(path);
+pub(super) fn store_error_at(path: &Path) -> impl Fn(io::Error) -> StoreError + use<> {
+    let failed = io_error_at(path);
     move |source| failed(source).into()
 }

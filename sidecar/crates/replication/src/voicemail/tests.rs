@@ -5,22 +5,22 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use pbx_peer::stream::{Channel, ChannelKey, Listeners, Routes, Service};
+use pbx_peer::stream::{Dialer, Listeners, Routes, Service, StreamKey};
 use prometheus_client::registry::Registry;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::hear::Hearer;
-use super::lamps::Stale;
-use super::store::{Book, Store, StoreError};
-use super::tell::Teller;
-use crate::disk::{Disk, KEPT, has_mark, leave_mark};
-use crate::link::Line;
+use super::mwi::MwiRefresh;
+use super::receiver::MailboxReceiver;
+use super::sender::MailboxSender;
+use super::store::{Mailboxes, Store, StoreError};
+use crate::disk::{DiskThread, KEPT_DIR, has_marker, write_marker};
+use crate::link::PeerLink;
 use crate::metrics::ReplicationMetrics;
-use crate::status::{Kind, Reporter};
-use crate::transfer::{Behind, talk_while_active};
+use crate::status::{DataKind, ProgressReporter};
+use crate::transfer::{PeerLag, replicate_while_active};
 
 const INBOX: &str = "default/100/INBOX";
 
@@ -37,16 +37,16 @@ impl Node {
         Self { spool, store }
     }
 
-    fn path(&self, below: &str) -> PathBuf {
-        self.spool.path().join("voicemail").join(below)
+    fn path(&self, relative: &str) -> PathBuf {
+        self.spool.path().join("voicemail").join(relative)
     }
 
-    fn write(&self, below: &str, text: &str) {
-        write(&self.path(below), text);
+    fn write(&self, relative: &str, text: &str) {
+        write(&self.path(relative), text);
     }
 
     /// A message is its text and its sound.
-    fn leave(&self, name: &str, text: &str) {
+    fn leave_message(&self, name: &str, text: &str) {
         self.write(&format!("{INBOX}/{name}.wav"), &format!("sound of {text}"));
         self.write(&format!("{INBOX}/{name}.txt"), text);
     }
@@ -65,9 +65,9 @@ impl Node {
     }
 
     /// The mailboxes that an active publishes once they have settled.
-    fn told(&mut self) -> Book {
-        while self.store.look(true, UNIX_EPOCH).is_unfinished {}
-        self.store.book()
+    fn publish(&mut self) -> Mailboxes {
+        while self.store.scan(true, UNIX_EPOCH).is_unfinished {}
+        self.store.published()
     }
 
     /// Texts of all messages, by name.
@@ -76,7 +76,7 @@ impl Node {
     }
 
     fn kept(&self) -> Vec<String> {
-        let times = fs::read_dir(self.path(KEPT)).into_iter().flatten();
+        let times = fs::read_dir(self.path(KEPT_DIR)).into_iter().flatten();
         let folders = times.map(|time| time.unwrap().path().join(INBOX));
         folders.flat_map(|folder| texts(&folder)).collect()
     }
@@ -97,43 +97,43 @@ fn texts(folder: &Path) -> Vec<String> {
     texts.sort();
     let text = |path: &PathBuf| {
         let text = fs::read_to_string(path).unwrap();
-        let sound = fs::read_to_string(path.with_extension("wav")).unwrap();
-        assert_eq!(sound, format!("sound of {text}"), "a message is whole");
+        let audio = fs::read_to_string(path.with_extension("wav")).unwrap();
+        assert_eq!(audio, format!("sound of {text}"), "a message is complete");
         format!("{} {text}", path.file_stem().unwrap().display())
     };
     texts.iter().map(text).collect()
 }
 
 /// Simulates a stream. Returns the number of contents sent.
-fn copy(active: &mut Node, standby: &mut Node) -> usize {
+fn replicate(active: &mut Node, standby: &mut Node) -> usize {
     let mut sent = 0;
-    for mailbox in active.told().values() {
-        for index in standby.store.lacks(mailbox).unwrap() {
+    for mailbox in active.publish().values() {
+        for index in standby.store.missing_files(mailbox).unwrap() {
             let file = &mailbox.files[index];
-            let mut content = standby.store.begin(file).unwrap();
+            let mut content = standby.store.begin_file(file).unwrap();
             content
-                .write(&active.store.part(&mailbox.name, file, 0, 1 << 20))
+                .write(&active.store.read_chunk(&mailbox.name, file, 0, 1 << 20))
                 .unwrap();
-            standby.store.end(content).unwrap();
+            standby.store.finish_file(content).unwrap();
             sent += 1;
         }
-        standby.store.place(mailbox).unwrap();
+        standby.store.apply(mailbox).unwrap();
     }
     sent
 }
 
 #[test]
-fn a_standby_has_what_the_active_has() {
+fn mailbox_is_replicated_once() {
     let (mut active, mut standby) = (Node::new(), Node::new());
-    active.leave("msg0000", "first");
-    active.leave("msg0001", "second");
+    active.leave_message("msg0000", "first");
+    active.leave_message("msg0001", "second");
     active.write("default/100/unavail.wav", "hello");
     active.write("default/100/tmp/Ab12", "half a message");
-    assert_eq!(copy(&mut active, &mut standby), 5);
+    assert_eq!(replicate(&mut active, &mut standby), 5);
     assert_eq!(standby.messages(), ["msg0000 first", "msg0001 second"]);
     assert!(standby.path("default/100/unavail.wav").exists());
     assert!(!standby.path("default/100/tmp").exists());
-    assert_eq!(standby.store.messages(), 2);
+    assert_eq!(standby.store.message_count(), 2);
     let modified = |node: &Node| {
         fs::metadata(node.path("default/100/unavail.wav"))
             .unwrap()
@@ -141,34 +141,38 @@ fn a_standby_has_what_the_active_has() {
             .unwrap()
     };
     assert_eq!(modified(&active), modified(&standby));
-    assert_eq!(copy(&mut active, &mut standby), 0, "nothing is sent twice");
+    assert_eq!(
+        replicate(&mut active, &mut standby),
+        0,
+        "nothing is sent twice"
+    );
 }
 
 #[test]
 fn a_deleted_message_is_gone_and_the_renumbered_one_is_not_sent() {
     let (mut active, mut standby) = (Node::new(), Node::new());
-    active.leave("msg0000", "first");
-    active.leave("msg0001", "second");
-    copy(&mut active, &mut standby);
+    active.leave_message("msg0000", "first");
+    active.leave_message("msg0001", "second");
+    replicate(&mut active, &mut standby);
     active.remove("msg0000");
     active.rename("msg0001", "msg0000");
-    assert_eq!(copy(&mut active, &mut standby), 0);
+    assert_eq!(replicate(&mut active, &mut standby), 0);
     assert_eq!(standby.messages(), ["msg0000 second"]);
     assert_eq!(standby.kept(), [""; 0]);
 }
 
 #[test]
-fn an_heir_without_a_message_deletes_it_nowhere() {
-    let (mut heir, mut returning) = (Node::new(), Node::new());
-    returning.leave("msg0000", "left just before the crash");
-    heir.leave("msg0000", "left after it");
-    assert_eq!(copy(&mut heir, &mut returning), 2);
+fn message_unknown_to_successor_is_set_aside() {
+    let (mut successor, mut returning) = (Node::new(), Node::new());
+    returning.leave_message("msg0000", "left just before the crash");
+    successor.leave_message("msg0000", "left after it");
+    assert_eq!(replicate(&mut successor, &mut returning), 2);
     assert_eq!(returning.messages(), ["msg0000 left after it"]);
     assert_eq!(returning.kept(), ["msg0000 left just before the crash"]);
     let empty = Node::new();
     fs::create_dir_all(empty.path("default/100")).unwrap();
-    heir = empty;
-    copy(&mut heir, &mut returning);
+    successor = empty;
+    replicate(&mut successor, &mut returning);
     assert_eq!(
         returning.kept().len(),
         2,
@@ -177,14 +181,14 @@ fn an_heir_without_a_message_deletes_it_nowhere() {
 }
 
 #[test]
-fn an_heir_knows_what_the_active_before_it_deleted() {
+fn successor_propagates_previous_actives_deletions() {
     let (mut first, mut second, mut away) = (Node::new(), Node::new(), Node::new());
-    first.leave("msg0000", "deleted while one node was away");
-    copy(&mut first, &mut second);
-    copy(&mut first, &mut away);
+    first.leave_message("msg0000", "deleted while one node was away");
+    replicate(&mut first, &mut second);
+    replicate(&mut first, &mut away);
     first.remove("msg0000");
-    copy(&mut first, &mut second);
-    copy(&mut second, &mut away);
+    replicate(&mut first, &mut second);
+    replicate(&mut second, &mut away);
     assert_eq!(away.messages(), [""; 0]);
     assert_eq!(away.kept(), [""; 0]);
 }
@@ -192,57 +196,60 @@ fn an_heir_knows_what_the_active_before_it_deleted() {
 #[test]
 fn a_change_while_another_node_served_is_no_deletion() {
     let (mut node, mut other) = (Node::new(), Node::new());
-    node.leave("msg0000", "first");
-    copy(&mut node, &mut other);
-    node.store.look(false, UNIX_EPOCH);
+    node.leave_message("msg0000", "first");
+    replicate(&mut node, &mut other);
+    node.store.scan(false, UNIX_EPOCH);
     node.remove("msg0000");
-    copy(&mut node, &mut other);
+    replicate(&mut node, &mut other);
     assert_eq!(other.kept(), ["msg0000 first"]);
 }
 
 #[test]
 fn symbolic_links_are_not_followed() {
     let (mut active, mut standby, elsewhere) = (Node::new(), Node::new(), Node::new());
-    elsewhere.leave("msg0000", "not voicemail");
-    active.leave("msg0000", "first");
+    elsewhere.leave_message("msg0000", "not voicemail");
+    active.leave_message("msg0000", "first");
     symlink(elsewhere.path("default"), active.path("device")).unwrap();
     symlink(elsewhere.path("default/100"), active.path("default/200")).unwrap();
     symlink(elsewhere.path(INBOX), active.path("default/100/Old")).unwrap();
     let file = format!("{INBOX}/msg0000.txt");
     symlink(elsewhere.path(&file), active.path("default/100/greet.wav")).unwrap();
-    assert_eq!(copy(&mut active, &mut standby), 2);
+    assert_eq!(replicate(&mut active, &mut standby), 2);
     fs::remove_dir_all(standby.path("default")).unwrap();
     symlink(elsewhere.path("default"), standby.path("default")).unwrap();
-    active.leave("msg0000", "changed");
-    let told = active.told();
-    let mailbox = told.values().next().unwrap();
-    let placed = standby
+    active.leave_message("msg0000", "changed");
+    let published = active.publish();
+    let mailbox = published.values().next().unwrap();
+    let applied = standby
         .store
-        .lacks(mailbox)
+        .missing_files(mailbox)
         .map(drop)
-        .and_then(|()| standby.store.place(mailbox).map(drop));
-    assert!(matches!(placed, Err(StoreError::Disk { .. })), "{placed:?}");
+        .and_then(|()| standby.store.apply(mailbox).map(drop));
+    assert!(
+        matches!(applied, Err(StoreError::Disk { .. })),
+        "{applied:?}"
+    );
     assert_eq!(elsewhere.messages(), ["msg0000 not voicemail"]);
 }
 
 #[test]
-fn locks_of_a_dead_asterisk_go_and_those_of_a_living_one_stay() {
+fn only_stale_locks_are_removed() {
     let mut node = Node::new();
-    node.leave("msg0000", "first");
+    node.leave_message("msg0000", "first");
     let lock = node.path(&format!("{INBOX}/.lock"));
     fs::write(&lock, "").unwrap();
-    node.store.look(true, UNIX_EPOCH);
+    node.store.scan(true, UNIX_EPOCH);
     assert!(lock.exists());
     node.store
-        .look(false, SystemTime::now() + Duration::from_millis(20));
+        .scan(false, SystemTime::now() + Duration::from_millis(20));
     assert!(!lock.exists());
 }
 
 #[test]
-fn a_shared_folder_is_found_out() {
+fn shared_volume_is_detected() {
     let (one, other) = (Node::new(), Node::new());
-    let has = |node: &Node, mark| has_mark(&node.store.root, 2, mark);
-    leave_mark(&one.store.root, 2, "1234").unwrap();
+    let has = |node: &Node, marker| has_marker(&node.store.root, 2, marker);
+    write_marker(&one.store.root, 2, "1234").unwrap();
     assert!(has(&one, "1234"));
     assert!(!has(&one, "1235") && !has(&other, "1234"));
 }
@@ -252,61 +259,66 @@ fn a_shared_folder_is_found_out() {
 async fn a_message_and_its_deletion_go_over_the_stream() {
     let (mut active, standby) = (Node::new(), Node::new());
     let long = "x".repeat(300_000);
-    active.leave("msg0000", &long);
-    let folder = |node: &Node| Disk::start("voicemail", Store::new(node.path(""))).unwrap();
+    active.leave_message("msg0000", &long);
+    let folder = |node: &Node| DiskThread::start("voicemail", Store::new(node.path(""))).unwrap();
     let mut routes = Routes::default();
     let (role, is_active) = watch::channel(false);
-    let (stale, mut lamps) = mpsc::channel(8);
-    let offer = |book| super::Offer {
-        book,
+    let (mwi_refresh, mut mwi_rx) = mpsc::channel(8);
+    let offer = |mailboxes| super::Offer {
+        mailboxes,
         is_complete: true,
     };
-    let hearer = Hearer {
-        progress: Reporter::new(&watch::Sender::default(), Kind::Voicemail),
+    let receiver = MailboxReceiver {
+        progress: ProgressReporter::new(&watch::Sender::default(), DataKind::Voicemail),
         disk: folder(&standby),
         is_active,
-        stale,
+        mwi_refresh,
         metrics: ReplicationMetrics::new(&mut Registry::default()).voicemail,
     };
-    tokio::spawn(hearer.run(routes.take(Service::Voicemail)));
+    tokio::spawn(receiver.run(routes.subscribe(Service::Voicemail)));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (_keys, keys) = watch::channel(vec![ChannelKey::new([7; 32])]);
+    let (_keys, keys) = watch::channel(vec![StreamKey::new([7; 32])]);
     let listeners = Listeners::new(keys.clone(), 1, routes, |_| {});
     tokio::spawn(async move { listeners.serve(listener).await });
     let (_addresses, addresses) = watch::channel(vec![vec![], vec![address]]);
-    let (book, to_tell) = watch::channel(offer(active.told()));
-    let (_serves, serves) = watch::channel(true);
-    let teller = Teller {
-        line: Line {
-            channel: Channel::new(keys, 0, addresses),
+    let (mailboxes, offer_rx) = watch::channel(offer(active.publish()));
+    let (_active_tx, active_rx) = watch::channel(true);
+    let sender = MailboxSender {
+        link: PeerLink {
+            channel: Dialer::new(keys, 0, addresses),
             service: Service::Voicemail,
             seat: 1,
         },
-        own: 0,
-        book: to_tell,
+        own_seat: 0,
+        offer: offer_rx,
         disk: folder(&active),
-        behind: Behind::default(),
+        lag: PeerLag::default(),
     };
     let to = (1, Service::Voicemail);
-    tokio::spawn(talk_while_active(teller, serves, Behind::default(), to));
-    let mut placed = async || {
-        timeout(Duration::from_secs(20), lamps.recv())
+    tokio::spawn(replicate_while_active(
+        sender,
+        active_rx,
+        PeerLag::default(),
+        to,
+    ));
+    let mut applied = async || {
+        timeout(Duration::from_secs(20), mwi_rx.recv())
             .await
             .unwrap()
     };
-    let is_it = |stale: Option<Stale>| matches!(stale, Some(Stale::One(name)) if name == "default/100".into());
-    assert!(is_it(placed().await));
+    let is_expected_mailbox = |mwi_refresh: Option<MwiRefresh>| matches!(mwi_refresh, Some(MwiRefresh::Mailbox(name)) if name == "default/100".into());
+    assert!(is_expected_mailbox(applied().await));
     assert_eq!(standby.messages(), [format!("msg0000 {long}")]);
     active.remove("msg0000");
-    active.leave("msg0000", "second");
-    book.send_replace(offer(active.told()));
-    assert!(is_it(placed().await));
+    active.leave_message("msg0000", "second");
+    mailboxes.send_replace(offer(active.publish()));
+    assert!(is_expected_mailbox(applied().await));
     assert_eq!(standby.messages(), ["msg0000 second"]);
     assert_eq!(standby.kept(), [""; 0]);
     role.send_replace(true);
-    active.leave("msg0001", "third");
-    book.send_replace(offer(active.told()));
-    let more = timeout(Duration::from_millis(500), lamps.recv()).await;
+    active.leave_message("msg0001", "third");
+    mailboxes.send_replace(offer(active.publish()));
+    let more = timeout(Duration::from_millis(500), mwi_rx.recv()).await;
     assert!(more.is_err(), "a node that serves takes nothing");
 }

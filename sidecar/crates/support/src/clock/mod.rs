@@ -1,8 +1,8 @@
-//! The boot-time clock, the wall clock, and ways to wait: for tasks ([`alarm`], [`sliced_timeout`]), for the core ([`boot_timer`]), and for readable descriptors
+//! The boot-time clock, the wall clock, and ways to wait: for tasks ([`coalescing_timer`], [`sliced_timeout`]), for the core ([`boot_timer`]), and for readable descriptors
 //! ([`input_watch`]).
 
-pub mod alarm;
 pub mod boot_timer;
+pub mod coalescing_timer;
 pub mod input_watch;
 pub mod sliced_timeout;
 

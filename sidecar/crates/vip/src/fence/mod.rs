@@ -1,18 +1,18 @@
 //! The fence: nothing passes to or from a floating address unless the kernel's own timeouts say that authority lasts.
 //!
-//! Reading order: [`ruleset`] (the rules), [`ladder`] (for how long they may be opened), [`renewal`] (requests to the rules), [`keeper`]
+//! Reading order: [`ruleset`] (the rules), [`timeout_steps`] (for how long they may be opened), [`renewal`] (requests to the rules), [`monitor`]
 //! (checks and reloads), this file (what the core's thread does with all of it). Nothing here waits: the rules are controlled by datagrams
-//! and read without a lock, and only the keeper, on its own thread, changes any.
+//! and read without a lock, and only the monitor, on its own thread, changes any.
 //!
 //! The core decides which node is active and until when; this module only receives deadlines.
 
-mod keeper;
-mod kernel;
-mod ladder;
-mod notices;
+mod monitor;
+mod netlink;
+mod nftables;
 mod renewal;
 mod ruleset;
-mod wire;
+mod timeout_steps;
+mod wakeup;
 
 use std::io;
 use std::time::Duration;
@@ -23,29 +23,29 @@ use pbx_support::metrics::count_reason;
 use rustix::time::{ClockId, clock_getres};
 use thiserror::Error;
 
-use self::keeper::{Keeper, KeeperHandle};
-pub use self::kernel::FenceError;
-use self::kernel::Kernel;
-use self::ladder::Ladder;
-use self::renewal::{Renewal, Request, Secrets};
-use super::plan::Plan;
+use self::monitor::{FenceMonitor, MonitorHandle};
+pub use self::nftables::FenceError;
+use self::nftables::NftablesReader;
+use self::renewal::{RenewalSocket, Request, Secrets};
+use self::timeout_steps::TimeoutSteps;
+use super::plan::VipPlan;
 use crate::metrics::FenceMetrics;
 
-/// How often the rules are checked if the thread is awake anyway. The keeper is notified of changes at once (`notices.rs`); this check
+/// How often the rules are checked if the thread is awake anyway. The monitor is notified of changes at once (`wakeup.rs`); this check
 /// finds rules that are loaded but ineffective, and changes that the kernel does not report.
-const LOOK_EVERY: Duration = Duration::from_millis(600);
+const CHECK_INTERVAL: Duration = Duration::from_millis(600);
 /// The longest interval between checks; a sleeping thread is woken for it.
-const LOOK_LATEST: Duration = Duration::from_millis(950);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(950);
 /// Ineffective rules are reported only after this long. Usually they are repaired within milliseconds, or work again once a firewall reload ends.
-const PASSING: Duration = Duration::from_millis(500);
+const TRANSIENT_FAILURE_TIME: Duration = Duration::from_millis(500);
 /// Both phases are retried if the thread was delayed between them, or the fresh window was about to end.
-const TRIES: u32 = 4;
+const MAX_ATTEMPTS: u32 = 4;
 
 /// The state of the fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceEvent {
     /// The rules are there as they should be, and can be opened.
-    Sound,
+    Healthy,
     /// The rules are missing or cannot be opened.
     Broken {
         /// Stable, `CamelCase`.
@@ -74,79 +74,79 @@ impl FenceEvent {
 pub struct StartError(#[from] io::Error);
 
 /// The fence's callbacks; none may block.
-pub struct Listeners {
-    /// Called on the keeper's thread. The loop that owns the [`Fence`] must pass the event to [`Fence::on_rules`].
-    pub keeper: Box<dyn Fn(FenceEvent) + Send>,
+pub struct FenceCallbacks {
+    /// Called on the monitor's thread. The loop that owns the [`Fence`] must pass the event to [`Fence::on_rules`].
+    pub on_checked: Box<dyn Fn(FenceEvent) + Send>,
     /// Called when the fence's state changes, which decides whether this host can serve.
-    pub state: Box<dyn Fn(FenceEvent) + Send>,
-    /// Called on the keeper's thread after the rules were loaded. Until then traffic may have passed unfenced, which peers must learn.
-    pub loaded: Box<dyn Fn() + Send>,
+    pub on_state_change: Box<dyn Fn(FenceEvent) + Send>,
+    /// Called on the monitor's thread after the rules were loaded. Until then traffic may have passed unfenced, which peers must learn.
+    pub on_loaded: Box<dyn Fn() + Send>,
 }
 
 /// The fence as the core's loop has it.
 pub struct Fence {
-    ladder: Ladder,
+    timeout_steps: TimeoutSteps,
     secrets: Secrets,
     /// None until the loopback device is there.
-    renewal: Option<Renewal>,
-    kernel: Kernel,
-    keeper: KeeperHandle,
+    renewal: Option<RenewalSocket>,
+    nftables: NftablesReader,
+    monitor: MonitorHandle,
     /// Since when the rules have ignored requests.
     refused_since: Option<BootTime>,
-    /// The keeper's last report.
+    /// The monitor's last report.
     rules: Option<FenceEvent>,
-    looked_at: BootTime,
-    said: Option<FenceEvent>,
-    state: Box<dyn Fn(FenceEvent) + Send>,
+    checked_at: BootTime,
+    last_reported: Option<FenceEvent>,
+    on_state_change: Box<dyn Fn(FenceEvent) + Send>,
     metrics: FenceMetrics,
 }
 
 /// Takes the rules away: for a node that has left, and whose addresses are gone.
-pub fn remove(plan: &Plan) -> Result<(), FenceError> {
+pub fn remove(plan: &VipPlan) -> Result<(), FenceError> {
     // Fails harmlessly on a kernel without ARP tables.
-    let _ = kernel::load(&ruleset::removal(plan, "arp"));
+    let _ = nftables::load(&ruleset::removal(plan, "arp"));
     let rest = ["inet", "netdev"].map(|family| ruleset::removal(plan, family));
-    kernel::load(&rest.concat())
+    nftables::load(&rest.concat())
 }
 
 impl Fence {
-    /// Loads the rules, shut unless an earlier sidecar left them open. `longest` is how far ahead a deadline may be.
+    /// Loads the rules, shut unless an earlier sidecar left them open. `max_timeout` is how far ahead a deadline may be.
     pub fn start(
-        plan: &Plan,
-        longest: Duration,
+        plan: &VipPlan,
+        max_timeout: Duration,
         metrics: FenceMetrics,
-        listeners: Listeners,
+        callbacks: FenceCallbacks,
     ) -> Result<Self, StartError> {
         let secrets = Secrets::random()?;
-        let ladder = Ladder::new(longest, tick());
-        let keeper = Keeper {
-            rules: ruleset::rules(plan, ladder, secrets),
-            other_links: ruleset::other_links(plan),
+        let timeout_steps = TimeoutSteps::new(max_timeout, tick());
+        let monitor = FenceMonitor {
+            rules: ruleset::rules(plan, timeout_steps, secrets),
+            arp_rules: ruleset::arp_rules(plan),
             table: plan.table.clone(),
             metrics: metrics.clone(),
-            tell: listeners.keeper,
-            tell_loaded: listeners.loaded,
+            on_checked: callbacks.on_checked,
+            on_loaded: callbacks.on_loaded,
         };
         Ok(Self {
-            ladder,
+            timeout_steps,
             secrets,
             renewal: None,
-            kernel: Kernel::open(&plan.table).map_err(io::Error::other)?,
-            keeper: keeper.start()?,
+            nftables: NftablesReader::open(&plan.table).map_err(io::Error::other)?,
+            monitor: monitor.start()?,
             refused_since: None,
             rules: None,
-            looked_at: now(),
-            said: None,
-            state: listeners.state,
+            checked_at: now(),
+            last_reported: None,
+            on_state_change: callbacks.on_state_change,
             metrics,
         })
     }
 
     /// Opens the fence until `deadline`; false if that failed or the deadline is too near. A first opening requires verified rules: if they
-    /// may have changed, the keeper checks them first and reports through [`Fence::on_rules`].
-    pub fn open(&mut self, deadline: BootTime, is_beginning: bool) -> bool {
-        if is_beginning && !self.is_unchanged() {
-            self.keeper.look();
+    /// may have changed, the monitor checks them first and reports through [`Fence::on_rules`].
+    pub fn open(&mut self, deadline: BootTime, is_first_open: bool) -> bool {
+        if is_first_open && !self.is_unchanged() {
+            self.monitor.request_check();
             return false;
         }
         let opened = self.renew(deadline);
@@ -154,43 +154,43 @@ impl Fence {
             count_reason(&self.metrics.events, "Refreshed");
             return true;
         }
-        self.look();
+        self.check();
         false
     }
 
     /// Lets nothing pass. Should that fail, the kernel does it at the deadline.
-    pub fn shut(&mut self) {
-        let _ = self.ask(Request::Shut);
+    pub fn close(&mut self) {
+        let _ = self.send_request(Request::Close);
     }
 
-    /// Handles the keeper's report.
+    /// Handles the monitor's report.
     pub fn on_rules(&mut self, rules: FenceEvent) {
         self.rules = Some(rules);
-        self.look();
+        self.check();
     }
 
-    /// To be called whenever the thread is awake: looks after the rules now and then.
-    pub fn tend(&mut self) {
-        if now() >= self.looked_at.after(LOOK_EVERY) {
-            self.look();
+    /// To be called whenever the thread is awake: checks the rules periodically.
+    pub fn check_if_due(&mut self) {
+        if now() >= self.checked_at.after(CHECK_INTERVAL) {
+            self.check();
         }
     }
 
-    /// When [`Fence::tend`] is due.
+    /// When [`Fence::check_if_due`] is due.
     pub fn next_deadline(&self) -> BootTime {
-        self.looked_at.after(LOOK_LATEST)
+        self.checked_at.after(MAX_CHECK_INTERVAL)
     }
 
-    /// Both phases; false when the deadline is near, or the rules did not obey.
+    /// Both phases; false when the deadline is near, or the rules did not apply the request.
     fn renew(&mut self, deadline: BootTime) -> io::Result<bool> {
-        for _ in 0..TRIES {
-            if !self.ask(Request::Freshen)? {
+        for _ in 0..MAX_ATTEMPTS {
+            if !self.send_request(Request::Freshen)? {
                 return Ok(false);
             }
-            let Some(rung) = self.ladder.choose(now(), deadline) else {
+            let Some(step) = self.timeout_steps.choose(now(), deadline) else {
                 return Ok(false);
             };
-            if self.ask(Request::Open(rung))? {
+            if self.send_request(Request::Open(step))? {
                 return Ok(true);
             }
             count_reason(&self.metrics.events, "Late");
@@ -198,47 +198,51 @@ impl Fence {
         Ok(false)
     }
 
-    fn ask(&mut self, request: Request) -> io::Result<bool> {
+    fn send_request(&mut self, request: Request) -> io::Result<bool> {
         let renewal = match &self.renewal {
             Some(renewal) => renewal,
-            None => self.renewal.insert(Renewal::open(self.secrets)?),
+            None => self.renewal.insert(RenewalSocket::open(self.secrets)?),
         };
-        renewal.ask(request)
+        renewal.send(request)
     }
 
-    /// Checks that the rules are unchanged and effective, asks the keeper to repair them if needed, and reports a changed state.
-    fn look(&mut self) {
+    /// Checks that the rules are unchanged and effective, asks the monitor to repair them if needed, and reports a changed state.
+    fn check(&mut self) {
         let now = now();
-        self.looked_at = now;
+        self.checked_at = now;
         if !self.is_unchanged() {
-            self.keeper.look();
+            self.monitor.request_check();
         }
-        let obeyed = self.ask(Request::Freshen);
+        let applied = self.send_request(Request::Freshen);
         let since = self.refused_since.unwrap_or(now);
-        self.refused_since = (!matches!(obeyed, Ok(true))).then_some(since);
-        let state = match (&self.rules, obeyed) {
-            (Some(FenceEvent::Sound), Ok(true)) => FenceEvent::Sound,
-            // No report from the keeper yet, or the failure may be transient.
+        self.refused_since = (!matches!(applied, Ok(true))).then_some(since);
+        let state = match (&self.rules, applied) {
+            (Some(FenceEvent::Healthy), Ok(true)) => FenceEvent::Healthy,
+            // No report from the monitor yet, or the failure may be transient.
             (None, _) => return,
-            (Some(FenceEvent::Sound), _) if now.since(since) < PASSING => return,
-            (Some(FenceEvent::Sound), Ok(false)) => FenceEvent::broken(&FenceError::Deaf),
-            (Some(FenceEvent::Sound), Err(error)) => FenceEvent::broken(&FenceError::Renew(error)),
+            (Some(FenceEvent::Healthy), _) if now.since(since) < TRANSIENT_FAILURE_TIME => return,
+            (Some(FenceEvent::Healthy), Ok(false)) => {
+                FenceEvent::broken(&FenceError::RulesIneffective)
+            }
+            (Some(FenceEvent::Healthy), Err(error)) => {
+                FenceEvent::broken(&FenceError::Renew(error))
+            }
             (Some(broken), _) => broken.clone(),
         };
-        if self.said.as_ref() != Some(&state) {
-            self.said = Some(state.clone());
-            (self.state)(state);
+        if self.last_reported.as_ref() != Some(&state) {
+            self.last_reported = Some(state.clone());
+            (self.on_state_change)(state);
         }
     }
 
-    /// Whether no rule in this network namespace has changed since the keeper last verified the fence.
+    /// Whether no rule in this network namespace has changed since the monitor last verified the fence.
     fn is_unchanged(&mut self) -> bool {
-        let sound_at = self.keeper.sound_at();
-        sound_at != 0
+        let verified_generation = self.monitor.verified_generation();
+        verified_generation != 0
             && self
-                .kernel
+                .nftables
                 .generation()
-                .is_ok_and(|number| number == sound_at)
+                .is_ok_and(|number| number == verified_generation)
     }
 }
 

@@ -11,16 +11,16 @@ use ring::rand::{SecureRandom, SystemRandom};
 use rustix::io::Errno;
 use socket2::SockRef;
 
-use super::ladder::Rung;
+use super::timeout_steps::TimeoutStep;
 
 /// One secret authenticates the sidecar to the first table, the other the first table to the second. Both are visible in the rules, but a
 /// process that may list rules may also change them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Secrets {
     /// The prefix of a request.
-    pub asked: u64,
+    pub request: u64,
     /// The prefix after the first table has applied the request.
-    pub obeyed: u64,
+    pub applied: u64,
 }
 
 impl Secrets {
@@ -34,8 +34,8 @@ impl Secrets {
                 .map_err(|_| io::Error::other("the kernel has no random bytes"))
         };
         Ok(Self {
-            asked: one()?,
-            obeyed: one()?,
+            request: one()?,
+            applied: one()?,
         })
     }
 }
@@ -43,12 +43,12 @@ impl Secrets {
 /// The requests that the rules recognise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Obey [`Request::Open`] for a [moment](super::ladder::FRESH).
+    /// Accept [`Request::Open`] for a [moment](super::ladder::FRESH).
     Freshen,
     /// Let nothing pass.
-    Shut,
+    Close,
     /// Let everything pass for this time from now on.
-    Open(Rung),
+    Open(TimeoutStep),
 }
 
 impl Request {
@@ -56,20 +56,20 @@ impl Request {
     pub fn number(self) -> u16 {
         match self {
             Self::Freshen => 1,
-            Self::Shut => 2,
-            Self::Open(rung) => 2 + rung.0,
+            Self::Close => 2,
+            Self::Open(step) => 2 + step.0,
         }
     }
 }
 
 /// The socket. It belongs to the network namespace that it was made in.
 #[derive(Debug)]
-pub struct Renewal {
+pub struct RenewalSocket {
     socket: UdpSocket,
     secrets: Secrets,
 }
 
-impl Renewal {
+impl RenewalSocket {
     /// Opens a socket connected to itself.
     pub fn open(secrets: Secrets) -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -83,9 +83,9 @@ impl Renewal {
     }
 
     /// Returns whether both tables applied the request. An error means that the datagram did not reach them.
-    pub fn ask(&self, request: Request) -> io::Result<bool> {
+    pub fn send(&self, request: Request) -> io::Result<bool> {
         let mut bytes = [0; 10];
-        bytes[..8].copy_from_slice(&self.secrets.asked.to_be_bytes());
+        bytes[..8].copy_from_slice(&self.secrets.request.to_be_bytes());
         bytes[8..].copy_from_slice(&request.number().to_be_bytes());
         match self.socket.send(&bytes) {
             Ok(_) => Ok(false),

@@ -28,9 +28,9 @@ use std::time::Duration;
 
 use pbx_call_state::relay::RELAY_PORT;
 
-use super::ladder::{FRESH, Ladder};
 use super::renewal::{Request, Secrets};
-use crate::plan::{FloatingAddress, Plan, PortRange};
+use super::timeout_steps::{FRESH_WINDOW, TimeoutSteps};
+use crate::plan::{PortRange, Vip, VipPlan};
 
 /// Before connection tracking and everybody else's rules, which are at -300 and later.
 const PRIORITY: i32 = -310;
@@ -38,22 +38,22 @@ const PRIORITY: i32 = -310;
 const LINK_PRIORITY: i32 = -500;
 
 /// Longer than the takeover of a thousand calls. Shorter than the 32 s for which a phone retransmits, so a request that deserves a 481 still gets one.
-const GAP_SECONDS: u32 = 20;
+const DROP_481_SECONDS: u32 = 20;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
 
 /// The whole rule set, as a transaction that replaces existing rules and keeps set elements. A sender that knows `secrets` can open the
-/// fence for the ladder's timeouts.
-pub fn rules(plan: &Plan, ladder: Ladder, secrets: Secrets) -> String {
+/// fence for the given timeout steps.
+pub fn rules(plan: &VipPlan, timeout_steps: TimeoutSteps, secrets: Secrets) -> String {
     let mut text = String::new();
-    write_address_table(&mut text, plan, ladder, secrets);
-    write_link_table(&mut text, plan, ladder, secrets);
+    write_address_table(&mut text, plan, timeout_steps, secrets);
+    write_link_table(&mut text, plan, timeout_steps, secrets);
     text
 }
 
 /// Rules that block ARP for each address on all links but its own. A separate transaction, since not every kernel supports ARP tables.
-pub fn other_links(plan: &Plan) -> String {
+pub fn arp_rules(plan: &VipPlan) -> String {
     let table = format!("arp {}", plan.table);
     let mut text = format!("add table {table}\n");
     let hook = " { type filter hook input priority 0; policy accept; }";
@@ -62,8 +62,8 @@ pub fn other_links(plan: &Plan) -> String {
         let (ip, interface) = (address.ip, &address.interface);
         if ip.is_ipv4() {
             // Only requests: the answers to what the active itself asks with this address may come by any link.
-            let asked = format!("arp operation request arp daddr ip {ip}");
-            let rule = format!("add rule {table} in iifname != \"{interface}\" {asked} drop");
+            let arp_request = format!("arp operation request arp daddr ip {ip}");
+            let rule = format!("add rule {table} in iifname != \"{interface}\" {arp_request} drop");
             line(&mut text, &rule);
         }
     }
@@ -71,18 +71,23 @@ pub fn other_links(plan: &Plan) -> String {
 }
 
 /// Takes the tables of a family away, if they exist.
-pub fn removal(plan: &Plan, family: &str) -> String {
+pub fn removal(plan: &VipPlan, family: &str) -> String {
     let table = &plan.table;
     format!("add table {family} {table}\ndelete table {family} {table}\n")
 }
 
-fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Secrets) {
+fn write_address_table(
+    text: &mut String,
+    plan: &VipPlan,
+    timeout_steps: TimeoutSteps,
+    secrets: Secrets,
+) {
     let table = format!("inet {}", plan.table);
     write_gate(text, &table);
     // Untracked, so that a full conntrack table cannot drop the request.
-    let done = format!("@th,64,64 set {:#x} notrack accept", secrets.obeyed);
+    let verdict = format!("@th,64,64 set {:#x} notrack accept", secrets.applied);
     add_chain(text, &format!("{table} renew"), "");
-    write_renewals(text, &table, ladder, &done);
+    write_renewals(text, &table, timeout_steps, &verdict);
     for (chain, hook) in [("in", "prerouting"), ("out", "output")] {
         add_chain(
             text,
@@ -91,13 +96,13 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
         );
     }
     if plan.recovers_calls {
-        write_gap(text, &table, plan, secrets);
+        write_481_filter(text, &table, plan, secrets);
     }
     line(
         text,
         &format!(
             "add rule {table} out oifname \"lo\" @th,64,64 {:#x} jump renew",
-            secrets.asked
+            secrets.request
         ),
     );
     line(text, &format!("add rule {table} out tcp flags rst accept"));
@@ -113,7 +118,7 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
         );
     }
     for ports in &plan.ports {
-        let (protocol, range) = port_words(*ports);
+        let (protocol, range) = format_ports(*ports);
         line(
             text,
             &format!("add rule {table} in iifname != \"lo\" {protocol} dport {range} jump gate"),
@@ -127,28 +132,30 @@ fn write_address_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: 
 
 /// Drops Asterisk's 481 responses after a promotion: Asterisk does not know the dialogs that are being taken over, and their phones would hang up.
 /// Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. These rules let nothing pass.
-fn write_gap(text: &mut String, table: &str, plan: &Plan, secrets: Secrets) {
+fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
     line(
         text,
         &format!("add set {table} gap {{ type mark; flags dynamic, timeout; }}"),
     );
-    let is_shut = format!(
+    let is_closed = format!(
         "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
-        secrets.asked
+        secrets.request
     );
     line(
         text,
-        &format!("add rule {table} out {is_shut} update @gap {{ {KEY} timeout {GAP_SECONDS}s }}"),
+        &format!(
+            "add rule {table} out {is_closed} update @gap {{ {KEY} timeout {DROP_481_SECONDS}s }}"
+        ),
     );
     let start = u128::from_be_bytes(*b"\0\0\0\0SIP/2.0 481 ");
-    for FloatingAddress { ip, .. } in &plan.addresses {
-        let of_asterisk = format!(
+    for Vip { ip, .. } in &plan.addresses {
+        let from_asterisk = format!(
             "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
             family_of(*ip)
         );
         line(
             text,
-            &format!("add rule {table} out {of_asterisk} @th,64,96 {start:#x} {KEY} @gap drop"),
+            &format!("add rule {table} out {from_asterisk} @th,64,96 {start:#x} {KEY} @gap drop"),
         );
     }
 }
@@ -157,7 +164,12 @@ fn family_of(ip: IpAddr) -> &'static str {
     if ip.is_ipv4() { "ip" } else { "ip6" }
 }
 
-fn write_link_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Secrets) {
+fn write_link_table(
+    text: &mut String,
+    plan: &VipPlan,
+    timeout_steps: TimeoutSteps,
+    secrets: Secrets,
+) {
     let table = format!("netdev {}", plan.table);
     write_gate(text, &table);
     add_chain(
@@ -171,10 +183,10 @@ fn write_link_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Sec
         text,
         &format!(
             "add rule {table} renew @th,64,64 != {:#x} accept",
-            secrets.obeyed
+            secrets.applied
         ),
     );
-    write_renewals(text, &table, ladder, "drop");
+    write_renewals(text, &table, timeout_steps, "drop");
     for (at, interface) in plan.interfaces().into_iter().enumerate() {
         for (chain, hook) in [("in", "ingress"), ("out", "egress")] {
             add_chain(
@@ -185,7 +197,7 @@ fn write_link_table(text: &mut String, plan: &Plan, ladder: Ladder, secrets: Sec
                 ),
             );
         }
-        let is_here = |address: &&FloatingAddress| address.interface == interface;
+        let is_here = |address: &&Vip| address.interface == interface;
         for address in plan.addresses.iter().filter(is_here) {
             write_neighbour_rules(text, &table, at, address.ip);
         }
@@ -240,31 +252,31 @@ fn write_gate(text: &mut String, table: &str) {
     );
 }
 
-/// Writes this table's rule for each request; `done` is the datagram's verdict. An open request outside the fresh window passes through unchanged.
+/// Writes this table's rule for each request; `verdict` is the datagram's verdict. An open request outside the fresh window passes through unchanged.
 ///
 /// A request is fresh if it closely follows another, which nftables expresses as an exceeded rate limit. (Sets with a timeout could do this
 /// too, but an expired element stays until garbage collection, and at most 16 of one key can be in a set.)
-fn write_renewals(text: &mut String, table: &str, ladder: Ladder, done: &str) {
-    let rate = Duration::from_secs(1).as_millis() / FRESH.as_millis();
+fn write_renewals(text: &mut String, table: &str, timeout_steps: TimeoutSteps, verdict: &str) {
+    let rate = Duration::from_secs(1).as_millis() / FRESH_WINDOW.as_millis();
     let mut on = |chain: &str, request: Request, what: &str| {
         let number = request.number();
-        let rule = format!("add rule {table} {chain} @th,128,16 {number} {what}{done}");
+        let rule = format!("add rule {table} {chain} @th,128,16 {number} {what}{verdict}");
         line(text, &rule);
     };
-    let shut = format!("delete @lease {{ {KEY} }} ");
-    on("renew", Request::Shut, &shut);
+    let close = format!("delete @lease {{ {KEY} }} ");
+    on("renew", Request::Close, &close);
     on("fresh", Request::Freshen, "");
-    for (rung, time) in ladder.rungs() {
+    for (step, time) in timeout_steps.steps() {
         let milliseconds = time.as_millis();
         let open = format!("update @lease {{ {KEY} timeout {milliseconds}ms }} ");
-        on("fresh", Request::Open(rung), &open);
+        on("fresh", Request::Open(step), &open);
     }
     let fresh = format!("limit rate over {rate}/second burst 1 packets goto fresh");
     line(text, &format!("add rule {table} renew {fresh}"));
     let number = Request::Freshen.number();
     line(
         text,
-        &format!("add rule {table} renew @th,128,16 {number} {done}"),
+        &format!("add rule {table} renew @th,128,16 {number} {verdict}"),
     );
 }
 
@@ -273,7 +285,7 @@ fn add_chain(text: &mut String, chain: &str, kind: &str) {
     line(text, &format!("flush chain {chain}"));
 }
 
-fn port_words(ports: PortRange) -> (String, String) {
+fn format_ports(ports: PortRange) -> (String, String) {
     let range = if ports.first == ports.last {
         ports.first.to_string()
     } else {
@@ -293,21 +305,21 @@ mod tests {
     use super::*;
 
     fn text() -> String {
-        let ladder = Ladder::new(Duration::from_millis(800), Duration::from_millis(4));
+        let timeout_steps = TimeoutSteps::new(Duration::from_millis(800), Duration::from_millis(4));
         let secrets = Secrets {
-            asked: 0xa,
-            obeyed: 0xb,
+            request: 0xa,
+            applied: 0xb,
         };
-        rules(&plan(), ladder, secrets)
+        rules(&plan(), timeout_steps, secrets)
     }
 
-    fn plan() -> Plan {
-        let address = |ip: &str, interface: &str| FloatingAddress {
+    fn plan() -> VipPlan {
+        let address = |ip: &str, interface: &str| Vip {
             ip: ip.parse().unwrap(),
             prefix: 24,
             interface: interface.into(),
         };
-        Plan {
+        VipPlan {
             table: "pbxha_office".into(),
             addresses: vec![address("192.0.2.50", "eth0"), address("fd00::50", "eth1")],
             ports: vec![PortRange {
@@ -339,8 +351,8 @@ mod tests {
     }
 
     #[test]
-    fn all_other_links_are_silent_about_an_address() {
-        let text = other_links(&plan());
+    fn arp_for_a_vip_is_dropped_on_other_links() {
+        let text = arp_rules(&plan());
         let rule = "add rule arp pbxha_office in iifname != \"eth0\" arp operation request arp daddr ip 192.0.2.50 drop\n";
         assert!(text.contains(rule), "{text}");
         assert!(!text.contains("fd00::50"), "{text}");
@@ -348,11 +360,11 @@ mod tests {
 
     #[test]
     fn loading_never_deletes_a_set_or_a_table() {
-        let text = text() + &other_links(&plan());
-        let takes_away = |line: &str| {
+        let text = text() + &arp_rules(&plan());
+        let deletes = |line: &str| {
             let first = ["delete", "flush set", "flush table", "flush ruleset"];
             first.iter().any(|command| line.starts_with(command))
         };
-        assert_eq!(text.lines().find(|line| takes_away(line)), None);
+        assert_eq!(text.lines().find(|line| deletes(line)), None);
     }
 }

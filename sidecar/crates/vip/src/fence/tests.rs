@@ -15,37 +15,37 @@ use prometheus_client::registry::Registry;
 use super::*;
 use crate::announce::Announcers;
 use crate::gate::FenceGate;
-use crate::plan::FloatingAddress;
+use crate::plan::Vip;
 
-const PATIENCE: Duration = Duration::from_secs(5);
-const LONGEST: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_OPEN_TIME: Duration = Duration::from_millis(800);
 
 /// A server with floating addresses, and its client.
-struct Ground {
+struct TestNetwork {
     lan: Lan,
-    plan: Plan,
+    plan: VipPlan,
     metrics: FenceMetrics,
     registry: Registry,
 }
 
 /// The server's fence as well. The test is the core's loop.
-struct Scene {
-    ground: Ground,
+struct Fixture {
+    network: TestNetwork,
     fence: Fence,
-    /// The keeper's events.
+    /// The monitor's events.
     rules: Receiver<FenceEvent>,
     states: Receiver<FenceEvent>,
 }
 
-impl Deref for Scene {
-    type Target = Ground;
+impl Deref for Fixture {
+    type Target = TestNetwork;
 
-    fn deref(&self) -> &Ground {
-        &self.ground
+    fn deref(&self) -> &TestNetwork {
+        &self.network
     }
 }
 
-impl Scene {
+impl Fixture {
     /// `name` is the test's own.
     fn new(name: &str, third: u8) -> Self {
         packages::ensure(&[packages::FENCE]).unwrap();
@@ -55,46 +55,46 @@ impl Scene {
             format!("fd00:{third:x}::50").parse().unwrap(),
         ];
         for (host, last) in lan.hosts().iter().zip(["50", "2"]) {
-            let six = format!("fd00:{third:x}::{last}/64");
-            let add = ["addr", "add", &six, "dev", "eth0", "nodad"];
+            let ipv6 = format!("fd00:{third:x}::{last}/64");
+            let add = ["addr", "add", &ipv6, "dev", "eth0", "nodad"];
             command(host.command("ip").args(add));
         }
         let server = &lan.hosts()[0];
-        let four = format!("{}/24", addresses[0]);
-        let add = ["addr", "add", &four, "dev", "eth0"];
+        let ipv4 = format!("{}/24", addresses[0]);
+        let add = ["addr", "add", &ipv4, "dev", "eth0"];
         command(server.command("ip").args(add));
         for ip in addresses {
             let socket = run_in(&server.path(), || UdpSocket::bind((ip, 5060)).unwrap()).unwrap();
             std::thread::spawn(move || echo(&socket));
         }
-        let floating = |ip| FloatingAddress {
+        let vip = |ip| Vip {
             ip,
             prefix: 24,
             interface: "eth0".into(),
         };
-        let plan = Plan {
+        let plan = VipPlan {
             table: "pbxha_test".into(),
-            addresses: addresses.map(floating).to_vec(),
+            addresses: addresses.map(vip).to_vec(),
             ports: Vec::new(),
             recovers_calls: false,
         };
         let mut registry = Registry::with_prefix("pbxha");
         let metrics = FenceMetrics::new(&mut registry);
-        let ground = Ground {
+        let network = TestNetwork {
             lan,
             plan,
             metrics,
             registry,
         };
-        let (fence, rules, states) = start(&ground);
-        let mut scene = Self {
-            ground,
+        let (fence, rules, states) = start(&network);
+        let mut fixture = Self {
+            network,
             fence,
             rules,
             states,
         };
-        scene.run_until(|scene| scene.states.try_recv() == Ok(FenceEvent::Sound));
-        scene
+        fixture.run_until(|fixture| fixture.states.try_recv() == Ok(FenceEvent::Healthy));
+        fixture
     }
 
     /// One step of the core's loop.
@@ -102,13 +102,13 @@ impl Scene {
         if let Ok(rules) = self.rules.recv_timeout(Duration::from_millis(1)) {
             self.fence.on_rules(rules);
         }
-        self.fence.tend();
+        self.fence.check_if_due();
     }
 
     fn run_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         while !is_done(self) {
-            assert!(begun.elapsed() < PATIENCE, "waited in vain");
+            assert!(started_at.elapsed() < TIMEOUT, "waited in vain");
             self.step();
         }
     }
@@ -116,15 +116,15 @@ impl Scene {
     /// As a service that begins.
     fn open_for(&mut self, time: Duration) -> BootTime {
         let mut deadline = now();
-        self.run_until(|scene| {
+        self.run_until(|fixture| {
             deadline = now().after(time);
-            scene.fence.open(deadline, true)
+            fixture.fence.open(deadline, true)
         });
         deadline
     }
 }
 
-impl Ground {
+impl TestNetwork {
     /// Whether each address answers the client.
     fn answers(&self) -> [bool; 2] {
         let client = &self.lan.hosts()[1];
@@ -139,8 +139,8 @@ impl Ground {
                 ([0u16; 8], 0).into()
             };
             let socket = run_in(&client.path(), || UdpSocket::bind(any).unwrap()).unwrap();
-            let patience = Some(Duration::from_millis(40));
-            socket.set_read_timeout(patience).unwrap();
+            let timeout = Some(Duration::from_millis(40));
+            socket.set_read_timeout(timeout).unwrap();
             socket.send_to(b"?", (ip, 5060)).ok();
             socket.recv(&mut [0; 8]).is_ok()
         })
@@ -151,17 +151,17 @@ impl Ground {
         (0..5).any(|_| self.answers() == [true; 2])
     }
 
-    fn has_mended(&self, times: u32) -> bool {
+    fn has_repaired(&self, times: u32) -> bool {
         let line = format!("pbxha_fence_total{{reason=\"Mended\"}} {times}\n");
         let mut text = String::new();
         encode(&mut text, &self.registry).unwrap();
         text.contains(&line)
     }
 
-    fn wait_mended(&self, times: u32) {
-        let begun = Instant::now();
-        while !self.has_mended(times) {
-            assert!(begun.elapsed() < PATIENCE, "not mended");
+    fn wait_repaired(&self, times: u32) {
+        let started_at = Instant::now();
+        while !self.has_repaired(times) {
+            assert!(started_at.elapsed() < TIMEOUT, "not mended");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -172,20 +172,20 @@ impl Ground {
 }
 
 /// The first host's fence.
-fn start(ground: &Ground) -> (Fence, Receiver<FenceEvent>, Receiver<FenceEvent>) {
-    let (tell_rules, rules) = channel();
-    let (tell_state, states) = channel();
-    let listeners = Listeners {
-        keeper: Box::new(move |event| tell_rules.send(event).unwrap_or(())),
-        state: Box::new(move |event| tell_state.send(event).unwrap_or(())),
-        loaded: Box::new(|| ()),
+fn start(network: &TestNetwork) -> (Fence, Receiver<FenceEvent>, Receiver<FenceEvent>) {
+    let (rules_tx, rules) = channel();
+    let (states_tx, states) = channel();
+    let callbacks = FenceCallbacks {
+        on_checked: Box::new(move |event| rules_tx.send(event).unwrap_or(())),
+        on_state_change: Box::new(move |event| states_tx.send(event).unwrap_or(())),
+        on_loaded: Box::new(|| ()),
     };
-    let path = ground.lan.hosts()[0].path();
+    let path = network.lan.hosts()[0].path();
     let fence = run_in(&path, || {
-        let metrics = ground.metrics.clone();
-        let mut fence = Fence::start(&ground.plan, LONGEST, metrics, listeners).unwrap();
+        let metrics = network.metrics.clone();
+        let mut fence = Fence::start(&network.plan, MAX_OPEN_TIME, metrics, callbacks).unwrap();
         // Its socket is this network namespace's.
-        fence.ask(Request::Freshen).unwrap();
+        fence.send_request(Request::Freshen).unwrap();
         fence
     });
     (fence.unwrap(), rules, states)
@@ -206,119 +206,119 @@ fn command(command: &mut Command) {
 #[test]
 #[ignore = "needs root"]
 fn nothing_passes_until_opened_and_the_kernel_shuts_it_alone_as_root() {
-    let mut scene = Scene::new("fenceA", 66);
-    assert_eq!(scene.answers(), [false; 2]);
-    let deadline = scene.open_for(Duration::from_millis(600));
-    assert!(scene.are_open());
+    let mut fixture = Fixture::new("fenceA", 66);
+    assert_eq!(fixture.answers(), [false; 2]);
+    let deadline = fixture.open_for(Duration::from_millis(600));
+    assert!(fixture.are_open());
     while now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
-    assert_eq!(scene.answers(), [false; 2]);
+    assert_eq!(fixture.answers(), [false; 2]);
     // A deadline that is past opens nothing.
-    assert!(!scene.fence.open(deadline, true));
-    assert_eq!(scene.answers(), [false; 2]);
-    scene.open_for(LONGEST);
-    assert!(scene.are_open());
-    scene.fence.shut();
-    assert_eq!(scene.answers(), [false; 2]);
+    assert!(!fixture.fence.open(deadline, true));
+    assert_eq!(fixture.answers(), [false; 2]);
+    fixture.open_for(MAX_OPEN_TIME);
+    assert!(fixture.are_open());
+    fixture.fence.close();
+    assert_eq!(fixture.answers(), [false; 2]);
 }
 
-/// The fence's own looks play no part: nobody calls it here.
+/// The fence's own checks play no part: nobody calls it here.
 #[test]
 #[ignore = "needs root"]
-fn emptied_rules_are_mended_when_the_kernel_tells_of_them_as_root() {
-    let scene = Scene::new("fenceB", 67);
+fn flushed_rules_are_repaired_on_kernel_notification_as_root() {
+    let fixture = Fixture::new("fenceB", 67);
     for times in 1..=3 {
-        scene.nft(&["flush", "ruleset"]);
-        scene.wait_mended(times);
-        assert_eq!(scene.answers(), [false; 2]);
+        fixture.nft(&["flush", "ruleset"]);
+        fixture.wait_repaired(times);
+        assert_eq!(fixture.answers(), [false; 2]);
     }
 }
 
 /// The gate remembers what was ordered last: nobody has to order it again.
 #[test]
 #[ignore = "needs root"]
-fn a_service_whose_rules_were_emptied_is_opened_again_for_the_same_deadline_as_root() {
-    let scene = Scene::new("fenceH", 73);
-    let Scene {
-        ground,
+fn fence_reopens_for_the_same_deadline_after_flush_as_root() {
+    let fixture = Fixture::new("fenceH", 73);
+    let Fixture {
+        network,
         fence,
         rules,
         ..
-    } = scene;
+    } = fixture;
     let mut gate = FenceGate::new(fence, Announcers::default());
-    let deadline = now().after(PATIENCE);
+    let deadline = now().after(TIMEOUT);
     let armed = GuardEvent::Armed { deadline };
     assert_eq!(gate.on_effect(&Effect::Arm { deadline }), None);
     assert_eq!(gate.on_guard(armed), Some(armed));
     while rules.try_recv().is_ok() {}
-    ground.nft(&["flush", "ruleset"]);
-    ground.wait_mended(1);
-    assert_eq!(ground.answers(), [false; 2], "the rules come back shut");
-    gate.on_rules(rules.recv_timeout(PATIENCE).unwrap());
-    assert!(ground.are_open());
+    network.nft(&["flush", "ruleset"]);
+    network.wait_repaired(1);
+    assert_eq!(network.answers(), [false; 2], "the rules come back shut");
+    gate.on_rules(rules.recv_timeout(TIMEOUT).unwrap());
+    assert!(network.are_open());
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_fence_whose_rules_somebody_changed_is_not_opened_before_it_is_mended_as_root() {
-    let mut scene = Scene::new("fenceE", 70);
+fn modified_fence_is_not_opened_until_repaired_as_root() {
+    let mut fixture = Fixture::new("fenceE", 70);
     for times in 1..=5 {
-        scene.open_for(LONGEST);
-        scene.nft(&["flush", "chain", "inet", "pbxha_test", "in"]);
-        scene.open_for(LONGEST);
-        assert!(scene.has_mended(times), "{times}");
+        fixture.open_for(MAX_OPEN_TIME);
+        fixture.nft(&["flush", "chain", "inet", "pbxha_test", "in"]);
+        fixture.open_for(MAX_OPEN_TIME);
+        assert!(fixture.has_repaired(times), "{times}");
     }
     // A change of others' rules hinders nothing, and is nothing to mend.
-    scene.nft(&["add", "table", "inet", "others"]);
-    scene.open_for(LONGEST);
-    assert!(scene.are_open());
-    assert!(scene.has_mended(5));
+    fixture.nft(&["add", "table", "inet", "others"]);
+    fixture.open_for(MAX_OPEN_TIME);
+    assert!(fixture.are_open());
+    assert!(fixture.has_repaired(5));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_sidecar_that_comes_back_finds_its_fence_open_and_keeps_it_as_root() {
-    let mut scene = Scene::new("fenceC", 68);
-    scene.open_for(LONGEST);
-    let Scene {
-        ground,
+    let mut fixture = Fixture::new("fenceC", 68);
+    fixture.open_for(MAX_OPEN_TIME);
+    let Fixture {
+        network,
         fence,
         rules,
         ..
-    } = scene;
+    } = fixture;
     let secrets = fence.secrets;
     drop(fence);
-    while rules.recv_timeout(PATIENCE).is_ok() {}
-    let (mut later, rules, _states) = start(&ground);
-    assert_eq!(rules.recv_timeout(PATIENCE), Ok(FenceEvent::Sound));
-    assert!(ground.are_open());
+    while rules.recv_timeout(TIMEOUT).is_ok() {}
+    let (mut later, rules, _states) = start(&network);
+    assert_eq!(rules.recv_timeout(TIMEOUT), Ok(FenceEvent::Healthy));
+    assert!(network.are_open());
     // The rules know the later one now, and nobody else.
-    let path = ground.lan.hosts()[0].path();
-    let earlier = run_in(&path, || Renewal::open(secrets).unwrap()).unwrap();
-    assert_eq!(earlier.ask(Request::Shut).ok(), Some(false));
-    assert!(ground.are_open());
-    later.shut();
-    assert_eq!(ground.answers(), [false; 2]);
+    let path = network.lan.hosts()[0].path();
+    let earlier = run_in(&path, || RenewalSocket::open(secrets).unwrap()).unwrap();
+    assert_eq!(earlier.send(Request::Close).ok(), Some(false));
+    assert!(network.are_open());
+    later.close();
+    assert_eq!(network.answers(), [false; 2]);
 }
 
 /// Loading rules holds the network namespace's nftables lock until all of them are loaded.
 #[test]
 #[ignore = "needs root"]
 fn a_large_rule_set_of_somebody_else_holds_up_no_renewal_as_root() {
-    let mut scene = Scene::new("fenceF", 71);
+    let mut fixture = Fixture::new("fenceF", 71);
     let (mut renewals, mut longest) = (0, Duration::ZERO);
-    let ahead = LONGEST / 2;
-    scene.open_for(ahead);
-    let server = scene.lan.hosts()[0].clone();
+    let ahead = MAX_OPEN_TIME / 2;
+    fixture.open_for(ahead);
+    let server = fixture.lan.hosts()[0].clone();
     let loading = std::thread::spawn(move || server.load_many_rules().unwrap());
     let mut unanswered = 0;
     while !loading.is_finished() {
-        let begun = Instant::now();
-        assert!(scene.fence.open(now().after(ahead), false));
-        longest = longest.max(begun.elapsed());
-        scene.step();
-        unanswered = if scene.answers() == [true; 2] {
+        let started_at = Instant::now();
+        assert!(fixture.fence.open(now().after(ahead), false));
+        longest = longest.max(started_at.elapsed());
+        fixture.step();
+        unanswered = if fixture.answers() == [true; 2] {
             0
         } else {
             unanswered + 1
@@ -333,8 +333,8 @@ fn a_large_rule_set_of_somebody_else_holds_up_no_renewal_as_root() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_fence_that_cannot_be_renewed_is_told_until_it_can_as_root() {
-    let mut scene = Scene::new("fenceG", 72);
+fn unrenewable_fence_is_reported_until_it_recovers_as_root() {
+    let mut fixture = Fixture::new("fenceG", 72);
     let lose = [
         "add",
         "table",
@@ -342,29 +342,29 @@ fn a_fence_that_cannot_be_renewed_is_told_until_it_can_as_root() {
         "others",
         "{ chain out { type filter hook output priority 0; oifname lo drop; }; }",
     ];
-    scene.nft(&lose);
-    scene.run_until(|scene| {
-        let state = scene.states.try_recv();
+    fixture.nft(&lose);
+    fixture.run_until(|fixture| {
+        let state = fixture.states.try_recv();
         matches!(state, Ok(FenceEvent::Broken { reason, .. }) if reason == "FenceNotRenewed")
     });
-    assert!(!scene.fence.open(now().after(LONGEST), false));
-    scene.nft(&["delete", "table", "inet", "others"]);
-    scene.run_until(|scene| scene.states.try_recv() == Ok(FenceEvent::Sound));
-    scene.open_for(LONGEST);
+    assert!(!fixture.fence.open(now().after(MAX_OPEN_TIME), false));
+    fixture.nft(&["delete", "table", "inet", "others"]);
+    fixture.run_until(|fixture| fixture.states.try_recv() == Ok(FenceEvent::Healthy));
+    fixture.open_for(MAX_OPEN_TIME);
 }
 
 /// Run with `--nocapture` to see the figures.
 #[test]
 #[ignore = "needs root"]
 fn a_renewal_costs_a_fraction_of_a_millisecond_as_root() {
-    let mut scene = Scene::new("fenceD", 69);
-    scene.open_for(LONGEST);
+    let mut fixture = Fixture::new("fenceD", 69);
+    fixture.open_for(MAX_OPEN_TIME);
     let mut times: Vec<Duration> = (0..200)
         .map(|_| {
             std::thread::sleep(Duration::from_millis(5));
-            let begun = Instant::now();
-            assert!(scene.fence.open(now().after(LONGEST), false));
-            begun.elapsed()
+            let started_at = Instant::now();
+            assert!(fixture.fence.open(now().after(MAX_OPEN_TIME), false));
+            started_at.elapsed()
         })
         .collect();
     times.sort();

@@ -2,15 +2,15 @@
 
 use super::*;
 
-fn begin(world: &mut World, channel: &str) {
-    world.say(&format!(
+fn new_channel(world: &mut World, channel: &str) {
+    world.asterisk_sends(&format!(
         "Event: Newchannel\r\nPrivilege: call,all\r\n{}\r\nExtra: x\r\n\r\n",
         headers(channel)
     ));
 }
 
 /// The channels that have a Hangup event in `text`.
-fn ended(text: &str) -> Vec<&str> {
+fn hung_up(text: &str) -> Vec<&str> {
     let hangups = text
         .split("\r\n\r\n")
         .filter(|message| message.starts_with("Event: Hangup\r\nPrivilege: call,all\r\n"));
@@ -28,21 +28,21 @@ fn each_call_that_was_up_gets_its_hangup_once() {
     let mut world = World::ready();
     let desk = world.login("desk");
     for channel in ["a", "b", "c"] {
-        begin(&mut world, channel);
+        new_channel(&mut world, channel);
     }
-    world.say("Event: Hangup\r\nPrivilege: call,all\r\nChannel: b\r\nUniqueid: id-b\r\n\r\nEvent: Rename\r\nPrivilege: call,all\r\nChannel: c\r\nNewname: d\r\nUniqueid: id-c\r\n\r\n");
+    world.asterisk_sends("Event: Hangup\r\nPrivilege: call,all\r\nChannel: b\r\nUniqueid: id-b\r\n\r\nEvent: Rename\r\nPrivilege: call,all\r\nChannel: c\r\nNewname: d\r\nUniqueid: id-c\r\n\r\n");
     world.read(desk);
     world.hub.upstream_lost(world.now);
     assert_eq!(world.read(desk), "");
     // Asterisk's port refuses connections.
     world.hub.asterisk_is_gone();
-    let told = world.read(desk);
-    assert_eq!(ended(&told), ["a", "d"], "{told}");
-    assert!(told.contains("ChannelState: 6\r\n") && told.contains("Cause: 41\r\n"));
-    assert!(!told.contains("Extra"));
+    let output = world.read(desk);
+    assert_eq!(hung_up(&output), ["a", "d"], "{output}");
+    assert!(output.contains("ChannelState: 6\r\n") && output.contains("Cause: 41\r\n"));
+    assert!(!output.contains("Extra"));
     world.connect();
-    world.pass(GONE_AFTER + TICK);
-    assert_eq!(ended(&world.read(desk)), [""; 0]);
+    world.advance(RECONNECT_GRACE + TICK);
+    assert_eq!(hung_up(&world.read(desk)), [""; 0]);
 }
 
 #[test]
@@ -50,36 +50,36 @@ fn a_lost_connection_alone_ends_no_call() {
     let mut world = World::ready();
     let desk = world.login("desk");
     for channel in ["a", "b"] {
-        begin(&mut world, channel);
+        new_channel(&mut world, channel);
     }
     world.read(desk);
     world.hub.upstream_lost(world.now);
-    world.pass(GONE_AFTER / 2);
+    world.advance(RECONNECT_GRACE / 2);
     world.log_in_upstream();
     world.boot();
-    world.settle("all", "b");
-    assert_eq!(ended(&world.read(desk)), ["a"]);
+    world.answer_startup_queries("all", "b");
+    assert_eq!(hung_up(&world.read(desk)), ["a"]);
 }
 
 #[test]
-fn an_asterisk_that_stays_away_has_taken_its_calls_with_it() {
+fn calls_are_hung_up_when_asterisk_does_not_return() {
     let mut world = World::new();
     let desk = world.login("desk");
     world.log_in_upstream();
     world.boot();
-    world.settle("all", "before");
+    world.answer_startup_queries("all", "before");
     world.hub.upstream_lost(world.now);
-    world.pass(GONE_AFTER + TICK + TICK);
-    assert_eq!(ended(&world.read(desk)), ["before"]);
+    world.advance(RECONNECT_GRACE + TICK + TICK);
+    assert_eq!(hung_up(&world.read(desk)), ["before"]);
 }
 
 #[test]
-fn one_who_wants_it_is_closed_as_by_asterisk() {
+fn close_on_crash_closes_the_session() {
     let mut world = World::ready();
     let (closed, other) = (world.login("closed"), world.login("all"));
     world.send(closed, "Action: Ping");
-    world.heard();
+    world.sent_to_asterisk();
     world.hub.upstream_lost(world.now);
     assert!(world.read(closed).contains("Outcome unknown"));
-    assert!(world.hub.is_over(closed) && !world.hub.is_over(other));
+    assert!(world.hub.should_close(closed) && !world.hub.should_close(other));
 }

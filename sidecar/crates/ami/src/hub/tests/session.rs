@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_second_login_is_told_that_it_was_done() {
+fn a_second_login_gets_already_authenticated() {
     let mut world = World::ready();
     let client = world.login("desk");
     world.send(
@@ -20,7 +20,7 @@ fn a_second_login_is_told_that_it_was_done() {
 fn a_mask_is_read_as_asterisk_reads_it() {
     let mut world = World::ready();
     let client = world.login("all");
-    for (mask, answer, hears) in [
+    for (mask, answer, receives) in [
         ("call,telepathy", "Events: On", true),
         ("telepathy", "Events: Off", false),
         ("on", "Events: On", true),
@@ -33,15 +33,15 @@ fn a_mask_is_read_as_asterisk_reads_it() {
         ("no", "Events: Off", false),
     ] {
         world.send(client, &format!("Action: Events\r\nEventMask: {mask}"));
-        let told = world.read(client);
-        assert!(told.contains(answer), "{mask}: {told}");
-        world.say("Event: Hangup\r\nPrivilege: call,all\r\n\r\n");
-        assert_eq!(!world.read(client).is_empty(), hears, "{mask}");
+        let output = world.read(client);
+        assert!(output.contains(answer), "{mask}: {output}");
+        world.asterisk_sends("Event: Hangup\r\nPrivilege: call,all\r\n\r\n");
+        assert_eq!(!world.read(client).is_empty(), receives, "{mask}");
     }
 }
 
 #[test]
-fn a_filter_by_criteria_is_done() {
+fn a_filter_with_match_criteria_is_applied() {
     let mut world = World::ready();
     let client = world.login("all");
     world.send(
@@ -49,9 +49,9 @@ fn a_filter_by_criteria_is_done() {
         "Action: Filter\r\nOperation: Add\r\nMatchCriteria: name(VarSet),action(exclude)",
     );
     assert!(world.read(client).contains("Success"));
-    world.say("Event: VarSet\r\nPrivilege: call,all\r\n\r\nEvent: Hangup\r\nPrivilege: call,all\r\nChannel: a\r\n\r\n");
-    let heard = world.read(client);
-    assert!(heard.contains("Hangup") && !heard.contains("VarSet"));
+    world.asterisk_sends("Event: VarSet\r\nPrivilege: call,all\r\n\r\nEvent: Hangup\r\nPrivilege: call,all\r\nChannel: a\r\n\r\n");
+    let received = world.read(client);
+    assert!(received.contains("Hangup") && !received.contains("VarSet"));
     for (criteria, filter) in [
         ("", ""),
         ("nme(VarSet)", ""),
@@ -64,10 +64,10 @@ fn a_filter_by_criteria_is_done() {
                 "Action: Filter\r\nOperation: Add\r\nMatchCriteria: {criteria}\r\nFilter: {filter}"
             ),
         );
-        let told = world.read(client);
+        let output = world.read(client);
         assert!(
-            told.starts_with("Response: Error"),
-            "{criteria} {filter}: {told}"
+            output.starts_with("Response: Error"),
+            "{criteria} {filter}: {output}"
         );
     }
 }

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::book::Way;
 use crate::hep;
 use crate::hep::tests::packet;
+use crate::leg_store::ChannelLocation;
 
 mod mute;
 mod privacy;
@@ -20,24 +20,24 @@ const fn at(ms: u64) -> BootTime {
     BootTime(1_000_000_000 + ms * 1_000_000)
 }
 
-fn active(epoch: u64) -> Office {
-    Office {
+fn active(epoch: u64) -> RoleState {
+    RoleState {
         is_active: true,
         epoch,
     }
 }
 
-fn tracker(office: Office) -> Tracker {
+fn tracker(role: RoleState) -> Tracker {
     let mut tracker = Tracker::default();
-    tracker.set_own([PBX.parse::<SocketAddr>().unwrap().ip()].into());
-    tracker.on_office(at(0), office);
+    tracker.set_local_ips([PBX.parse::<SocketAddr>().unwrap().ip()].into());
+    tracker.on_role_change(at(0), role);
     tracker
 }
 
-fn copy(tracker: &mut Tracker, from: &str, to: &str, text: &str) {
+fn capture(tracker: &mut Tracker, from: &str, to: &str, text: &str) {
     let packet = packet(from.parse().unwrap(), to.parse().unwrap(), text.as_bytes());
-    let copied = hep::decode(&packet).unwrap().unwrap();
-    assert!(tracker.on_copy(at(0), &copied));
+    let decoded = hep::decode(&packet).unwrap().unwrap();
+    assert!(tracker.on_hep_packet(at(0), &decoded));
 }
 
 fn message(start: &str, from: &str, to: &str, id: &str, more: &str) -> String {
@@ -49,7 +49,7 @@ fn call(tracker: &mut Tracker, id: &str) {
     let (alice, pbx) = ("\"A\" <sip:alice@192.0.2.50>;tag=a", "<sip:500@192.0.2.50>");
     let contact = "CSeq: 7 INVITE\r\nContact: <sip:alice@192.0.2.21:5099>";
     let start = "INVITE sip:500@192.0.2.50 SIP/2.0";
-    copy(
+    capture(
         tracker,
         ALICE,
         PBX,
@@ -63,14 +63,14 @@ fn call(tracker: &mut Tracker, id: &str) {
         id,
         "CSeq: 7 INVITE\r\nContact: <sip:192.0.2.50>",
     );
-    copy(tracker, PBX, ALICE, &ok);
+    capture(tracker, PBX, ALICE, &ok);
     let (pbx, bob) = (
         format!("<sip:alice@192.0.2.50>;tag=q{id}"),
         "<sip:bob@192.0.2.22>",
     );
     let id = format!("{id}-out");
     let start = "INVITE sip:bob@192.0.2.22:5062 SIP/2.0";
-    copy(
+    capture(
         tracker,
         PBX,
         BOB,
@@ -80,73 +80,75 @@ fn call(tracker: &mut Tracker, id: &str) {
                 Record-Route: <sip:1.example;lr>, <sip:192.0.2.22:5062;lr>";
     let answered = format!("{bob};tag=b");
     let ok = message("SIP/2.0 200 OK", &pbx, &answered, &id, more);
-    copy(tracker, BOB, PBX, &ok);
+    capture(tracker, BOB, PBX, &ok);
 }
 
-/// Collects all due steps, acknowledging each part at once.
+/// Collects all due steps, acknowledging each batch at once.
 fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
     let mut steps = Vec::new();
     while let Some(step) = tracker.next_step(now) {
-        if let Step::Tell(seat, _) = &step {
-            tracker.on_told(*seat);
+        if let Step::Replicate(seat, _) = &step {
+            tracker.on_sent(*seat);
         }
         steps.push(step);
     }
     steps
 }
 
-fn tell(from: &mut Tracker, to: &mut Tracker, now: BootTime) {
+fn replicate(from: &mut Tracker, to: &mut Tracker, now: BootTime) {
     for step in steps(from, now) {
-        if let Step::Tell(_, part) = step {
-            to.on_part(at(0), part);
+        if let Step::Replicate(_, batch) = step {
+            to.on_batch(at(0), batch);
         }
     }
 }
 
 fn byes(steps: &[Step]) -> Vec<String> {
     let byes = steps.iter().filter_map(|step| match step {
-        Step::Farewell(leg) => Some(String::from_utf8(leg.farewell(leg.own)).unwrap()),
+        Step::Teardown(leg) => {
+            Some(String::from_utf8(leg.teardown_message(leg.local_address)).unwrap())
+        }
         _ => None,
     });
     byes.collect()
 }
 
-fn joined(call: &str, endpoint: &str) -> Joined {
-    Joined {
-        call: call.into(),
-        way: Way::Alone(endpoint.into()),
+fn bridged(call: &str, endpoint: &str) -> ChannelUpdate {
+    ChannelUpdate {
+        linkedid: call.into(),
+        location: ChannelLocation::Bridged(endpoint.into()),
     }
 }
 
 /// An active with a call, and a standby that has been told of it.
 fn pair() -> (Tracker, Tracker) {
-    let (mut ours, mut theirs) = (tracker(active(1)), tracker(Office::default()));
-    ours.on_opened(at(0), 1, Vec::new());
-    call(&mut ours, "1");
-    ours.on_joined(at(0), "1", &joined("x.1", "alice"));
-    ours.on_joined(at(0), "1-out", &joined("x.1", "bob"));
-    tell(&mut ours, &mut theirs, at(5));
-    assert_eq!((ours.legs(), theirs.legs()), (2, 2));
-    assert_eq!((ours.calls(), theirs.calls()), (1, 1));
-    (ours, theirs)
+    let (mut primary, mut standby) = (tracker(active(1)), tracker(RoleState::default()));
+    primary.on_opened(at(0), 1, Vec::new());
+    call(&mut primary, "1");
+    primary.on_channel_update(at(0), "1", &bridged("x.1", "alice"));
+    primary.on_channel_update(at(0), "1-out", &bridged("x.1", "bob"));
+    replicate(&mut primary, &mut standby, at(5));
+    assert_eq!((primary.legs(), standby.legs()), (2, 2));
+    assert_eq!((primary.calls(), standby.calls()), (1, 1));
+    (primary, standby)
 }
 
 /// Events come by AMI and copies by UDP, in either order.
 #[test]
-fn legs_that_are_joined_before_their_answers_are_seen_are_one_call() {
+fn legs_bridged_before_their_200_is_captured_form_one_call() {
     let mut tracker = tracker(active(1));
-    tracker.on_joined(at(0), "1", &joined("x.1", "alice"));
-    tracker.on_joined(at(0), "1-out", &joined("x.1", "bob"));
+    tracker.on_channel_update(at(0), "1", &bridged("x.1", "alice"));
+    tracker.on_channel_update(at(0), "1-out", &bridged("x.1", "bob"));
     call(&mut tracker, "1");
     assert_eq!((tracker.legs(), tracker.calls()), (2, 1));
 }
 
 #[test]
 fn both_phones_of_a_lost_call_get_a_bye_in_their_own_dialog() {
-    let (_, mut heir) = pair();
-    heir.on_office(at(100), active(2));
-    let steps = steps(&mut heir, at(101));
-    let loss = Loss {
+    let (_, mut successor) = pair();
+    successor.on_role_change(at(100), active(2));
+    let steps = steps(&mut successor, at(101));
+    let loss = CallLoss {
         epoch: 2,
         calls: 1,
         recovered: 0,
@@ -172,18 +174,18 @@ fn both_phones_of_a_lost_call_get_a_bye_in_their_own_dialog() {
     ] {
         assert!(bob.contains(line), "{line} is missing in {bob}");
     }
-    let Step::Farewell(first) = &steps[1] else {
+    let Step::Teardown(first) = &steps[1] else {
         panic!("{steps:?}")
     };
-    assert_eq!(first.hop, "192.0.2.21:5099".parse().unwrap());
+    assert_eq!(first.next_hop, "192.0.2.21:5099".parse().unwrap());
 }
 
 #[test]
-fn a_phone_is_told_until_it_answers_and_not_for_ever() {
-    let (_, mut heir) = pair();
-    heir.on_office(at(100), active(2));
-    steps(&mut heir, at(101));
-    assert_eq!(heir.next_step(at(500)), None);
+fn bye_is_retransmitted_until_response_or_timeout() {
+    let (_, mut successor) = pair();
+    successor.on_role_change(at(100), active(2));
+    steps(&mut successor, at(101));
+    assert_eq!(successor.next_step(at(500)), None);
     let answer = message(
         "SIP/2.0 200 OK",
         "<sip:500@192.0.2.50>;tag=p1",
@@ -191,30 +193,30 @@ fn a_phone_is_told_until_it_answers_and_not_for_ever() {
         "1",
         "CSeq: 1000 BYE",
     );
-    copy(&mut heir, ALICE, PBX, &answer);
-    let again = steps(&mut heir, at(700));
-    assert_eq!(again[0], Step::Ended(Ending::Answered));
+    capture(&mut successor, ALICE, PBX, &answer);
+    let again = steps(&mut successor, at(700));
+    assert_eq!(again[0], Step::Ended(TeardownOutcome::Acknowledged));
     assert_eq!(byes(&again).len(), 1, "{again:?}");
     let mut rest = Vec::new();
-    while let Some(due) = heir.next_deadline() {
-        rest.extend(steps(&mut heir, due));
+    while let Some(due) = successor.next_deadline() {
+        rest.extend(steps(&mut successor, due));
     }
     assert_eq!(byes(&rest).len(), 2, "{rest:?}");
-    assert_eq!(rest.last(), Some(&Step::Ended(Ending::Silent)));
-    assert_eq!(heir.legs(), 0);
+    assert_eq!(rest.last(), Some(&Step::Ended(TeardownOutcome::TimedOut)));
+    assert_eq!(successor.legs(), 0);
 }
 
 #[test]
-fn a_demoted_node_sends_no_more_byes_and_the_next_heir_does() {
-    let (_, mut heir) = pair();
-    heir.on_office(at(100), active(2));
-    let mut third = tracker(Office::default());
-    heir.on_opened(at(100), 2, Vec::new());
-    tell(&mut heir, &mut third, at(106));
-    heir.on_office(at(110), Office::default());
-    assert_eq!(heir.next_deadline(), None);
-    assert_eq!(steps(&mut heir, at(9000)), []);
-    third.on_office(at(120), active(3));
+fn a_demoted_node_sends_no_more_byes_and_the_next_successor_does() {
+    let (_, mut successor) = pair();
+    successor.on_role_change(at(100), active(2));
+    let mut third = tracker(RoleState::default());
+    successor.on_opened(at(100), 2, Vec::new());
+    replicate(&mut successor, &mut third, at(106));
+    successor.on_role_change(at(110), RoleState::default());
+    assert_eq!(successor.next_deadline(), None);
+    assert_eq!(steps(&mut successor, at(9000)), []);
+    third.on_role_change(at(120), active(3));
     let steps = steps(&mut third, at(121));
     assert_eq!(byes(&steps).len(), 2);
     let is_counted = steps.iter().any(|step| matches!(step, Step::Lost(_)));
@@ -222,8 +224,8 @@ fn a_demoted_node_sends_no_more_byes_and_the_next_heir_does() {
 }
 
 #[test]
-fn a_call_that_ended_is_nobodys_loss() {
-    let (mut ours, mut theirs) = pair();
+fn ended_call_is_not_counted_as_lost() {
+    let (mut primary, mut standby) = pair();
     let bye = message(
         "BYE sip:500@192.0.2.50 SIP/2.0",
         "<sip:alice@192.0.2.50>;tag=a",
@@ -231,78 +233,78 @@ fn a_call_that_ended_is_nobodys_loss() {
         "1",
         "CSeq: 8 BYE",
     );
-    copy(&mut ours, ALICE, PBX, &bye);
+    capture(&mut primary, ALICE, PBX, &bye);
     // The other leg ends without a HEP copy: it is missing from two channel lists.
-    ours.on_living(at(0), &BTreeSet::new());
-    assert_eq!(ours.legs(), 1);
-    ours.on_living(at(0), &BTreeSet::new());
-    tell(&mut ours, &mut theirs, at(50));
-    assert_eq!((ours.legs(), theirs.legs()), (0, 0));
-    assert_eq!((ours.calls(), theirs.calls()), (0, 0));
-    theirs.on_office(at(100), active(2));
-    assert_eq!(steps(&mut theirs, at(5000)), []);
+    primary.on_channel_list(at(0), &BTreeSet::new());
+    assert_eq!(primary.legs(), 1);
+    primary.on_channel_list(at(0), &BTreeSet::new());
+    replicate(&mut primary, &mut standby, at(50));
+    assert_eq!((primary.legs(), standby.legs()), (0, 0));
+    assert_eq!((primary.calls(), standby.calls()), (0, 0));
+    standby.on_role_change(at(100), active(2));
+    assert_eq!(steps(&mut standby, at(5000)), []);
 }
 
 #[test]
-fn calls_that_end_in_peace_at_the_old_active_are_left_alone() {
-    let (mut ours, mut heir) = pair();
-    assert!(ours.has_told());
-    ours.on_parting(at(50), Parting::CallsStay);
-    assert!(!ours.has_told());
-    tell(&mut ours, &mut heir, at(50));
-    assert!(ours.has_told());
-    heir.on_office(at(100), active(2));
-    assert_eq!(steps(&mut heir, at(5000)), []);
-    assert_eq!(heir.legs(), 0);
+fn calls_draining_on_old_active_are_left_alone() {
+    let (mut primary, mut successor) = pair();
+    assert!(primary.is_replicated());
+    primary.on_handover(at(50), HandoverMode::Drain);
+    assert!(!primary.is_replicated());
+    replicate(&mut primary, &mut successor, at(50));
+    assert!(primary.is_replicated());
+    successor.on_role_change(at(100), active(2));
+    assert_eq!(steps(&mut successor, at(5000)), []);
+    assert_eq!(successor.legs(), 0);
 
     // The move was refused.
-    let (mut ours, mut heir) = pair();
-    ours.on_parting(at(50), Parting::CallsStay);
-    tell(&mut ours, &mut heir, at(50));
-    assert_eq!(ours.next_deadline(), Some(at(5050)));
-    tell(&mut ours, &mut heir, at(5050));
-    heir.on_office(at(6000), active(2));
-    assert_eq!(byes(&steps(&mut heir, at(6001))).len(), 2);
+    let (mut primary, mut successor) = pair();
+    primary.on_handover(at(50), HandoverMode::Drain);
+    replicate(&mut primary, &mut successor, at(50));
+    assert_eq!(primary.next_deadline(), Some(at(5050)));
+    replicate(&mut primary, &mut successor, at(5050));
+    successor.on_role_change(at(6000), active(2));
+    assert_eq!(byes(&steps(&mut successor, at(6001))).len(), 2);
 }
 
 #[test]
-fn a_heir_knows_the_newest_call_before_the_role_leaves_with_it() {
-    let mut ours = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
-    let mut heir = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
-    ours.set_own([PBX.parse::<SocketAddr>().unwrap().ip()].into());
-    ours.on_office(at(0), active(1));
-    ours.on_opened(at(0), 1, Vec::new());
-    tell(&mut ours, &mut heir, at(5));
-    call(&mut ours, "1");
-    ours.on_joined(at(0), "1", &joined("x.1", "alice"));
-    ours.on_joined(at(0), "1-out", &joined("x.1", "bob"));
+fn newest_call_is_replicated_before_handover() {
+    let mut primary = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
+    let mut successor = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
+    primary.set_local_ips([PBX.parse::<SocketAddr>().unwrap().ip()].into());
+    primary.on_role_change(at(0), active(1));
+    primary.on_opened(at(0), 1, Vec::new());
+    replicate(&mut primary, &mut successor, at(5));
+    call(&mut primary, "1");
+    primary.on_channel_update(at(0), "1", &bridged("x.1", "alice"));
+    primary.on_channel_update(at(0), "1-out", &bridged("x.1", "bob"));
     // A caller in a menu.
-    call(&mut ours, "2");
-    ours.on_parting(at(5), Parting::CallsMove);
+    call(&mut primary, "2");
+    primary.on_handover(at(5), HandoverMode::Recover);
     assert_eq!(
-        ours.outlook(),
-        Outlook {
+        primary.forecast(),
+        HandoverForecast {
             calls: 3,
-            ending: 2
+            unrecoverable: 2
         }
     );
-    let told = steps(&mut ours, at(5));
-    let is_awaited = |step: &Step| matches!(step, Step::Tell(_, part) if part.is_awaited);
-    assert!(told.iter().any(is_awaited), "{told:?}");
-    for step in told {
-        if let Step::Tell(_, part) = step {
-            heir.on_part(at(0), part);
+    let actions = steps(&mut primary, at(5));
+    let is_awaited = |step: &Step| matches!(step, Step::Replicate(_, batch) if batch.needs_ack);
+    assert!(actions.iter().any(is_awaited), "{actions:?}");
+    for step in actions {
+        if let Step::Replicate(_, batch) = step {
+            successor.on_batch(at(0), batch);
         }
     }
-    assert!(ours.has_told());
-    heir.on_office(at(10), active(2));
-    let dials = steps(&mut heir, at(10));
+    assert!(primary.is_replicated());
+    successor.on_role_change(at(10), active(2));
+    let dials = steps(&mut successor, at(10));
     let is_dial = |step: &&Step| matches!(step, Step::Dial { .. });
     assert_eq!(dials.iter().filter(is_dial).count(), 1, "{dials:?}");
 }
 
 #[test]
-fn a_restarted_sidecar_is_reminded_of_the_calls_that_go_on() {
+fn restarted_sidecar_gets_its_calls_from_a_peer() {
     let (_, peer) = pair();
     let mut restarted = tracker(active(1));
     restarted.on_opened(at(0), 1, peer.greeting());
@@ -322,22 +324,22 @@ fn a_restarted_sidecar_is_reminded_of_the_calls_that_go_on() {
 
 /// A quorum may raise the epoch a moment after a promotion, while no call changes.
 #[test]
-fn a_restarted_sidecar_is_reminded_though_its_epoch_was_raised() {
-    let (mut ours, mut peer) = pair();
-    ours.on_office(at(50), active(6));
-    tell(&mut ours, &mut peer, at(60));
+fn restarted_sidecar_gets_its_calls_after_epoch_was_raised() {
+    let (mut primary, mut peer) = pair();
+    primary.on_role_change(at(50), active(6));
+    replicate(&mut primary, &mut peer, at(60));
     let mut restarted = tracker(active(6));
     restarted.on_opened(at(70), 1, peer.greeting());
     assert_eq!(restarted.legs(), 2);
 }
 
 #[test]
-fn a_phone_cannot_have_others_called() {
+fn forged_contact_does_not_redirect_bye() {
     let mut tracker = tracker(active(1));
     let (from, to) = ("<sip:x@192.0.2.50>;tag=a", "<sip:500@192.0.2.50>");
     let more = "CSeq: 7 INVITE\r\nContact: <sip:victim@198.51.100.7>\r\nRecord-Route: <sip:198.51.100.8;lr>";
     let start = "INVITE sip:500@192.0.2.50 SIP/2.0";
-    copy(
+    capture(
         &mut tracker,
         ALICE,
         PBX,
@@ -345,32 +347,32 @@ fn a_phone_cannot_have_others_called() {
     );
     let answered = format!("{to};tag=p");
     let ok = message("SIP/2.0 200 OK", from, &answered, "1", "CSeq: 7 INVITE");
-    copy(&mut tracker, PBX, ALICE, &ok);
+    capture(&mut tracker, PBX, ALICE, &ok);
     tracker.on_pbx_ended();
     tracker.on_pbx_started(at(1));
     let steps = steps(&mut tracker, at(2));
     let hops = steps.iter().filter_map(|step| match step {
-        Step::Farewell(leg) => Some(leg.hop),
+        Step::Teardown(leg) => Some(leg.next_hop),
         _ => None,
     });
     assert_eq!(hops.collect::<Vec<_>>(), [ALICE.parse().unwrap()]);
 }
 
-/// Alice's lamp shows whether 700 is free.
+/// Alice's BLF shows whether 700 is free.
 fn subscribe(tracker: &mut Tracker) {
     let of = |start: &str, tag: &str, more: &str| {
         let (from, to) = ("<sip:alice@192.0.2.50>;tag=a", "<sip:700@192.0.2.50>");
         message(start, from, &format!("{to}{tag}"), "lamp", more)
     };
     let more = "CSeq: 1 SUBSCRIBE\r\nEvent: dialog;id=7\r\nContact: <sip:alice@192.0.2.21:5099>";
-    copy(
+    capture(
         tracker,
         ALICE,
         PBX,
         &of("SUBSCRIBE sip:700@192.0.2.50 SIP/2.0", "", more),
     );
     let more = "CSeq: 1 SUBSCRIBE\r\nExpires: 600\r\nContact: <sip:192.0.2.50:5060>";
-    copy(tracker, PBX, ALICE, &of("SIP/2.0 200 OK", ";tag=s1", more));
+    capture(tracker, PBX, ALICE, &of("SIP/2.0 200 OK", ";tag=s1", more));
 }
 
 fn notify(state: &str, number: u32) -> String {
@@ -389,74 +391,99 @@ fn notify(state: &str, number: u32) -> String {
 }
 
 #[test]
-fn a_phone_is_told_to_subscribe_again_and_its_lamp_is_no_call() {
-    let (mut ours, mut heir) = (tracker(active(1)), tracker(Office::default()));
-    ours.on_opened(at(0), 1, Vec::new());
-    subscribe(&mut ours);
-    copy(&mut ours, PBX, ALICE, &notify("active;expires=600", 7000));
+fn blf_subscription_is_terminated_and_not_counted_as_call() {
+    let (mut primary, mut successor) = (tracker(active(1)), tracker(RoleState::default()));
+    primary.on_opened(at(0), 1, Vec::new());
+    subscribe(&mut primary);
+    capture(
+        &mut primary,
+        PBX,
+        ALICE,
+        &notify("active;expires=600", 7000),
+    );
     // A subscription has no channel.
     for _ in 0..2 {
-        ours.on_living(at(0), &BTreeSet::new());
+        primary.on_channel_list(at(0), &BTreeSet::new());
     }
-    tell(&mut ours, &mut heir, at(5));
-    copy(&mut ours, PBX, ALICE, &notify("active;expires=600", 7001));
-    assert_eq!(steps(&mut ours, at(50)), [], "each change would be told");
-    assert_eq!((heir.subscriptions(), heir.legs(), heir.calls()), (1, 0, 0));
+    replicate(&mut primary, &mut successor, at(5));
+    capture(
+        &mut primary,
+        PBX,
+        ALICE,
+        &notify("active;expires=600", 7001),
+    );
+    assert_eq!(
+        steps(&mut primary, at(50)),
+        [],
+        "each change would be replicated"
+    );
+    assert_eq!(
+        (
+            successor.subscriptions(),
+            successor.legs(),
+            successor.calls()
+        ),
+        (1, 0, 0)
+    );
 
     // A restarted PBX restores the subscription.
-    ours.on_pbx_ended();
-    ours.on_pbx_started(at(60));
-    assert_eq!(steps(&mut ours, at(60)), []);
+    primary.on_pbx_ended();
+    primary.on_pbx_started(at(60));
+    assert_eq!(steps(&mut primary, at(60)), []);
 
-    heir.on_office(at(100), active(2));
+    successor.on_role_change(at(100), active(2));
     assert!(
-        byes(&steps(&mut heir, at(349))).is_empty(),
+        byes(&steps(&mut successor, at(349))).is_empty(),
         "calls come first"
     );
-    let told = byes(&steps(&mut heir, at(350)));
-    assert_eq!(told.len(), 1);
+    let actions = byes(&steps(&mut successor, at(350)));
+    assert_eq!(actions.len(), 1);
     for line in [
         "NOTIFY sip:alice@192.0.2.21:5099 SIP/2.0\r\n",
         "\r\nCSeq: 8000 NOTIFY\r\n",
         "\r\nEvent: dialog;id=7\r\nSubscription-State: terminated;reason=deactivated\r\n",
     ] {
-        assert!(told[0].contains(line), "{line} is missing in {}", told[0]);
+        assert!(
+            actions[0].contains(line),
+            "{line} is missing in {}",
+            actions[0]
+        );
     }
     let answer = notify("x", 8000).replace(
         "NOTIFY sip:alice@192.0.2.21 SIP/2.0\r\n",
         "SIP/2.0 200 OK\r\n",
     );
-    copy(&mut heir, ALICE, PBX, &answer);
-    assert_eq!(steps(&mut heir, at(5000)), []);
-    assert_eq!(heir.subscriptions(), 0);
+    capture(&mut successor, ALICE, PBX, &answer);
+    assert_eq!(steps(&mut successor, at(5000)), []);
+    assert_eq!(successor.subscriptions(), 0);
 
     // It ends as any other.
-    copy(
-        &mut ours,
+    capture(
+        &mut primary,
         PBX,
         ALICE,
         &notify("terminated;reason=timeout", 7002),
     );
-    assert_eq!(ours.subscriptions(), 0);
+    assert_eq!(primary.subscriptions(), 0);
 }
 
 #[test]
-fn a_part_is_json_that_a_later_release_can_add_to() {
+fn batch_ignores_unknown_json_fields() {
     let (_, peer) = pair();
-    let part = peer.greeting().remove(0);
-    let mut json = serde_json::to_value(&part).unwrap();
+    let batch = peer.greeting().remove(0);
+    let mut json = serde_json::to_value(&batch).unwrap();
     json["legs"][0]["colour"] = "blue".into();
-    assert_eq!(serde_json::from_value::<Part>(json).unwrap(), part);
+    assert_eq!(serde_json::from_value::<Batch>(json).unwrap(), batch);
 }
 
 /// A PBX that dials by way of the relay, told of the active's calls.
-fn heir() -> Tracker {
-    let (mut ours, _) = pair();
-    let mut heir = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
-    heir.set_own([PBX.parse::<SocketAddr>().unwrap().ip()].into());
-    ours.on_opened(at(5), 1, Vec::new());
-    tell(&mut ours, &mut heir, at(10));
-    heir
+fn successor() -> Tracker {
+    let (mut primary, _) = pair();
+    let mut successor = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
+    successor.set_local_ips([PBX.parse::<SocketAddr>().unwrap().ip()].into());
+    primary.on_opened(at(5), 1, Vec::new());
+    replicate(&mut primary, &mut successor, at(10));
+    successor
 }
 
 /// Alice's leg and Bob's.
@@ -466,25 +493,25 @@ fn legs_of_call() -> Vec<Leg> {
 
 /// A standby that has received these legs, and its steps after its promotion.
 fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
-    let own = PBX.parse::<SocketAddr>().unwrap().ip();
-    let mut successor = Tracker::new(vec![own]);
-    successor.set_own([own].into());
-    successor.on_part(
+    let local_ip = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut successor = Tracker::new(vec![local_ip]);
+    successor.set_local_ips([local_ip].into());
+    successor.on_batch(
         at(0),
-        Part {
+        Batch {
             legs,
-            ..Part::default()
+            ..Batch::default()
         },
     );
-    successor.on_office(at(15), active(2));
+    successor.on_role_change(at(15), active(2));
     let steps = [at(15), at(16)].map(|now| steps(&mut successor, now));
     (successor, steps.concat())
 }
 
 /// The same for Alice alone, in an application.
-fn promoted_in(station: crate::station::Station) -> (Tracker, Vec<Step>) {
+fn promoted_in(station: crate::application::Application) -> (Tracker, Vec<Step>) {
     let mut leg = legs_of_call().remove(0);
-    leg.station = Some(Box::new(station));
+    leg.application = Some(Box::new(station));
     promoted_with(vec![leg])
 }
 
@@ -495,16 +522,18 @@ fn redial(steps: &[Step]) -> &recovery::Redial {
     }
 }
 
-fn dialled(steps: &[Step]) -> [String; 2] {
-    let mut dialled = steps.iter().filter_map(|step| match step {
-        Step::Dial(redial) => match &redial.goal {
-            recovery::Goal::Partner(second) => Some([redial.phone.clone(), second.clone()]),
-            recovery::Goal::Station(_) => None,
+fn dial_strings(steps: &[Step]) -> [String; 2] {
+    let mut dial_strings = steps.iter().filter_map(|step| match step {
+        Step::Dial(redial) => match &redial.destination {
+            recovery::Destination::Partner(second) => {
+                Some([redial.dial_string.clone(), second.clone()])
+            }
+            recovery::Destination::Application(_) => None,
         },
         _ => None,
     });
-    let found = dialled.next().unwrap_or_else(|| panic!("{steps:?}"));
-    assert_eq!(dialled.next(), None);
+    let found = dial_strings.next().unwrap_or_else(|| panic!("{steps:?}"));
+    assert_eq!(dial_strings.next(), None);
     found
 }
 
@@ -523,23 +552,29 @@ const RELAY: &str = "192.0.2.50:15061";
 const SDP: &str = "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nm=audio 6000 RTP/AVP 0\r\n";
 
 /// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns what the phone had.
-fn taken(heir: &mut Tracker, phone: &str, dialled: &str, id: &str) -> String {
-    responded(heir, phone, dialled, id, "200 OK")
+fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_strings: &str, id: &str) -> String {
+    respond_to_reinvite(successor, phone, dial_strings, id, "200 OK")
 }
 
-fn responded(heir: &mut Tracker, phone: &str, dialled: &str, id: &str, status: &str) -> String {
-    let token = dialled
+fn respond_to_reinvite(
+    successor: &mut Tracker,
+    phone: &str,
+    dial_strings: &str,
+    id: &str,
+    status: &str,
+) -> String {
+    let token = dial_strings
         .split("sip:")
         .nth(2)
-        .or(dialled.split("sip:").last());
+        .or(dial_strings.split("sip:").last());
     let token = token.unwrap().split('%').next().unwrap();
     let invite = format!(
         "INVITE sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};rport;branch=z9hG4bKb{id}\r\nRoute: <sip:{token}@{RELAY};lr>\r\n\
          From: <sip:pbx>;tag=n{id}\r\nTo: <sip:x>\r\nCall-ID: new{id}\r\nCSeq: 5 INVITE\r\nContact: <sip:pbx@{PBX}>\r\n\
          P-Asserted-Identity: <sip:desk@h>\r\nRemote-Party-ID: <sip:desk@h>\r\n\r\n{SDP}"
     );
-    heir.on_datagram(at(20), PBX.parse().unwrap(), invite.as_bytes());
-    let (from, _, asked) = sent(&steps(heir, at(20)));
+    successor.on_datagram(at(20), PBX.parse().unwrap(), invite.as_bytes());
+    let (from, _, asked) = sent(&steps(successor, at(20)));
     assert_eq!(from, PBX, "a NAT lets nothing else in");
     let kept = asked.lines().filter(|line| {
         ["Via", "From", "To", "Call-ID", "CSeq"].contains(&line.split(':').next().unwrap())
@@ -549,20 +584,20 @@ fn responded(heir: &mut Tracker, phone: &str, dialled: &str, id: &str, status: &
         "SIP/2.0 {status}\r\n{}\r\nContact: <sip:phone@{phone}>\r\n\r\n",
         kept.join("\r\n")
     );
-    copy(heir, phone, PBX, &ok);
+    capture(successor, phone, PBX, &ok);
     asked
 }
 
 #[test]
-fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    let [first, second] = dialled(&steps(&mut heir, at(15)));
+fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    let [first, second] = dial_strings(&steps(&mut successor, at(15)));
     assert_eq!(
         first,
         "PJSIP/alice/sip:alice@192.0.2.21:5099?Route=%3Csip:p1%40192.0.2.50:15061%3Blr%3E"
     );
-    let asked = taken(&mut heir, "192.0.2.21:5099", &first, "1");
+    let asked = accept_reinvite(&mut successor, "192.0.2.21:5099", &first, "1");
     for line in [
         "INVITE sip:alice@192.0.2.21:5099 SIP/2.0\r\nVia: SIP/2.0/UDP 192.0.2.50:5060;rport;branch=z9hG4bKb1r995\r\n",
         "\r\nFrom: <sip:500@192.0.2.50>;tag=p1\r\n",
@@ -572,7 +607,7 @@ fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
     ] {
         assert!(asked.contains(line), "{line} is missing in {asked}");
     }
-    let answer = sent(&steps(&mut heir, at(21)));
+    let answer = sent(&steps(&mut successor, at(21)));
     assert_eq!((&*answer.0, &*answer.1), (RELAY, PBX));
     for line in [
         "SIP/2.0 200 OK\r\nRecord-Route: <sip:p1@192.0.2.50:15061;lr>\r\nVia: SIP/2.0/UDP 192.0.2.50:5060;rport;branch=z9hG4bKb1\r\n",
@@ -580,13 +615,13 @@ fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
     ] {
         assert!(answer.2.contains(line), "{line} is missing in {}", answer.2);
     }
-    taken(&mut heir, "192.0.2.22:5062", &second, "2");
-    let told = steps(&mut heir, at(22));
-    let lost = told.iter().find_map(|step| match step {
+    accept_reinvite(&mut successor, "192.0.2.22:5062", &second, "2");
+    let actions = steps(&mut successor, at(22));
+    let lost = actions.iter().find_map(|step| match step {
         Step::Lost(loss) => Some((loss.calls, loss.recovered)),
         _ => None,
     });
-    assert_eq!(lost, Some((1, 1)), "{told:?}");
+    assert_eq!(lost, Some((1, 1)), "{actions:?}");
 
     // Alice hangs up, at the relay that she knows now.
     let bye = message(
@@ -596,8 +631,8 @@ fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
         "1",
         "Via: SIP/2.0/UDP 192.0.2.21:5099;rport;branch=z9hG4bKx\r\nCSeq: 9 BYE",
     );
-    heir.on_datagram(at(30), "192.0.2.21:5099".parse().unwrap(), bye.as_bytes());
-    let (_, to, text) = sent(&steps(&mut heir, at(30)));
+    successor.on_datagram(at(30), "192.0.2.21:5099".parse().unwrap(), bye.as_bytes());
+    let (_, to, text) = sent(&steps(&mut successor, at(30)));
     assert!(
         to == PBX && text.starts_with("BYE sip:pbx@192.0.2.50:5060 SIP/2.0\r\n"),
         "{text}"
@@ -610,37 +645,37 @@ fn a_lost_call_goes_on_in_its_old_dialogs_and_ends_as_any_other() {
         "SIP/2.0 200 OK\r\n{}\r\n\r\n",
         kept.collect::<Vec<_>>().join("\r\n")
     );
-    heir.on_datagram(at(31), PBX.parse().unwrap(), ok.as_bytes());
-    let (from, to, text) = sent(&steps(&mut heir, at(31)));
+    successor.on_datagram(at(31), PBX.parse().unwrap(), ok.as_bytes());
+    let (from, to, text) = sent(&steps(&mut successor, at(31)));
     assert_eq!((&*from, &*to), (RELAY, "192.0.2.21:5099"));
     assert!(text.contains("\r\nCall-ID: 1\r\nCSeq: 9 BYE\r\n"), "{text}");
-    assert_eq!(heir.legs(), 1);
+    assert_eq!(successor.legs(), 1);
 }
 
 /// A tracker whose PBX has taken the call over, as Alice and Bob answered.
-fn back() -> Tracker {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    let [first, second] = dialled(&steps(&mut heir, at(15)));
-    taken(&mut heir, "192.0.2.21:5099", &first, "1");
-    steps(&mut heir, at(21));
-    taken(&mut heir, "192.0.2.22:5062", &second, "2");
-    steps(&mut heir, at(22));
-    heir
+fn recovered() -> Tracker {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    let [first, second] = dial_strings(&steps(&mut successor, at(15)));
+    accept_reinvite(&mut successor, "192.0.2.21:5099", &first, "1");
+    steps(&mut successor, at(21));
+    accept_reinvite(&mut successor, "192.0.2.22:5062", &second, "2");
+    steps(&mut successor, at(22));
+    successor
 }
 
 /// Sends a request from the PBX; returns the message that Alice receives.
-fn asked(heir: &mut Tracker, number: u32, method: &str, more: &str) -> String {
+fn asked(successor: &mut Tracker, number: u32, method: &str, more: &str) -> String {
     let text = format!(
         "{method} sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};rport;branch=z9hG4bK{number}\r\nFrom: <sip:pbx>;tag=n1\r\nTo: <sip:x>;tag=p1\r\n\
          Call-ID: new1\r\nCSeq: {number} {method}\r\n{more}"
     );
-    heir.on_datagram(at(30), PBX.parse().unwrap(), text.as_bytes());
-    sent(&steps(heir, at(30))).2
+    successor.on_datagram(at(30), PBX.parse().unwrap(), text.as_bytes());
+    sent(&steps(successor, at(30))).2
 }
 
 /// Sends a request from Alice in her old dialog.
-fn asks(heir: &mut Tracker, now: BootTime, method: &str, more: &str) -> Vec<Step> {
+fn phone_request(successor: &mut Tracker, now: BootTime, method: &str, more: &str) -> Vec<Step> {
     let text = message(
         &format!("{method} sip:p1@192.0.2.50:15061 SIP/2.0"),
         "<sip:alice@192.0.2.50>;tag=a",
@@ -650,130 +685,134 @@ fn asks(heir: &mut Tracker, now: BootTime, method: &str, more: &str) -> Vec<Step
             "Via: SIP/2.0/UDP 192.0.2.21:5099;rport;branch=z9hG4bKx\r\nCSeq: 9 {method}{more}"
         ),
     );
-    heir.on_datagram(now, "192.0.2.21:5099".parse().unwrap(), text.as_bytes());
-    steps(heir, now)
+    successor.on_datagram(now, "192.0.2.21:5099".parse().unwrap(), text.as_bytes());
+    steps(successor, now)
 }
 
 #[test]
-fn a_call_that_was_taken_over_outlives_all_lists_of_channels() {
-    let mut heir = back();
-    let own = BTreeSet::from(["new1".into(), "new2".into()]);
+fn recovered_call_survives_channel_listings() {
+    let mut successor = recovered();
+    let call_ids = BTreeSet::from(["new1".into(), "new2".into()]);
     for _ in 0..3 {
-        heir.on_living(at(40), &own);
+        successor.on_channel_list(at(40), &call_ids);
     }
-    assert_eq!(heir.legs(), 2);
-    heir.on_living(at(40), &BTreeSet::from(["new1".into()]));
-    assert_eq!(heir.legs(), 1);
+    assert_eq!(successor.legs(), 2);
+    successor.on_channel_list(at(40), &BTreeSet::from(["new1".into()]));
+    assert_eq!(successor.legs(), 1);
 }
 
 #[test]
-fn a_session_that_is_only_refreshed_keeps_its_version_and_a_changed_one_has_the_next() {
-    let mut heir = back();
-    let refreshed = asked(&mut heir, 6, "INVITE", &format!("\r\n{SDP}"));
+fn sdp_version_rises_only_on_change() {
+    let mut successor = recovered();
+    let refreshed = asked(&mut successor, 6, "INVITE", &format!("\r\n{SDP}"));
     assert!(refreshed.contains("\r\no=- 9 40 IN "), "{refreshed}");
     let changed = SDP.replace("9 40", "9 41");
     for number in [7, 7, 8] {
-        let held = asked(&mut heir, number, "INVITE", &format!("\r\n{changed}"));
+        let held = asked(&mut successor, number, "INVITE", &format!("\r\n{changed}"));
         assert!(held.contains("\r\no=- 9 41 IN "), "{held}");
     }
 }
 
 #[test]
-fn a_phone_counts_in_its_own_way_what_the_pbx_has_heard() {
-    let asked = asked(&mut back(), 6, "PRACK", "RAck: 1 5 INVITE\r\n\r\n");
+fn prack_rack_is_translated_to_old_dialog() {
+    let asked = asked(&mut recovered(), 6, "PRACK", "RAck: 1 5 INVITE\r\n\r\n");
     for line in ["\r\nCSeq: 1001 PRACK\r\n", "\r\nRack: 1 1000 INVITE\r\n"] {
         assert!(asked.contains(line), "{line} is missing in {asked}");
     }
 }
 
 #[test]
-fn a_call_that_a_transfer_names_is_named_as_the_pbx_knows_it() {
-    let mut heir = back();
+fn replaces_in_refer_is_translated_to_relay_dialog() {
+    let mut successor = recovered();
     let named = "\r\nRefer-To: <sip:bob@192.0.2.50?Replaces=1-out%3Bto-tag%3Dq1%3Bfrom-tag%3Db>";
-    let (_, to, text) = sent(&asks(&mut heir, at(600), "REFER", named));
+    let (_, to, text) = sent(&phone_request(&mut successor, at(600), "REFER", named));
     assert_eq!(to, PBX);
     let line = "\r\nRefer-To: <sip:bob@192.0.2.50?Replaces=new2%3Bto-tag%3Dn2%3Bfrom-tag%3Dq1>\r\n";
     assert!(text.contains(line), "{text}");
     // Another's, or a new one.
     let other = named.replace("1-out", "1-in");
-    let (.., text) = sent(&asks(&mut heir, at(600), "REFER", &other));
+    let (.., text) = sent(&phone_request(&mut successor, at(600), "REFER", &other));
     assert!(text.contains(&other), "{text}");
 }
 
 #[test]
-fn a_phone_that_asks_while_its_call_comes_back_is_not_told_that_it_is_gone() {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    steps(&mut heir, at(15));
-    let (from, to, text) = sent(&asks(&mut heir, at(30), "INVITE", ""));
+fn request_during_recovery_gets_no_481() {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    steps(&mut successor, at(15));
+    let (from, to, text) = sent(&phone_request(&mut successor, at(30), "INVITE", ""));
     assert_eq!((&*from, &*to), (RELAY, "192.0.2.21:5099"));
     assert!(text.starts_with("SIP/2.0 491 "), "{text}");
-    assert_eq!(asks(&mut heir, at(30), "INFO", ""), [], "it is repeated");
-    let ended = asks(&mut heir, at(30), "BYE", "");
+    assert_eq!(
+        phone_request(&mut successor, at(30), "INFO", ""),
+        [],
+        "it is repeated"
+    );
+    let ended = phone_request(&mut successor, at(30), "BYE", "");
     let (.., text) = sent(&ended);
     assert!(text.starts_with("SIP/2.0 200 "), "{text}");
-    let told = byes(&ended);
+    let actions = byes(&ended);
     assert!(
-        told.len() == 1 && told[0].starts_with("BYE sip:bob@"),
+        actions.len() == 1 && actions[0].starts_with("BYE sip:bob@"),
         "{ended:?}"
     );
 
     // A sidecar that was started again hears of its calls from its peers.
     let mut restarted = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
-    restarted.on_office(at(20), active(2));
-    assert_eq!(asks(&mut restarted, at(30), "INFO", ""), []);
-    let (.., text) = sent(&asks(&mut restarted, at(6000), "INFO", ""));
+    restarted.on_role_change(at(20), active(2));
+    assert_eq!(phone_request(&mut restarted, at(30), "INFO", ""), []);
+    let (.., text) = sent(&phone_request(&mut restarted, at(6000), "INFO", ""));
     assert!(text.starts_with("SIP/2.0 481 "), "{text}");
 }
 
 #[test]
 fn a_transfer_waits_until_the_pbx_has_bridged_the_call() {
-    let mut heir = back();
-    assert_eq!(asks(&mut heir, at(30), "REFER", ""), []);
-    let due = heir.next_deadline().unwrap();
-    let (_, to, text) = sent(&steps(&mut heir, due));
+    let mut successor = recovered();
+    assert_eq!(phone_request(&mut successor, at(30), "REFER", ""), []);
+    let due = successor.next_deadline().unwrap();
+    let (_, to, text) = sent(&steps(&mut successor, due));
     assert!(to == PBX && text.starts_with("REFER "), "{text}");
-    assert_eq!(heir.next_deadline(), None);
+    assert_eq!(successor.next_deadline(), None);
 }
 
 #[test]
-fn a_phone_that_is_busy_with_another_invite_is_asked_again() {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    let [first, _] = dialled(&steps(&mut heir, at(15)));
+fn reinvite_is_retried_after_491_or_500() {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    let [first, _] = dial_strings(&steps(&mut successor, at(15)));
     for (number, status) in [(1000, "491 Request Pending"), (1001, "500 Later")] {
-        let asked = responded(&mut heir, "192.0.2.21:5099", &first, "1", status);
-        let (_, to, ack) = sent(&steps(&mut heir, at(21)));
+        let asked = respond_to_reinvite(&mut successor, "192.0.2.21:5099", &first, "1", status);
+        let (_, to, ack) = sent(&steps(&mut successor, at(21)));
         assert_eq!(to, "192.0.2.21:5099");
         assert!(ack.contains(&format!("CSeq: {number} ACK")), "{ack}");
         assert_eq!(ack.lines().nth(1), asked.lines().nth(1), "the INVITE's Via");
     }
-    taken(&mut heir, "192.0.2.21:5099", &first, "1");
-    let (_, to, text) = sent(&steps(&mut heir, at(21)));
+    accept_reinvite(&mut successor, "192.0.2.21:5099", &first, "1");
+    let (_, to, text) = sent(&steps(&mut successor, at(21)));
     assert!(to == PBX && text.contains("CSeq: 5 INVITE"), "{text}");
 }
 
 #[test]
-fn a_phone_accepts_the_second_heir_though_the_first_one_died_before_it_told_anybody() {
-    let mut second = heir();
-    second.on_office(at(15), active(3));
-    let [first, _] = dialled(&steps(&mut second, at(15)));
-    let asked = taken(&mut second, "192.0.2.21:5099", &first, "1");
+fn cseq_skips_a_missed_epoch() {
+    let mut second = successor();
+    second.on_role_change(at(15), active(3));
+    let [first, _] = dial_strings(&steps(&mut second, at(15)));
+    let asked = accept_reinvite(&mut second, "192.0.2.21:5099", &first, "1");
     assert!(asked.contains("\r\nCSeq: 2000 INVITE\r\n"), "{asked}");
 }
 
 #[test]
-fn phones_that_do_not_come_back_are_told_that_their_call_is_over() {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    assert_eq!(byes(&steps(&mut heir, at(15))), [""; 0]);
-    let late = heir.next_deadline().unwrap();
-    let mut told = steps(&mut heir, late);
-    told.extend(steps(&mut heir, late.after(Duration::from_millis(1))));
-    assert_eq!(byes(&told).len(), 2);
-    assert!(told.iter().any(|step| matches!(
+fn recovery_timeout_sends_byes() {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    assert_eq!(byes(&steps(&mut successor, at(15))), [""; 0]);
+    let late = successor.next_deadline().unwrap();
+    let mut actions = steps(&mut successor, late);
+    actions.extend(steps(&mut successor, late.after(Duration::from_millis(1))));
+    assert_eq!(byes(&actions).len(), 2);
+    assert!(actions.iter().any(|step| matches!(
         step,
-        Step::Lost(Loss {
+        Step::Lost(CallLoss {
             calls: 1,
             recovered: 0,
             ..
@@ -784,73 +823,77 @@ fn phones_that_do_not_come_back_are_told_that_their_call_is_over() {
 #[test]
 fn a_phone_that_refuses_the_takeover_ends_the_call_for_its_partner_at_once() {
     for status in ["481 Gone", "488 Not Acceptable Here"] {
-        let mut heir = heir();
-        heir.on_office(at(15), active(2));
-        let [first, _] = dialled(&steps(&mut heir, at(15)));
-        responded(&mut heir, "192.0.2.21:5099", &first, "1", status);
-        let told = [steps(&mut heir, at(21)), steps(&mut heir, at(22))].concat();
-        assert_eq!(byes(&told).len(), 2, "{status}");
+        let mut successor = successor();
+        successor.on_role_change(at(15), active(2));
+        let [first, _] = dial_strings(&steps(&mut successor, at(15)));
+        respond_to_reinvite(&mut successor, "192.0.2.21:5099", &first, "1", status);
+        let actions = [steps(&mut successor, at(21)), steps(&mut successor, at(22))].concat();
+        assert_eq!(byes(&actions).len(), 2, "{status}");
         let is_lost = |step: &Step| matches!(step, Step::Lost(loss) if loss.recovered == 0);
-        assert!(told.iter().any(is_lost), "{status}");
+        assert!(actions.iter().any(is_lost), "{status}");
     }
 }
 
 #[test]
 fn a_flood_at_the_relay_is_counted_and_gets_a_hundred_responses_a_second() {
-    let (mut heir, stranger) = (back(), "198.51.100.7:5060".parse().unwrap());
+    let (mut successor, unknown_sender) = (recovered(), "198.51.100.7:5060".parse().unwrap());
     let start = "INVITE sip:5@h SIP/2.0";
     let invite = message(start, "<sip:x>;tag=x", "<sip:5>", "x", "CSeq: 1 INVITE");
     for now in [at(6000), at(7000)] {
         for bytes in [invite.as_bytes(), b"\xff\0", b"\r\n\r\n"].repeat(500) {
-            heir.on_datagram(now, stranger, bytes);
+            successor.on_datagram(now, unknown_sender, bytes);
         }
-        assert_eq!(steps(&mut heir, now).len(), 100);
-        let refused = heir.take_refused();
+        assert_eq!(steps(&mut successor, now).len(), 100);
+        let refused = successor.take_refused();
         assert_eq!((refused.malformed, refused.unknown), (500, 500));
-        assert_eq!(sent(&asks(&mut heir, now, "INFO", "")).1, PBX);
+        assert_eq!(sent(&phone_request(&mut successor, now, "INFO", "")).1, PBX);
     }
 }
 
 #[test]
 fn stale_and_oversized_legs_of_a_peer_are_counted_and_left_out() {
-    let (ours, _) = pair();
-    let (mut standby, mut part) = (Tracker::default(), ours.greeting().remove(0));
-    let stale = part.clone();
-    part.epoch = 2;
-    part.legs[0].remote = "x".repeat(crate::leg::MAX_TEXT_BYTES).into();
-    standby.on_part(at(0), part);
-    standby.on_part(at(0), stale);
+    let (primary, _) = pair();
+    let (mut standby, mut batch) = (Tracker::default(), primary.greeting().remove(0));
+    let stale = batch.clone();
+    batch.epoch = 2;
+    batch.legs[0].remote = "x".repeat(crate::leg::MAX_TEXT_BYTES).into();
+    standby.on_batch(at(0), batch);
+    standby.on_batch(at(0), stale);
     assert_eq!((standby.legs(), standby.take_refused().state), (1, 3));
 }
 
 #[test]
-fn a_relay_without_its_pbx_says_nothing() {
-    let mut heir = heir();
-    heir.on_office(at(15), active(2));
-    let [first, _] = dialled(&steps(&mut heir, at(15)));
-    taken(&mut heir, "192.0.2.21:5099", &first, "1");
-    steps(&mut heir, at(20));
-    heir.on_office(at(21), Office::default());
-    steps(&mut heir, at(21));
+fn relay_is_silent_after_demotion() {
+    let mut successor = successor();
+    successor.on_role_change(at(15), active(2));
+    let [first, _] = dial_strings(&steps(&mut successor, at(15)));
+    accept_reinvite(&mut successor, "192.0.2.21:5099", &first, "1");
+    steps(&mut successor, at(20));
+    successor.on_role_change(at(21), RoleState::default());
+    steps(&mut successor, at(21));
     let bye = "BYE sip:x SIP/2.0\r\nVia: SIP/2.0/UDP a;branch=z9hG4bKy\r\nFrom: <sip:pbx>;tag=n1\r\nTo: <sip:x>;tag=p1\r\nCall-ID: new1\r\nCSeq: 6 BYE\r\n\r\n";
-    heir.on_datagram(at(22), PBX.parse().unwrap(), bye.as_bytes());
-    assert_eq!(steps(&mut heir, at(9000)), []);
+    successor.on_datagram(at(22), PBX.parse().unwrap(), bye.as_bytes());
+    assert_eq!(steps(&mut successor, at(9000)), []);
 }
 
 #[test]
 fn a_target_with_dialplan_syntax_is_not_dialled() {
-    let (ours, _) = pair();
-    let mut leg = ours.greeting()[0].legs[0].clone();
+    let (primary, _) = pair();
+    let mut leg = primary.greeting()[0].legs[0].clone();
     let relay = RELAY.parse().unwrap();
-    assert!(crate::relay::dialled(&leg, relay).is_some());
+    assert!(crate::relay::relay_dial_string(&leg, relay).is_some());
     for target in [
         "sip:a@b&Local/0900@out",
         "sip:a@b,30,g",
         "sip:${SHELL(x)}@b",
         "sip:a@b?c",
     ] {
-        leg.target = target.into();
-        assert_eq!(crate::relay::dialled(&leg, relay), None, "{target}");
+        leg.remote_target = target.into();
+        assert_eq!(
+            crate::relay::relay_dial_string(&leg, relay),
+            None,
+            "{target}"
+        );
     }
 }
 
@@ -868,7 +911,7 @@ proptest! {
             let more = format!("CSeq: 1 INVITE\r\nContact: {odd}\r\nRecord-Route: {odd}");
             let text = message(starts[start], &from, &to, "1", &more);
             let (from, to) = if is_out { (PBX, BOB) } else { (BOB, PBX) };
-            copy(&mut tracker, from, to, &text);
+            capture(&mut tracker, from, to, &text);
             steps(&mut tracker, at(10));
         }
         tracker.on_pbx_ended();
@@ -878,20 +921,20 @@ proptest! {
 }
 
 #[test]
-fn a_call_that_comes_back_to_a_node_outlives_a_list_from_just_before() {
-    let (ours, _) = pair();
-    let leg = ours.greeting().remove(0).legs.remove(0);
-    let mut book = crate::book::Book::default();
-    book.take(leg.clone(), true);
-    book.keep_living(&[leg.call_id.clone()].into());
-    book.leave_here();
+fn returning_leg_survives_one_stale_channel_list() {
+    let (primary, _) = pair();
+    let leg = primary.greeting().remove(0).legs.remove(0);
+    let mut store = crate::leg_store::LegStore::default();
+    store.upsert(leg.clone(), true);
+    store.retain_listed(&[leg.call_id.clone()].into());
+    store.on_pbx_ended();
     // The leg moves to another node and back.
-    book.take(leg.clone(), false);
-    book.take(leg.clone(), true);
-    book.keep_living(&BTreeSet::new());
-    assert!(book.get(&leg.name()).is_some());
-    book.keep_living(&BTreeSet::new());
-    assert!(book.get(&leg.name()).is_none());
+    store.upsert(leg.clone(), false);
+    store.upsert(leg.clone(), true);
+    store.retain_listed(&BTreeSet::new());
+    assert!(store.get(&leg.name()).is_some());
+    store.retain_listed(&BTreeSet::new());
+    assert!(store.get(&leg.name()).is_none());
 }
 
 /// A message of Alice's unanswered call, in the direction that its start line implies.
@@ -908,14 +951,14 @@ fn alice_rings(tracker: &mut Tracker, start: &str, body: &str) {
     } else {
         (ALICE, PBX)
     };
-    copy(tracker, from, to, &(text + body));
+    capture(tracker, from, to, &(text + body));
 }
 
 fn ringing(body: &str) -> Tracker {
-    let own = PBX.parse::<SocketAddr>().unwrap().ip();
-    let mut tracker = Tracker::new(vec![own]);
-    tracker.set_own([own].into());
-    tracker.on_office(at(0), active(1));
+    let local_ip = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut tracker = Tracker::new(vec![local_ip]);
+    tracker.set_local_ips([local_ip].into());
+    tracker.on_role_change(at(0), active(1));
     alice_rings(&mut tracker, "INVITE sip:5@h SIP/2.0", body);
     alice_rings(&mut tracker, "SIP/2.0 100 Trying", "");
     assert_eq!((tracker.ringing(), tracker.calls()), (1, 0));
@@ -959,14 +1002,14 @@ fn an_invite_with_a_final_response_is_not_replayed() {
     assert_eq!(restart_pbx(&mut tracker, at(1)), []);
 }
 
-/// A copy of a message over TLS between the PBX and `phone`, which is its receiver if `is_out`.
+/// A copy of a message over TLS between the PBX and `dial_string`, which is its receiver if `is_out`.
 fn over_tls(tracker: &mut Tracker, phone: &str, is_out: bool, text: &str) -> Vec<Step> {
     let text = text.replacen("\r\n", "\r\nVia: SIP/2.0/TLS h;branch=z9hG4bK1\r\n", 1);
     let [from, to] =
         if is_out { [PBX, phone] } else { [phone, PBX] }.map(|end| end.parse().unwrap());
-    tracker.on_copy(
+    tracker.on_hep_packet(
         at(0),
-        &Copied {
+        &HepPacket {
             is_udp: false,
             from,
             to,
@@ -977,11 +1020,11 @@ fn over_tls(tracker: &mut Tracker, phone: &str, is_out: bool, text: &str) -> Vec
 }
 
 /// Alice is behind NAT and hears an echo over TLS for a minute; then the PBX dies.
-fn cut_off() -> Tracker {
-    let own = PBX.parse::<SocketAddr>().unwrap().ip();
-    let mut tracker = Tracker::new(vec![own]);
-    tracker.set_own([own].into());
-    tracker.on_office(at(0), active(1));
+fn lost_tls_call() -> Tracker {
+    let local_ip = PBX.parse::<SocketAddr>().unwrap().ip();
+    let mut tracker = Tracker::new(vec![local_ip]);
+    tracker.set_local_ips([local_ip].into());
+    tracker.on_role_change(at(0), active(1));
     tracker.set_clock(1000);
     let (alice, more) = (
         "<sip:alice@h>;tag=a",
@@ -1005,26 +1048,27 @@ fn cut_off() -> Tracker {
             "CSeq: 1 INVITE",
         ),
     );
-    let echo = crate::station::Station::of_step("Echo", "", ("in", "5", 1)).unwrap();
-    tracker.on_joined(
+    let echo =
+        crate::application::Application::from_dialplan_step("Echo", "", ("in", "5", 1)).unwrap();
+    tracker.on_channel_update(
         at(0),
         "1",
-        &Joined {
-            call: "x.1".into(),
-            way: Way::At("alice".into(), Box::new(echo)),
+        &ChannelUpdate {
+            linkedid: "x.1".into(),
+            location: ChannelLocation::InApplication("alice".into(), Box::new(echo)),
         },
     );
     tracker.set_clock(1060);
     assert!(matches!(
         restart_pbx(&mut tracker, at(0))[..],
-        [Step::Reset(_)]
+        [Step::ResetConnection(_)]
     ));
     tracker
 }
 
 #[test]
 fn a_call_goes_only_to_an_accepted_registration_of_its_own_phone() {
-    let mut tracker = cut_off();
+    let mut tracker = lost_tls_call();
     let mut register = |phone, account, device, status| {
         let (to, more) = (
             format!("<sip:{account}@h>"),
@@ -1051,14 +1095,14 @@ fn a_call_goes_only_to_an_accepted_registration_of_its_own_phone() {
         panic!("not dialled")
     };
     assert_eq!(
-        redial.phone,
+        redial.dial_string,
         "PJSIP/alice/sip:desk@192.0.2.21:4;transport=tls?Replaces=1%3Bto-tag%3Da%3Bfrom-tag%3Dp"
     );
 }
 
 #[test]
-fn a_leg_that_is_back_by_replaces_delays_transfers_too() {
-    let mut tracker = cut_off();
+fn recovery_by_replaces_delays_transfers_too() {
+    let mut tracker = lost_tls_call();
     let alice = "<sip:alice@h>";
     let register = "CSeq: 1 REGISTER\r\nm: <sip:desk@10.0.0.5>";
     let invite = "CSeq: 1 INVITE\r\nReplaces: 1;to-tag=a;from-tag=p";
@@ -1076,39 +1120,42 @@ fn a_leg_that_is_back_by_replaces_delays_transfers_too() {
 }
 
 #[test]
-fn a_phone_that_does_not_connect_again_loses_its_call_and_the_call_gets_its_record() {
-    let mut tracker = cut_off();
+fn call_without_reconnect_is_lost_and_gets_a_cdr() {
+    let mut tracker = lost_tls_call();
     assert_eq!(tracker.next_deadline(), Some(at(5000)));
     let [
-        Step::Ended(Ending::Connection),
+        Step::Ended(TeardownOutcome::ConnectionLost),
         Step::Lost(loss),
-        Step::Record(records),
+        Step::WriteCdrs(records),
     ] = &steps(&mut tracker, at(5000))[..]
     else {
         panic!("not given up")
     };
     assert_eq!((loss.calls, loss.recovered), (1, 0));
-    let record = Record {
-        call: Some("x.1".into()),
+    let record = Cdr {
+        linkedid: Some("x.1".into()),
         from: "alice".into(),
         to: "5".into(),
         answered_at: 1000,
-        seconds: 60,
+        billsec: 60,
     };
     assert_eq!(records, &[record]);
 }
 
 #[test]
-fn the_messages_of_a_connection_are_told_apart() {
-    use crate::message::first_length;
+fn stream_is_split_into_messages() {
+    use crate::message::first_message_length;
     let one = "SIP/2.0 200 OK\r\nl: 4\r\n\r\n\r\n\r\n";
-    assert_eq!(first_length(one.repeat(2).as_bytes()), Some(one.len()));
-    assert_eq!(first_length(&one.as_bytes()[..20]), None);
-    assert_eq!(first_length(b"\r\n\r\nBYE"), Some(2));
+    assert_eq!(
+        first_message_length(one.repeat(2).as_bytes()),
+        Some(one.len())
+    );
+    assert_eq!(first_message_length(&one.as_bytes()[..20]), None);
+    assert_eq!(first_message_length(b"\r\n\r\nBYE"), Some(2));
 }
 
 #[test]
-fn an_answer_that_is_read_together_with_the_ringing_begins_a_leg() {
+fn coalesced_180_and_200_begin_a_leg() {
     let mut tracker = tracker(active(1));
     let of = |start, to| message(start, "<sip:5@h>;tag=p", to, "1", "CSeq: 1 INVITE");
     over_tls(

@@ -1,7 +1,7 @@
 //! A recovery makes no member of a conference audible.
 
 use super::*;
-use crate::station::{Member, Station};
+use crate::application::{Application, Member};
 
 const MUTED: Member = Member {
     is_muted: true,
@@ -12,9 +12,9 @@ const WAITING: Member = Member {
     is_waiting: true,
 };
 
-fn conference(data: &str, member: Option<Member>) -> Station {
-    let station = Station::of_step("ConfBridge", data, ("in", "5", 1)).unwrap();
-    Station { member, ..station }
+fn conference(data: &str, member: Option<Member>) -> Application {
+    let station = Application::from_dialplan_step("ConfBridge", data, ("in", "5", 1)).unwrap();
+    Application { member, ..station }
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn muted_member_rejoins_muted_with_the_same_profile() {
         ("room,b,guest", WAITING, "room,b,guest", &[]),
     ] {
         let (_, steps) = promoted_in(conference(data, Some(member)));
-        let recovery::Goal::Station(station) = &redial(&steps).goal else {
+        let recovery::Destination::Application(station) = &redial(&steps).destination else {
             panic!("{steps:?}")
         };
         let set = station
@@ -62,17 +62,24 @@ fn mute_is_kept_whether_it_comes_before_or_after_the_answer() {
         }
         let station = Box::new(conference("room", None));
         for way in [
-            Way::At("alice".into(), station),
-            Way::Member(MUTED),
-            Way::InCompany,
+            ChannelLocation::InApplication("alice".into(), station),
+            ChannelLocation::Member(MUTED),
+            ChannelLocation::MultiParty,
         ] {
             let call = "x.1".into();
-            active.on_joined(at(0), "1", &Joined { call, way });
+            active.on_channel_update(
+                at(0),
+                "1",
+                &ChannelUpdate {
+                    linkedid: call,
+                    location: way,
+                },
+            );
         }
         if is_early {
             call(&mut active, "1");
         }
-        let station = active.greeting()[0].legs[0].station.clone();
+        let station = active.greeting()[0].legs[0].application.clone();
         assert_eq!(station.unwrap().member, Some(MUTED));
     }
 }

@@ -1,7 +1,7 @@
 //! A recovery shows no number that was withheld.
 
 use super::*;
-use crate::station::{PRESENTATION, Station};
+use crate::application::{Application, PRESENTATION};
 
 /// The redial of the call between Alice and Bob, after the old PBX has sent Bob an UPDATE with these headers.
 fn recovered_after(headers: &str) -> (Tracker, Vec<Step>) {
@@ -9,7 +9,7 @@ fn recovered_after(headers: &str) -> (Tracker, Vec<Step>) {
     let (from, to) = ("<sip:alice@h>;tag=q1", "<sip:bob@h>;tag=b");
     let more = format!("CSeq: 31 UPDATE\r\n{headers}");
     let update = message("UPDATE sip:bob SIP/2.0", from, to, "1-out", &more);
-    copy(&mut active, PBX, BOB, &update);
+    capture(&mut active, PBX, BOB, &update);
     promoted_with(active.greeting().remove(0).legs)
 }
 
@@ -17,10 +17,10 @@ fn recovered_after(headers: &str) -> (Tracker, Vec<Step>) {
 fn relay_repeats_the_old_identity_in_place_of_the_new_one() {
     let identity = "P-Asserted-Identity: <sip:office@h>\r\nPrivacy: id\r\n";
     let (mut successor, steps) = recovered_after(identity);
-    let [alice, bob] = dialled(&steps);
-    let to_alice = taken(&mut successor, ALICE, &alice, "1");
+    let [alice, bob] = dial_strings(&steps);
+    let to_alice = accept_reinvite(&mut successor, ALICE, &alice, "1");
     super::steps(&mut successor, at(20));
-    let to_bob = taken(&mut successor, BOB, &bob, "2");
+    let to_bob = accept_reinvite(&mut successor, BOB, &bob, "2");
     assert!(to_bob.contains(identity), "{to_bob}");
     assert!(!(to_alice + &to_bob).contains("desk"));
 }
@@ -51,7 +51,7 @@ fn call_from_an_older_release_counts_as_withheld() {
     }
     let (mut successor, steps) = promoted_with(legs);
     assert_eq!(redial(&steps).withheld, [true, true]);
-    let invite = taken(&mut successor, ALICE, &dialled(&steps)[0], "1");
+    let invite = accept_reinvite(&mut successor, ALICE, &dial_strings(&steps)[0], "1");
     assert!(!invite.contains("desk"), "{invite}");
 }
 
@@ -62,7 +62,7 @@ fn single_caller_is_withheld_unless_known_to_be_allowed() {
         (Some("prohib_passed_screen"), true),
         (None, true),
     ] {
-        let mut station = Station::of_step("Queue", "help", ("in", "5", 1)).unwrap();
+        let mut station = Application::from_dialplan_step("Queue", "help", ("in", "5", 1)).unwrap();
         station.variables.push(("CALLERID(num)".into(), "1".into()));
         let variable = presentation.map(|value| (PRESENTATION.into(), value.into()));
         station.variables.extend(variable);

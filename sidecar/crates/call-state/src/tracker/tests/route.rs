@@ -19,7 +19,7 @@ fn call_with_an_outbound_proxy_ends_at_once_and_is_counted() {
 #[test]
 fn dial_string_that_asterisk_would_cut_is_not_dialled() {
     let mut legs = legs_of_call();
-    legs[0].target = format!("sip:alice@192.0.2.21;token={}", "x".repeat(200)).into();
+    legs[0].remote_target = format!("sip:alice@192.0.2.21;token={}", "x".repeat(200)).into();
     let (_, steps) = promoted_with(legs);
     assert_eq!(steps[0], Step::Unrecoverable(Unrecoverable::LongUri));
     assert_eq!(byes(&steps).len(), 2);
@@ -28,7 +28,13 @@ fn dial_string_that_asterisk_would_cut_is_not_dialled() {
 #[test]
 fn redirection_reaches_the_pbx_without_a_target() {
     let (mut successor, first) = promoted_with(legs_of_call());
-    responded(&mut successor, ALICE, &dialled(&first)[0], "1", "302 Moved");
+    respond_to_reinvite(
+        &mut successor,
+        ALICE,
+        &dial_strings(&first)[0],
+        "1",
+        "302 Moved",
+    );
     let (_, _, response) = sent(&steps(&mut successor, at(20)));
     assert!(response.starts_with("SIP/2.0 302"), "{response}");
     assert!(!response.contains("Contact"), "{response}");

@@ -1,0 +1,207 @@
+//! The StatefulSet, and before it the volume claims of its pods.
+//!
+//! A StatefulSet's volumeClaimTemplates are immutable. To change them, the StatefulSet is deleted without its pods and created again. It adopts the
+//! running pods, which are then replaced as after any other change (`observe/rollout.rs`).
+
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions, PropagationPolicy};
+use pbx_crds::names;
+use pbx_crds::report::Problem;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::claims::{self, ClaimAction};
+use super::{ApplyError, Objects, to_json};
+use crate::cluster::quantity::is_same_amount;
+
+/// Before the StatefulSet disappears, the garbage collector removes the pods' owner references. That takes under a second.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Objects<'_> {
+    /// Returns the first problem with a claim that needs an administrator.
+    pub(super) async fn apply_stateful_set(
+        &self,
+        desired: &StatefulSet,
+        claims: &[PersistentVolumeClaim],
+    ) -> Result<Option<Problem>, ApplyError> {
+        let (mut problem, mut is_refused) = (None, false);
+        for claim in claims {
+            if let Some((found, is_creation_refused)) = self.apply_claim(claim).await? {
+                is_refused |= is_creation_refused;
+                problem.get_or_insert(found);
+            }
+        }
+        let live = self.get::<StatefulSet>(&desired.name_any()).await?;
+        let Some(live) = live else {
+            self.apply(desired).await?;
+            return Ok(problem);
+        };
+        if has_same_claim_templates(&live, desired) {
+            self.apply_if_changed(Some(&live), desired, to_json(desired))
+                .await?;
+        } else if !is_refused {
+            self.check_owner(&live)?;
+            self.delete_orphaning_pods(&live).await?;
+            self.apply(desired).await?;
+        }
+        Ok(problem)
+    }
+
+    /// Returns the claim's problem, and whether its creation was refused.
+    async fn apply_claim(
+        &self,
+        desired: &PersistentVolumeClaim,
+    ) -> Result<Option<(Problem, bool)>, ApplyError> {
+        let live = self
+            .get::<PersistentVolumeClaim>(&desired.name_any())
+            .await?;
+        let Some(live) = live else {
+            return match self.create(desired).await {
+                Ok(_) => Ok(None),
+                Err(error) if error.is_conflict() => Ok(None),
+                Err(error) => match claims::refusal(&error, None) {
+                    Some(problem) => Ok(Some((problem, true))),
+                    None => Err(error),
+                },
+            };
+        };
+        match claims::claim_action(desired, &live) {
+            ClaimAction::Nothing => Ok(None),
+            ClaimAction::Report(problem) => Ok(Some((problem, false))),
+            ClaimAction::Expand(size) => {
+                let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+                match self.patch_claim(&live, &patch).await {
+                    Ok(()) => Ok(None),
+                    Err(error) => match claims::refusal(&error, Some(&live)) {
+                        Some(problem) => Ok(Some((problem, false))),
+                        None => Err(error),
+                    },
+                }
+            }
+        }
+    }
+
+    async fn patch_claim(
+        &self,
+        live: &PersistentVolumeClaim,
+        patch: &serde_json::Value,
+    ) -> Result<(), ApplyError> {
+        let params = PatchParams {
+            field_manager: Some(names::OPERATOR_MANAGER.into()),
+            ..PatchParams::default()
+        };
+        let (api, name) = (self.api::<PersistentVolumeClaim>(), live.name_any());
+        let written = api.patch(&name, &params, &Patch::Merge(patch)).await;
+        written.map(drop).map_err(|source| ApplyError::Write {
+            kind: "PersistentVolumeClaim".into(),
+            name,
+            source,
+        })
+    }
+
+    /// The pods keep running as orphans until the next StatefulSet adopts them.
+    async fn delete_orphaning_pods(&self, live: &StatefulSet) -> Result<(), ApplyError> {
+        let name = live.name_any();
+        if live.metadata.deletion_timestamp.is_none() {
+            let params = DeleteParams {
+                propagation_policy: Some(PropagationPolicy::Orphan),
+                preconditions: Some(Preconditions {
+                    uid: live.uid(),
+                    resource_version: None,
+                }),
+                ..DeleteParams::default()
+            };
+            self.delete_with_params(live, &params).await?;
+            tracing::info!(name, namespace = %self.cluster.namespace, "recreating the StatefulSet for changed volumeClaimTemplates; its pods keep running");
+        }
+        let until = Instant::now() + DELETION_TIMEOUT;
+        while let Some(found) = self.get::<StatefulSet>(&name).await? {
+            if found.uid() != live.uid() {
+                break;
+            }
+            if Instant::now() > until {
+                return Err(ApplyError::NotGone { name });
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
+
+/// Whether `live` has the desired claim templates.
+fn has_same_claim_templates(live: &StatefulSet, desired: &StatefulSet) -> bool {
+    let (live, desired) = (templates(live), templates(desired));
+    let is_same = |(live, desired): (&ClaimTemplate, &ClaimTemplate)| {
+        (&live.name, &live.class, &live.modes) == (&desired.name, &desired.class, &desired.modes)
+            && is_same_amount(&live.size, &desired.size)
+    };
+    live.len() == desired.len() && live.iter().zip(&desired).all(is_same)
+}
+
+/// The compared fields of a claim template; Kubernetes adds others.
+struct ClaimTemplate {
+    name: String,
+    class: Option<String>,
+    modes: Vec<String>,
+    size: String,
+}
+
+fn templates(set: &StatefulSet) -> Vec<ClaimTemplate> {
+    let templates = set
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_claim_templates.as_ref());
+    let one = |claim: &PersistentVolumeClaim| {
+        let spec = claim.spec.clone().unwrap_or_default();
+        let requests = spec.resources.and_then(|resources| resources.requests);
+        let size = requests.and_then(|mut requests| requests.remove("storage"));
+        ClaimTemplate {
+            name: claim.name_any(),
+            class: spec.storage_class_name,
+            modes: spec.access_modes.unwrap_or_default(),
+            size: size.unwrap_or_default().0,
+        }
+    };
+    templates.into_iter().flatten().map(one).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::build::build;
+    use crate::testing;
+
+    fn set(storage: &str) -> StatefulSet {
+        let spec = format!("asterisk: {{config: {{configMap: a}}{storage}}}");
+        build(&testing::validated(&spec)).stateful_set.unwrap()
+    }
+
+    #[test]
+    fn only_other_claims_need_another_stateful_set() {
+        let none = set("");
+        let small = set(", storage: {size: 1Gi}");
+        let mut stored = small.clone();
+        let template = &mut stored.spec.as_mut().unwrap().volume_claim_templates;
+        let claim = template.as_mut().unwrap()[0].spec.as_mut().unwrap();
+        claim.volume_mode = Some("Filesystem".into());
+        assert!(has_same_claim_templates(&none, &none));
+        assert!(has_same_claim_templates(&stored, &small));
+        assert!(has_same_claim_templates(
+            &stored,
+            &set(", storage: {size: 1024Mi}")
+        ));
+        for other in [
+            none,
+            set(", storage: {size: 2Gi}"),
+            set(", storage: {size: 1Gi, storageClassName: fast}"),
+        ] {
+            assert!(!has_same_claim_templates(&stored, &other));
+            assert!(!has_same_claim_templates(&other, &stored));
+        }
+    }
+}

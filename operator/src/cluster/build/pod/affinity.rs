@@ -1,0 +1,109 @@
+//! Where the pods may run: what the user asks for, and apart from each other.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    Affinity, PodAffinityTerm, PodAntiAffinity, WeightedPodAffinityTerm,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::{Selector, SelectorExt as _};
+use pbx_crds::names;
+
+use super::ValidatedCluster;
+use crate::cluster::build::stateful_set;
+
+/// The user's affinity plus our anti-affinity. A user's rule about other pods or about machines does not replace ours.
+pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
+    let mut affinity = cluster.affinity.clone().unwrap_or_default();
+    let user_rule = affinity.pod_anti_affinity.take();
+    affinity.pod_anti_affinity = match user_rule {
+        Some(rule) if overrides_default(&rule, cluster) => Some(rule),
+        user_rule => Some(with_default_anti_affinity(
+            user_rule.unwrap_or_default(),
+            cluster,
+        )),
+    };
+    affinity
+}
+
+/// An empty rule, or one that selects the cluster's own pods, deliberately overrides ours.
+fn overrides_default(rule: &PodAntiAffinity, cluster: &ValidatedCluster) -> bool {
+    let required = rule
+        .required_during_scheduling_ignored_during_execution
+        .iter()
+        .flatten();
+    let preferred = rule
+        .preferred_during_scheduling_ignored_during_execution
+        .iter()
+        .flatten()
+        .map(|weighted| &weighted.pod_affinity_term);
+    let mut terms = required.chain(preferred).peekable();
+    let labels = names::labels(&cluster.name);
+    terms.peek().is_none() || terms.any(|term| selects(term, &labels))
+}
+
+/// A term without a selector selects no pod.
+fn selects(term: &PodAffinityTerm, labels: &BTreeMap<String, String>) -> bool {
+    let selector = term.label_selector.clone().map(Selector::try_from);
+    selector.is_some_and(|found| found.is_ok_and(|selector| selector.matches(labels)))
+}
+
+/// Preferred, not required: two pods on one machine are better than one pod. Required on the host network, where their ports would collide.
+fn with_default_anti_affinity(
+    mut rule: PodAntiAffinity,
+    cluster: &ValidatedCluster,
+) -> PodAntiAffinity {
+    let another_node = PodAffinityTerm {
+        topology_key: "kubernetes.io/hostname".into(),
+        label_selector: Some(LabelSelector {
+            match_labels: Some(stateful_set::selector(cluster)),
+            ..LabelSelector::default()
+        }),
+        ..PodAffinityTerm::default()
+    };
+    if cluster.vip_config.is_some() {
+        rule.required_during_scheduling_ignored_during_execution
+            .get_or_insert_default()
+            .push(another_node);
+    } else {
+        rule.preferred_during_scheduling_ignored_during_execution
+            .get_or_insert_default()
+            .push(WeightedPodAffinityTerm {
+                weight: 100,
+                pod_affinity_term: another_node,
+            });
+    }
+    rule
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing;
+
+    /// How many preferred rules there are with this `affinity`, and whether ours is among them.
+    fn preferred(affinity: &str) -> (usize, bool) {
+        let cluster = testing::validated(&format!(
+            "asterisk: {{config: {{configMap: a}}, affinity: {affinity}}}"
+        ));
+        let rule = super::affinity(&cluster).pod_anti_affinity.unwrap();
+        let terms = rule
+            .preferred_during_scheduling_ignored_during_execution
+            .unwrap_or_default();
+        let ours = terms.iter().any(|term| term.weight == 100);
+        (terms.len(), ours)
+    }
+
+    #[test]
+    fn default_anti_affinity_applies_unless_the_user_overrides_it() {
+        let about = |labels: &str| {
+            format!(
+                "{{podAntiAffinity: {{preferredDuringSchedulingIgnoredDuringExecution: [{{weight: 1, podAffinityTerm: {{topologyKey: zone, labelSelector: {{matchLabels: {labels}}}}}}}]}}}}"
+            )
+        };
+        let of_machines = "{nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: disk, operator: Exists}]}]}}}";
+        assert_eq!(preferred(of_machines), (1, true));
+        assert_eq!(preferred(&about("{app: database}")), (2, true));
+        assert_eq!(preferred(&about("{pbxha.dev/cluster: office}")), (1, false));
+        assert_eq!(preferred("{podAntiAffinity: {}}"), (0, false));
+    }
+}

@@ -1,0 +1,180 @@
+//! Which Events are published, and that each is published once.
+
+use super::*;
+use crate::observe::status::status_of;
+use crate::testing::{ago, now, observed, pod_mut, report_mut, take_over};
+
+#[test]
+fn a_takeover_is_announced_once_with_its_cause() {
+    let mut observed = observed();
+    take_over(&mut observed);
+    let (status, _) = status_of(&observed, now());
+    let changes = new_changes(&observed.status, &status);
+    let announcements: Vec<_> = changes.iter().map(role_change_event).collect();
+    let expected = ClusterEvent {
+        type_: EventType::Warning,
+        reason: "NodeSilent".into(),
+        message: "office-1 became active in place of office-0 (NodeSilent), epoch 5".into(),
+        action: "Epoch5".into(),
+    };
+    assert_eq!(announcements, [expected]);
+    assert!(new_changes(&status, &status).is_empty());
+}
+
+#[test]
+fn problem_is_reported_once_until_its_pod_is_ready() {
+    let mut announced = ReportedProblems::default();
+    let mut observed = observed();
+    let problem = Problem {
+        reason: "ImageUnavailable".into(),
+        message: "correct the image".into(),
+    };
+    let pod = pod_mut(&mut observed, "office-1");
+    pod.is_ready = false;
+    pod.problem = Some(problem.clone());
+    assert_eq!(announced.due_events(&observed).len(), 1);
+    assert!(announced.due_events(&observed).is_empty());
+    pod_mut(&mut observed, "office-1").problem = None;
+    assert!(announced.due_events(&observed).is_empty());
+    pod_mut(&mut observed, "office-1").problem = Some(problem.clone());
+    assert!(
+        announced.due_events(&observed).is_empty(),
+        "it never was well"
+    );
+    let pod = pod_mut(&mut observed, "office-1");
+    pod.problem = None;
+    pod.is_ready = true;
+    assert!(announced.due_events(&observed).is_empty());
+    pod_mut(&mut observed, "office-1").problem = Some(problem);
+    assert_eq!(announced.due_events(&observed).len(), 1);
+}
+
+#[test]
+fn a_restart_in_place_is_announced() {
+    let mut observed = observed();
+    let ledger = &mut report_mut(&mut observed, "office-0").report.ledger;
+    ledger
+        .own
+        .entry("office-0".into())
+        .or_default()
+        .asterisk_restarts = 2;
+    let (status, _) = status_of(&observed, now());
+    let restarts = new_restarts(&observed.status, &status);
+    assert_eq!(restarts, [("office-0".to_owned(), 2)]);
+    assert!(new_restarts(&status, &status).is_empty());
+}
+
+#[test]
+fn a_configuration_is_announced_once_the_active_answers_by_it() {
+    let mut observed = observed();
+    let mut report_events = |node: &str, hash: &str| {
+        report_mut(&mut observed, node).report.config_hash = Some(hash.into());
+        let (status, _) = status_of(&observed, now());
+        let events = new_config(&observed.status, &status);
+        observed.status = status;
+        (
+            observed.status.config_hash.clone().unwrap_or_default(),
+            events.map(|events| (events.reason, events.message)),
+        )
+    };
+    assert_eq!(
+        report_events("office-0", "old"),
+        ("old".into(), None),
+        "the first"
+    );
+    assert_eq!(
+        report_events("office-1", "new"),
+        ("old".into(), None),
+        "on trial"
+    );
+    let message = "office-0 answers by configuration new (before: old)";
+    let events = ("ConfigApplied".to_owned(), message.to_owned());
+    assert_eq!(
+        report_events("office-0", "new"),
+        ("new".into(), Some(events))
+    );
+    assert_eq!(report_events("office-0", "new"), ("new".into(), None));
+}
+
+#[test]
+fn a_sidecar_of_an_earlier_version_changes_no_configuration() {
+    let mut observed = observed();
+    observed.status.config_hash = Some("old".into());
+    take_over(&mut observed);
+    let (status, _) = status_of(&observed, now());
+    assert_eq!(status.config_hash.as_deref(), Some("old"));
+    assert_eq!(new_config(&observed.status, &status), None);
+}
+
+#[test]
+fn lost_redundancy_is_announced_once_it_lasts_and_when_it_is_back() {
+    let mut observed = observed();
+    let mut events = RedundancyTracker::default();
+    let mut report_events = |observed: &Observed, at: Timestamp| {
+        let (status, _) = status_of(observed, at);
+        let event = events.due_event(&status, at);
+        (
+            status,
+            event.map(|event| event.reason),
+            events.next_change(&observed.status),
+        )
+    };
+    assert_eq!(report_events(&observed, ago(60)).1, None);
+    report_mut(&mut observed, "office-1").report.ready = false;
+    let (status, immediate_event, _) = report_events(&observed, ago(50));
+    observed.status = status;
+    assert_eq!(immediate_event, None);
+    assert_eq!(
+        report_events(&observed, ago(41)),
+        (observed.status.clone(), None, Some(ago(40)))
+    );
+    assert_eq!(
+        report_events(&observed, ago(40)).1.as_deref(),
+        Some("RedundancyLost")
+    );
+    assert_eq!(
+        report_events(&observed, ago(39)),
+        (observed.status.clone(), None, None)
+    );
+    report_mut(&mut observed, "office-1").report.ready = true;
+    assert_eq!(
+        report_events(&observed, ago(30)).1.as_deref(),
+        Some("RedundancyBack")
+    );
+    assert_eq!(report_events(&observed, ago(29)).1, None);
+}
+
+#[test]
+fn an_operator_that_starts_repeats_no_loss() {
+    let mut observed = observed();
+    report_mut(&mut observed, "office-1").report.ready = false;
+    observed.status = status_of(&observed, ago(50)).0;
+    let mut events = RedundancyTracker::default();
+    assert_eq!(events.due_event(&observed.status, now()), None);
+    report_mut(&mut observed, "office-1").report.ready = true;
+    let back = events.due_event(&status_of(&observed, now()).0, now());
+    assert_eq!(
+        back.map(|back| back.reason).as_deref(),
+        Some("RedundancyBack")
+    );
+}
+
+#[test]
+fn lost_calls_are_announced_once_when_they_are_counted() {
+    let status = |calls_lost| PbxClusterStatus {
+        failover_history: vec![FailoverRecord {
+            calls_before: Some(3),
+            calls_lost,
+            ..crate::testing::change(7, Some("office-0"), "office-1")
+        }],
+        ..PbxClusterStatus::default()
+    };
+    let report_events = new_lost_calls(&status(None), &status(Some(2)));
+    assert!(
+        report_events[0]
+            .message
+            .starts_with("2 of 3 calls ended when office-1")
+    );
+    assert!(new_lost_calls(&status(Some(2)), &status(Some(2))).is_empty());
+    assert!(new_lost_calls(&status(None), &status(Some(0))).is_empty());
+}

@@ -1,0 +1,235 @@
+//! Follows the report stream of one sidecar: HTTP/1.1, one JSON document a line, an empty line as a keepalive.
+//!
+//! No polling: the sidecar sends the newest state first and then every change. Everything is bounded: the connection and
+//! the silence in time, a line in length, and the queue to the observer, which makes a fast sidecar wait.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Bytes;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use pbx_crds::error_chain::chain;
+use pbx_crds::names;
+use pbx_crds::report::Report;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Sidecars send a keepalive every three seconds, older releases every five. A late keepalive only causes a reconnect. A firewall that drops our
+/// packets lets one more keepalive through, so a blocked port is detected within 13 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(6500);
+const MAX_LINE_BYTES: usize = 256 * 1024;
+const FIRST_BACKOFF: Duration = Duration::from_millis(200);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// A killed sidecar is back within this time and keeps its role, so a shorter gap is not reported.
+const RESTART_GRACE: Duration = Duration::from_millis(500);
+const RESTART_RETRY: Duration = Duration::from_millis(50);
+
+/// A message from a report stream to the observer.
+#[derive(Debug)]
+pub enum StreamEvent {
+    Report(Box<Report>),
+    /// A keepalive.
+    Keepalive,
+    /// The stream broke and is being reconnected.
+    Disconnected,
+    /// Another connection attempt failed.
+    ConnectFailed,
+}
+
+/// Why a stream broke.
+#[derive(Debug, thiserror::Error)]
+pub enum StreamError {
+    #[error("cannot connect to the sidecar")]
+    Connect(#[source] std::io::Error),
+    #[error("the sidecar did not answer as expected")]
+    Request(#[source] hyper::Error),
+    #[error("the sidecar answered {0}")]
+    Status(hyper::StatusCode),
+    #[error("the stream broke")]
+    Read(#[source] hyper::Error),
+    #[error("the sidecar ended the stream")]
+    Ended,
+    #[error("the sidecar was silent for {SILENCE_TIMEOUT:?}")]
+    Silent,
+    #[error("the sidecar sent a line of more than {MAX_LINE_BYTES} bytes")]
+    LineTooLong,
+    #[error("the sidecar sent what is no report")]
+    NoReport(#[source] serde_json::Error),
+    #[error("the observer is gone")]
+    Closed,
+}
+
+/// Forwards the reports of the sidecar at `address` to `events`, tagged with `uid`, until the receiver is dropped.
+pub async fn follow(address: IpAddr, uid: String, events: mpsc::Sender<(String, StreamEvent)>) {
+    let mut backoff = FIRST_BACKOFF;
+    let mut broken_at: Option<Instant> = None;
+    loop {
+        let mut has_reported = false;
+        let target = SocketAddr::new(address, names::HTTP_PORT);
+        let error = session(target, &uid, &events, &mut has_reported).await;
+        if matches!(error, StreamError::Closed) {
+            return;
+        }
+        tracing::debug!(%address, error = %chain(&error), "report stream lost");
+        if has_reported {
+            backoff = FIRST_BACKOFF;
+            broken_at = Some(Instant::now());
+        }
+        let Some(since) = broken_at else {
+            if events
+                .send((uid.clone(), StreamEvent::ConnectFailed))
+                .await
+                .is_err()
+            {
+                return;
+            }
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+            continue;
+        };
+        if since.elapsed() < RESTART_GRACE {
+            sleep(RESTART_RETRY).await;
+            continue;
+        }
+        broken_at = None;
+        if events
+            .send((uid.clone(), StreamEvent::Disconnected))
+            .await
+            .is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// One connection, until it breaks.
+async fn session(
+    target: SocketAddr,
+    uid: &str,
+    events: &mpsc::Sender<(String, StreamEvent)>,
+    has_reported: &mut bool,
+) -> StreamError {
+    match try_session(target, uid, events, has_reported).await {
+        Ok(()) => StreamError::Ended,
+        Err(error) => error,
+    }
+}
+
+async fn try_session(
+    target: SocketAddr,
+    uid: &str,
+    events: &mpsc::Sender<(String, StreamEvent)>,
+    has_reported: &mut bool,
+) -> Result<(), StreamError> {
+    let mut body = timeout(CONNECT_TIMEOUT * 2, open(target, names::REPORT_STREAM_PATH))
+        .await
+        .map_err(|_| StreamError::Silent)??;
+    let mut lines = Lines::default();
+    loop {
+        let Some(frame) = timeout(SILENCE_TIMEOUT, body.frame())
+            .await
+            .map_err(|_| StreamError::Silent)?
+        else {
+            return Ok(());
+        };
+        let frame = frame.map_err(StreamError::Read)?;
+        let Ok(data) = frame.into_data() else {
+            continue;
+        };
+        for line in lines.push(&data)? {
+            let event = parse_line(&line)?;
+            *has_reported |= matches!(event, StreamEvent::Report(_));
+            let event = (uid.to_owned(), event);
+            events.send(event).await.map_err(|_| StreamError::Closed)?;
+        }
+    }
+}
+
+/// An empty line is a keepalive.
+fn parse_line(line: &[u8]) -> Result<StreamEvent, StreamError> {
+    if line.trim_ascii().is_empty() {
+        return Ok(StreamEvent::Keepalive);
+    }
+    let report: Report = serde_json::from_slice(line).map_err(StreamError::NoReport)?;
+    Ok(StreamEvent::Report(Box::new(report)))
+}
+
+/// The answer of a sidecar to a GET.
+pub async fn open(target: SocketAddr, path: &str) -> Result<hyper::body::Incoming, StreamError> {
+    let connection = timeout(CONNECT_TIMEOUT, TcpStream::connect(target))
+        .await
+        .map_err(|elapsed| StreamError::Connect(elapsed.into()))?
+        .map_err(StreamError::Connect)?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(connection))
+        .await
+        .map_err(StreamError::Request)?;
+    tokio::spawn(connection);
+    let request = hyper::Request::get(path)
+        .header(hyper::header::HOST, target.to_string())
+        .body(Empty::<Bytes>::new())
+        .expect("the request is made of constants and an address");
+    let response = sender
+        .send_request(request)
+        .await
+        .map_err(StreamError::Request)?;
+    if response.status() != hyper::StatusCode::OK {
+        return Err(StreamError::Status(response.status()));
+    }
+    Ok(response.into_body())
+}
+
+/// Bytes in, whole lines out.
+#[derive(Debug, Default)]
+struct Lines {
+    partial: Vec<u8>,
+}
+
+impl Lines {
+    /// The lines that `bytes` complete.
+    fn push(&mut self, bytes: &[u8]) -> Result<Vec<Vec<u8>>, StreamError> {
+        let mut complete = Vec::new();
+        let mut parts = bytes.split(|byte| *byte == b'\n').peekable();
+        while let Some(part) = parts.next() {
+            if self.partial.len() + part.len() > MAX_LINE_BYTES {
+                return Err(StreamError::LineTooLong);
+            }
+            self.partial.extend_from_slice(part);
+            if parts.peek().is_some() {
+                complete.push(std::mem::take(&mut self.partial));
+            }
+        }
+        Ok(complete)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_put_together_over_frames() {
+        let mut lines = Lines::default();
+        assert!(lines.push(b"{\"a\"").unwrap().is_empty());
+        assert_eq!(
+            lines.push(b":1}\n\n{}\n").unwrap(),
+            [b"{\"a\":1}".to_vec(), Vec::new(), b"{}".to_vec()]
+        );
+    }
+
+    #[test]
+    fn empty_line_is_a_keepalive() {
+        assert!(matches!(parse_line(b"\r"), Ok(StreamEvent::Keepalive)));
+        assert!(matches!(parse_line(b"{}"), Err(StreamError::NoReport(_))));
+    }
+
+    #[test]
+    fn a_line_without_end_is_refused() {
+        let mut lines = Lines::default();
+        lines.push(&vec![b'x'; MAX_LINE_BYTES]).unwrap();
+        assert!(matches!(lines.push(b"x"), Err(StreamError::LineTooLong)));
+    }
+}

@@ -1,0 +1,139 @@
+//! Packs a snapshot for a node that has none and cannot use the user's current files.
+//!
+//! A node starts with an empty volume in a new pod or after a reboot. If the files are broken by then, it cannot rebuild the snapshot that its peers
+//! still run. A compressed bundle is also saved in a Secret in case all nodes are lost, so later releases must be able to read this format.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use memchr::memmem::Finder;
+use miniz_oxide::{deflate, inflate};
+use serde::{Deserialize, Serialize};
+
+use super::ari::AriEndpoint;
+use super::error::ConfigError;
+use super::snapshot::{self, Analysis, Snapshot};
+use super::sources::{self, Files};
+use super::trunks::{RoleFiles, TrunkPlan};
+
+/// The format version, which is the first byte of a bundle.
+const VERSION: u8 = 1;
+/// Both copies of the largest configuration, if all of it differed.
+pub const MAX_BUNDLE_BYTES: usize = 33 << 20;
+
+/// As gzip does by default.
+const COMPRESSION: u8 = 6;
+
+/// Both copies of a snapshot.
+#[derive(Serialize, Deserialize)]
+struct Bundle {
+    version: u8,
+    hash: String,
+    /// The sender's snapshot directory, which appears in some of the files.
+    #[serde(rename = "place")]
+    source_dir: Vec<u8>,
+    plan: TrunkPlan,
+    active: Files,
+    /// Only the files that differ from the active's.
+    standby: Files,
+    #[serde(rename = "way_to_phones")]
+    ari_endpoint: Result<AriEndpoint, String>,
+    /// AORs that a standby does not qualify.
+    #[serde(rename = "quiet")]
+    unqualified_aors: BTreeSet<String>,
+}
+
+/// Packs the snapshot below `out_dir`.
+pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
+    let read = |copy: &str| sources::read_dir(&snapshot.path.join(copy));
+    let (active, mut standby) = (read(snapshot::ACTIVE)?, read(snapshot::STANDBY)?);
+    standby.retain(|name, bytes| active.get(name) != Some(bytes));
+    let source_dir = snapshot.path.parent().unwrap_or(&snapshot.path);
+    let bundle = Bundle {
+        version: VERSION,
+        hash: snapshot.hash.clone(),
+        source_dir: source_dir.as_os_str().as_bytes().to_vec(),
+        plan: snapshot.trunks.clone(),
+        active,
+        standby,
+        ari_endpoint: snapshot.contacts.ari_endpoint.clone(),
+        unqualified_aors: BTreeSet::clone(&snapshot.contacts.unqualified_aors),
+    };
+    Ok(postcard::to_allocvec(&bundle).expect("files can be serialised"))
+}
+
+/// Unpacks a snapshot and writes it below `out_dir`.
+pub fn unpack(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
+    let bundle: Bundle = postcard::from_bytes(bytes).map_err(|_| ConfigError::InvalidBundle)?;
+    let is_safe = |name: &String| {
+        let mut parts = Path::new(name).components();
+        parts.all(|part| matches!(part, std::path::Component::Normal(_)))
+    };
+    if bundle.version != VERSION
+        || !bundle
+            .active
+            .keys()
+            .chain(bundle.standby.keys())
+            .all(is_safe)
+    {
+        return Err(ConfigError::InvalidBundle);
+    }
+    let own = out_dir.as_os_str().as_bytes();
+    let finder = Finder::new(&bundle.source_dir);
+    let relocate = |files: Files| -> Files {
+        let files = files.into_iter();
+        files
+            .map(|(name, bytes)| (name, replace_dir(bytes, &finder, own)))
+            .collect()
+    };
+    let active = relocate(bundle.active);
+    let mut standby: BTreeMap<_, _> = active.clone();
+    standby.extend(relocate(bundle.standby));
+    let role_files = RoleFiles {
+        active,
+        standby,
+        plan: bundle.plan,
+        unqualified_aors: bundle.unqualified_aors,
+    };
+    if snapshot::hash_of(&role_files, out_dir) != bundle.hash {
+        return Err(ConfigError::InvalidBundle);
+    }
+    let (transports, _) = super::read_pjsip(&role_files.active).unwrap_or_default();
+    let analysis = Analysis {
+        transports,
+        warnings: Vec::new(),
+        invalid_files: Vec::new(),
+        ari_endpoint: bundle.ari_endpoint,
+    };
+    snapshot::write(role_files, analysis, out_dir)
+}
+
+/// Compresses a bundle to fit into the Secret.
+pub fn compress(bundle: &[u8]) -> Vec<u8> {
+    deflate::compress_to_vec(bundle, COMPRESSION)
+}
+
+/// The inverse of `compress`.
+pub fn decompress(bytes: &[u8]) -> Result<Vec<u8>, ConfigError> {
+    inflate::decompress_to_vec_with_limit(bytes, MAX_BUNDLE_BYTES)
+        .map_err(|_| ConfigError::InvalidBundle)
+}
+
+fn replace_dir(text: Vec<u8>, source_dir: &Finder<'_>, own: &[u8]) -> Vec<u8> {
+    if source_dir.needle() == own || source_dir.find(&text).is_none() {
+        return text;
+    }
+    let (mut changed, mut start) = (Vec::with_capacity(text.len()), 0);
+    for found in source_dir.find_iter(&text) {
+        changed.extend(&text[start..found]);
+        changed.extend(own);
+        start = found + source_dir.needle().len();
+    }
+    changed.extend(&text[start..]);
+    changed
+}
+
+#[cfg(test)]
+#[path = "bundle_sample_tests.rs"]
+mod sample_tests;

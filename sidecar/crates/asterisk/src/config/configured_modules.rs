@@ -1,0 +1,173 @@
+//! Modules that the image's modules.conf leaves out, and that a file of the user's configures. Pure.
+//!
+//! The supplied image starts Asterisk with half of its modules. A user who supplies `cdr_pgsql.conf` wants `cdr_pgsql.so` and its dependencies
+//! (`.requires` in Asterisk's source). If the user supplies a modules.conf, nothing is turned on.
+
+use super::parser::{self, Line, Statement};
+use super::sources::Sources;
+
+const MODULES: &str = "modules.conf";
+
+/// Each file and the modules that read it. A trailing `*` matches any suffix.
+pub(super) const MODULES_BY_FILE: [(&str, &[&str]); 42] = [
+    ("alarmreceiver.conf", &["app_alarmreceiver"]),
+    ("amd.conf", &["app_amd"]),
+    (
+        "ari.conf",
+        &[
+            "app_stasis",
+            "res_ari*",
+            "res_stasis_answer",
+            "res_stasis_device_state",
+            "res_stasis_playback",
+            "res_stasis_recording",
+            "res_stasis_snoop",
+        ],
+    ),
+    ("calendar.conf", &["res_calendar*"]),
+    (
+        "cdr_adaptive_odbc.conf",
+        &["cdr_adaptive_odbc", "res_odbc*"],
+    ),
+    ("cdr_custom.conf", &["cdr_custom"]),
+    ("cdr_manager.conf", &["cdr_manager"]),
+    ("cdr_odbc.conf", &["cdr_odbc", "res_odbc*"]),
+    ("cdr_pgsql.conf", &["cdr_pgsql"]),
+    ("cdr_sqlite3_custom.conf", &["cdr_sqlite3_custom"]),
+    ("cdr_tds.conf", &["cdr_tds"]),
+    ("cel.conf", &["cel_manager"]),
+    ("cel_custom.conf", &["cel_custom"]),
+    ("cel_odbc.conf", &["cel_odbc", "res_odbc*"]),
+    ("cel_pgsql.conf", &["cel_pgsql"]),
+    ("cel_sqlite3_custom.conf", &["cel_sqlite3_custom"]),
+    ("cel_tds.conf", &["cel_tds"]),
+    ("console.conf", &["chan_console"]),
+    ("dundi.conf", &["pbx_dundi"]),
+    (
+        "extconfig.conf",
+        &[
+            "func_curl",
+            "pbx_realtime",
+            "res_config_*",
+            "res_curl",
+            "res_odbc*",
+            "res_sorcery_realtime",
+        ],
+    ),
+    ("extensions.ael", &["pbx_ael", "res_ael_share"]),
+    ("extensions.lua", &["pbx_lua"]),
+    ("festival.conf", &["app_festival"]),
+    ("func_odbc.conf", &["func_odbc", "res_odbc*"]),
+    (
+        "geolocation.conf",
+        &["res_geolocation", "res_pjsip_geolocation"],
+    ),
+    ("hep.conf", &["res_hep*"]),
+    ("minivm.conf", &["app_minivm"]),
+    ("motif.conf", &["chan_motif", "res_xmpp"]),
+    (
+        "phoneprov.conf",
+        &["res_phoneprov", "res_pjsip_phoneprov_provider"],
+    ),
+    ("prometheus.conf", &["res_prometheus"]),
+    ("res_curl.conf", &["func_curl", "res_curl"]),
+    ("res_fax.conf", &["res_fax*"]),
+    ("res_ldap.conf", &["res_config_ldap"]),
+    ("res_odbc.conf", &["res_odbc*"]),
+    ("res_pgsql.conf", &["res_config_pgsql"]),
+    ("res_snmp.conf", &["res_snmp"]),
+    ("smdi.conf", &["res_smdi"]),
+    ("sorcery.conf", &["res_sorcery_realtime"]),
+    ("statsd.conf", &["res_statsd"]),
+    (
+        "stir_shaken.conf",
+        &["res_curl", "res_pjsip_stir_shaken", "res_stir_shaken"],
+    ),
+    ("unistim.conf", &["chan_unistim"]),
+    ("xmpp.conf", &["res_xmpp"]),
+];
+
+/// Blanks the lines of the image's modules.conf that leave out what the user's files configure.
+pub(super) fn enable_configured(sources: &mut Sources) {
+    if sources.user_files.contains(MODULES) {
+        return;
+    }
+    let Some(text) = sources.files.get(MODULES) else {
+        return;
+    };
+    let supplied = MODULES_BY_FILE
+        .iter()
+        .filter(|(file, _)| sources.user_files.contains(*file));
+    let wanted: Vec<&str> = supplied
+        .flat_map(|(_, modules)| *modules)
+        .copied()
+        .collect();
+    let lines = parser::parse(text);
+    let mut changed = Vec::with_capacity(text.len());
+    for line in &lines {
+        if noloaded(line)
+            .is_some_and(|module| wanted.iter().any(|name| matches_pattern(name, module)))
+        {
+            changed.extend(parser::blanked(line, text));
+        } else {
+            changed.extend(&text[line.bytes.clone()]);
+        }
+    }
+    sources.files.insert(MODULES.to_owned(), changed);
+}
+
+fn noloaded(line: &Line) -> Option<&str> {
+    match &line.statement {
+        Statement::Variable { name, value, .. } if name.eq_ignore_ascii_case("noload") => {
+            Some(value.trim_end_matches(".so"))
+        }
+        _ => None,
+    }
+}
+
+pub(super) fn matches_pattern(name: &str, module: &str) -> bool {
+    name.strip_suffix('*')
+        .map_or(name == module, |start| module.starts_with(start))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IMAGE: &str = include_str!("../../../../../docker/asterisk-modules.conf");
+
+    fn with(supplied: &[&str]) -> String {
+        let mut sources = Sources::default();
+        sources.files.insert(MODULES.into(), IMAGE.into());
+        sources.user_files = supplied.iter().map(|name| (*name).to_owned()).collect();
+        enable_configured(&mut sources);
+        String::from_utf8(sources.files.remove(MODULES).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn a_file_brings_the_modules_that_read_it() {
+        let text = with(&["cdr_odbc.conf", "pjsip.conf"]);
+        for module in ["cdr_odbc.so", "res_odbc.so", "res_odbc_transaction.so"] {
+            assert!(!text.contains(&format!("noload = {module}")), "{module}");
+        }
+        assert!(text.contains("noload = cdr_pgsql.so"));
+        assert_eq!(text.lines().count(), IMAGE.lines().count());
+        assert_eq!(with(&["pjsip.conf"]), IMAGE);
+    }
+
+    #[test]
+    fn a_modules_conf_of_the_users_own_stays_as_it_is() {
+        assert_eq!(with(&[MODULES, "cdr_odbc.conf"]), IMAGE);
+    }
+
+    /// A misspelt name would turn nothing on.
+    #[test]
+    fn every_module_named_here_is_left_out_by_the_image() {
+        let lines = parser::parse(IMAGE.as_bytes());
+        let noloaded: Vec<&str> = lines.iter().filter_map(noloaded).collect();
+        for name in MODULES_BY_FILE.iter().flat_map(|(_, modules)| *modules) {
+            let is_known = noloaded.iter().any(|module| matches_pattern(name, module));
+            assert!(is_known, "{name}");
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Messages about settings that Asterisk silently ignores. Pure.
+
+use super::super::raw_text;
+use super::tree::Tree;
+
+/// The object types of pjsip.conf. Sorcery matches them case-sensitively.
+const TYPES: [&str; 16] = [
+    "acl",
+    "aor",
+    "asterisk-publication",
+    "auth",
+    "domain_alias",
+    "endpoint",
+    "global",
+    "identify",
+    "inbound-publication",
+    "outbound-publish",
+    "phoneprov",
+    "registration",
+    "resource_list",
+    "subscription_persistence",
+    "system",
+    "transport",
+];
+
+/// The remark for a sip.conf when pjsip.conf has no transport.
+pub(super) const CHAN_SIP_WARNING: &str = "sip.conf has no effect, since Asterisk has chan_sip only up to release 20, and pjsip.conf has no transport, so no phone is answered: write its phones into pjsip.conf (contrib/scripts/sip_to_pjsip in Asterisk's source does that)";
+
+/// The remark for a pjsip.conf that is mapped to a database.
+pub(super) fn realtime_warning(object: &str, source: &str) -> String {
+    format!(
+        "extconfig.conf takes {object} from {source}: Asterisk does not read the file pjsip.conf"
+    )
+}
+
+/// Remarks for sections that Asterisk ignores because their type is slightly misspelt.
+pub(super) fn pjsip_warnings(pjsip: &Tree) -> Vec<String> {
+    let sections = pjsip.sections.iter().filter(|section| !section.is_template);
+    let warnings = sections.filter_map(|section| {
+        let found = section.values("type").next()?;
+        let mut types = TYPES.iter().filter(|known| **known != found);
+        let right = types.find(|known| known.eq_ignore_ascii_case(bare(found)))?;
+        let name = raw_text::to_lossy(&section.name);
+        Some(format!(
+            "Asterisk passes over [{name}] of pjsip.conf, since it knows no type={found}: write type={right}"
+        ))
+    });
+    warnings.collect()
+}
+
+/// Strips quotes, a `#` meant as a comment, and non-ASCII spaces, all of which Asterisk treats as part of the value.
+fn bare(value: &str) -> &str {
+    let value = value.split('#').next().unwrap_or_default();
+    value.trim_matches(|char: char| !char.is_ascii_alphanumeric())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tree::OnUnresolved;
+    use super::*;
+
+    fn warnings(pjsip: &str) -> Vec<String> {
+        let files = [("pjsip.conf".to_owned(), pjsip.as_bytes().to_vec())].into();
+        pjsip_warnings(&Tree::load(&files, "pjsip.conf", OnUnresolved::Ignore).unwrap())
+    }
+
+    #[test]
+    fn a_type_of_another_case_is_named_with_what_to_write() {
+        let found =
+            warnings("[a]\ntype=Endpoint\n[b]\ntype=endpoint\n[t](!)\ntype=AOR\n[c]\ntype=else\n");
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(found[0].contains("[a]") && found[0].ends_with("write type=endpoint"));
+    }
+
+    #[test]
+    fn a_type_with_what_asterisk_takes_for_a_part_of_it_is_named() {
+        for value in ["\"endpoint\"", "endpoint # a phone", "\u{a0}Endpoint"] {
+            let found = warnings(&format!("[a]\ntype={value}\n"));
+            assert_eq!(found.len(), 1, "{value}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Whether a running Asterisk can take a new configuration by a reload, or has to be started anew.
+//!
+//! | what changed | why a reload is not enough |
+//! |---|---|
+//! | asterisk.conf | directories, options and limits are read at the start |
+//! | modules.conf | modules are loaded in order at the start; unloading some is not safe under calls |
+//! | sorcery.conf | where objects live is bound when a module is loaded |
+//! | stasis.conf | the thread pool is made at the start |
+//! | iax.conf, extensions.ael and the like are removed | a module that misses its file at a reload keeps its socket, accounts and dialplan |
+//! | `func_odbc.conf` becomes readable | the module that declined cannot be loaded again (`affected_modules.rs`) |
+//! | `type=transport`, `type=system` of pjsip.conf | a socket is opened, and the threads are made, at the start |
+//! | a certificate or key of a transport | Asterisk would start the transport anew, and may hang for ever on it (`transport_apply` and `ast_sip_get_transport_states` wait for each other) |
+//!
+//! Everything else is applied by `core reload`, which touches no call.
+
+use std::path::Path;
+
+use super::affected_modules::func_odbc_declines;
+use super::error::ConfigError;
+use super::parser::Text;
+use super::sample_filter;
+use super::snapshot::Snapshot;
+use super::sources::{self, Files};
+use super::tree::{OnUnresolved, Section, Tree};
+
+/// Files that Asterisk reads only at startup.
+const STARTUP_ONLY_FILES: [&str; 4] = [
+    "asterisk.conf",
+    "modules.conf",
+    "sorcery.conf",
+    "stasis.conf",
+];
+
+/// A change that needs a restart of Asterisk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RestartReason {
+    /// A description of the change, for messages.
+    pub what: String,
+    /// The running configuration still works, so the restart can wait for calls to end.
+    pub can_wait: bool,
+}
+
+/// The change in `new` that needs a restart, if any.
+pub fn needs_restart(old: &Snapshot, new: &Snapshot) -> Result<Option<RestartReason>, ConfigError> {
+    let config_dir = &new.config_dir;
+    let (old, new) = (read(&old.path)?, read(&new.path)?);
+    needs_restart_for(&old, &new, config_dir)
+}
+
+/// The copies of active and standby differ in trunks only: one is enough.
+fn read(path: &Path) -> Result<Files, ConfigError> {
+    sources::read_dir(&path.join("active"))
+}
+
+fn needs_restart_for(
+    old: &Files,
+    new: &Files,
+    config_dir: &Path,
+) -> Result<Option<RestartReason>, ConfigError> {
+    let start = |what: &str, can_wait| {
+        Some(RestartReason {
+            what: what.to_owned(),
+            can_wait,
+        })
+    };
+    if let Some(file) = STARTUP_ONLY_FILES
+        .iter()
+        .find(|file| old.get(**file) != new.get(**file))
+    {
+        return Ok(start(file, false));
+    }
+    let (before, now) = (startup_only_sections(old)?, startup_only_sections(new)?);
+    if before != now {
+        return Ok(start("the transports of pjsip.conf", false));
+    }
+    let is_removed = |file: &&String| sample_filter::is_optional(file) && !new.contains_key(*file);
+    if let Some(file) = old.keys().find(is_removed) {
+        return Ok(start(&format!("the removal of {file}"), true));
+    }
+    if func_odbc_declines(old) && !func_odbc_declines(new) {
+        return Ok(start("func_odbc.conf", true));
+    }
+    let mut keys = now.iter().flat_map(|(_, variables)| keys(variables));
+    let is_renewed = keys.any(|path| {
+        let name = Path::new(path).strip_prefix(config_dir).ok();
+        let name = name.and_then(Path::to_str).unwrap_or_default();
+        old.get(name) != new.get(name)
+    });
+    Ok(is_renewed
+        .then(|| start("a certificate of pjsip.conf", true))
+        .flatten())
+}
+
+/// The files of a TLS transport.
+fn keys(variables: &[(Text, Text)]) -> impl Iterator<Item = &str> {
+    const KEYS: [&str; 3] = ["cert_file", "priv_key_file", "ca_list_file"];
+    let is_key = |name: &str| KEYS.iter().any(|key| key.eq_ignore_ascii_case(name));
+    let keys = variables.iter().filter(move |(name, _)| is_key(name));
+    keys.map(|(_, path)| &**path)
+}
+
+type Content = (String, Vec<(Text, Text)>);
+
+fn startup_only_sections(files: &Files) -> Result<Vec<Content>, ConfigError> {
+    let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore)?;
+    let is_startup_only = |section: &&Section| {
+        !section.is_template && (section.is_of_type("transport") || section.is_singleton("system"))
+    };
+    let found = tree.sections.iter().filter(is_startup_only);
+    Ok(found
+        .map(|section| (section.name.clone(), section.variables.clone()))
+        .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PJSIP: &str = "[udp]\ntype=transport\nbind=0.0.0.0\n[phone]\ntype=endpoint\ncontext=a\n";
+
+    fn files(list: &[(&str, &str)]) -> Files {
+        list.iter()
+            .map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec()))
+            .collect()
+    }
+
+    fn between(old: &[(&str, &str)], new: &[(&str, &str)]) -> Option<String> {
+        restart_between(old, new).map(|start| start.what)
+    }
+
+    fn restart_between(old: &[(&str, &str)], new: &[(&str, &str)]) -> Option<RestartReason> {
+        needs_restart_for(&files(old), &files(new), Path::new("/run/config")).unwrap()
+    }
+
+    #[test]
+    fn renewed_certificate_needs_a_restart_that_can_wait() {
+        let tls = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/run/config/keys/a.pem\npriv_key_file=/etc/ssl/a.key\n";
+        let with = |certificate| [("pjsip.conf", tls), ("keys/a.pem", certificate)];
+        assert_eq!(restart_between(&with("old"), &with("old")), None);
+        let start = restart_between(&with("old"), &with("new")).unwrap();
+        assert!(start.can_wait, "{start:?}");
+        // A certificate that no transport uses needs no restart.
+        let other = [("pjsip.conf", PJSIP), ("keys/a.pem", "new")];
+        assert_eq!(restart_between(&[("pjsip.conf", PJSIP)], &other), None);
+    }
+
+    #[test]
+    fn a_listener_is_opened_by_a_reload_and_closed_by_a_start_that_can_wait() {
+        let iax = [("iax.conf", "[general]\n")];
+        assert_eq!(restart_between(&[], &iax), None);
+        assert!(restart_between(&iax, &[]).unwrap().can_wait);
+    }
+
+    #[test]
+    fn func_odbc_conf_needs_a_start_only_if_its_module_has_declined() {
+        let with = |text| [("func_odbc.conf", text)];
+        assert!(between(&[], &with("[a]\n")).is_some());
+        assert!(between(&with("[a\n"), &with("[a]\n")).is_some());
+        assert_eq!(between(&with(""), &with("[a]\n")), None);
+    }
+
+    #[test]
+    fn dialplan_and_endpoints_are_reloaded() {
+        let new = PJSIP.replace("context=a", "context=b");
+        let with = |pjsip, dialplan| [("pjsip.conf", pjsip), ("extensions.conf", dialplan)];
+        assert_eq!(between(&with(PJSIP, "a"), &with(&new, "b")), None);
+    }
+
+    #[test]
+    fn settings_that_are_read_at_the_start_need_a_restart() {
+        let found = between(&[("modules.conf", "a")], &[("modules.conf", "b")]);
+        assert_eq!(found.as_deref(), Some("modules.conf"));
+        let moved = PJSIP.replace("0.0.0.0", "0.0.0.0:5062");
+        let found = between(&[("pjsip.conf", PJSIP)], &[("pjsip.conf", &moved)]);
+        assert!(found.unwrap().contains("transports"));
+        assert!(between(&[], &[("stasis.conf", "")]).is_some());
+    }
+}

@@ -1,0 +1,71 @@
+//! Which snapshot Asterisk last ran well with, noted beside the snapshots. A restarted sidecar goes on with that one: the user's files may have
+//! changed since, and must pass their trial first.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::ari::AriEndpoint;
+use super::contacts::ContactPlan;
+use super::snapshot::{self, Snapshot};
+use super::sources;
+use super::trunks::TrunkPlan;
+
+const FILE: &str = "proven.json";
+
+/// The facts of a snapshot that its files do not tell.
+#[derive(Serialize, Deserialize)]
+struct VerifiedRecord {
+    hash: String,
+    trunks: TrunkPlan,
+    #[serde(rename = "way")]
+    ari_endpoint: Result<AriEndpoint, String>,
+    #[serde(rename = "quiet")]
+    unqualified_aors: BTreeSet<String>,
+    #[serde(rename = "remarks")]
+    warnings: Vec<String>,
+}
+
+/// Records that Asterisk ran well with `snapshot`.
+pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
+    let record = VerifiedRecord {
+        hash: snapshot.hash.clone(),
+        trunks: snapshot.trunks.clone(),
+        ari_endpoint: snapshot.contacts.ari_endpoint.clone(),
+        unqualified_aors: BTreeSet::clone(&snapshot.contacts.unqualified_aors),
+        warnings: snapshot.warnings.clone(),
+    };
+    fs::write(
+        snapshot.path.with_file_name(FILE),
+        serde_json::to_vec(&record)?,
+    )
+}
+
+/// The noted snapshot, if it is still there and its hash is not `built`. A note that cannot be read counts as none.
+pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapshot> {
+    let record = serde_json::from_slice::<VerifiedRecord>(&fs::read(out_dir.join(FILE)).ok()?).ok();
+    let record = record.filter(|record| Some(record.hash.as_str()) != built)?;
+    let path = Some(out_dir.join(&record.hash)).filter(|path| path.is_dir())?;
+    let files = sources::read_dir(&path.join(snapshot::ACTIVE)).ok()?;
+    Some(Snapshot {
+        hash: record.hash,
+        path,
+        config_dir: snapshot::config_dir_of(out_dir),
+        trunks: record.trunks,
+        transports: super::read_pjsip(&files).unwrap_or_default().0,
+        contacts: ContactPlan {
+            ari_endpoint: record.ari_endpoint,
+            unqualified_aors: Arc::new(record.unqualified_aors),
+        },
+        warnings: record.warnings,
+        invalid_files: Vec::new(),
+        sources: None,
+    })
+}
+
+#[cfg(test)]
+#[path = "verified_sample_tests.rs"]
+mod sample_tests;

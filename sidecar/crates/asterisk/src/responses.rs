@@ -1,0 +1,312 @@
+//! Strict parsers for Asterisk's lists: a response that is not in the format of Asterisk 20 to 23 is an error, never an empty list. Pure. The
+//! requests are in `ami/`.
+
+use std::collections::BTreeSet;
+
+use super::ami_client::{AmiError, Message};
+
+/// Why a query gave no usable result.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    /// No answer, or a refusal.
+    #[error(transparent)]
+    Ami(#[from] AmiError),
+    /// A response that cannot be parsed.
+    #[error(transparent)]
+    Format(#[from] UnknownFormat),
+}
+
+/// An answer whose form is not known: nothing can be concluded from it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "Asterisk answers {question} in a form that this release does not know ({sample:?}): use one that knows this Asterisk"
+)]
+pub struct UnknownFormat {
+    question: &'static str,
+    sample: String,
+}
+
+/// How much of an unparsable response is logged.
+const SAMPLE_CHARACTERS: usize = 120;
+
+impl UnknownFormat {
+    /// `sample` is the part of the response to `question` that could not be parsed.
+    pub fn new(question: &'static str, sample: &str) -> Self {
+        Self {
+            question,
+            sample: sample.trim().chars().take(SAMPLE_CHARACTERS).collect(),
+        }
+    }
+
+    fn of_entry(question: &'static str, entry: &Message) -> Self {
+        Self::new(question, entry.event().unwrap_or("no event"))
+    }
+}
+
+/// A channel of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Channel<'a> {
+    /// Unique within one run of Asterisk.
+    pub unique_id: &'a str,
+    /// The call that it is part of.
+    pub linked_id: &'a str,
+}
+
+/// Asterisk's own channel, through which the dialplan sees messages: made for the first SIP MESSAGE, and kept until the end.
+const MESSAGE_CHANNEL_PREFIX: &str = "Message/";
+
+/// The channels of `CoreShowChannels` that are part of calls.
+pub fn channels(entries: &[Message]) -> Result<Vec<Channel<'_>>, UnknownFormat> {
+    let mut channels = Vec::with_capacity(entries.len());
+    for entry in entries {
+        let fields = (
+            entry.get("Channel"),
+            entry.get("Uniqueid"),
+            entry.get("Linkedid"),
+        );
+        let (Some(name), Some(_), Some(_)) = fields else {
+            return Err(UnknownFormat::of_entry("CoreShowChannels", entry));
+        };
+        if !name.starts_with(MESSAGE_CHANNEL_PREFIX) {
+            // A channel whose caller forged an ID counts as a call of its own.
+            channels.push(Channel {
+                unique_id: entry.only("Uniqueid").unwrap_or(name),
+                linked_id: entry.only("Linkedid").unwrap_or(name),
+            });
+        }
+    }
+    Ok(channels)
+}
+
+/// A registration at a provider.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Registration<'a> {
+    /// Its section in pjsip.conf.
+    pub name: &'a str,
+    /// Its state at the provider.
+    pub state: RegistrationState,
+}
+
+/// A registration's state, as Asterisk reports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegistrationState {
+    /// The provider has a binding.
+    Registered,
+    /// The provider has no binding, and Asterisk is not requesting one.
+    Unregistered,
+    /// The provider refused, or did not answer.
+    Rejected,
+}
+
+/// The registrations of `PJSIPShowRegistrationsOutbound`. Behind each stands an `AuthDetail` for every `outbound_auth` that it has.
+pub fn registrations(entries: &[Message]) -> Result<Vec<Registration<'_>>, UnknownFormat> {
+    const QUERY: &str = "PJSIPShowRegistrationsOutbound";
+    let mut registrations = Vec::new();
+    for entry in entries_of_type(QUERY, entries, "OutboundRegistrationDetail")? {
+        let Some(name) = entry.get("ObjectName") else {
+            return Err(UnknownFormat::of_entry(QUERY, entry));
+        };
+        let state = match entry.get("Status") {
+            Some("Registered") => RegistrationState::Registered,
+            // After `pjsip send unregister *all` it has no state, and the line is left out.
+            Some("Unregistered") | None => RegistrationState::Unregistered,
+            Some("Rejected") => RegistrationState::Rejected,
+            Some(other) => return Err(UnknownFormat::new(QUERY, other)),
+        };
+        registrations.push(Registration { name, state });
+    }
+    Ok(registrations)
+}
+
+/// Where an AOR is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contact<'a> {
+    /// The AOR of a permanent contact; none: a phone registered it.
+    pub permanent_of: Option<&'a str>,
+    /// It is qualified, and does not answer.
+    pub is_unreachable: bool,
+}
+
+/// The contacts of `PJSIPShowContacts`. A permanent one is named `aor@@hash`, one of a phone that registered `aor;@hash`.
+pub fn contacts(entries: &[Message]) -> Result<Vec<Contact<'_>>, UnknownFormat> {
+    const QUERY: &str = "PJSIPShowContacts";
+    let mut contacts = Vec::new();
+    for entry in entries_of_type(QUERY, entries, "ContactList")? {
+        let (Some(name), Some(status)) = (entry.get("ObjectName"), entry.get("Status")) else {
+            return Err(UnknownFormat::of_entry(QUERY, entry));
+        };
+        let is_unreachable = match status {
+            // Forged by a line break in the phone's Contact.
+            _ if entry.only("Status").is_none() => false,
+            "Unreachable" => true,
+            "Reachable" | "Unknown" | "NonQualified" | "Removed" => false,
+            other => return Err(UnknownFormat::new(QUERY, other)),
+        };
+        contacts.push(Contact {
+            permanent_of: name.split_once("@@").map(|(aor, _)| aor),
+            is_unreachable,
+        });
+    }
+    Ok(contacts)
+}
+
+/// The endpoints of `PJSIPShowEndpoints`, by name.
+pub fn endpoints(entries: &[Message]) -> Result<BTreeSet<String>, UnknownFormat> {
+    const QUERY: &str = "PJSIPShowEndpoints";
+    let entries = entries_of_type(QUERY, entries, "EndpointList")?.into_iter();
+    let name = |entry: &Message| entry.get("ObjectName").map(str::to_owned);
+    let names = entries.map(|entry| name(entry).ok_or(UnknownFormat::of_entry(QUERY, entry)));
+    names.collect()
+}
+
+/// The entries of this event type. Other types are skipped, but a list with only other types is an error.
+fn entries_of_type<'a>(
+    question: &'static str,
+    entries: &'a [Message],
+    kind: &str,
+) -> Result<Vec<&'a Message>, UnknownFormat> {
+    let matching = entries.iter().filter(|entry| entry.event() == Some(kind));
+    let matching: Vec<&Message> = matching.collect();
+    match entries.first() {
+        Some(first) if matching.is_empty() => Err(UnknownFormat::of_entry(question, first)),
+        _ => Ok(matching),
+    }
+}
+
+/// A SIP transport that runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SipTransport<'a> {
+    /// Its section in pjsip.conf.
+    pub name: String,
+    /// Such as `udp`.
+    pub kind: &'a str,
+    /// Address and port.
+    pub bind: &'a str,
+}
+
+/// Parses `pjsip show transports`. An empty result is valid only with the line "No objects found".
+pub fn transports<'a>(
+    lines: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<SipTransport<'a>>, UnknownFormat> {
+    const NONE: &str = "No objects found";
+    let (mut transports, mut is_none, mut unparsed) = (Vec::new(), false, "");
+    for line in lines {
+        if let Some(transport) = transport(line) {
+            transports.push(transport);
+        } else if line.contains(NONE) {
+            is_none = true;
+        } else if !line.trim().is_empty() {
+            unparsed = line;
+        }
+    }
+    // Header lines do not parse either, so an unparsed line alone is no error.
+    if transports.is_empty() && !is_none {
+        return Err(UnknownFormat::new("pjsip show transports", unparsed));
+    }
+    Ok(transports)
+}
+
+/// Parses `Transport:  the name  udp  0  0  0.0.0.0:5060`. The header line has words in place of the numbers.
+fn transport(line: &str) -> Option<SipTransport<'_>> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let (name, [kind, cos, _tos, bind]) = words
+        .strip_prefix(&["Transport:"])?
+        .split_last_chunk::<4>()?;
+    let is_row = cos.parse::<u16>().is_ok() && !name.is_empty();
+    is_row.then(|| SipTransport {
+        name: name.join(" "),
+        kind,
+        bind,
+    })
+}
+
+/// The modules of `module show` that run, or those that could not start: `res_pjsip.so  Basic SIP resource  86  Running  core`.
+pub fn modules(lines: &[String], running: bool) -> BTreeSet<String> {
+    let module = |line: &String| {
+        let name = line.split_whitespace().next()?;
+        let is_match = line.contains(" Running ") && line.contains(" Not Running ") != running;
+        name.strip_suffix(".so").filter(|_| is_match)?;
+        Some(name.to_owned())
+    };
+    lines.iter().filter_map(module).collect()
+}
+
+/// A line of `core show taskprocessors`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskProcessor {
+    /// Its name, such as `stasis/m:manager:core`.
+    pub name: String,
+    /// Tasks done since the start of Asterisk.
+    pub processed: u64,
+    /// Tasks that wait.
+    pub queued: u64,
+    /// The queue length at which Asterisk raises an alert.
+    pub high_water: u64,
+}
+
+/// Name, processed, queued, deepest, low and high water. 20.18, 22.8 and 23.2 added the shortest and the longest time of a task, in
+/// microseconds; whatever else follows is left alone.
+pub fn parsed<'a>(
+    lines: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<TaskProcessor>, UnknownFormat> {
+    const QUERY: &str = "core show taskprocessors";
+    let mut parsed = Vec::new();
+    let mut announced = None;
+    let mut unparsed = None;
+    for line in lines {
+        if let Some(count) = line.trim().strip_suffix(" taskprocessors") {
+            announced = count.parse().ok();
+        } else if let Some(task_processor) = task_processor(line) {
+            parsed.push(task_processor);
+        } else if !line.trim().is_empty() {
+            unparsed = Some(line);
+        }
+    }
+    // The header line does not parse either, so the announced count decides.
+    if announced == Some(parsed.len()) {
+        return Ok(parsed);
+    }
+    Err(UnknownFormat::new(QUERY, unparsed.unwrap_or_default()))
+}
+
+/// Asterisk's subsystems with a queue that has reached its high-water mark, and not emptied to the low one since.
+pub fn alerted_subsystems<'a>(
+    lines: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<&'a str>, UnknownFormat> {
+    const QUERY: &str = "core show taskprocessor alerted subsystems";
+    let lines: Vec<&str> = lines.into_iter().map(str::trim).collect();
+    let subsystem = |line: &&'a str| {
+        let (name, count) = line.rsplit_once(' ')?;
+        count.parse::<u32>().is_ok().then(|| name.trim_end())
+    };
+    let subsystems: Vec<&str> = lines.iter().filter_map(subsystem).collect();
+    let announced = format!("{} subsystems", subsystems.len());
+    if lines.contains(&&*announced) {
+        return Ok(subsystems);
+    }
+    let last = lines.iter().rfind(|line| !line.is_empty());
+    Err(UnknownFormat::new(QUERY, last.copied().unwrap_or_default()))
+}
+
+fn task_processor(line: &str) -> Option<TaskProcessor> {
+    let words: Vec<&str> = line.split_whitespace().collect();
+    let is_number = |word: &&&str| word.parse::<i64>().is_ok();
+    let numbers = words.iter().rev().take_while(is_number).count();
+    let (name, numbers) = words.split_at(words.len() - numbers);
+    let [processed, queued, _deepest, _low_water, high_water, ..] = numbers else {
+        return None;
+    };
+    if name.is_empty() {
+        return None;
+    }
+    Some(TaskProcessor {
+        name: name.join(" "),
+        processed: processed.parse().ok()?,
+        queued: queued.parse().ok()?,
+        high_water: high_water.parse().ok()?,
+    })
+}
+
+#[cfg(test)]
+#[path = "responses_tests.rs"]
+mod tests;

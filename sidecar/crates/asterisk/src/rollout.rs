@@ -1,0 +1,481 @@
+//! Rolls out a new configuration: a standby tries it first, then the active applies it. A pure state machine; each node has one, and all see the same files.
+//!
+//! ```text
+//!                  standby: starts with it                     lived, and is well
+//!  Settled ──new──────────────────────────► Trying ──────────────────────────────► Settled, told to the others
+//!     │                                        │ ended, too late, sick
+//!     │                                        └────────────► goes back: Rejected until the files change again
+//!     │ active: waits until another node has verified it
+//!     └──────────────► Waiting ──► reload ──► Settled            (or hands over, and tries it as a standby)
+//! ```
+//!
+//! So a configuration reaches a working active only after a standby has run it successfully. Standbys try it in seat order, so that one remains able
+//! to take over: the next starts when another has succeeded or used up its turn.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use super::ami_client::AmiError;
+
+/// A start takes half a second; a busy machine gets a lot more.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long Asterisk must stay fully booted and healthy. Modules fail immediately if at all, and the sensors have run by then.
+const TRIAL_STABLE_TIME: Duration = Duration::from_secs(3);
+/// How long a peer's announcement is valid. Peers repeat it every few seconds.
+const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
+/// How often a standby announces the configuration that it runs.
+pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(8);
+/// Retry interval when the switchover for a new configuration was refused.
+const SWITCHOVER_RETRY: Duration = Duration::from_secs(30);
+/// How long a standby waits for each standby before it: one trial plus the announcement.
+const TRIAL_STAGGER: Duration = Duration::from_secs(40);
+/// After this time the active reports that no standby has tried the candidate.
+const WAITING_LIMIT: Duration = Duration::from_mins(2);
+
+/// This node's state.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RolloutInputs {
+    /// It serves.
+    pub is_active: bool,
+    /// Asterisk is fully booted and not being stopped.
+    pub is_booted: bool,
+    /// Asterisk is not running, because the standby is cold or Asterisk fails to start, so a trial costs nothing.
+    pub is_stopped: bool,
+    /// Its health is at level Failure.
+    pub is_unhealthy: bool,
+    /// Asterisk answers no SIP, so a new configuration risks nothing.
+    pub has_no_sip: bool,
+    /// A move is under way, or the node ends.
+    pub is_busy: bool,
+    /// Number of standbys with a lower seat, in any state.
+    pub standbys_before: u32,
+}
+
+#[cfg(any(test, feature = "fixtures"))]
+impl RolloutInputs {
+    /// A standby that is well.
+    pub const STANDBY: Self = Self {
+        is_active: false,
+        is_booted: true,
+        is_stopped: false,
+        is_unhealthy: false,
+        has_no_sip: false,
+        is_busy: false,
+        standbys_before: 0,
+    };
+    /// An active that is well.
+    pub const ACTIVE: Self = Self {
+        is_active: true,
+        ..Self::STANDBY
+    };
+}
+
+/// The next action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RolloutAction {
+    /// Start the standby's Asterisk with the candidate.
+    StartTrial,
+    /// The candidate is proven here: keep it.
+    Accept,
+    /// Restart the standby's Asterisk with the previous configuration.
+    RollBack,
+    /// Give the candidate to the active: by a reload, or by a switchover where that is not enough.
+    Apply,
+    /// Use the candidate at the next start of this active's Asterisk, which answers no SIP.
+    UseAtNextStart,
+}
+
+/// How a reload ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReloadOutcome {
+    /// Asterisk has read its files.
+    Read,
+    /// The reload did not start, because another one did not finish in time.
+    Busy,
+    /// Asterisk exited or began to shut down before it answered.
+    AsteriskEnded,
+    /// The reload failed, for this reason.
+    Refused(String),
+}
+
+/// The verdict on a configuration after its reload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReloadVerdict {
+    /// Keep the configuration: a standby has proven it, and Asterisk has read it or will at its next start.
+    Keep,
+    /// No verdict: retry the reload.
+    Retry,
+    /// Restore the previous configuration.
+    RollBack,
+}
+
+impl ReloadOutcome {
+    /// Classifies Asterisk's response to the reload.
+    pub fn of(answer: Result<(), AmiError>) -> Self {
+        match answer {
+            Ok(()) => Self::Read,
+            Err(error) if error.is_reload_under_way() => Self::Busy,
+            Err(error) if error.is_shutting_down() => Self::AsteriskEnded,
+            Err(AmiError::Lost { .. } | AmiError::Connect { .. }) => Self::AsteriskEnded,
+            Err(error) => Self::Refused(error.to_string()),
+        }
+    }
+
+    /// Why the files were not read, if they were not.
+    pub fn failure(&self) -> Option<&str> {
+        match self {
+            Self::Read => None,
+            Self::Busy => Some("another reload of Asterisk has not ended: ask again later"),
+            Self::AsteriskEnded => Some("Asterisk ended before it had read its files"),
+            Self::Refused(why) => Some(why),
+        }
+    }
+
+    /// `is_serving`: this node is still active and its Asterisk fully booted. If the role has moved meanwhile, the response came from an Asterisk
+    /// that is shutting down and says nothing about the files.
+    pub fn evaluate(&self, is_serving: bool) -> ReloadVerdict {
+        match self {
+            Self::Busy if is_serving => ReloadVerdict::Retry,
+            Self::Refused(_) if is_serving => ReloadVerdict::RollBack,
+            _ => ReloadVerdict::Keep,
+        }
+    }
+}
+
+/// The rollout's state machine. Configurations are identified by their hashes.
+#[derive(Debug, Default)]
+pub struct Rollout {
+    candidate: Option<String>,
+    rejected: Option<String>,
+    trial: Option<Trial>,
+    waiting_since: Option<BootTime>,
+    applied_at: Option<BootTime>,
+    verified_by: BTreeMap<String, (String, BootTime)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    until: BootTime,
+    /// The previous Asterisk has exited, so a running one uses the candidate.
+    has_restarted: bool,
+    booted_at: Option<BootTime>,
+}
+
+impl Rollout {
+    /// The files now have `hash`; `running` is the hash that Asterisk uses.
+    pub fn on_files(&mut self, now: BootTime, hash: &str, running: &str) {
+        if self.rejected.as_deref() != Some(hash) {
+            self.rejected = None;
+        }
+        let is_new = hash != running;
+        if self.candidate.as_deref() != Some(hash) {
+            self.waiting_since = is_new.then_some(now);
+            self.applied_at = None;
+        }
+        self.candidate = is_new.then(|| hash.to_owned());
+    }
+
+    /// A peer announced that it runs `hash` successfully.
+    pub fn on_peer_verified(&mut self, now: BootTime, node: &str, hash: &str) {
+        self.verified_by
+            .insert(node.to_owned(), (hash.to_owned(), now));
+    }
+
+    /// The candidate is what runs now.
+    pub fn on_applied(&mut self) {
+        self.candidate = None;
+        self.trial = None;
+        self.waiting_since = None;
+    }
+
+    /// The candidate could not be applied, or failed its trial.
+    pub fn on_failed(&mut self) {
+        self.rejected = self.candidate.take();
+        self.trial = None;
+        self.waiting_since = None;
+    }
+
+    /// Asterisk exited. A trial expects the previous process to exit; an exit of the new process fails it.
+    pub fn on_exited(&mut self, now: BootTime) {
+        let Some(trial) = &mut self.trial else { return };
+        if std::mem::replace(&mut trial.has_restarted, true) {
+            trial.booted_at = None;
+            trial.until = now;
+        }
+    }
+
+    /// This standby is not to take over: its Asterisk is on trial.
+    pub fn is_on_trial(&self) -> bool {
+        self.trial.is_some()
+    }
+
+    /// The candidate, if it has waited too long for a trial.
+    pub fn overdue(&self, now: BootTime) -> Option<&str> {
+        let since = self.waiting_since?;
+        (now.since(since) >= WAITING_LIMIT).then_some(self.candidate.as_deref()?)
+    }
+
+    /// The action that is due, which the caller must carry out at once.
+    pub fn on_tick(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
+        if let Some(trial) = &mut self.trial {
+            let verdict = trial.evaluate(now, state);
+            if verdict.is_some() {
+                self.trial = None;
+            }
+            return verdict;
+        }
+        let candidate = self.candidate.as_deref()?;
+        if state.is_busy || self.rejected.as_deref() == Some(candidate) {
+            return None;
+        }
+        if !state.is_active {
+            let may_try = state.is_stopped || (state.is_booted && self.has_turn(now, state));
+            if !may_try {
+                return None;
+            }
+            self.trial = Some(Trial {
+                until: now.after(TRIAL_TIMEOUT),
+                has_restarted: state.is_stopped,
+                booted_at: None,
+            });
+            return Some(RolloutAction::StartTrial);
+        }
+        if state.has_no_sip {
+            return Some(RolloutAction::UseAtNextStart);
+        }
+        let may_retry = self
+            .applied_at
+            .is_none_or(|at| now.since(at) >= SWITCHOVER_RETRY);
+        if state.is_booted && may_retry && self.is_verified(now, candidate) {
+            self.applied_at = Some(now);
+            return Some(RolloutAction::Apply);
+        }
+        None
+    }
+
+    /// When [`Rollout::on_tick`] has something to do.
+    pub fn next_deadline(&self) -> Option<BootTime> {
+        let trial = self.trial.as_ref()?;
+        let stable_at = trial.booted_at.map(|at| at.after(TRIAL_STABLE_TIME));
+        Some(stable_at.map_or(trial.until, |at| at.min(trial.until)))
+    }
+
+    /// Whether it is this standby's turn. Trials are staggered so that the active always has a standby.
+    fn has_turn(&self, now: BootTime, state: RolloutInputs) -> bool {
+        let waited = self.waiting_since.map(|since| now.since(since));
+        let candidate = self.candidate.as_deref().unwrap_or_default();
+        waited.is_none_or(|waited| waited >= TRIAL_STAGGER * state.standbys_before)
+            || self.is_verified(now, candidate)
+    }
+
+    fn is_verified(&self, now: BootTime, candidate: &str) -> bool {
+        let is_fresh = |at: BootTime| now.since(at) < ANNOUNCEMENT_TTL;
+        let mut announced = self.verified_by.values();
+        announced.any(|(hash, at)| hash == candidate && is_fresh(*at))
+    }
+}
+
+impl Trial {
+    fn evaluate(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
+        let is_new_process = state.is_booted && self.has_restarted;
+        if is_new_process && self.booted_at.is_none() && now < self.until {
+            self.booted_at = Some(now);
+            self.until = self.until.max(now.after(TRIAL_STABLE_TIME));
+        }
+        if let Some(at) = self.booted_at
+            && now.since(at) >= TRIAL_STABLE_TIME
+        {
+            return Some(if state.is_unhealthy {
+                RolloutAction::RollBack
+            } else {
+                RolloutAction::Accept
+            });
+        }
+        (now >= self.until).then_some(RolloutAction::RollBack)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: BootTime = BootTime(1_000_000_000_000);
+    const STANDBY: RolloutInputs = RolloutInputs::STANDBY;
+    const ACTIVE: RolloutInputs = RolloutInputs::ACTIVE;
+    const DOWN: RolloutInputs = RolloutInputs {
+        is_booted: false,
+        ..STANDBY
+    };
+
+    fn at(seconds: u64) -> BootTime {
+        NOW.after(Duration::from_secs(seconds))
+    }
+
+    fn with_new() -> Rollout {
+        let mut rollout = Rollout::default();
+        rollout.on_files(NOW, "new", "old");
+        rollout
+    }
+
+    #[test]
+    fn standby_accepts_config_after_successful_trial() {
+        let mut rollout = with_new();
+        assert_eq!(
+            rollout.on_tick(NOW, STANDBY),
+            Some(RolloutAction::StartTrial)
+        );
+        assert!(rollout.is_on_trial());
+        assert_eq!(
+            rollout.on_tick(NOW, STANDBY),
+            None,
+            "that is the old process"
+        );
+        rollout.on_exited(NOW);
+        assert_eq!(rollout.on_tick(NOW, DOWN), None);
+        assert_eq!(rollout.on_tick(at(1), STANDBY), None, "booted a moment ago");
+        assert_eq!(rollout.next_deadline(), Some(at(4)));
+        assert_eq!(rollout.on_tick(at(4), STANDBY), Some(RolloutAction::Accept));
+        rollout.on_applied();
+        assert_eq!(rollout.on_tick(at(5), STANDBY), None);
+    }
+
+    #[test]
+    fn active_without_sip_waits_for_no_trial() {
+        let silent = RolloutInputs {
+            has_no_sip: true,
+            ..ACTIVE
+        };
+        assert_eq!(
+            with_new().on_tick(NOW, silent),
+            Some(RolloutAction::UseAtNextStart)
+        );
+        assert_eq!(with_new().on_tick(NOW, ACTIVE), None);
+    }
+
+    fn refused(message: &str) -> AmiError {
+        AmiError::Refused {
+            action: "Reload".into(),
+            message: message.into(),
+        }
+    }
+
+    /// Asterisk's words: `action_reload` and `process_message` of main/manager.c.
+    #[test]
+    fn another_reload_under_way_is_no_verdict() {
+        let busy = ReloadOutcome::of(Err(refused("A reload is in progress")));
+        assert_eq!(busy.evaluate(true), ReloadVerdict::Retry);
+        assert_eq!(busy.evaluate(false), ReloadVerdict::Keep);
+        let bad = ReloadOutcome::of(Err(refused("An unknown error occurred")));
+        assert_eq!(bad.evaluate(true), ReloadVerdict::RollBack);
+    }
+
+    #[test]
+    fn a_switchover_in_the_middle_of_a_reload_is_no_verdict() {
+        let lost = AmiError::Lost {
+            action: "Reload".into(),
+        };
+        let log_in = AmiError::LogIn {
+            user: "pbx-ha".into(),
+            message: "Asterisk is shutting down".into(),
+        };
+        for error in [refused("Asterisk is shutting down"), log_in, lost] {
+            let end = ReloadOutcome::of(Err(error));
+            assert_eq!(end.evaluate(true), ReloadVerdict::Keep, "{end:?}");
+        }
+        let late = ReloadOutcome::of(Err(AmiError::TimedOut {
+            action: "Reload".into(),
+            deadline: TRIAL_TIMEOUT,
+        }));
+        assert_eq!(late.evaluate(false), ReloadVerdict::Keep);
+        assert_eq!(late.evaluate(true), ReloadVerdict::RollBack);
+    }
+
+    #[test]
+    fn a_second_standby_waits_for_the_first_one_and_not_for_ever() {
+        let second = RolloutInputs {
+            standbys_before: 1,
+            ..STANDBY
+        };
+        let mut rollout = with_new();
+        assert_eq!(rollout.on_tick(at(39), second), None);
+        let mut announced = with_new();
+        announced.on_peer_verified(at(5), "a", "new");
+        assert_eq!(
+            announced.on_tick(at(5), second),
+            Some(RolloutAction::StartTrial)
+        );
+        assert_eq!(
+            rollout.on_tick(at(40), second),
+            Some(RolloutAction::StartTrial)
+        );
+        let stopped = RolloutInputs {
+            is_booted: false,
+            is_stopped: true,
+            ..second
+        };
+        assert_eq!(
+            with_new().on_tick(NOW, stopped),
+            Some(RolloutAction::StartTrial)
+        );
+    }
+
+    #[test]
+    fn failed_trial_rolls_back_and_is_not_retried() {
+        let mut never = with_new();
+        never.on_tick(NOW, STANDBY);
+        assert_eq!(never.on_tick(at(30), DOWN), Some(RolloutAction::RollBack));
+        never.on_failed();
+        never.on_files(at(31), "new", "old");
+        assert_eq!(never.on_tick(at(31), STANDBY), None);
+        never.on_files(at(32), "newer", "old");
+        assert_eq!(
+            never.on_tick(at(32), STANDBY),
+            Some(RolloutAction::StartTrial)
+        );
+
+        let mut dies = with_new();
+        dies.on_tick(NOW, STANDBY);
+        dies.on_exited(NOW);
+        dies.on_tick(at(1), STANDBY);
+        dies.on_exited(at(2));
+        assert_eq!(dies.on_tick(at(2), DOWN), Some(RolloutAction::RollBack));
+
+        let mut unhealthy = with_new();
+        unhealthy.on_tick(NOW, STANDBY);
+        unhealthy.on_exited(NOW);
+        unhealthy.on_tick(at(1), STANDBY);
+        let is_unhealthy = RolloutInputs {
+            is_unhealthy: true,
+            ..STANDBY
+        };
+        assert_eq!(
+            unhealthy.on_tick(at(4), is_unhealthy),
+            Some(RolloutAction::RollBack)
+        );
+    }
+
+    #[test]
+    fn active_waits_until_a_peer_has_verified_the_config() {
+        let mut rollout = with_new();
+        assert_eq!(rollout.on_tick(NOW, ACTIVE), None);
+        rollout.on_peer_verified(NOW, "b", "old");
+        assert_eq!(rollout.on_tick(NOW, ACTIVE), None);
+        rollout.on_peer_verified(NOW, "b", "new");
+        assert_eq!(rollout.on_tick(at(31), ACTIVE), None, "told long ago");
+        rollout.on_peer_verified(at(31), "b", "new");
+        assert_eq!(rollout.on_tick(at(31), ACTIVE), Some(RolloutAction::Apply));
+        assert_eq!(rollout.on_tick(at(32), ACTIVE), None, "it is asked once");
+        assert_eq!(rollout.overdue(at(100)), None);
+        assert_eq!(rollout.overdue(at(120)), Some("new"));
+    }
+
+    #[test]
+    fn reverted_files_end_the_rollout() {
+        let mut rollout = with_new();
+        rollout.on_files(at(1), "old", "old");
+        assert_eq!(rollout.on_tick(at(1), STANDBY), None);
+    }
+}

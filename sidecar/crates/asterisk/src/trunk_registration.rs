@@ -1,0 +1,234 @@
+//! Unregisters the trunks before a planned move, and registers them again if the move does not happen.
+//!
+//! `PJSIPUnregister` only starts the exchange: a provider that wants a password answers 401, and a second request follows. So Asterisk is polled
+//! until no trunk is Registered; stopping it earlier would leave the provider with a binding to a node that does not serve. A new active's
+//! registrations are not made here: they come with its files.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::ami_client::{Ami, AmiError};
+use super::responses::{self, QueryError, Registration, RegistrationState};
+use super::sip_readiness::join_names;
+use super::{BootedAsterisk, BuiltConfig, raw_text};
+
+/// How long a move waits for the providers. Allows for one lost datagram, which is retransmitted after half a second.
+const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Asterisk registers a second after it was asked to.
+const FIRST_POLL_DELAY: Duration = Duration::from_secs(3);
+/// A request that is still under way keeps Asterisk from sending another; it is given up after 32 s.
+const MAX_POLL_DELAY: Duration = Duration::from_secs(48);
+
+impl BuiltConfig {
+    /// Unregisters the active's trunks before a planned stop.
+    pub async fn unregister_trunks(&self, booted: &BootedAsterisk) {
+        let names = &self.snapshot.trunks.registrations;
+        if names.is_empty() {
+            return;
+        }
+        let until = Instant::now() + UNREGISTER_TIMEOUT;
+        let result = tokio::time::timeout_at(until, unregister(&booted.ami, names)).await;
+        match result {
+            Ok(Ok(())) => tracing::info!(trunks = names.len(), "trunks are unregistered"),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "trunks may still be registered; their bindings expire or are replaced");
+            }
+            Err(_) => {
+                tracing::warn!(
+                    after = ?UNREGISTER_TIMEOUT,
+                    "providers have not confirmed the end of registrations; these expire or are replaced"
+                );
+            }
+        }
+    }
+
+    /// Registers the trunks again when the node stays active. Returns once all are registered or rejected, the retries run out, or the connection ends.
+    pub async fn reregister_trunks(&self, booted: &BootedAsterisk) {
+        self.reregister_named(booted, &self.snapshot.trunks.registrations)
+            .await;
+    }
+
+    /// Registers only the trunks that are currently unregistered, for whatever reason.
+    pub async fn register_lost_trunks(&self, booted: &BootedAsterisk) {
+        let names = &self.snapshot.trunks.registrations;
+        if names.is_empty() {
+            return;
+        }
+        sleep(FIRST_POLL_DELAY).await;
+        match in_state(&booted.ami, names, RegistrationState::Unregistered).await {
+            Ok(lost) => {
+                let lost: Vec<String> = lost.into_iter().collect();
+                self.reregister_named(booted, &lost).await;
+            }
+            Err(error) => tracing::warn!(%error, "it is not known whether trunks are registered"),
+        }
+    }
+
+    /// Names the registrations that are new since `before`, and that Asterisk left out at its reload. No standby reads them, so no trial can tell.
+    pub async fn refused_trunks(&self, booted: &BootedAsterisk, before: &Self) -> Option<String> {
+        let names = self.snapshot.trunks.registrations.iter();
+        let new = names.filter(|name| !before.snapshot.trunks.registrations.contains(name));
+        let mut missing: Vec<String> = new.map(|name| raw_text::to_lossy(name)).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let answer = booted
+            .ami
+            .action("PJSIPShowRegistrationsOutbound", &[])
+            .await
+            .ok()?;
+        let known = responses::registrations(&answer.entries).ok()?;
+        missing.retain(|name| known.iter().all(|known| known.name != name));
+        (!missing.is_empty()).then(|| {
+            format!(
+                "Asterisk refuses the registrations {} of pjsip.conf",
+                join_names(&missing)
+            )
+        })
+    }
+
+    async fn reregister_named(&self, booted: &BootedAsterisk, names: &[String]) {
+        if names.is_empty() {
+            return;
+        }
+        match register_with_retries(&booted.ami, names, FIRST_POLL_DELAY).await {
+            Ok(missing) if missing.is_empty() => {
+                tracing::info!(trunks = names.len(), "trunks are registered again");
+            }
+            Ok(missing) => {
+                tracing::error!(
+                    ?missing,
+                    "trunks stay unregistered: register them by `pjsip send register`"
+                );
+            }
+            Err(error) => tracing::warn!(%error, "trunks may not be registered again"),
+        }
+    }
+}
+
+/// Returns once the provider of each has confirmed.
+async fn unregister(ami: &Ami, names: &[String]) -> Result<(), QueryError> {
+    send_for_each(ami, "PJSIPUnregister", names).await?;
+    while !in_state(ami, names, RegistrationState::Registered)
+        .await?
+        .is_empty()
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Returns the trunks that remain unregistered. Asterisk itself retries rejected ones, as configured in their sections.
+async fn register_with_retries(
+    ami: &Ami,
+    names: &[String],
+    first_delay: Duration,
+) -> Result<BTreeSet<String>, QueryError> {
+    let mut missing: BTreeSet<String> = names.iter().cloned().collect();
+    let mut pause = first_delay;
+    while !missing.is_empty() && pause <= MAX_POLL_DELAY {
+        let attempted: Vec<String> = missing.into_iter().collect();
+        send_for_each(ami, "PJSIPRegister", &attempted).await?;
+        sleep(pause).await;
+        missing = in_state(ami, &attempted, RegistrationState::Unregistered).await?;
+        pause *= 2;
+    }
+    Ok(missing)
+}
+
+/// Sends `action` for every trunk. A trunk that Asterisk does not know, because it refused the section, is not an error.
+async fn send_for_each(ami: &Ami, action: &str, names: &[String]) -> Result<(), AmiError> {
+    let send = |name: &String| {
+        let name = name.clone();
+        async move { ami.action(action, &[("Registration", &name)]).await }
+    };
+    for answer in join_all(names.iter().map(send)).await {
+        match answer {
+            Err(AmiError::Refused { message, .. }) => {
+                tracing::debug!(action, why = message, "a registration is not known");
+            }
+            answer => drop(answer?),
+        }
+    }
+    Ok(())
+}
+
+async fn in_state(
+    ami: &Ami,
+    names: &[String],
+    state: RegistrationState,
+) -> Result<BTreeSet<String>, QueryError> {
+    let answer = ami.action("PJSIPShowRegistrationsOutbound", &[]).await?;
+    let is_match =
+        |one: &Registration<'_>| one.state == state && names.iter().any(|name| name == one.name);
+    let all = responses::registrations(&answer.entries)?;
+    let matching = all.into_iter().filter(is_match);
+    Ok(matching.map(|one| one.name.to_owned()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use super::super::ami_client::FakeManager;
+    use super::*;
+
+    const DEADLINE: Duration = Duration::from_secs(2);
+
+    fn listed(status: &str) -> String {
+        format!(
+            "Response: Success\r\nEventList: start\r\nMessage: Following are Events for each Outbound registration\r\n\r\n\
+             Event: OutboundRegistrationDetail\r\nObjectType: registration\r\nObjectName: trunk\r\nStatus: {status}\r\nNextReg: 0\r\n\r\n\
+             Event: AuthDetail\r\nObjectType: auth\r\nObjectName: trunk-auth\r\n\r\n\
+             Event: OutboundRegistrationDetailComplete\r\nEventList: Complete\r\nListItems: 1\r\n\r\n"
+        )
+    }
+
+    fn acknowledged(message: &str) -> String {
+        format!("Response: Success\r\nMessage: {message}\r\n\r\n")
+    }
+
+    /// The first request is answered by 401, so the registration stands until the second one.
+    #[tokio::test]
+    async fn a_trunk_with_a_password_is_waited_for() {
+        let polls = AtomicU32::new(0);
+        let manager = FakeManager::start(move |action| match action {
+            "PJSIPUnregister" => acknowledged("Unregistration sent"),
+            _ if polls.fetch_add(1, Ordering::Relaxed) < 3 => listed("Registered"),
+            _ => listed("Unregistered"),
+        });
+        let ami = manager.connect(DEADLINE).await;
+        unregister(&ami, &["trunk".to_owned()]).await.unwrap();
+        let list = "PJSIPShowRegistrationsOutbound";
+        assert_eq!(
+            manager.received(),
+            ["PJSIPUnregister", list, list, list, list]
+        );
+    }
+
+    /// The first time, the un-REGISTER was still under way, and Asterisk sent nothing.
+    #[tokio::test]
+    async fn a_trunk_that_stays_unregistered_is_registered_again() {
+        let request_count = AtomicU32::new(0);
+        let manager = FakeManager::start(move |action| match action {
+            "PJSIPRegister" => {
+                request_count.fetch_add(1, Ordering::Relaxed);
+                acknowledged("Reregistration sent")
+            }
+            _ if request_count.load(Ordering::Relaxed) < 2 => listed("Unregistered"),
+            _ => listed("Registered"),
+        });
+        let ami = manager.connect(DEADLINE).await;
+        let soon = Duration::from_millis(5);
+        let missing = register_with_retries(&ami, &["trunk".to_owned()], soon)
+            .await
+            .unwrap();
+        assert_eq!(missing, BTreeSet::new());
+        let both = ["PJSIPRegister", "PJSIPShowRegistrationsOutbound"];
+        assert_eq!(manager.received(), [both, both].concat());
+    }
+}

@@ -1,0 +1,50 @@
+//! The call detail records that a dead PBX did not write: one for each answered call, from its answer until the takeover.
+
+use std::collections::BTreeMap;
+
+use crate::address::{uri, user};
+use crate::leg::Leg;
+
+/// The part of a call that a dead PBX carried.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cdr {
+    /// The call's linkedid, if it is known.
+    pub linkedid: Option<Box<str>>,
+    /// The calling number, as the first INVITE had it.
+    pub from: Box<str>,
+    /// The called number.
+    pub to: Box<str>,
+    /// The Unix time of the answer, in seconds.
+    pub answered_at: u64,
+    /// Seconds from the answer until the takeover.
+    pub billsec: u64,
+}
+
+/// The records of these legs' calls, which ended at the Unix time `now`.
+pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> Vec<Cdr> {
+    let mut calls = BTreeMap::new();
+    for leg in legs.filter(|leg| leg.answered_at > 0) {
+        let first = calls
+            .entry(leg.linkedid.as_ref().unwrap_or(&leg.call_id))
+            .or_insert(leg);
+        if leg.is_caller {
+            *first = leg;
+        }
+    }
+    let cdr = |leg: &Leg| {
+        let sides = if leg.is_caller {
+            [&leg.remote, &leg.local]
+        } else {
+            [&leg.local, &leg.remote]
+        };
+        let [from, to] = sides.map(|side| user(uri(side)).unwrap_or_default().into());
+        Cdr {
+            linkedid: leg.linkedid.clone(),
+            from,
+            to,
+            answered_at: leg.answered_at,
+            billsec: now.saturating_sub(leg.answered_at),
+        }
+    };
+    calls.into_values().map(cdr).collect()
+}

@@ -1,0 +1,347 @@
+//! From captured messages to legs: which INVITE or SUBSCRIBE began a dialog, what has changed in it since, when it ended.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+
+use pbx_core::BootTime;
+
+use crate::address::{entries, next_hop, socket_address, tag, uri, without_tag};
+use crate::connection::{Connection, Transport, supports_replaces};
+use crate::identity::Identity;
+use crate::leg::{CSEQ_STEP, Leg, name};
+use crate::leg_store::LegStore;
+use crate::message::{Message, StartLine};
+use crate::ringing::Ringing;
+use crate::sdp::origin_and_media;
+
+/// Limit on unanswered initial requests; the oldest is evicted.
+const MAX_PENDING_REQUESTS: usize = 4096;
+/// A subscription's `CSeq` grows with every NOTIFY. Peers are updated once per this many, which is less than [`CSEQ_STEP`].
+const NOTIFY_CSEQ_STEP: u32 = CSEQ_STEP / 2;
+
+/// A SIP message that the PBX sent or received.
+#[derive(Clone, Debug)]
+pub struct CapturedMessage {
+    /// The PBX sent it.
+    pub is_outgoing: bool,
+    /// Whether the transport is UDP.
+    pub is_udp: bool,
+    /// The PBX's address.
+    pub local: SocketAddr,
+    /// The remote address.
+    pub remote: SocketAddr,
+    /// The message.
+    pub message: Message,
+}
+
+/// A request that may begin a dialog.
+#[derive(Debug)]
+struct InitialRequest {
+    is_outgoing: bool,
+    supports_replaces: bool,
+    cseq: u32,
+    contact: Option<Box<str>>,
+    routes: Vec<Box<str>>,
+    /// The Event header of a SUBSCRIBE.
+    event: Option<Box<str>>,
+    /// The PBX's session description, if it has one.
+    sdp: Option<(Box<str>, Vec<Box<str>>)>,
+    /// The identity, if the PBX sent the request.
+    identity: Option<Identity>,
+    /// Is stored with the first provisional response.
+    ringing: Option<Ringing>,
+}
+
+/// Both sides of a dialog, as a message has them.
+struct DialogSides<'a> {
+    call_id: &'a str,
+    local: &'a str,
+    remote: &'a str,
+}
+
+/// Unanswered initial requests, by Call-ID and the caller's tag.
+#[derive(Debug, Default)]
+pub struct DialogTracker {
+    /// Calls are taken over, so a ringing caller's INVITE is worth replicating.
+    replays: bool,
+    invites: BTreeMap<String, InitialRequest>,
+    order: VecDeque<String>,
+}
+
+impl DialogTracker {
+    /// `replays`: ringing calls are taken over.
+    pub fn new(replays: bool) -> Self {
+        Self {
+            replays,
+            ..Self::default()
+        }
+    }
+
+    /// Updates `leg_store` from a message; returns the leg that the message ends. New legs are recorded only if `is_active`.
+    pub fn on_message(
+        &mut self,
+        now: BootTime,
+        store: &mut LegStore,
+        captured: &CapturedMessage,
+        is_active: bool,
+    ) -> Option<Leg> {
+        let message = &captured.message;
+        let (from, to) = (message.get("from")?, message.get("to")?);
+        let (call_id, (cseq, method)) = (message.get("call-id")?, message.cseq()?);
+        let is_request = matches!(message.start, StartLine::Request(_));
+        let (local, remote) = if captured.is_outgoing == is_request {
+            (from, to)
+        } else {
+            (to, from)
+        };
+        let sides = DialogSides {
+            call_id,
+            local,
+            remote,
+        };
+        let request_key = name(call_id, tag(from).unwrap_or_default());
+        end_ringing(store, message, call_id, (cseq, method));
+        match (&message.start, method) {
+            (StartLine::Response(..200), "INVITE")
+                if is_active && self.is_pending(&request_key, cseq) =>
+            {
+                let mut ringing = self.invites.get_mut(&request_key)?.ringing.take()?;
+                let mut leg = Leg::new(call_id, captured.local, captured.remote);
+                // An INVITE is replayed once, because it may be the cause of the crash.
+                let was_replayed = |known: &Leg| {
+                    known.is_lost || known.ringing.iter().any(|one| one.invite.is_none())
+                };
+                if store.get(&leg.name()).is_some_and(was_replayed) {
+                    ringing.invite = None;
+                }
+                (leg.cseq, leg.ringing) = (cseq, Some(Box::new(ringing)));
+                if leg.is_within_limits() {
+                    store.upsert(leg, true);
+                }
+            }
+            (StartLine::Request(_), "INVITE" | "SUBSCRIBE") if tag(to).is_none() => {
+                let may_ring = method == "INVITE" && captured.is_udp;
+                // Only an IPv4 packet can be given its sender's address.
+                let replays = self.replays && captured.remote.is_ipv4();
+                let ringing = may_ring
+                    .then(|| Ringing::from_invite(now, message, captured.is_outgoing, replays));
+                self.add_pending(request_key, invite(captured, cseq, ringing.flatten()));
+            }
+            (StartLine::Response(200..300), "INVITE" | "SUBSCRIBE")
+                if self.is_pending(&request_key, cseq) =>
+            {
+                let invite = self.invites.remove(&request_key);
+                let leg = invite.and_then(|invite| establish_dialog(&invite, captured, &sides))?;
+                let is_new = store.get(&leg.name()).is_none();
+                if is_active && is_new && leg.is_within_limits() {
+                    store.upsert(leg, true);
+                }
+            }
+            (StartLine::Response(300..), "INVITE" | "SUBSCRIBE")
+                if self.is_pending(&request_key, cseq) =>
+            {
+                self.invites.remove(&request_key);
+            }
+            _ => return on_in_dialog(store, captured, &sides, (cseq, method)),
+        }
+        None
+    }
+
+    fn is_pending(&self, request_key: &str, cseq: u32) -> bool {
+        let invite = self.invites.get(request_key);
+        invite.is_some_and(|invite| invite.cseq == cseq)
+    }
+
+    fn add_pending(&mut self, request_key: String, invite: InitialRequest) {
+        if self.invites.insert(request_key.clone(), invite).is_none() {
+            self.order.push_back(request_key);
+        }
+        // `order` also holds the keys of answered requests for a while.
+        while self.order.len() > MAX_PENDING_REQUESTS {
+            let oldest = self.order.pop_front();
+            self.invites.remove(&oldest.unwrap_or_default());
+        }
+    }
+}
+
+/// A final response ends the ringing. So does an ACK or a CANCEL, since the copy of the response may be lost, and the sidecar's own 503 has none.
+fn end_ringing(
+    store: &mut LegStore,
+    message: &Message,
+    call_id: &str,
+    (cseq, method): (u32, &str),
+) {
+    if matches!(
+        (&message.start, method),
+        (StartLine::Response(200..), "INVITE") | (_, "ACK" | "CANCEL")
+    ) {
+        let name = name(call_id, "");
+        if store
+            .get(&name)
+            .is_some_and(|leg| leg.ringing.is_some() && leg.cseq <= cseq)
+        {
+            store.end(&name);
+        }
+    }
+}
+
+fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Ringing>) -> InitialRequest {
+    InitialRequest {
+        ringing,
+        supports_replaces: supports_replaces(captured),
+        is_outgoing: captured.is_outgoing,
+        cseq,
+        contact: captured
+            .message
+            .get("contact")
+            .map(|value| uri(value).into()),
+        routes: routes(&captured.message),
+        event: captured.message.get("event").map(Into::into),
+        sdp: pbx_sdp(captured),
+        identity: sent_identity(captured),
+    }
+}
+
+fn routes(message: &Message) -> Vec<Box<str>> {
+    let routes = entries(message.all("record-route"));
+    routes.map(Into::into).collect()
+}
+
+/// The dialog that a 200 begins (RFC 3261, 12.1).
+fn establish_dialog(
+    invite: &InitialRequest,
+    captured: &CapturedMessage,
+    sides: &DialogSides,
+) -> Option<Leg> {
+    let response_contact = captured.message.get("contact").map(uri);
+    let request_contact = invite.contact.as_deref();
+    let (routes, remote_contact, local_contact) = if invite.is_outgoing {
+        let mut routes = routes(&captured.message);
+        routes.reverse();
+        (routes, response_contact, request_contact)
+    } else {
+        (invite.routes.clone(), request_contact, response_contact)
+    };
+    let target: Box<str> = remote_contact.unwrap_or_else(|| uri(sides.remote)).into();
+    // A PBX bound to the wildcard address sends from the route's preferred source address.
+    let local_ip = local_contact
+        .and_then(socket_address)
+        .map_or(captured.local.ip(), |local_ip| local_ip.ip());
+    let (origin, media) = pbx_sdp(captured)
+        .or_else(|| invite.sdp.clone())
+        .unwrap_or_default();
+    let identity = sent_identity(captured).or_else(|| invite.identity.clone());
+    let hop = next_hop(&routes, &target, captured.remote).unwrap_or(captured.remote);
+    Some(Leg {
+        sdp_origin: origin,
+        sdp_media: media,
+        identity: Some(identity.unwrap_or_default()),
+        local: without_tag(sides.local).into(),
+        local_tag: tag(sides.local)?.into(),
+        remote: without_tag(sides.remote).into(),
+        remote_tag: tag(sides.remote)?.into(),
+        cseq: if invite.is_outgoing { invite.cseq } else { 0 },
+        is_udp: captured.is_udp,
+        connection: Transport::of(&captured.message)
+            .filter(|_| !captured.is_udp)
+            .map(|transport| Connection {
+                transport,
+                remote: captured.remote,
+                port: captured.local.port(),
+                supports_replaces: invite.supports_replaces || supports_replaces(captured),
+            }),
+        is_caller: !invite.is_outgoing,
+        remote_target: target,
+        routes,
+        event: invite.event.clone(),
+        ..Leg::new(
+            sides.call_id,
+            SocketAddr::new(local_ip, captured.local.port()),
+            hop,
+        )
+    })
+}
+
+/// Origin and media lines of the SDP, if the PBX sent the message.
+fn pbx_sdp(captured: &CapturedMessage) -> Option<(Box<str>, Vec<Box<str>>)> {
+    let body = &captured.message.body;
+    captured
+        .is_outgoing
+        .then(|| origin_and_media(body))
+        .flatten()
+}
+
+fn sent_identity(captured: &CapturedMessage) -> Option<Identity> {
+    captured
+        .is_outgoing
+        .then(|| Identity::of(&captured.message))
+        .flatten()
+}
+
+/// Handles an in-dialog message.
+fn on_in_dialog(
+    store: &mut LegStore,
+    captured: &CapturedMessage,
+    sides: &DialogSides,
+    (cseq, method): (u32, &str),
+) -> Option<Leg> {
+    let name = name(sides.call_id, tag(sides.local)?);
+    let known = store.get(&name)?;
+    if tag(sides.remote) != Some(&known.remote_tag) {
+        return None;
+    }
+    let is_request = matches!(captured.message.start, StartLine::Request(_));
+    let is_final = !matches!(captured.message.start, StartLine::Response(..200));
+    // On a relayed leg, the response still has to be forwarded.
+    let is_over = is_final && (known.relay_dialog.is_none() || !is_request);
+    if method == "BYE" && is_over {
+        return store.end(&name);
+    }
+    if known.event.is_some() && method == "NOTIFY" {
+        let state = captured.message.get("subscription-state");
+        let is_last = state.is_some_and(|state| state.starts_with("terminated"));
+        let is_answered = known.is_lost && is_final && !is_request;
+        if is_last || is_answered {
+            return store.end(&name);
+        }
+    }
+    if known.is_lost {
+        return None;
+    }
+    let mut leg = known.clone();
+    if captured.is_outgoing && is_request {
+        if known.event.is_none() || cseq > known.cseq.saturating_add(NOTIFY_CSEQ_STEP) {
+            leg.cseq = leg.cseq.max(cseq);
+        }
+        leg.next_hop = captured.remote;
+    }
+    if let Some(connection) = leg
+        .connection
+        .as_mut()
+        .filter(|_| is_request && !captured.is_outgoing)
+    {
+        (connection.remote, connection.port) = (captured.remote, captured.local.port());
+    }
+    if let Some((origin, media)) = pbx_sdp(captured) {
+        (leg.sdp_origin, leg.sdp_media) = (origin, media);
+    }
+    if let Some(identity) = sent_identity(captured) {
+        leg.identity = Some(identity);
+    }
+    let is_target_refresh = matches!(method, "INVITE" | "UPDATE" | "SUBSCRIBE")
+        && matches!(
+            captured.message.start,
+            StartLine::Request(_) | StartLine::Response(200..300)
+        );
+    let contact = captured.message.get("contact").map(uri);
+    if let Some(contact) = contact
+        .filter(|found| !captured.is_outgoing && is_target_refresh && **found != *leg.remote_target)
+    {
+        leg.remote_target = contact.into();
+        leg.next_hop = next_hop(&leg.routes, contact, captured.remote).unwrap_or(captured.remote);
+    }
+    if leg != *known && leg.is_within_limits() {
+        store.upsert(leg, true);
+    }
+    None
+}

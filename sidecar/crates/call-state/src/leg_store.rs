@@ -1,0 +1,581 @@
+//! All legs that this node knows, and the changes still to be sent to each peer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use pbx_core::MAX_NODES;
+use serde::{Deserialize, Serialize};
+
+use crate::application::{Application, Member};
+use crate::cdr::{self, Cdr};
+use crate::connection::Transport;
+use crate::leg::Leg;
+
+/// Limit on mirrored legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
+pub const MAX_LEGS: usize = 10_000;
+/// Limit on ringing legs, each of which may hold a whole INVITE.
+const MAX_RINGING: usize = 1000;
+/// Legs per batch.
+const BATCH_SIZE: usize = 64;
+
+/// One message of the active's replication stream.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Batch {
+    /// The sender's epoch.
+    pub epoch: u64,
+    /// A list of all legs begins with this batch.
+    #[serde(rename = "begins")]
+    pub begins_list: bool,
+    /// New or changed legs.
+    pub legs: Vec<Leg>,
+    /// Names of ended legs.
+    pub ended: Vec<Box<str>>,
+    /// The sender is handing over its role, and its PBX drains these calls.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "isParting")]
+    pub is_draining: bool,
+    /// The sender hands over its role once this batch is acknowledged, and the next active takes these calls over.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "isAwaited")]
+    pub needs_ack: bool,
+    /// Nothing more is pending. If this ends a full list, legs missing from the list have ended.
+    #[serde(rename = "isWhole")]
+    pub is_complete: bool,
+}
+
+/// A channel's call and connection, as reported by the PBX.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChannelUpdate {
+    /// The ID that all channels of the call share.
+    pub linkedid: Box<str>,
+    /// How the channel is connected.
+    pub location: ChannelLocation,
+}
+
+/// How a channel is joined with others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ChannelLocation {
+    /// Bridged with one other channel. Holds this channel's endpoint.
+    Bridged(Box<str>),
+    /// In a conference, a queue of parked calls, or the like.
+    MultiParty,
+    /// Running an application that can be repeated. Holds the channel's endpoint and the application.
+    InApplication(Box<str>, Box<Application>),
+    /// Still in the conference that is its station.
+    Member(Member),
+    /// Neither bridged nor in such an application.
+    InDialplan,
+    /// Bridged, but the bridge's type is unknown.
+    Unknown,
+}
+
+impl ChannelUpdate {
+    /// Returns whether the leg has changed.
+    fn apply(&self, leg: &mut Leg) -> bool {
+        let (endpoint, application) = match &self.location {
+            // The bridge of its conference or its parking lot.
+            ChannelLocation::MultiParty | ChannelLocation::Unknown if leg.application.is_some() => {
+                return false;
+            }
+            ChannelLocation::Member(member) => {
+                let application = leg.application.as_mut();
+                return application.is_some_and(|application| {
+                    application.member.replace(*member) != Some(*member)
+                });
+            }
+            ChannelLocation::Bridged(endpoint) => (Some(endpoint.clone()), None),
+            ChannelLocation::InApplication(endpoint, application) if application.is_valid() => {
+                (Some(endpoint.clone()), Some(application.clone()))
+            }
+            ChannelLocation::InApplication(..)
+            | ChannelLocation::MultiParty
+            | ChannelLocation::InDialplan => (None, None),
+            ChannelLocation::Unknown => (leg.endpoint.clone(), None),
+        };
+        let linkedid = Some(self.linkedid.clone());
+        let is_new = (&linkedid, &endpoint, &application)
+            != (&leg.linkedid, &leg.endpoint, &leg.application);
+        (leg.linkedid, leg.endpoint, leg.application) = (linkedid, endpoint, application);
+        is_new
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    leg: Leg,
+    /// The leg belongs to this node's running PBX.
+    is_local: bool,
+    /// The entry has appeared in the full list that is being received.
+    is_listed: bool,
+    /// The PBX has listed its channels at least once since this leg appeared.
+    was_in_channel_list: bool,
+}
+
+/// Replication state of one connected peer.
+#[derive(Debug)]
+struct PeerQueue {
+    pending: BTreeSet<Arc<str>>,
+    begins_list: bool,
+    /// A batch is due even if no leg has changed.
+    is_forced: bool,
+    /// The previous batch has been sent to the peer.
+    is_idle: bool,
+}
+
+impl PeerQueue {
+    fn is_due(&self) -> bool {
+        self.is_idle && self.has_pending()
+    }
+
+    fn has_pending(&self) -> bool {
+        self.begins_list || self.is_forced || !self.pending.is_empty()
+    }
+}
+
+/// Calls, each with the number of its legs. One that is not joined with another is a call of its own.
+#[derive(Debug, Default)]
+struct CallCounts {
+    by_name: BTreeMap<Box<str>, usize>,
+    legs: usize,
+    subscriptions: usize,
+    ringing: usize,
+}
+
+impl CallCounts {
+    fn add(&mut self, leg: &Leg) {
+        if leg.event.is_some() {
+            self.subscriptions += 1;
+            return;
+        }
+        if leg.ringing.is_some() {
+            self.ringing += 1;
+            return;
+        }
+        self.legs += 1;
+        *self.by_name.entry(Self::call_key(leg)).or_default() += 1;
+    }
+
+    fn remove(&mut self, leg: &Leg) {
+        if leg.event.is_some() {
+            self.subscriptions -= 1;
+            return;
+        }
+        if leg.ringing.is_some() {
+            self.ringing -= 1;
+            return;
+        }
+        self.legs -= 1;
+        let call = Self::call_key(leg);
+        if let Some(legs) = self.by_name.get_mut(&call) {
+            *legs -= 1;
+            if *legs == 0 {
+                self.by_name.remove(&call);
+            }
+        }
+    }
+
+    fn has_room(&self, leg: &Leg) -> bool {
+        let known = match leg.event {
+            Some(_) => self.subscriptions,
+            None if leg.ringing.is_some() => return self.ringing < MAX_RINGING,
+            None => self.legs,
+        };
+        known < MAX_LEGS
+    }
+
+    fn call_key(leg: &Leg) -> Box<str> {
+        leg.linkedid.clone().unwrap_or_else(|| leg.name().into())
+    }
+}
+
+/// The legs.
+#[derive(Debug, Default)]
+pub struct LegStore {
+    entries: BTreeMap<Arc<str>, Entry>,
+    calls: CallCounts,
+    /// Channel events that arrived before the HEP copy of the 200, by Call-ID. Many applications answer the call themselves.
+    early_updates: BTreeMap<Box<str>, ChannelUpdate>,
+    peers: [Option<PeerQueue>; MAX_NODES],
+    is_full: bool,
+    /// The epoch of this node's PBX.
+    epoch: u64,
+    /// The Unix time in seconds.
+    clock: u64,
+}
+
+impl LegStore {
+    /// Sets the Unix time in seconds.
+    pub fn set_clock(&mut self, clock: u64) {
+        self.clock = clock;
+    }
+
+    /// The records of the calls of these legs, which end now.
+    pub fn cdrs(&self, names: &[Arc<str>]) -> Vec<Cdr> {
+        cdr::build_cdrs(names.iter().filter_map(|name| self.get(name)), self.clock)
+    }
+
+    /// Whether a phone at this address has a leg over TCP.
+    pub fn has_tcp_leg(&self, phone: IpAddr) -> bool {
+        self.entries
+            .values()
+            .any(|entry| entry.leg.next_hop.ip() == phone && entry.leg.uses(Transport::Tcp))
+    }
+
+    /// Sets the epoch of this node's PBX.
+    pub fn begin_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
+    }
+
+    /// Number of call legs.
+    pub fn legs(&self) -> usize {
+        self.calls.legs
+    }
+
+    /// Number of calls.
+    pub fn calls(&self) -> usize {
+        self.calls.by_name.len()
+    }
+
+    /// Number of ringing legs.
+    pub fn ringing(&self) -> usize {
+        self.calls.ringing
+    }
+
+    /// Number of subscriptions.
+    pub fn subscriptions(&self) -> usize {
+        self.calls.subscriptions
+    }
+
+    /// Whether a leg was ever dropped for lack of room.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// The names of all legs.
+    pub fn names(&self) -> Vec<Arc<str>> {
+        self.entries.keys().cloned().collect()
+    }
+
+    /// A leg by its name.
+    pub fn get(&self, name: &str) -> Option<&Leg> {
+        self.entries.get(name).map(|entry| &entry.leg)
+    }
+
+    /// Inserts or updates a leg. `is_local`: the leg belongs to this node's PBX.
+    pub fn upsert(&mut self, mut leg: Leg, is_local: bool) {
+        if is_local {
+            leg.epoch = self.epoch;
+            if leg.answered_at == 0 && leg.is_answered() {
+                leg.answered_at = self.clock;
+            }
+            if leg.ringing.is_none()
+                && let Some(update) = self.early_updates.remove(&leg.call_id)
+            {
+                update.apply(&mut leg);
+            }
+        }
+        let name: Arc<str> = leg.name().into();
+        let before = self.entries.get(&name);
+        if before.is_none() && !self.calls.has_room(&leg) {
+            self.is_full |= leg.ringing.is_none();
+            return;
+        }
+        let entry = Entry {
+            is_local,
+            is_listed: true,
+            // A channel list from this node's earlier time as active does not count.
+            was_in_channel_list: before
+                .is_some_and(|entry| entry.is_local && entry.was_in_channel_list),
+            leg,
+        };
+        self.calls.add(&entry.leg);
+        if let Some(before) = self.entries.insert(name.clone(), entry) {
+            self.calls.remove(&before.leg);
+        }
+        self.enqueue(&name);
+    }
+
+    /// Removes a leg, and returns it if it was known.
+    pub fn end(&mut self, name: &str) -> Option<Leg> {
+        let (name, entry) = self.entries.remove_entry(name)?;
+        self.calls.remove(&entry.leg);
+        self.enqueue(&name);
+        Some(entry.leg)
+    }
+
+    /// Assigns the leg with this Call-ID to a call.
+    pub fn apply_update(&mut self, call_id: &str, update: &ChannelUpdate) {
+        let begin = format!("{call_id} ");
+        let from = (Bound::Included(&*begin), Bound::Unbounded);
+        let found = self.entries.range_mut::<str, _>(from);
+        let found = found.take_while(|(name, _)| name.starts_with(&begin));
+        let mut changed = Vec::new();
+        let mut is_known = false;
+        for (name, entry) in
+            found.filter(|(_, entry)| entry.is_local && entry.leg.ringing.is_none())
+        {
+            is_known = true;
+            self.calls.remove(&entry.leg);
+            if update.apply(&mut entry.leg) {
+                changed.push(name.clone());
+            }
+            self.calls.add(&entry.leg);
+        }
+        if !is_known {
+            self.store_early_update(call_id, update);
+        }
+        for name in changed {
+            self.enqueue(&name);
+        }
+    }
+
+    fn store_early_update(&mut self, call_id: &str, update: &ChannelUpdate) {
+        match update.location {
+            ChannelLocation::Bridged(_) | ChannelLocation::InApplication(..)
+                if self.early_updates.len() < MAX_LEGS =>
+            {
+                drop(self.early_updates.insert(call_id.into(), update.clone()));
+            }
+            ChannelLocation::Member(member) => {
+                if let Some(ChannelLocation::InApplication(_, application)) = self
+                    .early_updates
+                    .get_mut(call_id)
+                    .map(|early_updates| &mut early_updates.location)
+                {
+                    application.member = Some(member);
+                }
+            }
+            ChannelLocation::MultiParty | ChannelLocation::Unknown => {}
+            _ => drop(self.early_updates.remove(call_id)),
+        }
+    }
+
+    /// Ends the legs missing from the PBX's channel list. A leg that appeared since the previous list is spared, as it may be newer than this list.
+    pub fn retain_listed(&mut self, call_ids: &BTreeSet<Box<str>>) {
+        self.early_updates
+            .retain(|call_id, _| call_ids.contains(call_id));
+        let mut gone = Vec::new();
+        for (name, entry) in &mut self.entries {
+            // A subscription has no channel.
+            let is_call = entry.is_local && entry.leg.event.is_none();
+            let may_end = is_call && std::mem::replace(&mut entry.was_in_channel_list, true);
+            // The PBX knows a recovered leg by the Call-ID of its dialog with the relay.
+            let relay_dialog = entry.leg.relay_dialog.as_deref();
+            let call_id =
+                relay_dialog.map_or(&entry.leg.call_id, |relay_dialog| &relay_dialog.call_id);
+            if may_end && !call_ids.contains(call_id) {
+                gone.push(name.clone());
+            }
+        }
+        for name in gone {
+            self.end(&name);
+        }
+    }
+
+    /// This node's PBX has ended.
+    pub fn on_pbx_ended(&mut self) {
+        self.early_updates.clear();
+        for entry in self.entries.values_mut() {
+            entry.is_local = false;
+        }
+    }
+
+    /// This node's PBX has restarted, and has restored its subscriptions.
+    pub fn resume_subscriptions(&mut self) {
+        let entries = self.entries.values_mut();
+        for entry in entries.filter(|entry| entry.leg.event.is_some() && !entry.leg.is_lost) {
+            entry.is_local = true;
+        }
+    }
+
+    /// Marks all legs of a dead PBX as lost. Returns the newly marked legs and those already marked.
+    pub fn mark_lost(&mut self) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
+        let (mut lost, mut known) = (Vec::new(), Vec::new());
+        for (name, entry) in self.entries.iter_mut().filter(|(_, one)| !one.is_local) {
+            let was_lost = std::mem::replace(&mut entry.leg.is_lost, true);
+            if !was_lost {
+                entry.leg.skip_missed_epochs(self.epoch);
+            }
+            let names = if was_lost { &mut known } else { &mut lost };
+            names.push(name.clone());
+        }
+        for name in &lost {
+            self.enqueue(name);
+        }
+        (lost, known)
+    }
+
+    /// Forgets the calls that the previous active drains. Calls that it had itself recovered are kept: their phones send to the VIP, which has
+    /// moved.
+    pub fn forget_draining_calls(&mut self) {
+        let is_draining = |entry: &&Entry| {
+            let leg = &entry.leg;
+            !entry.is_local && leg.event.is_none() && leg.relay_dialog.is_none() && !leg.is_lost
+        };
+        let draining = self.entries.values().filter(is_draining);
+        let names: Vec<String> = draining.map(|entry| entry.leg.name()).collect();
+        for name in names {
+            self.end(&name);
+        }
+    }
+
+    /// Claims a lost leg for recovery by this node's PBX.
+    pub fn claim(&mut self, name: &Arc<str>) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            (entry.leg.is_lost, entry.leg.relay_dialog) = (false, None);
+            // The next part has a record of its own.
+            entry.leg.answered_at = 0;
+            self.enqueue(name);
+        }
+    }
+
+    /// Gives the callers of each queue priorities that fall in the order in which they waited. So they keep their places, whichever phone answers
+    /// first, and stay ahead of new callers.
+    pub fn preserve_queue_order(&mut self) {
+        let lost = self.entries.values_mut().filter(|entry| entry.leg.is_lost);
+        let applications = lost.filter_map(|entry| entry.leg.application.as_deref_mut());
+        let mut waiting: Vec<_> = applications
+            .filter_map(|application| Some((application.queue()?.to_lowercase(), application)))
+            .collect();
+        waiting.sort_by_key(|(_, application)| {
+            (
+                application.queue_priority,
+                std::cmp::Reverse(application.since),
+            )
+        });
+        let mut highest = BTreeMap::<String, i32>::new();
+        for (queue, application) in waiting {
+            let behind = highest.entry(queue).or_default();
+            *behind = application.queue_priority.max(*behind).saturating_add(1);
+            application.queue_priority = *behind;
+        }
+    }
+
+    /// Abandons the recovery of a leg; returns whether its phone can be notified.
+    pub fn give_up(&mut self, name: &Arc<str>) -> bool {
+        let Some(entry) = self.entries.get_mut(name) else {
+            return false;
+        };
+        (entry.leg.is_lost, entry.leg.relay_dialog) = (true, None);
+        let is_udp = entry.leg.is_udp;
+        self.enqueue(name);
+        is_udp
+    }
+
+    /// Starts receiving a full list.
+    pub fn begin_list(&mut self) {
+        for entry in self.entries.values_mut() {
+            entry.is_listed = false;
+        }
+    }
+
+    /// Ends a full list, and removes the legs that were not in it.
+    pub fn end_list(&mut self) {
+        let calls = &mut self.calls;
+        self.entries.retain(|_, entry| {
+            if !entry.is_listed {
+                calls.remove(&entry.leg);
+            }
+            entry.is_listed
+        });
+    }
+
+    /// A peer has connected and needs the full list.
+    pub fn on_opened(&mut self, seat: usize) {
+        if let Some(peer) = self.peers.get_mut(seat) {
+            *peer = Some(PeerQueue {
+                pending: self.entries.keys().cloned().collect(),
+                begins_list: true,
+                is_forced: false,
+                is_idle: true,
+            });
+        }
+    }
+
+    /// The previous batch has been sent to the peer.
+    pub fn on_sent(&mut self, seat: usize) {
+        if let Some(Some(peer)) = self.peers.get_mut(seat) {
+            peer.is_idle = true;
+        }
+    }
+
+    /// The peer's stream has closed.
+    pub fn on_closed(&mut self, seat: usize) {
+        if let Some(peer) = self.peers.get_mut(seat) {
+            *peer = None;
+        }
+    }
+
+    /// Schedules a batch for every connected peer, even if no leg has changed.
+    pub fn force_batch(&mut self) {
+        for peer in self.peers.iter_mut().flatten() {
+            peer.is_forced = true;
+        }
+    }
+
+    /// Whether every connected peer is up to date.
+    pub fn is_replicated(&self) -> bool {
+        let mut peers = self.peers.iter().flatten();
+        peers.all(|peer| peer.is_idle && !peer.has_pending())
+    }
+
+    /// Whether an idle peer has pending changes.
+    pub fn has_pending(&self) -> bool {
+        self.peers.iter().flatten().any(PeerQueue::is_due)
+    }
+
+    /// The next batch to send, with the peer's seat.
+    pub fn next_batch(&mut self, epoch: u64) -> Option<(usize, Batch)> {
+        let peers = self.peers.iter_mut().enumerate();
+        let mut connected = peers.filter_map(|(seat, peer)| Some((seat, peer.as_mut()?)));
+        let (seat, peer) = connected.find(|(_, peer)| peer.is_due())?;
+        peer.is_idle = false;
+        peer.is_forced = false;
+        let mut batch = Batch {
+            epoch,
+            begins_list: std::mem::take(&mut peer.begins_list),
+            ..Batch::default()
+        };
+        for _ in 0..BATCH_SIZE {
+            let Some(name) = peer.pending.pop_first() else {
+                break;
+            };
+            match self.entries.get(&name) {
+                Some(entry) => batch.legs.push(entry.leg.clone()),
+                None => batch.ended.push((*name).into()),
+            }
+        }
+        batch.is_complete = peer.pending.is_empty();
+        Some((seat, batch))
+    }
+
+    /// All legs, in batches, for an active whose sidecar has restarted and lost them.
+    pub fn batches(&self, epoch: u64) -> Vec<Batch> {
+        let legs: Vec<&Leg> = self.entries.values().map(|entry| &entry.leg).collect();
+        let mut batches: Vec<Batch> = legs
+            .chunks(BATCH_SIZE)
+            .map(|legs| Batch {
+                epoch,
+                legs: legs.iter().map(|leg| (*leg).clone()).collect(),
+                ..Batch::default()
+            })
+            .collect();
+        batches.push(Batch {
+            epoch,
+            is_complete: true,
+            ..Batch::default()
+        });
+        batches
+    }
+
+    /// Queues the leg for every connected peer.
+    fn enqueue(&mut self, name: &Arc<str>) {
+        for peer in self.peers.iter_mut().flatten() {
+            peer.pending.insert(name.clone());
+        }
+    }
+}

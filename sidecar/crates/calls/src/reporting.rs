@@ -1,0 +1,120 @@
+//! The calls' metrics, and the log lines that go with them.
+
+use std::time::Duration;
+
+use pbx_call_state::Tracker;
+use pbx_call_state::leg_store::MAX_LEGS;
+use pbx_call_state::recovery::Unrecoverable;
+use pbx_call_state::refusals::RefusedCounts;
+use pbx_call_state::tracker::{CallLoss, TeardownOutcome};
+use pbx_core::BootTime;
+use pbx_support::metrics::{Reason, count_reason};
+
+use crate::metrics::CallMetrics;
+
+/// A few refusals are normal, such as a retransmission after a call's end. This many within [`REFUSALS_WINDOW`] are logged.
+const REFUSALS_LOG_THRESHOLD: u64 = 100;
+const REFUSALS_WINDOW: Duration = Duration::from_mins(1);
+
+pub struct MetricsReporter {
+    metrics: CallMetrics,
+    has_logged_full: bool,
+    /// Refusals in the window that ends at `refusals_until`.
+    refusals: u64,
+    refusals_until: BootTime,
+}
+
+impl MetricsReporter {
+    pub fn new(metrics: CallMetrics) -> Self {
+        Self {
+            metrics,
+            has_logged_full: false,
+            refusals: 0,
+            refusals_until: BootTime::default(),
+        }
+    }
+
+    /// Copies the tracker's numbers into the metrics.
+    pub fn update(&mut self, now: BootTime, tracker: &mut Tracker) {
+        let count = |known: usize| i64::try_from(known).unwrap_or(i64::MAX);
+        let metrics = &self.metrics;
+        metrics.legs.set(count(tracker.legs()));
+        metrics.ringing.set(count(tracker.ringing()));
+        metrics.calls.set(count(tracker.calls()));
+        metrics.subscriptions.set(count(tracker.subscriptions()));
+        if tracker.is_full() && !std::mem::replace(&mut self.has_logged_full, true) {
+            tracing::error!(
+                most = MAX_LEGS,
+                "too many calls to replicate: after a failover, the excess calls are neither recovered nor ended; \
+                 spread them over several clusters"
+            );
+        }
+        self.on_refused(now, tracker.take_refused());
+    }
+
+    fn on_refused(&mut self, now: BootTime, refused: RefusedCounts) {
+        if now >= self.refusals_until {
+            (self.refusals, self.refusals_until) = (0, now.after(REFUSALS_WINDOW));
+        }
+        let before = self.refusals;
+        for (reason, count) in [
+            ("Malformed", refused.malformed),
+            ("UnknownCall", refused.unknown),
+            ("State", refused.state),
+        ] {
+            if count > 0 {
+                let counter = self.metrics.refused.get_or_create(&Reason { reason });
+                counter.inc_by(count);
+            }
+        }
+        // Stale legs of a peer have not come through the relay's port.
+        self.refusals += refused.malformed + refused.unknown;
+        if before < REFUSALS_LOG_THRESHOLD && self.refusals >= REFUSALS_LOG_THRESHOLD {
+            tracing::warn!(
+                "the call relay refuses many messages: see pbxha_calls_refused_total, and open port 15061 only to your phones and trunks"
+            );
+        }
+    }
+
+    pub fn on_ambiguous(&self, count: u64) {
+        let reason = Reason {
+            reason: "LineBreak",
+        };
+        self.metrics.refused.get_or_create(&reason).inc_by(count);
+    }
+
+    pub fn on_lost(&self, loss: CallLoss) {
+        let ended = loss.calls.saturating_sub(loss.recovered);
+        tracing::warn!(
+            calls = loss.calls,
+            recovered = loss.recovered,
+            lost = ended,
+            epoch = loss.epoch,
+            "Asterisk died with calls in progress: those not recovered are being ended"
+        );
+        self.metrics.lost.inc_by(ended.into());
+        self.metrics.recovered.inc_by(loss.recovered.into());
+    }
+
+    pub fn on_unrecoverable(&self, reason: Unrecoverable) {
+        let reason = match reason {
+            Unrecoverable::OutboundProxy => "OutboundProxy",
+            Unrecoverable::LongUri => "LongUri",
+            Unrecoverable::MuteUnknown => "MuteUnknown",
+        };
+        tracing::warn!(
+            reason,
+            "a call is ended because it cannot be recovered safely: see docs/calls.md"
+        );
+        count_reason(&self.metrics.unrecoverable, reason);
+    }
+
+    pub fn on_ended(&self, outcome: TeardownOutcome) {
+        let reason = match outcome {
+            TeardownOutcome::Acknowledged => "Answered",
+            TeardownOutcome::TimedOut => "Silent",
+            TeardownOutcome::ConnectionLost => "Connection",
+        };
+        count_reason(&self.metrics.ended_legs, reason);
+    }
+}

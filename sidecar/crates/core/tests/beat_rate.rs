@@ -1,0 +1,158 @@
+//! The active's beat rate: low while every peer answers, high as soon as one does not.
+
+use std::time::Duration;
+
+use pbx_core::{Body, BootTime, Epoch, Input};
+use pbx_model::node_harness::NodeHarness;
+
+/// The active of three nodes, with the default keepalive of 100 ms.
+struct ActiveNode {
+    rig: NodeHarness,
+    epoch: Epoch,
+    beats: Vec<BootTime>,
+}
+
+impl ActiveNode {
+    fn new() -> Self {
+        let rig = NodeHarness::active();
+        let epoch = rig.view().epoch.expect("an active has one");
+        let mut active = Self {
+            rig,
+            epoch,
+            beats: Vec::new(),
+        };
+        active.next_beat();
+        active
+    }
+
+    /// Milliseconds from the beat before to the next one.
+    fn next_beat(&mut self) -> u128 {
+        self.rig.effects.clear();
+        while !self.rig.sent_to(1).iter().any(is_beat) {
+            self.rig.advance_ms(1);
+        }
+        let before = self.beats.last().copied();
+        self.beats.push(self.rig.now);
+        before.map_or(0, |before| self.rig.now.since(before).as_millis())
+    }
+
+    /// The newest beat is acknowledged, so much later.
+    fn acknowledge(&mut self, seats: &[u8], after_ms: u64) {
+        let beat_sent_at = *self.beats.last().expect("a beat has left");
+        self.rig.advance_ms(after_ms);
+        for seat in seats {
+            self.rig
+                .receive(*seat, self.epoch, Body::Ack { beat_sent_at });
+        }
+    }
+}
+
+fn is_beat(body: &Body) -> bool {
+    matches!(body, Body::Beat { .. })
+}
+
+#[test]
+fn relaxed_beat_interval_leaves_time_for_a_retry_before_warntime() {
+    let mut active = ActiveNode::new();
+    for _ in 0..5 {
+        active.acknowledge(&[1, 2], 1);
+        assert_eq!(active.next_beat(), 330);
+    }
+}
+
+#[test]
+fn missed_beat_is_retried_before_warntime_then_every_keepalive() {
+    let mut active = ActiveNode::new();
+    active.acknowledge(&[1, 2], 1);
+    assert_eq!(active.next_beat(), 330);
+    active.acknowledge(&[1], 1);
+    assert_eq!(active.next_beat(), 50, "its peers have waited already");
+    for _ in 0..4 {
+        active.acknowledge(&[1], 1);
+        assert_eq!(active.next_beat(), 100);
+    }
+    active.acknowledge(&[1, 2], 1);
+    assert_eq!(active.next_beat(), 330, "relaxed again");
+}
+
+/// A path of 60 ms answers after the repetition of a postponed beat, and before the next of any other.
+#[test]
+fn slow_path_alternates_intervals_and_averages_above_keepalive() {
+    let mut active = ActiveNode::new();
+    for round in 0..3 {
+        active.acknowledge(&[1, 2], 60);
+        assert_eq!(active.next_beat(), 330, "{round}");
+        assert_eq!(active.next_beat(), 50, "{round}");
+    }
+}
+
+#[test]
+fn ack_of_an_older_beat_does_not_postpone_the_next() {
+    let mut active = ActiveNode::new();
+    let older = active.beats[0];
+    assert_eq!(active.next_beat(), 100);
+    for seat in [1, 2] {
+        let body = Body::Ack {
+            beat_sent_at: older,
+        };
+        active.rig.receive(seat, active.epoch, body);
+    }
+    assert_eq!(active.next_beat(), 100);
+}
+
+/// A timer is always a little late: what was planned a keepalive after the last beat is no beat after a pause.
+#[test]
+fn late_timer_is_not_mistaken_for_a_postponed_beat() {
+    let mut active = ActiveNode::new();
+    for _ in 0..6 {
+        active.rig.effects.clear();
+        let before = active.rig.now;
+        while !active.rig.sent_to(1).iter().any(is_beat) {
+            active.rig.now = active.rig.now.after(Duration::from_millis(7));
+            active.rig.input(Input::Tick);
+        }
+        assert_eq!(active.rig.now.since(before), Duration::from_millis(105));
+    }
+}
+
+/// Milliseconds until the next message to `seat`, which is a hello.
+fn next_hello(rig: &mut NodeHarness, seat: u8) -> u128 {
+    rig.effects.clear();
+    let before = rig.now;
+    while rig.sent_to(seat).is_empty() {
+        rig.advance_ms(1);
+    }
+    assert_eq!(rig.sent_to(seat), [Body::Hello]);
+    rig.now.since(before).as_millis()
+}
+
+#[test]
+fn standby_sends_its_hello_together_with_an_ack() {
+    let mut rig = NodeHarness::hot_standby(3);
+    rig.advance_ms(330);
+    for _ in 0..4 {
+        rig.effects.clear();
+        rig.receive(1, Epoch(5), Body::Beat { is_active: true });
+        assert_eq!(rig.sent_to(2), [Body::Hello]);
+        rig.effects.clear();
+        rig.advance_ms(330);
+        assert_eq!(rig.sent_to(2), [], "the next beat is due now");
+    }
+    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
+    let gaps = [(); 3].map(|()| next_hello(&mut rig, 2));
+    assert_eq!(gaps, [380, 150, 150], "no beat comes any more");
+}
+
+#[test]
+fn full_rate_beats_do_not_each_trigger_a_hello() {
+    let mut rig = NodeHarness::hot_standby(3);
+    let mut hellos = 0;
+    for _ in 0..12 {
+        rig.effects.clear();
+        rig.advance_ms(100);
+        hellos += rig.sent_to(2).len();
+        rig.receive(1, Epoch(5), Body::Beat { is_active: true });
+        hellos += rig.sent_to(2).len();
+    }
+    assert_eq!(hellos, 4);
+}

@@ -1,0 +1,168 @@
+//! The tasks that read the sensors: one for each, with its own connection to Asterisk, so that none waits for another.
+//!
+//! An unchanged good reading is not reported, so a healthy node pays only for the readings themselves.
+
+use std::time::Duration;
+
+use pbx_crds::health::{HealthSpec, SensorKind};
+use pbx_support::clock::coalescing_timer;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{AbortHandle, spawn_local};
+
+use super::metrics::HealthMetrics;
+use super::node_state::SensorContext;
+use super::probe::Probe;
+use super::score::{Reading, Scoreboard, Verdict};
+use super::sensors::{self, Sensor};
+
+/// Multiplies the interval on a standby, where no caller is affected, and for sensors that do not apply, such as trunks where there are none. A
+/// role change or an Asterisk restart wakes the sensor anyway; it still polls because an empty list may grow.
+const SLOW_INTERVAL_FACTOR: u32 = 4;
+/// The longest pause after a slow list, in intervals.
+const MAX_PAUSE_INTERVALS: u32 = 10;
+/// After a change of the node, the next reading waits for the interval divided by this.
+const SETTLE_DIVISOR: u32 = 10;
+/// Divides the timeout of the retry after silence: Asterisk has already had the full timeout once.
+const RETRY_TIMEOUT_DIVISOR: u32 = 4;
+
+/// The running sensors. They end when it is dropped.
+pub struct HealthMonitor {
+    context: watch::Sender<SensorContext>,
+    tasks: Vec<AbortHandle>,
+}
+
+impl HealthMonitor {
+    /// Starts all sensors of `spec`; their readings go to `event_tx` as `event`s, by name.
+    pub fn start<E: 'static>(
+        spec: &HealthSpec,
+        context: SensorContext,
+        metrics: &HealthMetrics,
+        event_tx: &mpsc::Sender<E>,
+        event: fn(String, Reading) -> E,
+    ) -> (Self, Scoreboard) {
+        let sensors = sensors::sensors(spec, DISK_PATH);
+        let scoreboard = Scoreboard::new(spec, &sensors);
+        let (context, context_rx) = watch::channel(context);
+        let spawn_sensor = |sensor: Sensor| {
+            let task = run_sensor(
+                sensor,
+                context_rx.clone(),
+                metrics.clone(),
+                event_tx.clone(),
+                event,
+            );
+            spawn_local(task).abort_handle()
+        };
+        let tasks = sensors.into_iter().map(spawn_sensor).collect();
+        (Self { context, tasks }, scoreboard)
+    }
+
+    /// Updates the node state and wakes the sensors.
+    pub fn update_context(&self, change: impl FnOnce(&mut SensorContext)) {
+        self.context.send_modify(change);
+    }
+}
+
+impl Drop for HealthMonitor {
+    fn drop(&mut self) {
+        for task in &self.tasks {
+            task.abort();
+        }
+    }
+}
+
+/// Holds voicemail, recordings and call files, which are the files that fill a disk.
+const DISK_PATH: &str = "/var/spool/asterisk";
+
+async fn run_sensor<E>(
+    sensor: Sensor,
+    mut context: watch::Receiver<SensorContext>,
+    metrics: HealthMetrics,
+    event_tx: mpsc::Sender<E>,
+    event: fn(String, Reading) -> E,
+) {
+    let mut probe = Probe::new(sensor.clone());
+    let is_vital = sensors::is_vital(sensor.kind);
+    let mut before = Verdict::Skipped;
+    let mut last_exported = None;
+    loop {
+        let current = context.borrow_and_update().clone();
+        let started_at = tokio::time::Instant::now();
+        let is_retry = is_vital && before == Verdict::Silent;
+        let timeout_divisor = if is_retry { RETRY_TIMEOUT_DIVISOR } else { 1 };
+        let reading = read(&mut probe, &sensor, &current, timeout_divisor).await;
+        let cost = started_at.elapsed();
+        let exported = (reading.verdict, reading.value);
+        if last_exported != Some(exported) {
+            metrics.record_sensor(
+                &sensor.name,
+                !reading.verdict.is_harmless(),
+                reading.verdict == Verdict::Unreadable,
+                reading.value,
+            );
+            last_exported = Some(exported);
+        }
+        let verdict = reading.verdict;
+        let should_report = verdict != before || !verdict.is_harmless();
+        if verdict == Verdict::Unreadable && verdict != before {
+            tracing::warn!(
+                sensor = sensor.name,
+                why = reading.text,
+                "a sensor cannot parse Asterisk's response"
+            );
+        }
+        let report = event(sensor.name.clone(), reading);
+        if should_report && event_tx.send(report).await.is_err() {
+            return;
+        }
+        before = verdict;
+        // Retry an unanswered vital probe at once: a second timeout means a hang.
+        let is_first_timeout = is_vital && verdict == Verdict::Silent && !is_retry;
+        if !is_first_timeout {
+            let pause = pause_after(&sensor, &current, verdict, cost);
+            tokio::select! {
+                () = coalescing_timer::sleep_coalesced(pause) => {}
+                // The error needs no handling: dropping the `HealthMonitor` aborts this task.
+                _ = context.changed() => coalescing_timer::sleep(sensor.interval / SETTLE_DIVISOR).await,
+            }
+        }
+    }
+}
+
+async fn read(
+    probe: &mut Probe,
+    sensor: &Sensor,
+    context: &SensorContext,
+    timeout_divisor: u32,
+) -> Reading {
+    if sensors::queries_asterisk(sensor.kind) && context.asterisk.is_none() {
+        return Reading::new(Verdict::Skipped, "Asterisk is not fully booted");
+    }
+    let is_for_other_role = match sensor.kind {
+        SensorKind::Registrations | SensorKind::Trunks => !context.is_active,
+        SensorKind::TestCall => context.is_active,
+        _ => false,
+    };
+    if is_for_other_role {
+        return Reading::new(Verdict::Skipped, "it is for the other role");
+    }
+    probe.read(context, timeout_divisor).await
+}
+
+/// The pause before the next reading. Listing thousands of entries loads Asterisk, so the pause is stretched to keep that to 1 % of the time, up
+/// to `MAX_PAUSE_INTERVALS` intervals.
+fn pause_after(
+    sensor: &Sensor,
+    context: &SensorContext,
+    verdict: Verdict,
+    cost: Duration,
+) -> Duration {
+    let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
+    let is_slow = !context.is_active || is_idle;
+    let interval = sensor.interval * if is_slow { SLOW_INTERVAL_FACTOR } else { 1 };
+    if sensors::is_list(sensor.kind) {
+        interval.max((cost * 100).min(interval * MAX_PAUSE_INTERVALS))
+    } else {
+        interval
+    }
+}

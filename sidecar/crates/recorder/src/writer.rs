@@ -1,0 +1,207 @@
+//! Turns a copy of the ring into a file in the record's folder or into a response body. Runs with the controller; the slow part (hashing up
+//! to a megabyte) has its own thread, so that it never delays a traffic move.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use pbx_core::BootTime;
+use pbx_support::clock::{now, unix_time};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::spawn_blocking;
+
+use super::file::{self, FlightStore, Header};
+use super::{MIN_DUMP_INTERVAL, RingDump, Trigger};
+
+/// The folder, beside the record.
+const FOLDER: &str = "flights";
+/// Limit of concurrent downloads. A slow reader holds up to a megabyte; further readers must retry.
+const MAX_READERS: usize = 2;
+/// A copy arrives during a role change, so writing it is delayed to leave the CPU to the move and its notifications.
+const WRITE_DELAY: Duration = Duration::from_millis(20);
+/// The core answers within a step, and gives a copy every half second; a core that does not is stuck.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Gets copies from the core, on request.
+#[derive(Clone)]
+pub struct RecorderHandle {
+    request: Arc<RequestFn>,
+    identity: Arc<NodeIdentity>,
+    readers: Arc<Semaphore>,
+}
+
+/// Asks the core to send a copy to the given channel; returns whether the request was queued.
+type RequestFn = dyn Fn(oneshot::Sender<Option<RingDump>>) -> bool + Send + Sync;
+
+/// Writes copies to files.
+pub struct FlightWriter {
+    handle: RecorderHandle,
+    store: Arc<Mutex<FlightStore>>,
+    last: Option<(Trigger, String)>,
+}
+
+/// The names that a flight file's header carries.
+pub struct NodeIdentity {
+    /// The cluster.
+    pub cluster: String,
+    /// This node.
+    pub node: String,
+    /// All nodes, by seat.
+    pub names: Vec<String>,
+}
+
+impl RecorderHandle {
+    /// `request` passes requests to the core.
+    pub fn new(
+        identity: NodeIdentity,
+        request: impl Fn(oneshot::Sender<Option<RingDump>>) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            request: Arc::new(request),
+            identity: Arc::new(identity),
+            readers: Arc::new(Semaphore::new(MAX_READERS)),
+        }
+    }
+
+    /// The current flight file, and a permit to hold until it has been sent. `None`: too many readers or requests, or the core is stuck.
+    pub async fn download(&self) -> Option<(Vec<u8>, OwnedSemaphorePermit)> {
+        let permit = self.readers.clone().try_acquire_owned().ok()?;
+        let dump = self.request_dump().await?;
+        let identity = self.identity.clone();
+        let bytes = spawn_blocking(move || identity.assemble(dump)).await.ok()?;
+        Some((bytes, permit))
+    }
+
+    /// The core refuses a copy right after another one, so this retries.
+    async fn request_dump(&self) -> Option<RingDump> {
+        let retries = async {
+            loop {
+                let (reply, answer) = oneshot::channel();
+                (self.request)(reply).then_some(())?;
+                if let Some(dump) = answer.await.ok()? {
+                    return Some(dump);
+                }
+                tokio::time::sleep(MIN_DUMP_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(DUMP_TIMEOUT, retries).await.ok()?
+    }
+}
+
+impl FlightWriter {
+    /// Keeps files in a folder of `record_dir`.
+    pub fn new(record_dir: &Path, handle: RecorderHandle) -> Self {
+        let store = FlightStore::new(record_dir.join(FOLDER));
+        Self {
+            handle,
+            store: Arc::new(Mutex::new(store)),
+            last: None,
+        }
+    }
+
+    /// Writes what the core sends, and a copy at each SIGUSR1, until the core is gone.
+    pub async fn run(mut self, mut dumps: mpsc::Receiver<RingDump>) {
+        let mut sigusr1 = listen_for_sigusr1();
+        loop {
+            tokio::select! {
+                dump = dumps.recv() => match dump {
+                    Some(dump) => self.write(dump),
+                    None => return,
+                },
+                () = next_signal(&mut sigusr1) => self.on_sigusr1().await,
+            }
+        }
+    }
+
+    async fn on_sigusr1(&mut self) {
+        if let Some(dump) = self.handle.request_dump().await {
+            self.write(dump);
+        } else {
+            tracing::warn!("cannot write a flight: the core did not answer");
+        }
+    }
+
+    fn write(&mut self, dump: RingDump) {
+        let stem = self.stem(&dump);
+        let (identity, store) = (self.handle.identity.clone(), self.store.clone());
+        spawn_blocking(move || {
+            std::thread::sleep(WRITE_DELAY);
+            let bytes = identity.assemble(dump);
+            let store = store
+                .lock()
+                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            match store.write(&stem, &bytes) {
+                Ok(path) => {
+                    tracing::info!(path = %path.display(), bytes = bytes.len(), "flight written");
+                }
+                Err(error) => tracing::warn!(%error, "the flight cannot be written"),
+            }
+        });
+    }
+
+    /// The follow-up copy of an occasion overwrites the first one.
+    fn stem(&mut self, dump: &RingDump) -> String {
+        if let Some((trigger, stem)) = &self.last
+            && *trigger == dump.trigger
+        {
+            return stem.clone();
+        }
+        let stem = stem(&dump.trigger, unix_ns(dump.trigger.at));
+        self.last = Some((dump.trigger, stem.clone()));
+        stem
+    }
+}
+
+impl NodeIdentity {
+    fn assemble(&self, dump: RingDump) -> Vec<u8> {
+        let header = Header {
+            program: env!("CARGO_PKG_VERSION").into(),
+            layout: super::layout(),
+            cluster: self.cluster.clone(),
+            node: self.node.clone(),
+            names: self.names.clone(),
+            taken_at: dump.taken_at,
+            taken_at_unix_ns: unix_ns(dump.taken_at),
+            trigger: dump.trigger.kind.as_str().into(),
+        };
+        file::assemble(&header, dump.entries)
+    }
+}
+
+/// Converts a boot time to wall-clock time by the clocks' current offset.
+fn unix_ns(at: BootTime) -> u64 {
+    let ago = now().since(at);
+    unix_time().saturating_sub(ago).as_nanos() as u64
+}
+
+fn stem(trigger: &Trigger, unix_ns: u64) -> String {
+    let time = Timestamp::from_nanosecond(unix_ns.into()).unwrap_or(Timestamp::MIN);
+    let time = time.to_zoned(TimeZone::UTC);
+    let kind = trigger.kind.as_str();
+    format!(
+        "{}-epoch-{}-{kind}",
+        time.strftime("%Y%m%dT%H%M%S.%3fZ"),
+        trigger.epoch
+    )
+}
+
+fn listen_for_sigusr1() -> Option<Signal> {
+    signal(SignalKind::user_defined1())
+        .inspect_err(
+            |error| tracing::warn!(%error, "cannot listen for SIGUSR1: it will not write a flight"),
+        )
+        .ok()
+}
+
+async fn next_signal(signal: &mut Option<Signal>) {
+    let is_open = match signal {
+        Some(signal) => signal.recv().await.is_some(),
+        None => false,
+    };
+    if !is_open {
+        std::future::pending::<()>().await;
+    }
+}

@@ -1,0 +1,256 @@
+//! Reads the entries of an untrusted archive. A rejected entry is named with the reason. The files' meaning is not handled here.
+
+use std::ffi::OsStr;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use flate2::bufread::MultiGzDecoder;
+use tar::{Archive, EntryType, Header, PaxExtensions};
+use thiserror::Error;
+
+use super::format::ManifestError;
+use crate::voicemail::StoreError;
+
+/// Linux has no longer paths.
+const MAX_PATH_BYTES: u64 = 4096;
+/// Limit on a tar extension header.
+const MAX_EXTENSION_BYTES: u64 = 64 << 10;
+/// Limit on files, folders and extension headers: twice the most that a backup can have.
+const MAX_ENTRIES: usize = 250_000;
+/// Limit on the total unpacked size.
+pub const MAX_BYTES: u64 = 64 << 30;
+/// Limit on tar's zero padding after the last file.
+const MAX_PADDING_BYTES: u64 = 4 << 20;
+const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
+
+/// Why an archive is refused. Nothing was changed then.
+#[derive(Debug, Error)]
+pub enum ArchiveError {
+    /// The data is not gzip.
+    #[error(
+        "this is no archive in gzip's format: send the file that GET /v1/backup gave, by curl --data-binary @FILE or -T FILE; or pack its folder by tar -czf"
+    )]
+    NotGzip,
+    /// The archive is truncated.
+    #[error("the archive ends in the middle: it was not copied whole, or its backup was cut off")]
+    Truncated,
+    /// Any other tar or gzip error.
+    #[error("the archive is damaged: copy it anew")]
+    Corrupt(#[source] io::Error),
+    /// The client disconnected or timed out.
+    #[error("the archive did not arrive whole")]
+    UploadFailed(#[source] io::Error),
+    /// A path is absolute or contains `..`.
+    #[error("{} leads out of the archive: no backup has that", .0.display())]
+    PathTraversal(PathBuf),
+    /// A link, device, socket or sparse file.
+    #[error("{} is {}: an archive may have files and folders alone", .0.display(), .1)]
+    UnsupportedEntry(PathBuf, &'static str),
+    /// A limit on size or count is exceeded.
+    #[error("{} is too much: {}", .0.display(), .1)]
+    LimitExceeded(PathBuf, &'static str),
+    /// There is no manifest.
+    #[error("the archive has no manifest.json: it is no backup of pbx-ha")]
+    NoManifest,
+    /// The manifest is invalid.
+    #[error(transparent)]
+    Manifest(#[from] ManifestError),
+    /// A line is not the expected JSON.
+    #[error("{}, line {}, cannot be read", .0.display(), .1)]
+    InvalidLine(PathBuf, usize, #[source] serde_json::Error),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl ArchiveError {
+    /// Whether it is the archive's fault.
+    pub fn is_invalid_archive(&self) -> bool {
+        !matches!(self, Self::Store(error) if !matches!(error, StoreError::LimitExceeded(_)))
+    }
+}
+
+/// A file in an archive.
+#[derive(Debug)]
+pub struct ArchiveFile<'a> {
+    /// The path in the archive.
+    pub path: &'a Path,
+    pub bytes: u64,
+    /// Modification time since the Unix epoch.
+    pub modified: Duration,
+}
+
+/// Reads the next bytes of a file; returns 0 at its end.
+pub type Content<'a> = dyn FnMut(&mut [u8]) -> Result<usize, ArchiveError> + 'a;
+
+/// Passes each file to `visit`. Succeeds only if the whole archive is intact.
+pub fn read(
+    mut source: impl Read,
+    mut visit: impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
+) -> Result<(), ArchiveError> {
+    let mut magic = [0; 2];
+    match source.read_exact(&mut magic) {
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof => {
+            return Err(classify_error(error));
+        }
+        _ if magic != GZIP_MAGIC => return Err(ArchiveError::NotGzip),
+        _ => {}
+    }
+    let source = BufReader::with_capacity(64 << 10, magic.chain(source));
+    let mut archive = Archive::new(MultiGzDecoder::new(source));
+    read_entries(&mut archive, &mut visit)?;
+    read_end(&mut archive.into_inner())
+}
+
+/// Uses raw entries, so that extension headers are read here, with a size limit.
+fn read_entries<R: Read>(
+    archive: &mut Archive<R>,
+    visit: &mut impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
+) -> Result<(), ArchiveError> {
+    let (mut path, mut total_bytes) = (None, 0_u64);
+    let entries = archive.entries().map_err(classify_error)?.raw(true);
+    for (number, entry) in entries.enumerate() {
+        let mut entry = entry.map_err(classify_error)?;
+        let header = entry.header().clone();
+        let kind = header.entry_type();
+        let bytes = entry.size();
+        let name = match &path {
+            Some(path) => PathBuf::clone(path),
+            None => path_from(&header.path_bytes()),
+        };
+        if number >= MAX_ENTRIES {
+            return Err(ArchiveError::LimitExceeded(
+                name,
+                "no backup has so many files",
+            ));
+        }
+        match kind {
+            EntryType::GNULongName => {
+                let long = read_limited(&mut entry, &name, MAX_PATH_BYTES)?;
+                path = Some(path_from(
+                    long.split(|byte| *byte == 0).next().unwrap_or(&long),
+                ));
+                continue;
+            }
+            EntryType::XHeader => {
+                let extensions = read_limited(&mut entry, &name, MAX_EXTENSION_BYTES)?;
+                path = extended_path(&extensions, &name)?.or(path);
+                continue;
+            }
+            // A link target (the link itself is refused next), or a global header.
+            EntryType::GNULongLink | EntryType::XGlobalHeader => {
+                read_limited(&mut entry, &name, MAX_EXTENSION_BYTES)?;
+                continue;
+            }
+            _ => path = None,
+        }
+        if let Some(reason) = unsupported_type(kind) {
+            return Err(ArchiveError::UnsupportedEntry(name, reason));
+        }
+        let is_folder = kind.is_dir() || name.as_os_str().as_bytes().ends_with(b"/");
+        if is_folder && bytes == 0 {
+            continue;
+        }
+        total_bytes = total_bytes.saturating_add(bytes);
+        if total_bytes > MAX_BYTES {
+            return Err(ArchiveError::LimitExceeded(
+                name,
+                "an archive may unpack to 64 GiB",
+            ));
+        }
+        let mut remaining = bytes;
+        let file = ArchiveFile {
+            path: &name,
+            bytes,
+            modified: Duration::from_secs(modified(&header)),
+        };
+        visit(&file, &mut |buffer| {
+            let length = entry.read(buffer).map_err(classify_error)?;
+            remaining -= length as u64;
+            if length == 0 && remaining > 0 && !buffer.is_empty() {
+                return Err(ArchiveError::Truncated);
+            }
+            Ok(length)
+        })?;
+    }
+    Ok(())
+}
+
+/// Reads to the end, where gzip's checksum is.
+fn read_end(rest: &mut impl Read) -> Result<(), ArchiveError> {
+    let mut rest = BufReader::new(rest.take(MAX_PADDING_BYTES));
+    let mut length = 0;
+    loop {
+        let chunk = rest.fill_buf().map_err(classify_error)?;
+        if chunk.is_empty() {
+            break;
+        }
+        let chunk = chunk.len();
+        length += chunk as u64;
+        rest.consume(chunk);
+    }
+    if length == MAX_PADDING_BYTES {
+        let reason = "there is something behind the end of the archive";
+        return Err(ArchiveError::LimitExceeded("the archive".into(), reason));
+    }
+    Ok(())
+}
+
+fn unsupported_type(kind: EntryType) -> Option<&'static str> {
+    match kind {
+        EntryType::Regular | EntryType::Continuous | EntryType::Directory => None,
+        EntryType::Symlink | EntryType::Link => Some("a link (pack with tar --dereference)"),
+        EntryType::Char | EntryType::Block => Some("a device"),
+        EntryType::Fifo => Some("a pipe"),
+        EntryType::GNUSparse => Some("a file with holes (pack without tar --sparse)"),
+        _ => Some("of an unknown kind"),
+    }
+}
+
+fn read_limited(from: &mut impl Read, name: &Path, limit: u64) -> Result<Vec<u8>, ArchiveError> {
+    let mut bytes = Vec::new();
+    let read = from.take(limit + 1).read_to_end(&mut bytes);
+    read.map_err(classify_error)?;
+    if bytes.len() as u64 > limit {
+        let reason = "its name, or what stands in front of it, is too long";
+        return Err(ArchiveError::LimitExceeded(name.to_owned(), reason));
+    }
+    Ok(bytes)
+}
+
+/// Only the path counts. Another length than the header's would let two programs see two archives in one.
+fn extended_path(extensions: &[u8], name: &Path) -> Result<Option<PathBuf>, ArchiveError> {
+    let mut path = None;
+    for extension in PaxExtensions::new(extensions) {
+        let extension = extension.map_err(classify_error)?;
+        match extension.key_bytes() {
+            b"path" => path = Some(path_from(extension.value_bytes())),
+            key if key == b"size" || key.starts_with(b"GNU.sparse") => {
+                let reason = unsupported_type(EntryType::GNUSparse).unwrap_or_default();
+                return Err(ArchiveError::UnsupportedEntry(name.to_owned(), reason));
+            }
+            _ => {}
+        }
+    }
+    Ok(path)
+}
+
+fn path_from(bytes: &[u8]) -> PathBuf {
+    OsStr::from_bytes(bytes).into()
+}
+
+fn modified(header: &Header) -> u64 {
+    header.mtime().unwrap_or_default()
+}
+
+/// Classifies an error from tar, gzip or the client.
+fn classify_error(error: io::Error) -> ArchiveError {
+    if error.kind() == ErrorKind::UnexpectedEof {
+        return ArchiveError::Truncated;
+    }
+    match error.kind() {
+        ErrorKind::ConnectionAborted | ErrorKind::TimedOut => ArchiveError::UploadFailed(error),
+        _ => ArchiveError::Corrupt(error),
+    }
+}

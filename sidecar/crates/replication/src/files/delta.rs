@@ -1,0 +1,220 @@
+//! Transfers a file in chunks, each compressed if worthwhile and sent as a delta against the peer's version. A SHA-256 verifies the whole file. Pure except
+//! for [`OutgoingFile`], which reads the file.
+//!
+//! A chunk is compared with the same stretch of the peer's file, so that neither side ever holds more than that: a recording may be of any length.
+
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use fast_rsync::{Signature, SignatureOptions, apply_limited, diff};
+use miniz_oxide::deflate::compress_to_vec;
+use miniz_oxide::inflate::decompress_to_vec_with_limit;
+use sha2::{Digest as _, Sha256};
+
+use super::listing::FileVersion;
+use crate::disk::{modified_ns, open};
+use crate::transfer::CHUNK_BYTES;
+
+/// Encoding flags, in the first byte of a chunk.
+const PLAIN: u8 = 0;
+const COMPRESSED: u8 = 1;
+/// Flag for a delta; may be combined with compression.
+const DELTA: u8 = 2;
+/// A delta against unrelated data is slightly larger than the part.
+const MAX_ENCODED_BYTES: usize = CHUNK_BYTES + 1024;
+/// The fastest compression level: an eighth of a processor at a stream's rate limit.
+const COMPRESSION_LEVEL: u8 = 1;
+/// If compression saves less than 1/`MIN_SAVING_DIVISOR` of a part, it is skipped for this and later parts: the audio is already compressed.
+const MIN_SAVING_DIVISOR: usize = 16;
+/// Rsync's own: blocks of a kilobyte, known by 12 bytes each.
+const SIGNATURE_OPTIONS: SignatureOptions = SignatureOptions {
+    block_size: 1024,
+    crypto_hash_size: 8,
+};
+
+/// Encodes a chunk. `basis` is the signature of the peer's version of that chunk, or empty.
+pub fn encode(chunk: &[u8], basis: &[u8], is_worth_compressing: &mut bool) -> Vec<u8> {
+    let delta = compute_delta(chunk, basis);
+    let (mut kind, mut body) = match &delta {
+        Some(delta) => (DELTA, &delta[..]),
+        None => (PLAIN, chunk),
+    };
+    let compressed = is_worth_compressing.then(|| compress_to_vec(body, COMPRESSION_LEVEL));
+    if let Some(compressed) = &compressed {
+        // A difference is small, and says nothing of the parts after it.
+        *is_worth_compressing =
+            delta.is_some() || compressed.len() + chunk.len() / MIN_SAVING_DIVISOR <= chunk.len();
+        if compressed.len() < body.len() {
+            kind |= COMPRESSED;
+            body = compressed;
+        }
+    }
+    let mut message = Vec::with_capacity(body.len() + 1);
+    message.push(kind);
+    message.extend(body);
+    message
+}
+
+fn compute_delta(chunk: &[u8], basis: &[u8]) -> Option<Vec<u8>> {
+    if basis.is_empty() {
+        return None;
+    }
+    // With an invalid signature the peer gets the whole part.
+    let basis = Signature::deserialize(basis.to_vec()).ok()?;
+    let mut delta = Vec::new();
+    diff(&basis.index(), chunk, &mut delta).ok()?;
+    (delta.len() < chunk.len()).then_some(delta)
+}
+
+/// Decodes a chunk against the local data `basis`; `None` if it is invalid.
+pub fn decode(message: &[u8], basis: &[u8]) -> Option<Vec<u8>> {
+    let (kind, body) = message.split_first()?;
+    let plain;
+    let body = if kind & COMPRESSED == 0 {
+        body
+    } else {
+        plain = decompress_to_vec_with_limit(body, MAX_ENCODED_BYTES).ok()?;
+        &plain
+    };
+    if kind & DELTA == 0 {
+        return Some(body.to_vec());
+    }
+    let mut chunk = Vec::new();
+    apply_limited(basis, body, &mut chunk, CHUNK_BYTES).ok()?;
+    Some(chunk)
+}
+
+/// The rsync signature of the local version of a chunk.
+pub fn signature(basis: &[u8]) -> Vec<u8> {
+    if basis.is_empty() {
+        return Vec::new();
+    }
+    Signature::calculate(basis, SIGNATURE_OPTIONS).into_serialized()
+}
+
+impl FileVersion {
+    pub fn of(metadata: &std::fs::Metadata) -> Self {
+        use std::os::unix::fs::MetadataExt as _;
+        Self {
+            bytes: metadata.len(),
+            modified_ns: modified_ns(metadata),
+            mode: metadata.mode() & 0o777,
+        }
+    }
+}
+
+/// A file that is sent.
+#[derive(Debug)]
+pub struct OutgoingFile {
+    path: PathBuf,
+    handle: File,
+    state: FileVersion,
+    remaining: u64,
+    hasher: Sha256,
+    is_worth_compressing: bool,
+}
+
+impl OutgoingFile {
+    /// Opens the file, provided that it still has the announced state.
+    pub fn open(path: &Path, state: FileVersion) -> io::Result<Self> {
+        let handle = open(path)?;
+        let file = Self {
+            path: path.to_owned(),
+            handle,
+            state,
+            remaining: state.bytes,
+            hasher: Sha256::new(),
+            is_worth_compressing: true,
+        };
+        file.check_unchanged()?;
+        Ok(file)
+    }
+
+    fn check_unchanged(&self) -> io::Result<()> {
+        let is_same = FileVersion::of(&self.handle.metadata()?) == self.state;
+        is_same.then_some(()).ok_or(ErrorKind::InvalidData.into())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Whether there is another chunk.
+    pub fn has_more(&self) -> bool {
+        self.remaining > 0
+    }
+
+    /// Encodes the next chunk against the peer's signature `basis`.
+    pub fn next_chunk(&mut self, basis: &[u8]) -> io::Result<Vec<u8>> {
+        let length = self.remaining.min(CHUNK_BYTES as u64) as usize;
+        let mut chunk = vec![0; length];
+        self.handle.read_exact(&mut chunk)?;
+        self.remaining -= length as u64;
+        self.hasher.update(&chunk);
+        Ok(encode(&chunk, basis, &mut self.is_worth_compressing))
+    }
+
+    /// The file's digest, unless the file changed while it was sent.
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        self.check_unchanged()?;
+        Ok(self.hasher.finalize().to_vec())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Incompressible data.
+    fn noise(seed: u8) -> Vec<u8> {
+        let blocks = (0..CHUNK_BYTES / 32).map(|number| {
+            let text = format!("{seed} {number}");
+            Sha256::digest(text)
+        });
+        blocks.flatten().collect()
+    }
+
+    #[test]
+    fn only_what_changed_is_sent() {
+        let basis = noise(1);
+        let mut chunk = basis.clone();
+        chunk.splice(5000..5000, *b"inserted");
+        chunk.truncate(CHUNK_BYTES);
+        chunk[90_000] ^= 1;
+        let message = encode(&chunk, &signature(&basis), &mut true);
+        assert!(message.len() < 4000, "{}", message.len());
+        assert_eq!(decode(&message, &basis), Some(chunk));
+    }
+
+    #[test]
+    fn incompressible_audio_is_sent_plain() {
+        let mut is_worth_compressing = true;
+        let message = encode(&noise(1), &[], &mut is_worth_compressing);
+        assert_eq!(
+            (message.len(), is_worth_compressing),
+            (CHUNK_BYTES + 1, false)
+        );
+        let (silence, mut is_worth_compressing) = (vec![0; CHUNK_BYTES], true);
+        let message = encode(&silence, &signature(&noise(1)), &mut is_worth_compressing);
+        assert!(message.len() < 1000 && is_worth_compressing);
+        assert_eq!(decode(&message, &noise(1)), Some(silence));
+    }
+
+    proptest! {
+        #[test]
+        fn decoded_size_is_bounded(message: Vec<u8>, basis: Vec<u8>) {
+            let chunk = decode(&message, &basis);
+            prop_assert!(chunk.is_none_or(|chunk| chunk.len() <= MAX_ENCODED_BYTES.max(message.len())));
+            encode(&basis, &message, &mut true);
+        }
+
+        #[test]
+        fn any_chunk_round_trips(chunk: Vec<u8>, basis: Vec<u8>) {
+            let message = encode(&chunk, &signature(&basis), &mut true);
+            prop_assert_eq!(decode(&message, &basis), Some(chunk));
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Connects the replica to one Asterisk process: reads registrations by AMI and writes them by ARI, sequentially, to keep updates in order.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use md5::{Digest as _, Md5};
+use pbx_asterisk::ami_client::{Ami, AmiError, Message};
+use pbx_asterisk::ari::{Ari, AriError};
+use pbx_asterisk::{BuiltConfig, raw_text};
+use pbx_crds::error_chain::chain;
+use pbx_support::clock::unix_time;
+use pbx_support::role::REPLICATION_DELAY;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::apply::ContactRequest;
+use super::registration::Registration;
+
+/// The family of registrations in Asterisk's database.
+const FAMILY: &str = "registrar/contact";
+/// A list of thousands takes Asterisk a while.
+const AMI_TIMEOUT: Duration = Duration::from_secs(10);
+/// Capacity of the event queue. After an overflow the list is read again.
+const EVENT_QUEUE_CAPACITY: usize = 1024;
+/// The active rereads the list this often, to catch changes that raised no event.
+const LIST_INTERVAL: Duration = Duration::from_mins(1);
+const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+
+/// A result or event from Asterisk.
+pub enum AsteriskEvent {
+    /// The full list of registrations.
+    List(Vec<Registration>),
+    /// A changed registration; `None` if it ended.
+    Changed(String, Option<Registration>),
+    /// Whether Asterisk carried out the work.
+    Done(bool),
+}
+
+/// Serves one Asterisk process until the future is dropped.
+pub async fn serve(
+    configured: &BuiltConfig,
+    ari: Ari,
+    is_active: watch::Receiver<bool>,
+    requests: mpsc::Receiver<ContactRequest>,
+    event_tx: mpsc::Sender<AsteriskEvent>,
+) {
+    let mut client = AsteriskClient {
+        configured,
+        ari,
+        is_active,
+        requests,
+        event_tx,
+        has_logged_error: false,
+    };
+    loop {
+        let Err(error) = client.session().await;
+        tracing::debug!(
+            reason = error.reason(),
+            "AMI connection for registrations closed"
+        );
+        sleep(RECONNECT_DELAY).await;
+    }
+}
+
+struct AsteriskClient<'a> {
+    configured: &'a BuiltConfig,
+    ari: Ari,
+    is_active: watch::Receiver<bool>,
+    requests: mpsc::Receiver<ContactRequest>,
+    event_tx: mpsc::Sender<AsteriskEvent>,
+    /// The failure has been logged.
+    has_logged_error: bool,
+}
+
+impl AsteriskClient<'_> {
+    async fn session(&mut self) -> Result<Infallible, AmiError> {
+        let subscribed =
+            self.configured
+                .subscribe(AMI_TIMEOUT, &["ContactStatus"], EVENT_QUEUE_CAPACITY);
+        let (ami, mut events) = subscribed.await?;
+        self.set_event_mask(&ami).await?;
+        self.list(&ami).await?;
+        let mut list_at = Instant::now() + LIST_INTERVAL;
+        loop {
+            let is_active = *self.is_active.borrow();
+            tokio::select! {
+                event = events.recv() => match event {
+                    Some(event) if events.len() + 1 < EVENT_QUEUE_CAPACITY => self.on_event(&ami, &event).await?,
+                    Some(_) => {
+                        while events.try_recv().is_ok() {}
+                        self.list(&ami).await?;
+                    }
+                    None => return Err(connection_lost()),
+                },
+                Some(request) = self.requests.recv() => self.execute(&ami, request).await?,
+                Ok(()) = self.is_active.changed() => {
+                    if self.set_event_mask(&ami).await? {
+                        list_at = Instant::now() + REPLICATION_DELAY;
+                    } else {
+                        self.list(&ami).await?;
+                    }
+                }
+                () = sleep_until(list_at), if is_active => {
+                    self.list(&ami).await?;
+                    list_at = Instant::now() + LIST_INTERVAL;
+                }
+            }
+        }
+    }
+
+    /// Sets the event mask for the current role (a standby needs no events); returns whether this node is active.
+    async fn set_event_mask(&mut self, ami: &Ami) -> Result<bool, AmiError> {
+        let is_active = *self.is_active.borrow_and_update();
+        let mask = if is_active { "system" } else { "off" };
+        ami.action("Events", &[("EventMask", mask)]).await?;
+        Ok(is_active)
+    }
+
+    async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        // First, so that the two long answers are not in memory together.
+        let unreachable = unreachable(ami).await?;
+        let tree = [("Family", FAMILY)];
+        let rows = ami.action("DBGetTree", &tree).await?.entries;
+        let now = unix_now();
+        let rows = rows.into_iter().filter_map(|row| {
+            let id = row.get("Key")?.strip_prefix('/')?;
+            let id = id.strip_prefix(FAMILY)?.strip_prefix('/')?;
+            let mut found = Registration::from_database(id, row.get("Val")?, now)?;
+            found.is_reachable = !unreachable.contains(id);
+            Some(found)
+        });
+        self.emit(AsteriskEvent::List(rows.collect())).await;
+        Ok(())
+    }
+
+    async fn on_event(&mut self, ami: &Ami, event: &Message) -> Result<(), AmiError> {
+        let contact = (event.only("AOR"), event.only("URI"));
+        let (Some(aor), Some(uri)) = contact else {
+            return Ok(());
+        };
+        let id = contact_id(aor, uri);
+        let key = [("Family", FAMILY), ("Key", &*id)];
+        let found = match ami.action("DBGet", &key).await {
+            Ok(answer) => {
+                let value = answer.entries.first().and_then(|entry| entry.get("Val"));
+                value.and_then(|json| Registration::from_database(&id, json, unix_now()))
+            }
+            Err(AmiError::Refused { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        let is_reachable = event.only("ContactStatus") != Some("Unreachable");
+        let found = found.map(|found| Registration {
+            is_reachable,
+            ..found
+        });
+        self.emit(AsteriskEvent::Changed(id, found)).await;
+        Ok(())
+    }
+
+    async fn execute(&mut self, ami: &Ami, request: ContactRequest) -> Result<(), AmiError> {
+        let result = match request {
+            ContactRequest::Put(registration) => {
+                let attributes = registration.attributes(unix_now());
+                self.ari.put_contact(&registration.id, &attributes).await
+            }
+            ContactRequest::Remove(id) => self.ari.remove_contact(&id).await,
+            ContactRequest::ReloadAors => {
+                let is_reloaded = self.reload_aors().await;
+                self.emit(AsteriskEvent::Done(is_reloaded)).await;
+                return Ok(());
+            }
+            ContactRequest::Qualify { aor, endpoint } => {
+                let qualified = qualify(ami, &aor, &endpoint).await;
+                self.emit(AsteriskEvent::Done(qualified.is_ok())).await;
+                return qualified;
+            }
+        };
+        if let Err(error) = &result {
+            self.log_error_once(error);
+        }
+        // Retrying a refused request would not help.
+        let is_final = matches!(result, Ok(()) | Err(AriError::Refused(_)));
+        self.emit(AsteriskEvent::Done(is_final)).await;
+        Ok(())
+    }
+
+    /// Reloads the module that reads AORs without notifying observers; a notification would reset the state of all phones at once.
+    async fn reload_aors(&self) -> bool {
+        let wizard_reload = self
+            .configured
+            .reload(&["res_pjsip_config_wizard.so"])
+            .await;
+        let read = match wizard_reload {
+            Err(AmiError::Refused { .. }) => self.configured.reload(&["res_pjsip.so"]).await,
+            answer => answer,
+        };
+        read.inspect_err(|error| {
+            tracing::warn!(%error, "cannot reload AORs: contacts are not qualified yet");
+        })
+        .is_ok()
+    }
+
+    fn log_error_once(&mut self, error: &AriError) {
+        if !std::mem::replace(&mut self.has_logged_error, true) {
+            tracing::error!(
+                error = %chain(error),
+                "cannot write registrations to Asterisk: after a failover to this node they cannot be called before they register again"
+            );
+        }
+    }
+
+    /// A closed receiver means that this task is ending.
+    async fn emit(&self, event: AsteriskEvent) {
+        let _ = self.event_tx.send(event).await;
+    }
+}
+
+/// Names of the contacts that do not answer OPTIONS.
+async fn unreachable(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
+    let contacts = match ami.action("PJSIPShowContacts", &[]).await {
+        Ok(answer) => answer.entries,
+        // There are no contacts.
+        Err(AmiError::Refused { .. }) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let unreachable = contacts
+        .iter()
+        .filter(|contact| contact.only("Status") == Some("Unreachable"));
+    Ok(unreachable
+        .filter_map(|contact| Some(contact.get("ObjectName")?.to_owned()))
+        .collect())
+}
+
+/// Qualifies an AOR's phones at once. Asterisk refreshes only this AOR, whose phones have no state until they respond.
+async fn qualify(ami: &Ami, aor: &str, endpoint: &str) -> Result<(), AmiError> {
+    let command = format!("pjsip reload qualify aor \"{aor}\"");
+    for (action, header) in [
+        ("Command", ("Command", &*command)),
+        ("PJSIPQualify", ("Endpoint", endpoint)),
+    ] {
+        match ami.action(action, &[header]).await {
+            // Gone meanwhile.
+            Err(AmiError::Refused { message, .. }) => {
+                tracing::debug!(aor, why = message, "cannot qualify contacts");
+            }
+            answer => drop(answer?),
+        }
+    }
+    Ok(())
+}
+
+fn contact_id(aor: &str, uri: &str) -> String {
+    let hash = Md5::digest(raw_text::encode(uri));
+    hash.iter().fold(format!("{aor};@"), |mut id, byte| {
+        use std::fmt::Write as _;
+        let _ = write!(id, "{byte:02x}");
+        id
+    })
+}
+
+fn unix_now() -> u64 {
+    unix_time().as_secs()
+}
+
+fn connection_lost() -> AmiError {
+    AmiError::Lost {
+        action: "an event".to_owned(),
+    }
+}

@@ -1,0 +1,74 @@
+//! Message-waiting indication: makes Asterisk recount a mailbox that the sidecar has changed.
+
+use std::time::Duration;
+
+use pbx_asterisk::AsteriskProcess;
+use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
+use pbx_support::clock::coalescing_timer::timeout;
+use tokio::sync::{mpsc, watch};
+
+use crate::disk::RawPath;
+
+/// Asterisk counts all mailboxes before it answers.
+const AMI_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The mailboxes that Asterisk must recount.
+#[derive(Debug)]
+pub enum MwiRefresh {
+    /// A mailbox.
+    Mailbox(RawPath),
+    /// All mailboxes.
+    All,
+}
+
+/// Makes the running Asterisk recount stale mailboxes. An Asterisk that starts later counts them itself.
+pub async fn run(
+    asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    mut request: mpsc::Receiver<MwiRefresh>,
+) {
+    let mut connection: Option<(u64, SequentialAmi)> = None;
+    while let Some(request) = request.recv().await {
+        let process = asterisk.borrow().clone();
+        let Some(process) = process else { continue };
+        connection = connection.filter(|(number, _)| *number == process.number);
+        match timeout(AMI_TIMEOUT, refresh(&process, &mut connection, &request)).await {
+            // A refusal means that Asterisk has no voicemail module.
+            Some(Ok(()) | Err(AmiError::Refused { .. })) => {}
+            failed => {
+                connection = None;
+                let reason = failed.map_or("Deadline", |failed| {
+                    failed.err().map_or("", |error| error.reason())
+                });
+                tracing::warn!(
+                    reason,
+                    "cannot refresh MWI: it may be wrong until the mailbox's next message"
+                );
+            }
+        }
+    }
+}
+
+/// Makes Asterisk recount all mailboxes after a bulk change; returns whether that succeeded.
+pub async fn refresh_all_mwi(process: &AsteriskProcess) -> bool {
+    let result = timeout(AMI_TIMEOUT, refresh(process, &mut None, &MwiRefresh::All)).await;
+    matches!(result, Some(Ok(()) | Err(AmiError::Refused { .. })))
+}
+
+async fn refresh(
+    process: &AsteriskProcess,
+    connection: &mut Option<(u64, SequentialAmi)>,
+    request: &MwiRefresh,
+) -> Result<(), AmiError> {
+    let (_, ami) = match connection {
+        Some(connection) => connection,
+        none => none.insert((process.number, process.configured.connect_sensor().await?)),
+    };
+    let headers = match request {
+        MwiRefresh::Mailbox(mailbox) => match mailbox.context_and_number() {
+            Some((context, number)) => vec![("Context", context), ("Mailbox", number)],
+            None => return Ok(()),
+        },
+        MwiRefresh::All => Vec::new(),
+    };
+    ami.action("VoicemailRefresh", &headers).await.map(drop)
+}

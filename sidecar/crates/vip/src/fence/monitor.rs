@@ -1,0 +1,176 @@
+//! Keeps the fence's rules intact. Runs on its own thread, because loading rules waits for the nftables lock, which takes seconds on a host
+//! with large rule sets.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use pbx_support::metrics::count_reason;
+
+use super::nftables::{self, FenceError, NftablesReader};
+use super::wakeup::{self, CheckRequests, WakeReason, Wakeups};
+use super::{FenceEvent, StartError};
+use crate::metrics::FenceMetrics;
+
+/// Requests checks of the rules without blocking.
+#[derive(Clone, Debug)]
+pub struct MonitorHandle {
+    requests: CheckRequests,
+    verified_generation: Arc<AtomicU32>,
+}
+
+impl MonitorHandle {
+    /// Asks the monitor to check the rules, reload them if needed, and report the result.
+    pub fn request_check(&self) {
+        self.requests.request_check();
+    }
+
+    /// The nftables generation at which the rules were last found intact; 0 if they are not.
+    pub fn verified_generation(&self) -> u32 {
+        self.verified_generation.load(Ordering::Acquire)
+    }
+}
+
+/// The rules to maintain, and callbacks for their state.
+pub struct FenceMonitor {
+    /// As text for `nft`.
+    pub rules: String,
+    /// The rules that block ARP on other links; a kernel may not support them.
+    pub arp_rules: String,
+    /// The name of their tables.
+    pub table: String,
+    /// Counts what went wrong.
+    pub metrics: FenceMetrics,
+    /// Called from the thread after each check; must not block.
+    pub on_checked: Box<dyn Fn(FenceEvent) + Send>,
+    /// Called from the thread after the rules were loaded; must not block.
+    pub on_loaded: Box<dyn Fn() + Send>,
+}
+
+impl FenceMonitor {
+    /// Starts the thread, which loads the rules at once.
+    pub fn start(self) -> Result<MonitorHandle, StartError> {
+        let (requests, wakeups) = wakeup::open()?;
+        let verified_generation = Arc::<AtomicU32>::default();
+        let handle = MonitorHandle {
+            requests,
+            verified_generation: verified_generation.clone(),
+        };
+        std::thread::Builder::new()
+            .name("fence".into())
+            .spawn(move || {
+                pbx_guard::schedule::raise_priority();
+                self.run(wakeups, &verified_generation);
+            })?;
+        Ok(handle)
+    }
+
+    fn run(self, mut wakeups: Wakeups, verified_generation: &AtomicU32) {
+        let mut loaded = None;
+        let mut reason = WakeReason::Requested;
+        loop {
+            let (event, has_changed) = match self.check(&mut loaded) {
+                Ok(result) => {
+                    verified_generation.store(result.generation, Ordering::Release);
+                    (FenceEvent::Healthy, result.was_loaded)
+                }
+                Err(error) => {
+                    verified_generation.store(0, Ordering::Release);
+                    loaded = None;
+                    count_reason(&self.metrics.events, "Broken");
+                    (FenceEvent::broken(&error), true)
+                }
+            };
+            // Other tools change their own rules constantly, so do not report every check.
+            if has_changed || reason == WakeReason::Requested {
+                (self.on_checked)(event);
+            }
+            if has_changed {
+                wakeups.discard_changes();
+            }
+            match wakeups.wait() {
+                Some(next) => reason = next,
+                None => return,
+            }
+        }
+    }
+
+    /// Checks the rules, and reloads them if they are missing or changed.
+    fn check(&self, loaded: &mut Option<LoadedRules>) -> Result<CheckResult, FenceError> {
+        let why = match loaded {
+            None => None,
+            Some(loaded) => match loaded.verified_generation() {
+                Ok(Some(generation)) => {
+                    return Ok(CheckResult {
+                        generation,
+                        was_loaded: false,
+                    });
+                }
+                Ok(None) => Some("somebody changed its rules".to_owned()),
+                Err(error) => Some(error.to_string()),
+            },
+        };
+        self.load_arp_rules()?;
+        nftables::load(&self.rules)?;
+        let (fresh, generation) = LoadedRules::read(&self.table)?;
+        *loaded = Some(fresh);
+        (self.on_loaded)();
+        if let Some(why) = why {
+            tracing::warn!(
+                why,
+                "the fence was changed externally and has been repaired: keep other tools off its tables"
+            );
+            count_reason(&self.metrics.events, "Mended");
+        }
+        Ok(CheckResult {
+            generation,
+            was_loaded: true,
+        })
+    }
+
+    /// These rules are optional: without them, ARP on other links depends on the kernel's settings.
+    fn load_arp_rules(&self) -> Result<(), FenceError> {
+        match nftables::load(&self.arp_rules) {
+            // The kernel's error for an unsupported table family.
+            Err(FenceError::Load { stderr: said }) if said.contains("not supported") => {
+                tracing::warn!(
+                    said,
+                    "this kernel fences no ARP on other links than the floating address's own (CONFIG_NF_TABLES_ARP): \
+                     on a host with several, sysctl -w net.ipv4.conf.all.arp_ignore=1"
+                );
+                Ok(())
+            }
+            loaded => loaded,
+        }
+    }
+}
+
+/// The result of a check.
+struct CheckResult {
+    /// The nftables generation at which the rules were intact.
+    generation: u32,
+    /// The rules had to be loaded.
+    was_loaded: bool,
+}
+
+/// A fingerprint of the loaded rules, for later comparison.
+struct LoadedRules {
+    kernel: NftablesReader,
+    fingerprint: Vec<u8>,
+}
+
+impl LoadedRules {
+    fn read(table: &str) -> Result<(Self, u32), FenceError> {
+        let mut kernel = NftablesReader::open(table)?;
+        let (generation, fingerprint) = kernel.snapshot()?;
+        let loaded = Self {
+            kernel,
+            fingerprint,
+        };
+        Ok((loaded, generation))
+    }
+
+    fn verified_generation(&mut self) -> Result<Option<u32>, FenceError> {
+        let (generation, fingerprint) = self.kernel.snapshot()?;
+        Ok((fingerprint == self.fingerprint).then_some(generation))
+    }
+}

@@ -1,0 +1,605 @@
+//! Owns the three configurations of this node's Asterisk: the current one, the candidate and the previous one.
+//!
+//! Pure: events come in, [`ConfigAction`]s go out, and `reload.rs` carries them out. When a configuration is tried and when it is applied is decided by
+//! the [`Rollout`].
+
+use pbx_asterisk::BuiltConfig;
+use pbx_asterisk::config::{ConfigError, RestartReason, needs_restart};
+use pbx_asterisk::rollout::{
+    ANNOUNCE_INTERVAL, ReloadOutcome, ReloadVerdict, Rollout, RolloutAction, RolloutInputs,
+};
+use pbx_core::{BootTime, Seat};
+use pbx_crds::report::Problem;
+
+/// The state machine's view of a built configuration. Tests implement it without files.
+pub(super) trait ConfigVersion: Clone {
+    fn hash(&self) -> &str;
+    /// Why Asterisk would refuse a file of this configuration that it accepts in `running`.
+    fn new_parse_error(&self, running: &Self) -> Option<String>;
+    /// A difference from `running` that needs a restart of Asterisk.
+    fn needs_restart(&self, running: &Self) -> Result<Option<RestartReason>, ConfigError>;
+}
+
+impl ConfigVersion for BuiltConfig {
+    fn hash(&self) -> &str {
+        &self.snapshot.hash
+    }
+
+    fn new_parse_error(&self, running: &Self) -> Option<String> {
+        let refused = self.snapshot.newly_invalid(&running.snapshot);
+        refused.map(|file| file.why.clone())
+    }
+
+    fn needs_restart(&self, running: &Self) -> Result<Option<RestartReason>, ConfigError> {
+        needs_restart(&running.snapshot, &self.snapshot)
+    }
+}
+
+/// An action for the services. It refers to [`ConfigState::current`] unless it names a hash.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum ConfigAction {
+    /// The first configuration is available, so Asterisk may start.
+    AllowStart,
+    /// This standby's Asterisk starts again, on trial.
+    StartTrial,
+    /// The trial passed: announce that to the other nodes, which are waiting for it.
+    Accept,
+    /// The trial or reload failed, and the previous configuration is current again.
+    RollBack,
+    /// The active's Asterisk reads its files again.
+    Reload,
+    /// Use the configuration at Asterisk's next start; the running process answers no SIP.
+    UseAtNextStart,
+    /// The configuration with this hash needs a restart, so the role moves to a standby that already runs it.
+    Switchover {
+        hash: String,
+        /// The move can wait for calls to end.
+        can_wait: bool,
+    },
+}
+
+pub(super) struct ConfigState<C = BuiltConfig> {
+    node: String,
+    current: Option<C>,
+    candidate: Option<C>,
+    /// The previous configuration, during a trial or reload.
+    previous: Option<C>,
+    /// Files that changed during a trial or reload. They wait for its end, whose verdict is not about them.
+    queued: Option<Result<C, Problem>>,
+    rollout: Rollout,
+    is_reloading: bool,
+    problem: Option<Problem>,
+    /// The active to which the current configuration was last announced, and when.
+    last_announced: Option<(Seat, BootTime)>,
+}
+
+impl<C: ConfigVersion> ConfigState<C> {
+    pub(super) fn new(node: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            current: None,
+            candidate: None,
+            previous: None,
+            queued: None,
+            rollout: Rollout::default(),
+            is_reloading: false,
+            problem: None,
+            last_announced: None,
+        }
+    }
+
+    /// The configuration that Asterisk has started with, or will.
+    pub(super) fn current(&self) -> Option<&C> {
+        self.current.as_ref()
+    }
+
+    /// The configuration in effect: on the active, the previous one until its reload has finished.
+    pub(super) fn effective(&self, is_active: bool) -> Option<&C> {
+        let previous = self.previous.as_ref();
+        let previous = previous.filter(|_| is_active && self.is_reloading);
+        previous.or(self.current.as_ref())
+    }
+
+    /// The current configuration, unless a trial or reload is in progress.
+    pub(super) fn settled(&self) -> Option<&C> {
+        let is_settled = !self.is_on_trial() && !self.is_reloading;
+        self.current.as_ref().filter(|_| is_settled)
+    }
+
+    /// The previous and the current configuration, during a standby's trial.
+    pub(super) fn on_trial(&self) -> Option<(&C, &C)> {
+        let pair = self.previous.as_ref().zip(self.current.as_ref());
+        pair.filter(|_| self.is_on_trial())
+    }
+
+    /// A standby's Asterisk is on trial: it is not to take over.
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.rollout.is_on_trial()
+    }
+
+    /// Whether a reload is in progress.
+    pub(super) fn is_reloading(&self) -> bool {
+        self.is_reloading
+    }
+
+    /// The problem of the user's files.
+    pub(super) fn problem(&self) -> Option<&Problem> {
+        self.problem.as_ref()
+    }
+
+    /// The problem with the user's files, if it leaves Asterisk without any configuration.
+    pub(super) fn fatal_problem(&self) -> Option<&Problem> {
+        self.problem().filter(|_| self.current.is_none())
+    }
+
+    /// When [`ConfigState::on_tick`] has something to do.
+    pub(super) fn next_deadline(&self) -> Option<BootTime> {
+        self.rollout.next_deadline()
+    }
+
+    /// When this standby next announces its configuration.
+    pub(super) fn next_announcement_at(&self) -> Option<BootTime> {
+        self.last_announced
+            .map(|(_, at)| at.after(ANNOUNCE_INTERVAL))
+    }
+
+    /// Sets the first configuration. If that is a fallback, `problem` says what is wrong with the user's files.
+    pub(super) fn begin(&mut self, first: C, problem: Option<Problem>) {
+        self.current = Some(first);
+        self.problem = problem;
+    }
+
+    /// Takes a configuration built from the user's changed files.
+    pub(super) fn on_built(&mut self, now: BootTime, built: C) -> Option<ConfigAction> {
+        if self.previous.is_some() {
+            self.queued = Some(Ok(built));
+            return None;
+        }
+        (self.problem, self.queued) = (None, None);
+        let Some(current) = &self.current else {
+            self.current = Some(built);
+            return Some(ConfigAction::AllowStart);
+        };
+        let (hash, running) = (built.hash(), current.hash());
+        if let Some(why) = built.new_parse_error(current) {
+            tracing::error!(hash, why, "the changed configuration is not applied");
+            self.problem = Some(rejected(hash, &why));
+            self.candidate = None;
+            self.rollout.on_files(now, running, running);
+            return None;
+        }
+        tracing::info!(hash, running, "the configuration has changed");
+        self.rollout.on_files(now, hash, running);
+        self.candidate = Some(built);
+        None
+    }
+
+    /// The user's files cannot be built.
+    pub(super) fn on_build_failed(&mut self, error: &ConfigError) {
+        self.problem = Some(problem("ConfigInvalid", error.to_string()));
+        self.queued = self.previous.as_ref().and(self.problem.clone()).map(Err);
+    }
+
+    /// A peer announced that it runs `hash` successfully.
+    pub(super) fn on_peer_verified(&mut self, now: BootTime, node: &str, hash: &str) {
+        self.rollout.on_peer_verified(now, node, hash);
+    }
+
+    /// Asterisk has ended.
+    pub(super) fn on_exited(&mut self, now: BootTime) {
+        self.rollout.on_exited(now);
+    }
+
+    /// A reload has started.
+    pub(super) fn on_reload_started(&mut self) {
+        self.is_reloading = true;
+    }
+
+    /// A reload has finished or failed.
+    pub(super) fn on_reload_finished(
+        &mut self,
+        end: &ReloadOutcome,
+        is_serving: bool,
+    ) -> Option<ConfigAction> {
+        self.is_reloading = false;
+        // A manually requested reload does not affect the rollout.
+        self.previous.as_ref()?;
+        match end.evaluate(is_serving) {
+            ReloadVerdict::Keep => {
+                tracing::info!(?end, "the new configuration is applied by a reload");
+                self.commit();
+                None
+            }
+            ReloadVerdict::Retry => {
+                tracing::warn!(
+                    "another reload of Asterisk is still running: the new configuration waits for it"
+                );
+                self.problem = Some(problem(
+                    "ConfigWaiting",
+                    format!(
+                        "the new configuration waits: another reload of Asterisk on {} has not ended; if it never does, ask for a switchover",
+                        self.node
+                    ),
+                ));
+                Some(ConfigAction::Reload)
+            }
+            ReloadVerdict::RollBack => self
+                .roll_back(end.failure().unwrap_or_default())
+                .then_some(ConfigAction::Reload),
+        }
+    }
+
+    /// The order that is due. `fault` is the known fault of the configuration on trial, if any.
+    pub(super) fn on_tick(
+        &mut self,
+        now: BootTime,
+        state: RolloutInputs,
+        fault: Option<&str>,
+    ) -> Option<ConfigAction> {
+        match self.queued.take_if(|_| self.previous.is_none()) {
+            Some(Ok(built)) => drop(self.on_built(now, built)),
+            Some(Err(problem)) => self.problem = Some(problem),
+            None => {}
+        }
+        match self.rollout.on_tick(now, state) {
+            Some(RolloutAction::StartTrial) => {
+                let candidate = self.candidate.clone()?;
+                let hash = candidate.hash();
+                tracing::info!(hash, "this standby tries the new configuration");
+                self.previous = self.current.replace(candidate);
+                Some(ConfigAction::StartTrial)
+            }
+            Some(RolloutAction::Accept) => {
+                self.commit();
+                self.last_announced = None;
+                Some(ConfigAction::Accept)
+            }
+            Some(RolloutAction::RollBack) => self
+                .roll_back(fault.unwrap_or("its Asterisk did not live with it"))
+                .then_some(ConfigAction::RollBack),
+            Some(RolloutAction::Apply) => self.apply(),
+            Some(RolloutAction::UseAtNextStart) => {
+                let candidate = self.candidate.clone()?;
+                let hash = candidate.hash();
+                tracing::info!(
+                    hash,
+                    "the active has no SIP transport: using the new configuration at its next start"
+                );
+                self.current = Some(candidate);
+                self.commit();
+                Some(ConfigAction::UseAtNextStart)
+            }
+            None => {
+                self.report_if_overdue(now);
+                None
+            }
+        }
+    }
+
+    /// The hash to announce to the peers, if an announcement is due. `is_working`: whether this standby's Asterisk works with that configuration.
+    pub(super) fn due_announcement(
+        &mut self,
+        now: BootTime,
+        active: Seat,
+        is_working: bool,
+    ) -> Option<String> {
+        let is_due = self
+            .last_announced
+            .is_none_or(|(to, at)| to != active || now.since(at) >= ANNOUNCE_INTERVAL);
+        let current = self.current.as_ref()?;
+        if !is_due || !is_working || self.rollout.is_on_trial() {
+            return None;
+        }
+        self.last_announced = Some((active, now));
+        Some(current.hash().to_owned())
+    }
+
+    /// Applies the candidate on the active, after a standby has proven it.
+    fn apply(&mut self) -> Option<ConfigAction> {
+        let (candidate, current) = (self.candidate.clone()?, self.current.as_ref()?);
+        let hash = candidate.hash().to_owned();
+        match candidate.needs_restart(current) {
+            Ok(None) => {
+                tracing::info!(
+                    hash,
+                    "a standby has verified the new configuration: reloading Asterisk"
+                );
+                self.previous = self.current.replace(candidate);
+                Some(ConfigAction::Reload)
+            }
+            Ok(Some(start)) => {
+                tracing::info!(
+                    hash,
+                    what = start.what,
+                    "the new configuration needs a restart: switching over"
+                );
+                let can_wait = start.can_wait;
+                Some(ConfigAction::Switchover { hash, can_wait })
+            }
+            Err(error) => {
+                tracing::error!(reason = error.reason(), %error, "cannot compare the configuration snapshots");
+                self.rollout.on_failed();
+                None
+            }
+        }
+    }
+
+    /// Accepts the current configuration and drops the previous one.
+    fn commit(&mut self) {
+        self.previous = None;
+        self.problem = None;
+        self.rollout.on_applied();
+    }
+
+    /// Restores the previous configuration; returns false if there is none.
+    fn roll_back(&mut self, why: &str) -> bool {
+        let Some(previous) = self.previous.take() else {
+            return false;
+        };
+        let bad = self.current.replace(previous);
+        let hash = bad.as_ref().map(ConfigVersion::hash).unwrap_or_default();
+        tracing::error!(hash, why, "the new configuration failed: rolling back");
+        let why = format!(
+            "{why}; see Asterisk's log on {}, and mend the files",
+            self.node
+        );
+        self.problem = Some(rejected(hash, &why));
+        self.rollout.on_failed();
+        true
+    }
+
+    fn report_if_overdue(&mut self, now: BootTime) {
+        if let Some(hash) = self.rollout.overdue(now)
+            && self.problem.is_none()
+        {
+            self.problem = Some(problem(
+                "ConfigWaiting",
+                format!(
+                    "configuration {hash} waits: no standby lives with it yet; see the problems of the other nodes"
+                ),
+            ));
+        }
+    }
+}
+
+fn rejected(hash: &str, why: &str) -> Problem {
+    problem(
+        "ConfigRejected",
+        format!("configuration {hash} is not applied: {why}"),
+    )
+}
+
+fn problem(reason: &str, message: String) -> Problem {
+    Problem {
+        reason: reason.to_owned(),
+        message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const NOW: BootTime = BootTime(1_000_000_000_000);
+    const STANDBY: RolloutInputs = RolloutInputs::STANDBY;
+    const ACTIVE: RolloutInputs = RolloutInputs::ACTIVE;
+
+    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    struct FakeConfig(&'static str);
+
+    impl ConfigVersion for FakeConfig {
+        fn hash(&self) -> &str {
+            self.0
+        }
+
+        fn new_parse_error(&self, _running: &Self) -> Option<String> {
+            self.0.ends_with('!').then(|| "line 3 is wrong".to_owned())
+        }
+
+        fn needs_restart(&self, _running: &Self) -> Result<Option<RestartReason>, ConfigError> {
+            let start = self.0.ends_with('^').then(|| RestartReason {
+                what: "modules.conf".into(),
+                can_wait: true,
+            });
+            Ok(start)
+        }
+    }
+
+    fn at(seconds: u64) -> BootTime {
+        NOW.after(Duration::from_secs(seconds))
+    }
+
+    fn with_old() -> ConfigState<FakeConfig> {
+        let mut configs = ConfigState::new("pbx-a");
+        assert_eq!(
+            configs.on_built(NOW, FakeConfig("old")),
+            Some(ConfigAction::AllowStart)
+        );
+        configs
+    }
+
+    /// An active that is reloading `new`, which a peer has proven.
+    fn reloading() -> ConfigState<FakeConfig> {
+        let mut configs = with_old();
+        assert_eq!(configs.on_built(NOW, FakeConfig("new")), None);
+        configs.on_peer_verified(NOW, "pbx-b", "new");
+        assert_eq!(
+            configs.on_tick(NOW, ACTIVE, None),
+            Some(ConfigAction::Reload)
+        );
+        configs.on_reload_started();
+        configs
+    }
+
+    fn reason(configs: &ConfigState<FakeConfig>) -> Option<&str> {
+        configs.problem().map(|problem| problem.reason.as_str())
+    }
+
+    #[test]
+    fn files_that_change_during_a_reload_are_applied_after_it_however_it_ends() {
+        for end in [
+            ReloadOutcome::Read,
+            ReloadOutcome::Refused("no such thing".into()),
+        ] {
+            let mut configs = reloading();
+            configs.on_built(NOW, FakeConfig("newer"));
+            configs.on_reload_finished(&end, true);
+            configs.on_peer_verified(at(1), "pbx-b", "newer");
+            assert_eq!(
+                configs.on_tick(at(1), ACTIVE, None),
+                Some(ConfigAction::Reload)
+            );
+            assert_eq!(configs.current(), Some(&FakeConfig("newer")));
+        }
+    }
+
+    #[test]
+    fn active_uses_old_config_until_reload_finishes() {
+        let mut configs = reloading();
+        assert_eq!(configs.effective(true), Some(&FakeConfig("old")));
+        assert_eq!(configs.settled(), None);
+        assert_eq!(configs.on_reload_finished(&ReloadOutcome::Read, true), None);
+        assert_eq!(configs.effective(true), Some(&FakeConfig("new")));
+        assert_eq!(configs.settled(), Some(&FakeConfig("new")));
+        assert_eq!(configs.on_tick(at(60), ACTIVE, None), None);
+    }
+
+    /// The next start reads the new files, which another node has proven.
+    #[test]
+    fn demotion_during_reload_does_not_roll_back() {
+        for end in [
+            ReloadOutcome::AsteriskEnded,
+            ReloadOutcome::Refused("shutting down".into()),
+        ] {
+            let mut configs = reloading();
+            assert_eq!(configs.on_reload_finished(&end, false), None);
+            assert_eq!(configs.current(), Some(&FakeConfig("new")));
+            assert_eq!(configs.problem(), None);
+        }
+    }
+
+    #[test]
+    fn failed_reload_rolls_back_and_is_not_retried() {
+        let mut configs = reloading();
+        let end = ReloadOutcome::Refused("no such thing".into());
+        assert_eq!(
+            configs.on_reload_finished(&end, true),
+            Some(ConfigAction::Reload)
+        );
+        assert_eq!(configs.current(), Some(&FakeConfig("old")));
+        assert_eq!(reason(&configs), Some("ConfigRejected"));
+        configs.on_reload_started();
+        assert_eq!(configs.on_reload_finished(&ReloadOutcome::Read, true), None);
+        configs.on_built(at(1), FakeConfig("new"));
+        configs.on_peer_verified(at(31), "pbx-b", "new");
+        assert_eq!(configs.on_tick(at(31), ACTIVE, None), None);
+    }
+
+    #[test]
+    fn another_reload_under_way_is_waited_for() {
+        let mut configs = reloading();
+        assert_eq!(
+            configs.on_reload_finished(&ReloadOutcome::Busy, true),
+            Some(ConfigAction::Reload)
+        );
+        assert_eq!(configs.current(), Some(&FakeConfig("new")));
+        assert_eq!(reason(&configs), Some("ConfigWaiting"));
+        configs.on_reload_started();
+        configs.on_reload_finished(&ReloadOutcome::Read, true);
+        assert_eq!(configs.problem(), None);
+    }
+
+    #[test]
+    fn manual_reload_does_not_affect_pending_config() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new"));
+        configs.on_reload_started();
+        let end = ReloadOutcome::Refused("no such thing".into());
+        assert_eq!(configs.on_reload_finished(&end, true), None);
+        assert_eq!(
+            (configs.current(), configs.problem()),
+            (Some(&FakeConfig("old")), None)
+        );
+        assert_eq!(
+            configs.on_tick(NOW, STANDBY, None),
+            Some(ConfigAction::StartTrial)
+        );
+    }
+
+    /// A standby promoted during its trial keeps the candidate and still awaits the verdict.
+    #[test]
+    fn a_promotion_in_the_middle_of_a_trial_ends_it_by_its_verdict() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new"));
+        assert_eq!(
+            configs.on_tick(NOW, STANDBY, None),
+            Some(ConfigAction::StartTrial)
+        );
+        assert_eq!(
+            configs.on_trial(),
+            Some((&FakeConfig("old"), &FakeConfig("new")))
+        );
+        configs.on_exited(NOW);
+        assert_eq!(configs.on_tick(at(1), ACTIVE, None), None);
+        assert_eq!(configs.effective(true), Some(&FakeConfig("new")));
+        let unhealthy = RolloutInputs {
+            is_unhealthy: true,
+            ..ACTIVE
+        };
+        let action = configs.on_tick(at(4), unhealthy, Some("no phone is answered"));
+        assert_eq!(action, Some(ConfigAction::RollBack));
+        assert_eq!(configs.current(), Some(&FakeConfig("old")));
+        let message = &configs.problem().unwrap().message;
+        assert!(message.contains("no phone is answered"), "{message}");
+    }
+
+    #[test]
+    fn a_change_that_needs_a_restart_moves_the_role_and_changes_nothing_here() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new^"));
+        configs.on_peer_verified(NOW, "pbx-b", "new^");
+        let action = configs.on_tick(NOW, ACTIVE, None);
+        let hash = "new^".to_owned();
+        let can_wait = true;
+        assert_eq!(action, Some(ConfigAction::Switchover { hash, can_wait }));
+        assert_eq!(configs.current(), Some(&FakeConfig("old")));
+    }
+
+    #[test]
+    fn unparsable_config_gets_no_trial() {
+        let mut configs = with_old();
+        assert_eq!(configs.on_built(NOW, FakeConfig("new!")), None);
+        assert_eq!(reason(&configs), Some("ConfigRejected"));
+        assert_eq!(configs.fatal_problem(), None);
+        assert_eq!(configs.on_tick(at(60), STANDBY, None), None);
+        configs.on_built(at(61), FakeConfig("old"));
+        assert_eq!(configs.problem(), None);
+    }
+
+    #[test]
+    fn config_is_announced_to_new_active_at_once_then_periodically() {
+        let mut configs = with_old();
+        assert_eq!(
+            configs.due_announcement(NOW, Seat(1), false),
+            None,
+            "it does not live"
+        );
+        assert_eq!(
+            configs.due_announcement(NOW, Seat(1), true).as_deref(),
+            Some("old")
+        );
+        assert_eq!(configs.due_announcement(at(7), Seat(1), true), None);
+        assert_eq!(
+            configs.due_announcement(at(7), Seat(2), true).as_deref(),
+            Some("old")
+        );
+        assert_eq!(configs.next_announcement_at(), Some(at(15)));
+        assert_eq!(
+            configs.due_announcement(at(15), Seat(2), true).as_deref(),
+            Some("old")
+        );
+    }
+}

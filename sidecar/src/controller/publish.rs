@@ -1,0 +1,185 @@
+//! Publishes this node's condition to the core, its report to clients, and its history to the metrics.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use pbx_asterisk::sip_readiness::SipReadiness;
+use pbx_asterisk::supervisor::Phase;
+use pbx_core::{Condition, Input, Role};
+use pbx_crds::cluster::StandbyMode;
+use pbx_crds::copies::{COPY_BEHIND, why_behind};
+use pbx_crds::health::HealthStatus;
+use pbx_crds::report::{Problem, Report};
+use pbx_support::metrics::Reason;
+use pbx_support::role::RoleState;
+
+use super::report::{
+    ReportInputs, build_report, key_mismatch_problem, no_quorum_problem, slow_link_problem,
+};
+use super::{Controller, now};
+use crate::config::ValidatedConfig;
+use crate::state_store::history::History;
+
+impl Controller {
+    pub(super) fn send_condition(&mut self) {
+        let condition = Condition {
+            is_ready: self.is_ready(),
+            is_api_reachable: self.is_api_reachable,
+            rank: self.rank(),
+            is_held_back: self.is_held_back() || self.fault_follows_role(),
+        };
+        if self.sent_condition != Some(condition) {
+            self.sent_condition = Some(condition);
+            self.send_input(&Input::Condition(condition));
+        }
+    }
+
+    /// On the active, updates the redundancy gauge and notifies hooks when redundancy is lost or restored.
+    pub(super) fn tick_redundancy(&mut self) {
+        let is_active = self.active_epoch.is_some();
+        // An active that needs the witness gets no votes from its standbys: it may hear them, but they do not hear it.
+        let is_redundant = self.has_successor(None) && !self.channels.view.borrow().holds_witness;
+        self.metrics
+            .redundant
+            .set(i64::from(is_active && is_redundant));
+        if let Some(event) = self.redundancy.on_tick(now(), is_active, is_redundant) {
+            tracing::warn!(event = event.as_str(), "redundancy changed");
+            self.notify_hooks(event, None, None);
+        }
+    }
+
+    pub(super) fn tick_replication(&self) {
+        let role_state = RoleState::from(&*self.channels.view.borrow());
+        self.channels.replication.send_if_modified(|replication| {
+            replication.on_role(now(), role_state.is_active, role_state.has_active);
+            // This loop is the only listener.
+            false
+        });
+    }
+
+    pub(super) fn update_ledger_metrics(&self) {
+        self.metrics
+            .ledger_digest
+            .store(self.history.digest(), Ordering::Relaxed);
+        // A cause whose last record has left the history must not keep its count.
+        self.metrics.role_changes.clear();
+        for record in self.history.ledger().entries.values() {
+            let gauge = self.metrics.role_changes.get_or_create(&Reason {
+                reason: record.cause.as_str(),
+            });
+            let count = self
+                .history
+                .ledger()
+                .entries
+                .values()
+                .filter(|other| other.cause == record.cause)
+                .count();
+            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub(super) fn publish(&mut self) {
+        let view = *self.channels.view.borrow_and_update();
+        if !view.has_started {
+            return;
+        }
+        self.metrics
+            .active
+            .set(i64::from(view.role == Role::Active));
+        self.metrics.epoch.set(view.epoch.cast_signed());
+        self.quorum_diagnosis.on_view(&view);
+        let can_win_election =
+            self.quorum_diagnosis
+                .can_win_election(&self.config, &view, self.is_api_reachable);
+        let silent_peers =
+            self.quorum_diagnosis
+                .problem(&self.config, &view, self.is_api_reachable);
+        let slow = slow_link_problem(&self.config, &view);
+        let no_quorum = no_quorum_problem(&view);
+        let key_mismatch = key_mismatch_problem(&self.config, &view);
+        let switchover = self.switchover_status();
+        let has_asterisk = !self.config.file.vote_only;
+        let serving = self.serving_problem().filter(|_| has_asterisk);
+        let ignored = self
+            .asterisk_config
+            .current()
+            .and_then(|built_config| built_config.snapshot.problem());
+        let not_saved = self.last_good_problem();
+        let mut replication = self.channels.replication.borrow().status(now());
+        replication.retain(|_| has_asterisk);
+        let behind = why_behind(&self.config.node, &replication).map(|message| Problem {
+            reason: COPY_BEHIND.into(),
+            message,
+        });
+        let inputs = ReportInputs {
+            view,
+            replication: &replication,
+            is_catching_up: self.channels.replication.borrow().is_catching_up(now()),
+            phase: self.supervisor.phase(),
+            is_ready: self.is_ready(),
+            sip_readiness: self.serving.sip_readiness(),
+            can_win_election,
+            is_terminating: self.shutdown.is_started(),
+            version: self
+                .asterisk
+                .booted()
+                .and_then(|booted| booted.version.as_deref()),
+            config_hash: self
+                .asterisk_config
+                .effective(self.active_epoch.is_some())
+                .map(|built_config| built_config.snapshot.hash.as_str()),
+            problem: self
+                .asterisk
+                .crash_loop()
+                .or(self.asterisk_config.fatal_problem())
+                .or_else(|| self.endpoints.as_ref()?.problem())
+                .or(self.lockout.problem())
+                .or(serving.as_ref())
+                .or_else(|| self.vip.as_ref()?.problem())
+                .or(no_quorum.as_ref())
+                .or(key_mismatch.as_ref())
+                .or(silent_peers.as_ref())
+                .or(self.asterisk_config.problem())
+                .or(self.drills.problem())
+                .or(behind.as_ref())
+                .or(slow.as_ref())
+                .or(ignored.as_ref())
+                .or(not_saved.as_ref()),
+            health: &self.health.assessment.status,
+            switchover: switchover.as_ref(),
+            is_cold: self.config.file.asterisk.standby == StandbyMode::Cold,
+            ledger: self.history.ledger(),
+        };
+        let config = self.config.clone();
+        self.channels.report.send_if_modified(|before| {
+            let report = build_report(&config, &inputs, Some(before));
+            let is_new = **before != report;
+            if is_new {
+                *before = Arc::new(report);
+            }
+            is_new
+        });
+    }
+}
+
+/// The report of a node of which nothing is known yet.
+pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
+    let inputs = ReportInputs {
+        view: crate::daemon::view_before_start(),
+        replication: &[],
+        is_catching_up: false,
+        phase: Phase::Stopped,
+        is_ready: false,
+        sip_readiness: SipReadiness::default(),
+        can_win_election: false,
+        is_terminating: false,
+        version: None,
+        config_hash: None,
+        problem: None,
+        health: &HealthStatus::default(),
+        switchover: None,
+        is_cold: false,
+        ledger: history.ledger(),
+    };
+    build_report(config, &inputs, None)
+}

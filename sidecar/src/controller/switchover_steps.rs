@@ -1,0 +1,465 @@
+//! Planned moves in the services: carries out manual and scheduled requests step by step, and reports their progress.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use pbx_asterisk::config::drain_blocker;
+use pbx_asterisk::drain;
+use pbx_asterisk::supervisor::Phase;
+use pbx_call_state::tracker;
+use pbx_call_state::tracker::HandoverForecast;
+use pbx_calls::HandoverNotice;
+use pbx_core::{BootTime, Cause, Command, Input, Seat, Suppression};
+use pbx_crds::switchover::{HookEvent, SwitchoverStatus, SwitchoverStrategy};
+use tokio::sync::oneshot;
+use tokio::task::spawn_local;
+
+use super::{Controller, TaskEvent, now};
+use crate::controller::hooks::HookPayload;
+use crate::controller::quorum_diagnosis::{node_count, peer_seats};
+use crate::daemon::{CoreView, ToCore};
+use crate::switchover::drills::DrillConditions;
+use crate::switchover::request::ManualRequest;
+use crate::switchover::state_machine::{
+    Preconditions, SwitchoverError, SwitchoverRequest, SwitchoverStep,
+};
+use crate::switchover::{drills, request};
+
+/// Closing Asterisk to new calls takes a few milliseconds; the kernel's deadline is slightly later than this one.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(400);
+/// How long to wait for the peers to acknowledge the calls. Without that, the new active would end calls that stay here, and miss the newest calls that move.
+const CALL_REPLICATION_TIMEOUT: Duration = Duration::from_millis(200);
+/// The part of the grace period reserved for the handover, leaving the cluster and the guard.
+const SHUTDOWN_RESERVE: Duration = Duration::from_secs(12);
+
+impl Controller {
+    /// Handles a new value of the resource's switchover annotation.
+    pub(super) fn on_manual_request(&mut self, value: &str) {
+        let is_active = self.active_epoch.is_some();
+        let parsed = match request::parse(value) {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                if is_active {
+                    tracing::warn!(%error, "cannot parse the switchover request");
+                    let switchover_request =
+                        self.build_switchover_request(None, None, Cause::Switchover, value);
+                    let objection = SwitchoverError::Malformed(error.to_string());
+                    self.switchover
+                        .record_refusal(switchover_request, &objection);
+                }
+                return;
+            }
+        };
+        match parsed {
+            ManualRequest::Switchover { to, .. } if !is_active => {
+                if to.as_deref() == Some(&self.config.node) {
+                    self.allow_manual_takeover();
+                }
+            }
+            _ if !is_active => {}
+            ManualRequest::Switchover { to, strategy } => {
+                let _ = self.begin_switchover(to.as_deref(), strategy, Cause::Switchover, value);
+            }
+            ManualRequest::Drill => {
+                let _ = self.begin_drill(value);
+            }
+            ManualRequest::Cancel => {
+                let _ = self.switchover.cancel();
+            }
+        }
+    }
+
+    /// Handles a request from the request file, which can also pause and resume.
+    pub(super) fn on_request_file(&mut self, value: &str) {
+        match value {
+            "pause" => self.set_paused(true),
+            "resume" => self.set_paused(false),
+            other => self.on_manual_request(other),
+        }
+    }
+
+    /// Starts a requested or scheduled switchover. A refusal also appears in the status.
+    pub(super) fn begin_switchover(
+        &mut self,
+        to: Option<&str>,
+        strategy: Option<SwitchoverStrategy>,
+        cause: Cause,
+        who: &str,
+    ) -> Result<(), SwitchoverError> {
+        let seat = to.map(|name| self.seat_of(name)).transpose();
+        let switchover_request =
+            self.build_switchover_request(seat.clone().ok().flatten(), strategy, cause, who);
+        let started = match seat {
+            Ok(seat) => {
+                let preconditions = self.switchover_preconditions(seat);
+                self.switchover
+                    .begin(now(), switchover_request.clone(), &preconditions)
+            }
+            Err(objection) => Err(objection),
+        };
+        match started {
+            Ok(step) => {
+                tracing::info!(who, ?cause, to, strategy = ?switchover_request.strategy, "a switchover begins");
+                if let Some(step) = step {
+                    self.run_switchover_step(step);
+                }
+                Ok(())
+            }
+            Err(objection) => {
+                tracing::warn!(who, reason = objection.reason(), %objection, "switchover refused");
+                self.switchover
+                    .record_refusal(switchover_request, &objection);
+                self.count_suppressed(objection.reason());
+                Err(objection)
+            }
+        }
+    }
+
+    /// Starts a switchover that tests the standby, unless the cluster's state rules out a drill.
+    pub(super) fn begin_drill(&mut self, who: &str) -> Result<(), &'static str> {
+        let drill_conditions = self.drill_conditions();
+        if let Some(reason) = drills::skip_reason(drill_conditions) {
+            tracing::warn!(reason, "a drill is skipped");
+            self.count_suppressed(reason);
+            let why = format!("skipped: {reason}");
+            self.notify_hooks(HookEvent::Drill, Some(why), None);
+            return Err(reason);
+        }
+        let strategy = match (
+            self.live_settings.drills.strategy,
+            self.live_settings.switchover.strategy,
+        ) {
+            (Some(drill_strategy), _) => drill_strategy,
+            (None, SwitchoverStrategy::Move) => SwitchoverStrategy::Move,
+            (None, _) => SwitchoverStrategy::WhenIdle,
+        };
+        let started = self.begin_switchover(None, Some(strategy), Cause::Drill, who);
+        started.map_err(|objection| objection.reason())
+    }
+
+    /// The active's pod is terminating: treats its calls by the switchover strategy, as far as the grace period allows.
+    pub(super) fn switch_over_before_shutdown(&mut self, grace_ends: BootTime) {
+        let strategy = self.live_settings.switchover.strategy;
+        let is_active = self.active_epoch.is_some() && !self.switchover.is_busy();
+        if !is_active || strategy == SwitchoverStrategy::Immediate {
+            return;
+        }
+        let configured_timeout = self.live_settings.switchover.timeout.get();
+        let left = grace_ends.since(now()).saturating_sub(SHUTDOWN_RESERVE);
+        let switchover_request = SwitchoverRequest {
+            timeout: configured_timeout.min(left),
+            ..self.build_switchover_request(None, None, Cause::PodDeleted, "end of the pod")
+        };
+        // If the move is refused, the pod still ends, without waiting for calls.
+        if let Ok(Some(step)) = self.switchover.begin(
+            now(),
+            switchover_request,
+            &self.switchover_preconditions(None),
+        ) {
+            self.run_switchover_step(step);
+        }
+    }
+
+    /// Runs the steps of moves and drills that are due.
+    pub(super) fn tick_switchover(&mut self) {
+        if let Some(step) = self.switchover.on_tick(now()) {
+            self.run_switchover_step(step);
+        }
+        // All nodes have the same schedule, but only the active acts on it.
+        if self.drills.is_due(Timestamp::now()) && self.active_epoch.is_some() {
+            let _ = self.begin_drill("schedule");
+        }
+    }
+
+    /// Time until the next step of a move, or the next drill.
+    pub(super) fn switchover_wait(&self) -> Option<Duration> {
+        let until_step = self.switchover.next_deadline().map(|due| due.since(now()));
+        let until_drill = self.drills.wait(Timestamp::now());
+        until_step.into_iter().chain(until_drill).min()
+    }
+
+    pub(super) fn run_switchover_step(&mut self, step: SwitchoverStep) {
+        match step {
+            SwitchoverStep::CountCalls => self.count_calls(),
+            SwitchoverStep::Unregister => {
+                // WhenIdle does not wait: a call that begins meanwhile would be cut.
+                let waits = |switchover_request: &SwitchoverRequest| {
+                    switchover_request.cause == Cause::PodDeleted
+                        && switchover_request.strategy != SwitchoverStrategy::WhenIdle
+                };
+                let waits = self
+                    .switchover
+                    .progress()
+                    .is_some_and(|progress| waits(&progress.request));
+                self.prepare_handover(waits, TaskEvent::TrunksUnregistered);
+            }
+            SwitchoverStep::ReplicateCalls => self.replicate_calls(),
+            SwitchoverStep::Register => self.reregister_trunks(),
+            SwitchoverStep::HandOver {
+                to,
+                cause,
+                drain_until: None,
+            } => self.send_input(&Input::Command(Command::Switchover { to, cause })),
+            SwitchoverStep::HandOver {
+                to,
+                cause,
+                drain_until: Some(until),
+            } => self.drain(ToCore::Drain { to, cause, until }),
+        }
+    }
+
+    /// The peers learn first that the calls stay here.
+    fn drain(&self, order: ToCore) {
+        let acked = self.send_handover_notice(tracker::HandoverMode::Drain);
+        let to_core = self.channels.to_core.clone();
+        spawn_local(async move {
+            acked.await;
+            let _ = to_core.send(order).await;
+        });
+    }
+
+    /// The peers learn first of the newest calls.
+    fn replicate_calls(&self) {
+        let acked = self.send_handover_notice(tracker::HandoverMode::Recover);
+        let task_events = self.task_events.clone();
+        spawn_local(async move {
+            let outlook = acked.await;
+            let _ = task_events.send(TaskEvent::CallsReplicated(outlook)).await;
+        });
+    }
+
+    /// Resolves when the peers have acknowledged what happens to the calls; `None` if they did not in time.
+    fn send_handover_notice(
+        &self,
+        kind: tracker::HandoverMode,
+    ) -> impl Future<Output = Option<HandoverForecast>> + use<> {
+        let (acked, outlook) = oneshot::channel();
+        let _ = self.channels.handover_notices.try_send(HandoverNotice {
+            mode: kind,
+            reply: acked,
+        });
+        async move {
+            let acked = tokio::time::timeout(CALL_REPLICATION_TIMEOUT, outlook).await;
+            acked.ok()?.ok()
+        }
+    }
+
+    pub(super) fn on_calls_replicated(&mut self, outlook: Option<HandoverForecast>) {
+        match outlook {
+            Some(HandoverForecast {
+                calls,
+                unrecoverable: ending,
+            }) => {
+                tracing::info!(calls, ending, "calls replicated to the peers");
+            }
+            None => {
+                tracing::warn!(
+                    "the other nodes may not know the newest calls of this one: phones in calls that were just answered may be told that these are over"
+                );
+            }
+        }
+        if let Some(step) = self.switchover.on_calls_replicated(now(), outlook) {
+            self.run_switchover_step(step);
+        }
+    }
+
+    pub(super) fn on_trunks_unregistered(&mut self) {
+        if let Some(step) = self.switchover.on_unregistered(now()) {
+            self.run_switchover_step(step);
+        }
+    }
+
+    pub(super) fn on_call_count(&mut self, calls: u32) {
+        self.metrics.calls_left.set(i64::from(calls));
+        if let Some(step) = self.switchover.on_call_count(calls) {
+            self.run_switchover_step(step);
+        }
+    }
+
+    /// The core wants this Asterisk closed to new work, and waits for the answer under the kernel's deadline.
+    pub(super) fn close_asterisk(&mut self) {
+        let (to_core, task_events) = (self.channels.to_core.clone(), self.task_events.clone());
+        let Some(built_config) = self.asterisk_config.current().cloned() else {
+            return self.send(ToCore::Closed(false));
+        };
+        self.clear_asterisk_process();
+        spawn_local(async move {
+            let closed = drain::close(&built_config, CLOSE_TIMEOUT).await;
+            let _ = to_core.send(ToCore::Closed(closed.is_ok())).await;
+            let mut closed = match closed {
+                Ok(closed) => closed,
+                Err(error) => {
+                    tracing::warn!(reason = error.reason(), %error, "cannot drain Asterisk: its calls end now");
+                    return;
+                }
+            };
+            let mut left = Some(closed.count());
+            while let Some(calls) = left {
+                let _ = task_events.send(TaskEvent::CallCount(calls)).await;
+                left = closed.next().await;
+            }
+        });
+    }
+
+    /// The core refused a move, requested either for health or as a switchover.
+    pub(super) fn on_switchover_refused(&mut self, reason: Suppression) {
+        let reason = suppression_reason(reason);
+        if self.switchover.on_refused(reason) {
+            // Its trunks were unregistered for the move.
+            self.reregister_trunks();
+            self.count_suppressed(reason);
+        } else if !self.on_health_refused(reason) {
+            self.count_suppressed(reason);
+        }
+    }
+
+    /// Tells the hooks of `event`.
+    pub(super) fn notify_hooks(
+        &self,
+        event: HookEvent,
+        cause: Option<String>,
+        from: Option<String>,
+    ) {
+        let payload = HookPayload {
+            event: event.as_str(),
+            cluster: self.config.file.cluster.clone(),
+            node: self.config.node.clone(),
+            time: Timestamp::now(),
+            epoch: self.channels.view.borrow().epoch,
+            cause,
+            from,
+            health: self.health.assessment.status.level.as_str(),
+        };
+        self.hooks.notify(event, payload);
+    }
+
+    /// The status of the current or last move.
+    pub(super) fn switchover_status(&mut self) -> Option<SwitchoverStatus> {
+        let progress = self.switchover.progress()?;
+        let to = progress.request.to.map(|seat| self.config.name_of(seat));
+        let wall_time = Timestamp::now();
+        Some(
+            self.switchover_reporter
+                .status(now(), wall_time, progress, to),
+        )
+    }
+
+    /// Whether automatic failover is disabled.
+    pub(super) fn is_held_back(&self) -> bool {
+        self.manual_requests
+            .is_held_back(now(), &self.live_settings)
+    }
+
+    /// Lets a held-back node take over when an administrator names it while no node is active.
+    pub(super) fn allow_manual_takeover(&mut self) {
+        if self.is_held_back() && self.channels.view.borrow().active.is_none() {
+            tracing::info!("manual takeover allowed");
+            self.manual_requests.allow_takeover(now());
+        }
+    }
+
+    fn build_switchover_request(
+        &self,
+        to: Option<Seat>,
+        strategy: Option<SwitchoverStrategy>,
+        cause: Cause,
+        who: &str,
+    ) -> SwitchoverRequest {
+        let defaults = &self.live_settings.switchover;
+        SwitchoverRequest {
+            to,
+            cause,
+            strategy: strategy.unwrap_or(defaults.strategy),
+            timeout: defaults.timeout.get(),
+            requested_by: who.to_owned(),
+        }
+    }
+
+    fn switchover_preconditions(&self, to: Option<Seat>) -> Preconditions {
+        Preconditions {
+            is_serving: self.active_epoch.is_some()
+                && self.supervisor.phase() == Phase::Booted
+                && !self.shutdown.is_started(),
+            is_paused: self.live_settings.paused,
+            has_successor: self.has_successor(to),
+            drain_blocker: self.drain_blocker(),
+            recovers_calls: self.config.file.calls.recover,
+        }
+    }
+
+    /// Whether the node of this seat, or any other, could take over.
+    pub(super) fn has_successor(&self, to: Option<Seat>) -> bool {
+        self.has_ready_peer(|seat, _| to.is_none_or(|to| seat == usize::from(to.0)))
+    }
+
+    /// Whether a ready peer has a better rank than `rank`, as the core requires of a move for health.
+    pub(super) fn has_healthier_peer(&self, rank: u8) -> bool {
+        self.has_ready_peer(|seat, view| view.peer_ranks[seat] < rank)
+    }
+
+    fn has_ready_peer(&self, predicate: impl Fn(usize, &CoreView) -> bool) -> bool {
+        let view = self.channels.view.borrow();
+        let mut seats = peer_seats(&self.config, &view);
+        seats.any(|seat| view.is_peer_ready[seat] && predicate(seat, &view))
+    }
+
+    /// Why a draining Asterisk would lose its calls to the floating addresses, if it would.
+    pub(super) fn drain_blocker(&self) -> Option<String> {
+        let plan = self.config.vip_plan.as_ref()?;
+        if !plan.ports.is_empty() {
+            let why = "network.fence.ports close this host's own address as well: leave them out";
+            return Some(why.to_owned());
+        }
+        let vips: Vec<IpAddr> = plan.addresses.iter().map(|address| address.ip).collect();
+        let built_config = self.asterisk_config.current()?;
+        let blocker = drain_blocker(&built_config.snapshot, &vips);
+        blocker.unwrap_or_else(|error| Some(error.to_string()))
+    }
+
+    fn drill_conditions(&self) -> DrillConditions {
+        let view = self.channels.view.borrow();
+        let mut others = peer_seats(&self.config, &view);
+        DrillConditions {
+            is_paused: self.live_settings.paused,
+            is_switching_over: self.switchover.is_busy(),
+            level: self.health.assessment.status.level,
+            are_standbys_ready: others.all(|seat| view.is_peer_ready[seat]),
+        }
+    }
+
+    fn seat_of(&self, name: &str) -> Result<Seat, SwitchoverError> {
+        let names = &self.config.names;
+        let seat = names.iter().position(|known| known == name);
+        let nodes = node_count(&self.config, &self.channels.view.borrow());
+        seat.filter(|seat| *seat < nodes)
+            .map(|seat| Seat(seat as u8))
+            .ok_or_else(|| SwitchoverError::NoSuchNode(name.chars().take(80).collect()))
+    }
+
+    fn count_calls(&self) {
+        let (Some(booted), task_events) =
+            (self.asterisk.booted().cloned(), self.task_events.clone())
+        else {
+            return;
+        };
+        spawn_local(async move {
+            // A failed count is requested again later.
+            if let Ok(calls) = drain::count(&booted.ami).await {
+                let _ = task_events.send(TaskEvent::CallCount(calls)).await;
+            }
+        });
+    }
+}
+
+/// Stable, for metrics and status.
+pub(super) fn suppression_reason(reason: Suppression) -> &'static str {
+    match reason {
+        Suppression::NoSuccessor => "NoHeir",
+        Suppression::SuccessorNotReady => "HeirNotReady",
+        Suppression::SuccessorWithoutApi => "HeirWithoutApi",
+        Suppression::NotActive => "NotActive",
+        Suppression::SuccessorSicker => "HeirSicker",
+        Suppression::HeldBack => "HeldBack",
+    }
+}

@@ -1,0 +1,324 @@
+//! The AMI hub as a door: clients of this node reach the manager of whichever Asterisk serves, this node's or a peer's.
+//!
+//! Each node's manager has its own secret. A stream from a peer's hub is first sent that secret, authenticated and encrypted like all traffic
+//! between nodes; after that the stream carries raw AMI.
+
+use std::future::Future;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, ensure};
+use axum::Router;
+use pbx_ami::config::{AmiConfig, SpoolConfig, TlsConfig, UserConfig, read_secret, users_of};
+use pbx_ami::hub::Account;
+use pbx_ami::queue::Queue;
+use pbx_ami::shell::{self, Connection, Connector, Stream};
+use pbx_ami::user::{Secret, Users};
+use pbx_api::{ApiContext, View};
+use pbx_asterisk::config::{AMI_PORT, AMI_USER, ami_secret};
+use pbx_crds::sidecar_doors::AmiDoor;
+use pbx_peer::stream::message::{read_message, write_message};
+use pbx_peer::stream::{Dialer, Incoming, Routes, Service, serve_each_peer};
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, watch};
+
+use super::ListenerInputs;
+
+/// The queue's file in the record folder: it survives a sidecar restart, and lasts as long as the node.
+const QUEUE_FILE: &str = "ami-queue.redb";
+/// A secret has 64 bytes.
+const MAX_SECRET_BYTES: usize = 256;
+/// Changed users are noticed within this: kubelet takes up to a minute to write them.
+const USERS_POLL_INTERVAL: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Starts the hub if it is configured, and returns its HTTP routes.
+pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> Option<Router> {
+    let file = &inputs.config.file;
+    let local = LocalConnector {
+        config_dir: file.asterisk.config_dir.clone(),
+    };
+    // Even without a hub here, a peer's clients may need this node's Asterisk.
+    tokio::spawn(serve_peers(routes.subscribe(Service::Ami), local.clone()));
+    let interface = file.doors.ami.as_ref()?;
+    let (connector_tx, route) = watch::channel(None);
+    let connectors = Connectors {
+        local: Arc::new(local),
+        channel: api.dialer.clone(),
+    };
+    tokio::spawn(follow_active(api.view.clone(), connectors, connector_tx));
+    let opened = start(interface, inputs, route);
+    opened
+        .inspect_err(|error| {
+            tracing::error!(
+                error = format!("{error:#}"),
+                "the AMI hub cannot be opened: the node works, and clients of AMI do not reach it"
+            );
+        })
+        .ok()
+}
+
+fn start(
+    interface: &AmiDoor,
+    inputs: &ListenerInputs,
+    route: shell::Route,
+) -> anyhow::Result<Router> {
+    let file = &inputs.config.file;
+    let users_file = interface
+        .users_file
+        .as_deref()
+        .context("doors.ami.usersFile: missing: name a file that lists the users")?;
+    let tls = file.doors.tls.as_ref().zip(interface.tls_listen);
+    let config = AmiConfig {
+        listen: interface.listen.into_iter().collect(),
+        tls: tls.map(|(files, address)| TlsConfig {
+            listen: vec![address],
+            certificate: files.certificate.clone(),
+            key: files.key.clone(),
+        }),
+        socket: interface.socket.clone(),
+        users: users(users_file)?,
+        queue_file: Some(file.record_dir.join(QUEUE_FILE)),
+        spool: interface
+            .spool_dir
+            .clone()
+            .map(|dir| SpoolConfig { dir, user: None }),
+    };
+    let settings = config.check("doors.ami.");
+    let settings = settings.map_err(|problems| anyhow!(problems.join("; ")))?;
+    let hub = shell::start(&settings, route)?;
+    inputs.metrics.ami_hub.set(hub.counters.clone());
+    let queue = Queue::start(&file.record_dir.join(QUEUE_FILE), hub)?;
+    if let Some((folder, write)) = settings.spool {
+        pbx_ami::spool::start(folder, write, queue.clone())?;
+    }
+    tokio::spawn(watch_users(
+        users_file.into(),
+        config.users,
+        settings.users.clone(),
+    ));
+    Ok(pbx_ami::http::router(queue, settings.users))
+}
+
+/// Reads the users file and inlines the secret files that it names. Unreadable secrets are left for validation to report.
+fn users(path: &Path) -> anyhow::Result<Vec<UserConfig>> {
+    let text = std::fs::read_to_string(path)
+        .with_context(|| format!("doors.ami.usersFile: cannot read {}", path.display()))?;
+    let listed: Vec<UserConfig> = serde_yaml::from_str(&text)
+        .with_context(|| format!("{}: write a list of users", path.display()))?;
+    Ok(listed.into_iter().map(with_secret).collect())
+}
+
+fn with_secret(user: UserConfig) -> UserConfig {
+    let read = match (&user.secret, &user.secret_file) {
+        (None, Some(path)) => read_secret(path).ok(),
+        _ => None,
+    };
+    let Some(secret) = read else { return user };
+    UserConfig {
+        secret: Some(secret),
+        secret_file: None,
+        ..user
+    }
+}
+
+/// Reloads the users when their file, or a secret file that it names, changes. An invalid list changes nothing.
+async fn watch_users(path: PathBuf, mut known: Vec<UserConfig>, users: Users) {
+    loop {
+        sleep_coalesced(USERS_POLL_INTERVAL).await;
+        match reload_users(&path, &mut known, &users) {
+            Ok(true) => tracing::info!("the AMI hub's users were read again"),
+            Ok(false) => {}
+            Err(error) => tracing::warn!(
+                error = format!("{error:#}"),
+                "the AMI hub's new users are invalid: keeping the previous ones"
+            ),
+        }
+    }
+}
+
+/// Reloads the users, and returns whether they changed.
+fn reload_users(path: &Path, known: &mut Vec<UserConfig>, users: &Users) -> anyhow::Result<bool> {
+    let found = self::users(path)?;
+    if found == *known {
+        return Ok(false);
+    }
+    let mut problems = Vec::new();
+    let validated = users_of(&found, &mut problems);
+    ensure!(problems.is_empty(), problems.join("; "));
+    users.replace(validated);
+    *known = found;
+    Ok(true)
+}
+
+/// The means to reach the local manager and the peers' managers.
+struct Connectors {
+    local: Arc<LocalConnector>,
+    channel: Dialer,
+}
+
+/// Points the hub at the active's Asterisk whenever the active changes.
+async fn follow_active(
+    mut view: watch::Receiver<Arc<View>>,
+    connectors: Connectors,
+    connector_tx: watch::Sender<Option<Arc<dyn Connector>>>,
+) {
+    let mut known = None;
+    loop {
+        let (active, own) = {
+            let view = view.borrow_and_update();
+            (view.active, view.own)
+        };
+        if active != known {
+            known = active;
+            connector_tx.send_replace(active.map(|seat| -> Arc<dyn Connector> {
+                if seat == own {
+                    return connectors.local.clone();
+                }
+                Arc::new(PeerConnector {
+                    channel: connectors.channel.clone(),
+                    seat,
+                })
+            }));
+        }
+        if view.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// This node's manager.
+#[derive(Clone)]
+struct LocalConnector {
+    config_dir: PathBuf,
+}
+
+impl LocalConnector {
+    async fn connect(&self) -> io::Result<(TcpStream, Account)> {
+        let secret = ami_secret(&self.config_dir).map_err(io::Error::other)?;
+        let account = Account {
+            user: AMI_USER.to_owned(),
+            secret: Secret::new(secret),
+        };
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, AMI_PORT));
+        let connect = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
+        let stream = connect.await.map_err(|_| io::ErrorKind::TimedOut)??;
+        stream.set_nodelay(true)?;
+        Ok((stream, account))
+    }
+}
+
+impl Connector for LocalConnector {
+    fn connect(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
+        Box::pin(async {
+            let (stream, account) = self.connect().await?;
+            Ok((Box::new(stream) as Box<dyn Stream>, account))
+        })
+    }
+
+    fn connect_dedicated(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
+        Connector::connect(self)
+    }
+}
+
+/// A peer's manager.
+struct PeerConnector {
+    channel: Dialer,
+    seat: usize,
+}
+
+impl Connector for PeerConnector {
+    fn connect(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
+        Box::pin(async {
+            let mut stream = self.channel.open(self.seat, Service::Ami).await?;
+            let secret = read_message(&mut stream, MAX_SECRET_BYTES).await?;
+            let secret = secret.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let secret = String::from_utf8(secret).map_err(io::Error::other)?;
+            let account = Account {
+                user: AMI_USER.to_owned(),
+                secret: Secret::new(secret),
+            };
+            Ok((Box::new(stream) as Box<dyn Stream>, account))
+        })
+    }
+}
+
+/// Joins the streams of peers to this node's manager. A peer has one, and a new one ends the one before.
+async fn serve_peers(incoming: mpsc::Receiver<Incoming>, local: LocalConnector) {
+    serve_each_peer(incoming, |incoming| {
+        let (seat, local) = (incoming.seat, local.clone());
+        async move {
+            if let Err(error) = proxy_to_manager(incoming, &local).await {
+                tracing::debug!(seat, %error, "a peer's AMI stream ended");
+            }
+        }
+    })
+    .await;
+}
+
+async fn proxy_to_manager(incoming: Incoming, local: &LocalConnector) -> io::Result<()> {
+    let mut peer = incoming.stream;
+    let (mut manager, account) = local.connect().await?;
+    write_message(&mut peer, account.secret.as_bytes()).await?;
+    tokio::io::copy_bidirectional(&mut peer, &mut manager)
+        .await
+        .map(drop)
+}
+
+#[cfg(test)]
+#[path = "ami_hub_sample_tests.rs"]
+mod sample_tests;
+
+#[cfg(test)]
+mod tests {
+    use pbx_ami::user::Credentials;
+
+    use super::*;
+
+    #[test]
+    fn changed_users_are_read_again_and_broken_ones_change_nothing() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, secret) = (folder.path().join("users.yaml"), folder.path().join("desk"));
+        let list = format!(
+            "- {{name: desk, secretFile: {}, read: all}}",
+            secret.display()
+        );
+        std::fs::write(&secret, "first\n").unwrap();
+        std::fs::write(&path, &list).unwrap();
+        let mut known = users(&path).unwrap();
+        let live = Users::new(users_of(&known, &mut Vec::new()));
+        let accepts = |name, secret: &str| {
+            let proof = Credentials::Secret(secret.as_bytes());
+            live.authenticate(name, proof, None).is_some()
+        };
+        assert!(!reload_users(&path, &mut known, &live).unwrap() && accepts("desk", "first"));
+        std::fs::write(&secret, "second\n").unwrap();
+        assert!(reload_users(&path, &mut known, &live).unwrap());
+        assert!(accepts("desk", "second") && !accepts("desk", "first"));
+        std::fs::write(&path, format!("{list}\n- {{name: desk, secret: ''}}")).unwrap();
+        let problem = reload_users(&path, &mut known, &live)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            problem.contains("users[1].name: desk stands there twice"),
+            "{problem}"
+        );
+        std::fs::write(&path, "- {name: a, secretFile: /none}\n- {name: b}").unwrap();
+        let problems = reload_users(&path, &mut known, &live)
+            .unwrap_err()
+            .to_string();
+        let both = ["users[0].secretFile: /none", "users[1].secret: give either"];
+        assert!(
+            both.iter().all(|problem| problems.contains(problem)),
+            "{problems}"
+        );
+        assert!(accepts("desk", "second"));
+        std::fs::write(&path, format!("{list}\n- {{name: new, secret: x}}")).unwrap();
+        assert!(reload_users(&path, &mut known, &live).unwrap() && accepts("new", "x"));
+    }
+}

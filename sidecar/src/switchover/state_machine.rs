@@ -1,0 +1,440 @@
+//! A planned move of the role, from request to completion: a pure state machine that runs one move at a time.
+//!
+//! ```text
+//!            WhenIdle                 no calls, or timeout
+//!   begin ──────────► Waiting ────────────────────────────┐
+//!     │ all others         │ cancel                        ▼          the core demotes      closed, calls left
+//!     └──────────────────────────────────────────► Unregistering ──► Moving ──────────► Draining ─────► Done
+//!                          ▼                         │       ▲          │ the core refuses
+//!                      Cancelled                Move └► Replicating▼
+//!                                                                    Refused
+//! ```
+//!
+//! Before the core is asked, the trunks are unregistered, and with Move the other nodes are told of the calls. From then on nothing is called off:
+//! the role is on its way. Not here: whether the move is safe (the core), what closes Asterisk (`asterisk/calls.rs`), how calls are taken over
+//! (`calls/`).
+
+use std::time::Duration;
+
+use pbx_call_state::tracker::HandoverForecast;
+use pbx_core::{BootTime, Cause, Seat};
+use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
+use thiserror::Error;
+
+/// Calls are counted this often while a move waits for them to end.
+pub const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+/// The core answers at once; this is for an answer that was lost in a full queue.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A requested move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SwitchoverRequest {
+    /// The heir; `None` picks the best standby.
+    pub to: Option<Seat>,
+    /// Switchover, Drill, or another planned cause.
+    pub cause: Cause,
+    /// How calls are handled.
+    pub strategy: SwitchoverStrategy,
+    /// How long to wait for calls to end.
+    pub timeout: Duration,
+    /// The requester; for the annotation, its value.
+    pub requested_by: String,
+}
+
+/// The node's state when a move is requested.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Clone, Debug)]
+pub struct Preconditions {
+    /// This node serves, and its Asterisk is fully booted.
+    pub is_serving: bool,
+    /// Maintenance.
+    pub is_paused: bool,
+    /// The heir, or some standby, could take over.
+    pub has_successor: bool,
+    /// Why Drain would lose the calls: floating addresses take their traffic to the heir.
+    pub drain_blocker: Option<String>,
+    /// An heir takes over the calls of a dead Asterisk.
+    pub recovers_calls: bool,
+}
+
+/// Why a move is not begun. Nothing has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum SwitchoverError {
+    /// The request went to a node that is not serving.
+    #[error("this node is not active, or its Asterisk is just starting: ask the active node")]
+    NotActive,
+    /// Maintenance.
+    #[error("the cluster is paused: resume it first")]
+    Paused,
+    /// No standby could take over.
+    #[error("no standby is ready to take over: see the state of the nodes")]
+    NoSuccessor,
+    /// Another move is under way.
+    #[error("a switchover is under way: wait for its end or cancel it")]
+    Busy,
+    /// Drain would lose the calls when the floating addresses move.
+    #[error("floating addresses take the calls along: {0}; or choose WhenIdle or Immediate")]
+    CannotDrain(String),
+    /// Move needs call recovery, which is off.
+    #[error(
+        "calls cannot be taken along while calls.recover is false: set it to true, or choose Drain, WhenIdle or Immediate"
+    )]
+    CannotMoveCalls,
+    /// The named heir does not exist.
+    #[error("there is no node {0}: see the list of nodes")]
+    NoSuchNode(String),
+    /// The request is malformed.
+    #[error("{0}")]
+    Malformed(String),
+    /// There is nothing to cancel, or it is too late.
+    #[error("no switchover is waiting for the end of calls: there is nothing to cancel")]
+    NothingToCancel,
+}
+
+impl SwitchoverError {
+    /// Stable, for metrics and the status.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::NotActive => "NotActive",
+            Self::Paused => "Paused",
+            Self::NoSuccessor => "NoHeir",
+            Self::Busy => "Busy",
+            Self::CannotDrain(_) => "CannotDrain",
+            Self::CannotMoveCalls => "CannotTakeCalls",
+            Self::NoSuchNode(_) => "NoSuchNode",
+            Self::Malformed(_) => "NotUnderstood",
+            Self::NothingToCancel => "NothingToCancel",
+        }
+    }
+}
+
+/// The next action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SwitchoverStep {
+    /// Count the calls, then call [`Switchover::on_call_count`].
+    CountCalls,
+    /// Unregister the trunks, then call [`Switchover::on_unregistered`].
+    Unregister,
+    /// Make sure that the peers know every call, then call [`Switchover::on_calls_replicated`].
+    ReplicateCalls,
+    /// Register the trunks again: the move is not made.
+    Register,
+    /// Ask the core to hand over.
+    HandOver {
+        /// The heir.
+        to: Option<Seat>,
+        /// The cause to record in the history.
+        cause: Cause,
+        /// With Drain: existing calls may continue until then.
+        drain_until: Option<BootTime>,
+    },
+}
+
+/// A move's progress, for the status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The request.
+    pub request: SwitchoverRequest,
+    /// The move's state.
+    pub state: SwitchoverState,
+    /// The reason why the move waits, or why it ended.
+    pub message: String,
+    /// Calls that are still waited for.
+    pub calls_left: Option<u32>,
+}
+
+/// The state machine of planned moves.
+#[derive(Debug, Default)]
+pub struct Switchover {
+    stage: Stage,
+    progress: Option<Progress>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Waiting for the calls to end.
+    Waiting { until: BootTime, count_at: BootTime },
+    /// The trunks are being unregistered.
+    Unregistering,
+    /// The other nodes are being told of the calls.
+    ReplicatingCalls,
+    /// The core has been asked to hand over.
+    HandingOver {
+        until: BootTime,
+        /// With Move: how many calls there are, and how many cannot be taken along.
+        outlook: Option<HandoverForecast>,
+    },
+    /// The role has moved, and the remaining calls continue here.
+    Draining,
+}
+
+impl Switchover {
+    /// Begins a move and returns its first step. A waiting move gets its first step from [`Switchover::on_tick`] instead.
+    pub fn begin(
+        &mut self,
+        now: BootTime,
+        request: SwitchoverRequest,
+        preconditions: &Preconditions,
+    ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
+        check_preconditions(&request, preconditions, self.stage)?;
+        let (state, message) = match request.strategy {
+            SwitchoverStrategy::WhenIdle => {
+                (SwitchoverState::Waiting, "waits for the end of calls")
+            }
+            _ => (SwitchoverState::Moving, "hands over"),
+        };
+        let until = now.after(request.timeout);
+        self.progress = Some(Progress {
+            request,
+            state,
+            message: message.to_owned(),
+            calls_left: None,
+        });
+        if state == SwitchoverState::Waiting {
+            self.stage = Stage::Waiting {
+                until,
+                count_at: now,
+            };
+            return Ok(None);
+        }
+        self.stage = Stage::Unregistering;
+        Ok(Some(SwitchoverStep::Unregister))
+    }
+
+    /// Calls a waiting move off.
+    pub fn cancel(&mut self) -> Result<(), SwitchoverError> {
+        if !matches!(self.stage, Stage::Waiting { .. }) {
+            return Err(SwitchoverError::NothingToCancel);
+        }
+        self.end(SwitchoverState::Cancelled, "called off; the active goes on");
+        Ok(())
+    }
+
+    /// Records how many calls are left on this node.
+    pub fn on_call_count(&mut self, calls: u32) -> Option<SwitchoverStep> {
+        if let (Some(progress), false) = (&mut self.progress, self.stage == Stage::Idle) {
+            progress.calls_left = Some(calls);
+        }
+        let is_over = matches!(self.stage, Stage::Waiting { .. }) && calls == 0;
+        is_over.then(|| self.unregister())
+    }
+
+    /// The trunks are unregistered, as far as they could be.
+    pub fn on_unregistered(&mut self, now: BootTime) -> Option<SwitchoverStep> {
+        if self.stage != Stage::Unregistering {
+            return None;
+        }
+        if self.strategy() == Some(SwitchoverStrategy::Move) {
+            self.stage = Stage::ReplicatingCalls;
+            return Some(SwitchoverStep::ReplicateCalls);
+        }
+        self.hand_over(now, None)
+    }
+
+    /// The peers that could be reached know the calls. `outlook` is the calls' expected fate, if known.
+    pub fn on_calls_replicated(
+        &mut self,
+        now: BootTime,
+        outlook: Option<HandoverForecast>,
+    ) -> Option<SwitchoverStep> {
+        if self.stage != Stage::ReplicatingCalls {
+            return None;
+        }
+        self.hand_over(now, outlook)
+    }
+
+    fn hand_over(
+        &mut self,
+        now: BootTime,
+        outlook: Option<HandoverForecast>,
+    ) -> Option<SwitchoverStep> {
+        let request = &self.progress.as_ref()?.request;
+        let is_drain = request.strategy == SwitchoverStrategy::Drain;
+        let step = SwitchoverStep::HandOver {
+            to: request.to,
+            cause: request.cause,
+            drain_until: is_drain.then(|| now.after(request.timeout)),
+        };
+        self.stage = Stage::HandingOver {
+            until: now.after(ANSWER_TIMEOUT),
+            outlook,
+        };
+        Some(step)
+    }
+
+    /// The core refused a handover. Returns whether that was this move's; if so, the caller must register the trunks again.
+    pub fn on_refused(&mut self, reason: &str) -> bool {
+        let is_ours = matches!(self.stage, Stage::HandingOver { .. });
+        if is_ours {
+            let message = format!("{reason}: the active goes on");
+            self.end(SwitchoverState::Refused, &message);
+        }
+        is_ours
+    }
+
+    /// This node has ceased to be active.
+    pub fn on_demoted(&mut self) {
+        match self.stage {
+            Stage::Idle | Stage::Draining => {}
+            Stage::HandingOver { .. } if self.strategy() == Some(SwitchoverStrategy::Drain) => {
+                self.stage = Stage::Draining;
+                self.set_progress(
+                    SwitchoverState::Draining,
+                    "the role has moved; calls may end in peace",
+                );
+            }
+            Stage::HandingOver { outlook, .. } => {
+                self.end(SwitchoverState::Done, &completion_message(outlook));
+            }
+            Stage::Waiting { .. } | Stage::Unregistering | Stage::ReplicatingCalls => {
+                self.end(
+                    SwitchoverState::Refused,
+                    "another cause moved the role first",
+                );
+            }
+        }
+    }
+
+    /// Asterisk has gone.
+    pub fn on_exited(&mut self) {
+        if self.stage == Stage::Draining {
+            let cut = self
+                .progress
+                .as_ref()
+                .and_then(|progress| progress.calls_left);
+            let message = match cut {
+                None | Some(0) => "the role has moved, all calls have ended".to_owned(),
+                Some(left) => format!("the role has moved; {left} calls were cut at the timeout"),
+            };
+            self.end(SwitchoverState::Done, &message);
+        }
+    }
+
+    /// Returns the step that is due at `now`, if any.
+    pub fn on_tick(&mut self, now: BootTime) -> Option<SwitchoverStep> {
+        match &mut self.stage {
+            Stage::Waiting { until, .. } if now >= *until => Some(self.unregister()),
+            Stage::Waiting { count_at, .. } if now >= *count_at => {
+                *count_at = now.after(COUNT_INTERVAL);
+                Some(SwitchoverStep::CountCalls)
+            }
+            Stage::HandingOver { until, .. } if now >= *until => {
+                self.end(SwitchoverState::Refused, "no answer: the active goes on");
+                Some(SwitchoverStep::Register)
+            }
+            _ => None,
+        }
+    }
+
+    /// When [`Switchover::on_tick`] has something to do.
+    pub fn next_deadline(&self) -> Option<BootTime> {
+        match self.stage {
+            Stage::Waiting { until, count_at } => Some(until.min(count_at)),
+            Stage::HandingOver { until, .. } => Some(until),
+            _ => None,
+        }
+    }
+
+    /// A move is under way.
+    pub fn is_busy(&self) -> bool {
+        self.stage != Stage::Idle
+    }
+
+    /// Whether the core has been asked to hand over, or calls are draining. No other decision is made meanwhile.
+    pub fn is_handing_over(&self) -> bool {
+        matches!(self.stage, Stage::HandingOver { .. } | Stage::Draining)
+    }
+
+    /// The move that is under way, or the last one.
+    pub fn progress(&self) -> Option<&Progress> {
+        self.progress.as_ref()
+    }
+
+    /// Records a refused request, so that the requester finds the reason in the status.
+    pub fn record_refusal(&mut self, request: SwitchoverRequest, error: &SwitchoverError) {
+        if self.stage == Stage::Idle {
+            self.progress = Some(Progress {
+                request,
+                state: SwitchoverState::Refused,
+                message: error.to_string(),
+                calls_left: None,
+            });
+        }
+    }
+
+    fn unregister(&mut self) -> SwitchoverStep {
+        self.stage = Stage::Unregistering;
+        self.set_progress(SwitchoverState::Moving, "hands over");
+        SwitchoverStep::Unregister
+    }
+
+    fn strategy(&self) -> Option<SwitchoverStrategy> {
+        let progress = self.progress.as_ref()?;
+        Some(progress.request.strategy)
+    }
+
+    fn set_progress(&mut self, state: SwitchoverState, message: &str) {
+        if let Some(progress) = &mut self.progress {
+            progress.state = state;
+            message.clone_into(&mut progress.message);
+        }
+    }
+
+    fn end(&mut self, state: SwitchoverState, message: &str) {
+        self.stage = Stage::Idle;
+        self.set_progress(state, message);
+    }
+}
+
+fn check_preconditions(
+    request: &SwitchoverRequest,
+    preconditions: &Preconditions,
+    stage: Stage,
+) -> Result<(), SwitchoverError> {
+    if stage != Stage::Idle {
+        return Err(SwitchoverError::Busy);
+    }
+    if !preconditions.is_serving {
+        return Err(SwitchoverError::NotActive);
+    }
+    if preconditions.is_paused {
+        return Err(SwitchoverError::Paused);
+    }
+    if !preconditions.has_successor {
+        return Err(SwitchoverError::NoSuccessor);
+    }
+    match &preconditions.drain_blocker {
+        Some(why) if request.strategy == SwitchoverStrategy::Drain => {
+            Err(SwitchoverError::CannotDrain(why.clone()))
+        }
+        _ if request.strategy == SwitchoverStrategy::Move && !preconditions.recovers_calls => {
+            Err(SwitchoverError::CannotMoveCalls)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The final message of a move; there is an outlook if it took calls along.
+fn completion_message(outlook: Option<HandoverForecast>) -> String {
+    match outlook {
+        None | Some(HandoverForecast { calls: 0, .. }) => "the role has moved".to_owned(),
+        Some(HandoverForecast {
+            calls,
+            unrecoverable: 0,
+        }) => {
+            format!("the role has moved; the new active takes over all calls: {calls}")
+        }
+        Some(HandoverForecast {
+            calls,
+            unrecoverable: ending,
+        }) => format!(
+            "the role has moved; of {calls} calls the new active ends {ending}, which cannot be taken along: AGI programs and the like, phones that cannot be reached again"
+        ),
+    }
+}
+
+#[cfg(test)]
+#[path = "state_machine_tests.rs"]
+mod tests;

@@ -1,0 +1,232 @@
+//! Tests of planned moves: completing, waiting and being refused.
+
+use super::*;
+
+const NOW: BootTime = BootTime(1_000_000_000_000);
+const READY: Preconditions = Preconditions {
+    is_serving: true,
+    is_paused: false,
+    has_successor: true,
+    drain_blocker: None,
+    recovers_calls: true,
+};
+
+fn request(strategy: SwitchoverStrategy) -> SwitchoverRequest {
+    SwitchoverRequest {
+        to: None,
+        cause: Cause::Switchover,
+        strategy,
+        timeout: Duration::from_mins(1),
+        requested_by: "test".into(),
+    }
+}
+
+fn at(milliseconds: u64) -> BootTime {
+    NOW.after(Duration::from_millis(milliseconds))
+}
+
+fn started(strategy: SwitchoverStrategy) -> Switchover {
+    let mut switchover = Switchover::default();
+    switchover.begin(NOW, request(strategy), &READY).unwrap();
+    switchover
+}
+
+fn state(switchover: &Switchover) -> SwitchoverState {
+    switchover.progress().unwrap().state
+}
+
+#[test]
+fn an_immediate_move_unregisters_asks_and_is_done_with_the_demotion() {
+    let mut switchover = Switchover::default();
+    let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
+    assert_eq!(first, Ok(Some(SwitchoverStep::Unregister)));
+    let step = switchover.on_unregistered(at(3));
+    assert!(matches!(
+        step,
+        Some(SwitchoverStep::HandOver {
+            drain_until: None,
+            ..
+        })
+    ));
+    switchover.on_demoted();
+    assert_eq!(
+        (state(&switchover), switchover.is_busy()),
+        (SwitchoverState::Done, false)
+    );
+}
+
+#[test]
+fn move_strategy_replicates_calls_first_and_reports_lost_ones() {
+    for (outlook, expected) in [
+        (None, "the role has moved"),
+        (Some((0, 0)), "the role has moved"),
+        (Some((3, 0)), "takes over all calls: 3"),
+        (Some((3, 1)), "of 3 calls the new active ends 1"),
+    ] {
+        let mut switchover = started(SwitchoverStrategy::Move);
+        assert_eq!(
+            switchover.on_unregistered(at(3)),
+            Some(SwitchoverStep::ReplicateCalls)
+        );
+        let outlook = outlook.map(|(calls, ending)| HandoverForecast {
+            calls,
+            unrecoverable: ending,
+        });
+        let step = switchover.on_calls_replicated(at(5), outlook);
+        let is_at_once = |step| {
+            matches!(
+                step,
+                Some(SwitchoverStep::HandOver {
+                    drain_until: None,
+                    ..
+                })
+            )
+        };
+        assert!(is_at_once(step));
+        assert_eq!(
+            switchover.on_calls_replicated(at(6), None),
+            None,
+            "told late"
+        );
+        switchover.on_demoted();
+        let progress = switchover.progress().unwrap();
+        assert_eq!(progress.state, SwitchoverState::Done);
+        assert!(progress.message.contains(expected), "{}", progress.message);
+    }
+}
+
+#[test]
+fn drain_lasts_until_asterisk_exits_and_reports_cut_calls() {
+    let mut switchover = started(SwitchoverStrategy::Drain);
+    let step = switchover.on_unregistered(at(3));
+    let until = Some(at(60_003));
+    assert!(
+        matches!(step, Some(SwitchoverStep::HandOver { drain_until, .. }) if drain_until == until)
+    );
+    switchover.on_demoted();
+    assert_eq!(state(&switchover), SwitchoverState::Draining);
+    assert_eq!(switchover.on_call_count(2), None);
+    assert!(switchover.is_busy());
+    switchover.on_exited();
+    assert_eq!(state(&switchover), SwitchoverState::Done);
+    assert!(
+        switchover
+            .progress()
+            .unwrap()
+            .message
+            .contains("2 calls were cut")
+    );
+}
+
+#[test]
+fn when_idle_waits_for_the_last_call_or_the_timeout() {
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    assert_eq!(switchover.on_tick(NOW), Some(SwitchoverStep::CountCalls));
+    assert_eq!(switchover.on_tick(at(100)), None);
+    assert_eq!(switchover.on_call_count(1), None);
+    assert_eq!(
+        switchover.on_tick(at(500)),
+        Some(SwitchoverStep::CountCalls)
+    );
+    assert_eq!(
+        switchover.on_call_count(0),
+        Some(SwitchoverStep::Unregister)
+    );
+
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    assert_eq!(
+        switchover.on_tick(at(60_000)),
+        Some(SwitchoverStep::Unregister)
+    );
+}
+
+#[test]
+fn only_a_waiting_switchover_can_be_cancelled() {
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    assert_eq!(switchover.cancel(), Ok(()));
+    assert_eq!(state(&switchover), SwitchoverState::Cancelled);
+    assert_eq!(
+        started(SwitchoverStrategy::Drain).cancel(),
+        Err(SwitchoverError::NothingToCancel)
+    );
+}
+
+#[test]
+fn core_refusal_ends_switchover_only_after_handover_request() {
+    let mut switchover = started(SwitchoverStrategy::Immediate);
+    assert!(!switchover.on_refused("NoHeir"), "it was not asked yet");
+    switchover.on_unregistered(NOW);
+    assert!(switchover.on_refused("NoHeir"));
+    assert_eq!(state(&switchover), SwitchoverState::Refused);
+}
+
+#[test]
+fn missing_core_answer_ends_switchover_and_reregisters_trunks() {
+    let mut switchover = started(SwitchoverStrategy::Immediate);
+    switchover.on_unregistered(NOW);
+    assert_eq!(switchover.next_deadline(), Some(NOW.after(ANSWER_TIMEOUT)));
+    let step = switchover.on_tick(NOW.after(ANSWER_TIMEOUT));
+    assert_eq!(step, Some(SwitchoverStep::Register), "the active goes on");
+    assert_eq!(state(&switchover), SwitchoverState::Refused);
+}
+
+#[test]
+fn demotion_while_waiting_refuses_the_switchover() {
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    switchover.on_demoted();
+    assert_eq!(state(&switchover), SwitchoverState::Refused);
+}
+
+#[test]
+fn each_failed_precondition_has_its_error() {
+    let refused = |preconditions| {
+        let mut switchover = Switchover::default();
+        let drain = request(SwitchoverStrategy::Drain);
+        let error = switchover.begin(NOW, drain, &preconditions).unwrap_err();
+        assert!(!switchover.is_busy());
+        error
+    };
+    let cases = [
+        (
+            Preconditions {
+                is_serving: false,
+                ..READY
+            },
+            SwitchoverError::NotActive,
+        ),
+        (
+            Preconditions {
+                is_paused: true,
+                ..READY
+            },
+            SwitchoverError::Paused,
+        ),
+        (
+            Preconditions {
+                has_successor: false,
+                ..READY
+            },
+            SwitchoverError::NoSuccessor,
+        ),
+        (
+            Preconditions {
+                drain_blocker: Some("why".into()),
+                ..READY
+            },
+            SwitchoverError::CannotDrain("why".into()),
+        ),
+    ];
+    for (preconditions, error) in cases {
+        assert_eq!(refused(preconditions), error);
+    }
+    let without = Preconditions {
+        recovers_calls: false,
+        ..READY
+    };
+    let taking = request(SwitchoverStrategy::Move);
+    let refused = Switchover::default().begin(NOW, taking, &without);
+    assert_eq!(refused, Err(SwitchoverError::CannotMoveCalls));
+    let mut busy = started(SwitchoverStrategy::WhenIdle);
+    let second = busy.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
+    assert_eq!(second, Err(SwitchoverError::Busy));
+}

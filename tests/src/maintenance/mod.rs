@@ -1,0 +1,238 @@
+//! Asterisk maintenance on bare hosts: hangs, and switchovers and reloads during calls. The tests assert these measurements and
+//! the benchmark reports them.
+
+pub mod agi;
+pub mod call_load;
+pub mod config_sets;
+pub mod deadlock;
+pub mod kubernetes;
+pub mod listeners;
+pub mod sip_port;
+pub mod throttle;
+
+use std::net::SocketAddrV4;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use pbx_crds::Cause;
+use pbx_crds::report::Report;
+use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus};
+use rustix::process::Signal;
+
+use crate::bare_hosts::{BareHosts, BareSettings, VIP};
+use crate::call::{Call, refused_status};
+use crate::cluster::wait_until;
+use crate::maintenance::call_load::{CallLoad, CallLoadOutcome, Parties};
+use crate::maintenance::deadlock::BlockedThreads;
+
+/// The dialplan of the test's calls: 100 answers and stays, 400 is the callee.
+pub const DIALPLAN: &str = "[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\nexten => 200,1,Answer()\n same => n,Hangup()\nexten => 400,1,Dial(PJSIP/callee)\n";
+const SIP_PORT: u16 = 5060;
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(40);
+const DRAIN_HOLD: Duration = Duration::from_secs(12);
+
+/// How an Asterisk hangs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hang {
+    /// The whole process is stopped.
+    Stopped,
+    /// The task processor threads are stopped: AMI still answers, SIP does not.
+    Blocked,
+}
+
+/// Hosts for calls: a dialplan, and a namespace for the callers.
+pub fn settings(name: &str) -> BareSettings {
+    BareSettings {
+        clients: 1,
+        files: vec![("extensions.conf".into(), DIALPLAN.into())],
+        ..BareSettings::plain(name, 3)
+    }
+}
+
+/// Like `settings`, with floating addresses.
+pub fn vip_settings(name: &str) -> BareSettings {
+    BareSettings {
+        has_vip: true,
+        ..settings(name)
+    }
+}
+
+/// Hangs the active Asterisk; returns the time until another node is active, and the reported cause.
+pub fn hang(hosts: &BareHosts, hang: Hang) -> Result<(Duration, Cause)> {
+    let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+    let asterisk = hosts.asterisk(active)?;
+    let began = Instant::now();
+    let blocked = match hang {
+        Hang::Stopped => {
+            asterisk.signal(Signal::STOP)?;
+            None
+        }
+        Hang::Blocked => {
+            let host = hosts.host(active);
+            let target = SocketAddrV4::new(host.address, SIP_PORT);
+            Some(BlockedThreads::of(
+                asterisk.pid.cast_signed(),
+                &host.path(),
+                target,
+            )?)
+        }
+    };
+    let began = blocked.as_ref().map_or(began, BlockedThreads::since);
+    let successor = wait_for_other(hosts, active, Duration::from_secs(10))?;
+    let took = began.elapsed();
+    let report = hosts.report(successor)?;
+    let cause = last_cause(&report).context("the heir tells no cause")?;
+    wait_until(
+        "the hung Asterisk to be gone",
+        Duration::from_secs(5),
+        || Ok(hosts.asterisk(active).map(|now| now.pid).ok() != Some(asterisk.pid)),
+    )?;
+    Ok((took, cause))
+}
+
+/// The outcome of a drain.
+#[derive(Clone, Copy, Debug)]
+pub struct Drained {
+    /// Calls that were dropped before the test hung up.
+    pub cut: usize,
+    /// The status that a new call to the old node got.
+    pub refusal: u16,
+    /// From the request to the new active.
+    pub moved_after: Duration,
+}
+
+/// Switches over with a drain under `calls` calls, then hangs them up normally.
+pub fn drain(hosts: &BareHosts, calls: usize) -> Result<Drained> {
+    let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+    let held = begin_calls(hosts, active, calls)?;
+    let began = Instant::now();
+    hosts.request_switchover(active, "any Drain")?;
+    let successor = wait_for_other(hosts, active, Duration::from_secs(10))?;
+    let moved_after = began.elapsed();
+    wait_state(hosts, active, SwitchoverState::Draining)?;
+    let new = begin_calls(hosts, successor, 1).context("a new call to the new active")?;
+    let caller = &hosts.lan().hosts()[hosts.count()];
+    let target = SocketAddrV4::new(hosts.host(active).address, SIP_PORT);
+    let refusal = refused_status(&caller.path(), caller.address, target, "100")?;
+    // Outlast every role timeout, so that only the drain can be keeping the calls up.
+    std::thread::sleep(Duration::from_secs(3));
+    let cut = end_calls(held);
+    ensure!(end_calls(new) == 0, "the new active lost its call");
+    let done = wait_state(hosts, active, SwitchoverState::Done)?;
+    ensure!(done.calls_left == Some(0), "{done:?}");
+    Ok(Drained {
+        cut,
+        refusal,
+        moved_after,
+    })
+}
+
+/// Moves the role and its floating address away under `calls` calls, by a drain, while new calls to the address go on; returns the
+/// time until the new active, too.
+pub fn drain_with_vip(hosts: &BareHosts, calls: u32) -> Result<(CallLoadOutcome, Duration)> {
+    let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+    let caller = &hosts.lan().hosts()[hosts.count()];
+    let parties = Parties {
+        namespace: caller.path(),
+        client: caller.address,
+        target: SocketAddrV4::new(VIP, SIP_PORT),
+    };
+    let load = CallLoad::begin(&parties, calls, DRAIN_HOLD)?;
+    let began = Instant::now();
+    hosts.request_switchover(active, "any Drain")?;
+    wait_for_other(hosts, active, Duration::from_secs(10))?;
+    let took = began.elapsed();
+    wait_state(hosts, active, SwitchoverState::Draining)?;
+    // Outlast every role timeout, so that only the drain can be keeping the calls up.
+    std::thread::sleep(Duration::from_secs(3));
+    ensure!(load.are_all_held()?, "calls ended long before their time");
+    let carried = load.finish()?;
+    wait_state(hosts, active, SwitchoverState::Done)?;
+    Ok((carried, took))
+}
+
+/// Changes the dialplan on all hosts under `calls` calls, to one that ends with `mark`; returns how many of them were lost, and the time until the active had it.
+pub fn reload(hosts: &BareHosts, calls: usize, mark: &str) -> Result<(usize, Duration)> {
+    let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+    let before = hosts.report(active)?;
+    let held = begin_calls(hosts, active, calls)?;
+    let began = Instant::now();
+    write_dialplan(hosts, mark)?;
+    wait_files(hosts, active, &before)?;
+    let took = began.elapsed();
+    let caller = &hosts.lan().hosts()[hosts.count()];
+    let target = SocketAddrV4::new(hosts.host(active).address, SIP_PORT);
+    wait_until("the new extension", Duration::from_secs(5), || {
+        Ok(Call::begin(&caller.path(), caller.address, target, "300").is_ok())
+    })?;
+    let lost = end_calls(held);
+    let after = hosts.report(active)?;
+    ensure!(after.epoch == before.epoch, "the role moved: {after:?}");
+    Ok((lost, took))
+}
+
+/// Gives every host a new dialplan, in which `mark` is a comment.
+pub fn write_dialplan(hosts: &BareHosts, mark: &str) -> Result<()> {
+    for index in 0..hosts.count() {
+        let text = format!("{DIALPLAN}exten => 300,1,Answer()\n same => n,Hangup()\n; {mark}\n");
+        hosts.write_file(index, "extensions.conf", &text)?;
+    }
+    Ok(())
+}
+
+/// Waits until the active's configuration hash differs from the one in `before`.
+pub fn wait_files(hosts: &BareHosts, active: usize, before: &Report) -> Result<()> {
+    wait_until(
+        "the active to have the new files",
+        Duration::from_mins(1),
+        || Ok(hosts.report(active)?.config_hash != before.config_hash),
+    )
+}
+
+/// Answered calls from the client to a host.
+pub fn begin_calls(hosts: &BareHosts, index: usize, count: usize) -> Result<Vec<Call>> {
+    let caller = &hosts.lan().hosts()[hosts.count()];
+    let target = SocketAddrV4::new(hosts.host(index).address, SIP_PORT);
+    (0..count)
+        .map(|_| Call::begin(&caller.path(), caller.address, target, "100"))
+        .collect()
+}
+
+/// Hangs up the calls; returns how many had already been dropped.
+pub fn end_calls(calls: Vec<Call>) -> usize {
+    calls
+        .into_iter()
+        .map(Call::hang_up)
+        .filter(Result::is_err)
+        .count()
+}
+
+/// Waits until a host other than `old` is active.
+pub fn wait_for_other(hosts: &BareHosts, old: usize, limit: Duration) -> Result<usize> {
+    let mut found = None;
+    wait_until("another active", limit, || {
+        found = hosts.actives().into_iter().find(|index| *index != old);
+        Ok(found.is_some())
+    })?;
+    found.context("another is active")
+}
+
+/// Waits until a host reports its switchover in `state`.
+pub fn wait_state(
+    hosts: &BareHosts,
+    index: usize,
+    state: SwitchoverState,
+) -> Result<SwitchoverStatus> {
+    let mut found = None;
+    wait_until("a state of the switchover", Duration::from_secs(15), || {
+        found = hosts.report(index)?.switchover;
+        Ok(found.as_ref().is_some_and(|one| one.state == state))
+    })
+    .with_context(|| format!("waited for {state:?}"))?;
+    found.context("there is a switchover")
+}
+
+/// Why the role moved last, as a node knows it.
+pub fn last_cause(report: &Report) -> Option<Cause> {
+    report.ledger.history().first().map(|record| record.cause)
+}
