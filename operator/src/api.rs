@@ -16,7 +16,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(75);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(400);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Why there is no client.
+/// Why the client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// Neither a pod's ServiceAccount nor a kubeconfig.

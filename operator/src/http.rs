@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 use crate::metrics::Metrics;
 
-/// Why nothing is served.
+/// Why the HTTP server failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     #[error("cannot listen on {address}: choose another --listen")]
@@ -23,7 +23,7 @@ pub enum HttpError {
     Serve(#[source] std::io::Error),
 }
 
-/// Serves until it fails. A spare operator, which waits for the lead, is healthy and ready too: the event loop answers.
+/// Serves until it fails. A replica that waits for leadership is healthy and ready too: the event loop answers.
 pub async fn serve(address: SocketAddr, metrics: Metrics) -> Result<(), HttpError> {
     let listener = TcpListener::bind(address)
         .await

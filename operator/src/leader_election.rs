@@ -21,7 +21,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shorter than `LEASE_DURATION`, so that the leader stops before another replica can take over.
 const RENEW_DEADLINE: Duration = Duration::from_secs(12);
 
-/// Why the lead was lost or never won.
+/// Why leadership was lost or never acquired.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaderError {
     #[error("cannot read the operator's Lease")]

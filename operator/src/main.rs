@@ -1,9 +1,10 @@
 //! The operator of pbx-ha: reconciles `PbxCluster` and reports its status.
 //!
 //! - [`cluster`]: the objects of a cluster, step by step.
-//! - [`observe`]: the live side: report streams, status, labels, rolling.
+//! - [`observe`]: report streams, status, labels, rollouts and seats.
 //! - [`scope`]: which namespaces, and the watches in them.
-//! - [`api`]: the client, and how soon a watch comes back.
+//! - [`api`]: the API client, and the backoff of watches.
+//! - [`cluster_key`]: the key that identifies a cluster.
 //! - [`leader_election`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
 //!
 //! It takes no part in a failover: without it, only the status is stale.
@@ -43,7 +44,7 @@ use crate::settings::Settings;
 enum ExitReason {
     /// By a signal.
     Terminated,
-    /// Another operator has the lead, or the API server could not be asked for too long.
+    /// Another replica is the leader, or the API server was unreachable for too long.
     LeadershipLost(LeaderError),
 }
 
@@ -98,7 +99,7 @@ async fn run(settings: Arc<Settings>) -> anyhow::Result<ExitReason> {
     }
 }
 
-/// Waits for the lead, works as long as it lasts, and says why it was lost.
+/// Waits for leadership, works as long as it lasts, and says why it was lost.
 async fn run_as_leader(
     leader: &LeaderElector,
     settings: Arc<Settings>,

@@ -169,7 +169,7 @@ impl Metrics {
         }
     }
 
-    /// As Prometheus reads it.
+    /// The text format that Prometheus scrapes.
     pub fn text(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         encode(&mut text, &self.registry)?;

@@ -226,7 +226,7 @@ pub fn take_over(observed: &mut Observed) {
     });
 }
 
-/// `by` hears its peer no more.
+/// `by` no longer receives its peer's heartbeats.
 pub fn drop_peer_link(observed: &mut Observed, by: &str) {
     let report = &mut report_mut(observed, by).report;
     report.links[0].state = LinkState::Down;
@@ -235,7 +235,7 @@ pub fn drop_peer_link(observed: &mut Observed, by: &str) {
     }
 }
 
-/// Sets the level of a node's copy of voicemail.
+/// Sets the replication level of a node's voicemail.
 pub fn set_voicemail_replica_level(observed: &mut Observed, name: &str, level: CopyLevel) {
     report_mut(observed, name).report.copies = vec![CopyStatus {
         name: "voicemail".into(),

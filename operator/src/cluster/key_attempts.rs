@@ -20,7 +20,7 @@ impl KeyCreationAttempts {
         }
     }
 
-    /// Notes a try, and forgets the clusters that are gone.
+    /// Records an attempt, and forgets the clusters that are gone.
     pub fn record(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
         let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         tried.retain(|known, _| is_present(known));

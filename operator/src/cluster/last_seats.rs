@@ -15,7 +15,7 @@ use crate::observe::seats;
 pub struct LastSeats(Mutex<HashMap<String, SeatsRecord>>);
 
 impl LastSeats {
-    /// Notes what `lease` says, and forgets the clusters that are gone.
+    /// Records the seats of `lease`, and forgets the clusters that are gone.
     pub fn record(&self, lease: &Lease, is_present: impl Fn(&str) -> bool) {
         let Some(record) = seats::record_of(lease) else {
             return;

@@ -11,7 +11,7 @@ use super::context::Context;
 use crate::cluster_key::ClusterKey;
 use crate::observe::ObjectsState;
 
-/// Tells the observer how the objects of `cluster` are, and lets it write the status at once.
+/// Sends the reconcile's result to the observer of `cluster`, which writes the status at once.
 pub fn update_status(
     context: &Context,
     cluster: &PbxCluster,

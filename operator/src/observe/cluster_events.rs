@@ -71,7 +71,7 @@ pub fn new_lost_calls(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Clu
     new.failover_history.iter().filter_map(to_event).collect()
 }
 
-/// The active answers by another configuration than before, if it does. The first one is no change.
+/// The Event for a change of the active's configuration, if there was one. The first configuration is no change.
 pub fn new_config(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Option<ClusterEvent> {
     let (before, now) = (old.config_hash.as_ref()?, new.config_hash.as_ref()?);
     let active = new.active.as_ref().filter(|_| before != now)?;

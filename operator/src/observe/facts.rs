@@ -97,7 +97,7 @@ pub struct PodFacts {
     pub is_ready: bool,
     /// Whether the pod has never been ready.
     pub was_never_ready: bool,
-    /// Whether it was told to end.
+    /// Whether it is terminating.
     pub is_terminating: bool,
     pub created_at: Timestamp,
     pub role_label: Option<String>,

@@ -1,9 +1,10 @@
 //! The live side: one observer per cluster follows its sidecars and writes its status, labels its pods, rolls them, and
 //! keeps the seat map in the status. It waits for no reconcile.
 //!
-//! - [`facts`]: what is observed; [`network_paths`]: which are blocked; [`status`], [`conditions`], [`placement`], [`readiness`], [`rollout`], [`cluster_events`], [`seats`]: what follows
-//!   from it (all pure).
-//! - [`pod_refusal`]: why Kubernetes makes no pod; [`missing_pods`]: which one the operator makes in its stead.
+//! - [`facts`]: what is observed; [`network_paths`]: which paths are blocked.
+//! - [`status`], [`conditions`], [`placement`], `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from it (all pure).
+//! - [`seats`]: the seat map of the witness Lease.
+//! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
 //! - [`report_stream`]: the report stream of one sidecar.
 //! - [`observer`]: the loop of one cluster; [`write`], [`status_patch`]: its calls to the API.
 //!

@@ -55,7 +55,7 @@ pub struct Observer {
     paths: BlockedPathDetector,
     seats: SeatReconciler,
     refusals: RefusalWatch,
-    /// Pods that were deleted here and may still stand in the store.
+    /// Pods that were deleted here and may still be in the cache.
     deleted: HashSet<String>,
     retry: Duration,
     /// Since when the stored status has been out of date.
@@ -74,7 +74,7 @@ impl Drop for ReportStreamTask {
 }
 
 impl Observer {
-    /// An observer that has heard nothing yet.
+    /// An observer without any reports.
     pub fn new(key: ClusterKey, context: ObserverContext, mailbox: Arc<Mailbox>) -> Self {
         let (sender, stream_events) = mpsc::channel(QUEUE_CAPACITY);
         let status = StatusPatcher::new(context.client.clone(), &key);

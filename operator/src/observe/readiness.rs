@@ -14,8 +14,8 @@ pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
         .or_else(|| network_paths::problem_of(observed, name))
 }
 
-/// How many standbys could take over now. The last words of a node that has just been replaced, of the epoch before, do not count: it
-/// called itself ready when it served.
+/// How many standbys could take over now. The former active's last report, from the previous epoch, does not count: it was ready
+/// only as the active.
 pub(super) fn ready_standbys(
     observed: &Observed,
     active: Option<&str>,

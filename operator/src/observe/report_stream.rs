@@ -1,7 +1,7 @@
 //! Follows the report stream of one sidecar: HTTP/1.1, one JSON document a line, an empty line as a keepalive.
 //!
-//! No polling: the sidecar sends the newest state first and then every change. Everything is bounded: the connection and
-//! the silence in time, a line in length, and the queue to the observer, which makes a fast sidecar wait.
+//! No polling: the sidecar sends the newest state first and then every change. Connecting and silence have timeouts, a line has a
+//! maximum length, and the bounded queue to the observer makes a fast sidecar wait.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -182,7 +182,7 @@ pub async fn open(target: SocketAddr, path: &str) -> Result<hyper::body::Incomin
     Ok(response.into_body())
 }
 
-/// Bytes in, whole lines out.
+/// Splits a byte stream into lines.
 #[derive(Debug, Default)]
 struct Lines {
     partial: Vec<u8>,

@@ -133,7 +133,7 @@ fn wait_for_pod(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout 
     rolling(format!("waiting for pod {} to be ready", pod.name))
 }
 
-/// Data that only the active has would end with its pod. A copy that makes no progress is `Behind`, and holds nothing up.
+/// Data that only the active has would end with its pod. Replication that makes no progress is `Behind`, and does not block the rollout.
 fn pending_replication(observed: &Observed, pod: &PodFacts) -> Option<String> {
     let names = names_at(
         &observed.connected(&pod.name)?.copies,

@@ -69,12 +69,12 @@ pub fn is_between_actives(observed: &Observed, new: &PbxClusterStatus) -> bool {
             .any(|(_, report)| is_successor(report))
 }
 
-/// Whether `new` tells only that the traffic is not yet where the active is: one follows the other within milliseconds.
+/// Whether `new` only shows that the traffic has not reached the active yet, which takes milliseconds.
 pub fn awaits_traffic(observed: &Observed, new: &PbxClusterStatus) -> bool {
     new.active.is_some() && !observed.has_traffic(new.active.as_deref())
 }
 
-/// Whether what `new` tells first is a move that was wanted.
+/// Whether `new` is the first status to report a planned move.
 pub fn reports_switchover(observed: &Observed, new: &PbxClusterStatus) -> bool {
     cluster_events::new_changes(&observed.status, new)
         .iter()
@@ -300,7 +300,7 @@ fn without_pod(
     dead("NoPod")
 }
 
-/// Whether the status, written before this operator began, tells of the sidecar of this very pod.
+/// Whether the status, written before this operator began, describes the sidecar of this very pod.
 fn was_seen_before(old: Option<&NodeStatus>, pod: &PodFacts) -> bool {
     old.is_some_and(|old| {
         let never = ["Starting", "NoPod", "NotSeen"];

@@ -63,7 +63,7 @@ pub struct Traffic {
 pub fn build(cluster: &ValidatedCluster) -> Resources {
     let sidecar_yaml = config_map::sidecar_yaml(cluster);
     let stateful_set = match &cluster.config {
-        // The sidecars pick up changes to the user's files themselves; see their `asterisk/reload.rs`.
+        // The sidecars pick up changes to the user's files themselves; see `sidecar/src/controller/reload.rs`.
         Config::Present { .. } => {
             let hash = config_map::file_hash(cluster);
             Some(stateful_set::build(cluster, &hash))

@@ -98,7 +98,7 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
     pod
 }
 
-/// With floating addresses the sidecar is root without access to Asterisk's files, so it must switch to Asterisk's user to copy them.
+/// With floating addresses the sidecar is root without access to Asterisk's files, so it must switch to Asterisk's user to replicate them.
 fn allow_file_replication(sidecar: &mut Container) {
     let security = sidecar.security_context.as_mut();
     let Some(security) = security.filter(|security| security.run_as_user == Some(0)) else {

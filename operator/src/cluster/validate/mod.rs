@@ -56,7 +56,7 @@ pub struct ValidatedCluster {
     pub trunks: TrunkPolicy,
     /// Whether a standby's Asterisk runs.
     pub standby: StandbyMode,
-    /// Further folders whose files every node has.
+    /// Further folders that are replicated to every node.
     pub copied_folders: Vec<String>,
     /// Resources of the Asterisk container.
     pub resources: Option<ResourceRequirements>,
@@ -95,7 +95,7 @@ pub struct ValidatedCluster {
 /// The user's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Config {
-    /// Pods that read it can be made. The hash is empty when all of it is in Secrets.
+    /// Present, so pods can be created. The hash is empty when all of it is in Secrets.
     Present {
         /// Hash of the ConfigMaps' entries.
         hash: String,

@@ -25,7 +25,7 @@ use super::status_patch::{StatusError, StatusPatcher};
 use crate::cluster_key::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often an orphaned seat is looked at. Sidecars need about a second to settle the usual case among themselves.
+/// How often an orphaned seat is checked. Sidecars need about a second to settle the usual case among themselves.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -152,7 +152,7 @@ pub enum SeatError {
     Timeout,
 }
 
-/// Keeps the seats of one cluster.
+/// Reconciles the seats of one cluster.
 pub struct SeatReconciler {
     client: Client,
     key: ClusterKey,

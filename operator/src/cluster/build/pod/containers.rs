@@ -113,7 +113,7 @@ pub fn user_sidecars(cluster: &ValidatedCluster) -> impl Iterator<Item = Contain
     select_user_containers(cluster, true)
 }
 
-/// The user's other containers, which are told to end when Asterisk is, and do not wait for its calls.
+/// The user's other containers, which get SIGTERM together with Asterisk's container, and do not wait for its calls.
 pub fn user_containers(cluster: &ValidatedCluster) -> impl Iterator<Item = Container> {
     select_user_containers(cluster, false)
 }

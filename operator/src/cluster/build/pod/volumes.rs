@@ -23,7 +23,7 @@ pub const SPOOL_DIR: &str = "/var/spool/asterisk";
 pub const LIB_DIR: &str = "/var/lib/asterisk";
 const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const LAST_GOOD_VOLUME: &str = "last-good";
-/// For the record, the newest flights (8 MiB while one is written), the journal of calls (10 MiB at most) and the queue of AMI actions.
+/// For the record, the newest flight recordings (8 MiB while one is written), the journal of calls (10 MiB at most) and the queue of AMI actions.
 const RUN_MIB: u32 = 32;
 /// For the snapshots of the configuration: three, each with a copy for the active and one for the standbys. A copy has 16 MiB at most,
 /// and each of its 1,000 files may leave a page half empty.
