@@ -1,7 +1,8 @@
 //! The AMI hub: one connection to Asterisk's manager, and any number of clients that speak AMI unchanged, over TCP, TLS and a unix
 //! socket; and a durable queue of actions.
 //!
-//! Reading order: [`wire`] (bytes), [`hub`] (the machine), then the shell around it.
+//! Reading order: [`wire`] (parsing); [`user`], [`class`], `restrict`, [`filter`] (permissions and event filters); [`hub`] (the state machine);
+//! [`shell`] (its sockets and thread); [`queue`] (the durable queue), fed by [`spool`] (action files) and [`http`]; [`config`]; [`fuzz`].
 
 pub mod class;
 pub mod config;

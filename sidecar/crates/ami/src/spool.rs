@@ -34,7 +34,7 @@ pub enum SpoolError {
         /// The cause.
         source: io::Error,
     },
-    /// The queue is full or out of order.
+    /// The queue is full or unavailable.
     #[error("cannot take an action file in")]
     Queue(#[from] QueueError),
 }
@@ -82,7 +82,7 @@ fn chain(error: &dyn std::error::Error) -> String {
     source.map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }
 
-/// Goes through the files that are there, in the order of their arrival. Returns how many were there.
+/// Processes the folder's action files in order of arrival, and returns their number.
 pub(crate) fn scan(folder: &Path, write: Classes, queue: &Queue) -> Result<usize, SpoolError> {
     let files = list_action_files(folder)?;
     for file in &files {

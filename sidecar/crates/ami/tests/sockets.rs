@@ -1,5 +1,5 @@
-//! The hub's sockets, threads and file, on loopback, in front of a manager that says what Asterisk's says. What the hub decides is tested
-//! where it is decided; a real Asterisk stands in the end-to-end tests.
+//! The hub's sockets, threads and file, on loopback, in front of a mock of Asterisk's manager. The hub's logic is tested
+//! in `src/hub/tests/`; the end-to-end tests use a real Asterisk.
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 
@@ -133,7 +133,7 @@ fn start(manager: &Manager, settings: &Settings) -> shell::Handle {
     })
 }
 
-/// The same as this user, once it stands so.
+/// A hub that logs in as `user`, once its readiness satisfies `is_expected`.
 fn start_as(
     user: &str,
     manager: &Manager,
@@ -244,7 +244,7 @@ fn a_refused_login_is_reported_as_the_reason() {
     manager.end();
 }
 
-/// The status and the body of what is answered. `request` is the first line, and further headers behind it.
+/// The response's status and body. `request` is the request line, optionally followed by headers.
 fn http(address: SocketAddr, user: &str, request: &str, body: &str) -> (u16, String) {
     let (request, headers) = request.split_once('\n').unwrap_or((request, "X: y"));
     let login = base64::engine::general_purpose::STANDARD.encode(format!("{user}:s3cret"));
@@ -263,7 +263,7 @@ fn http(address: SocketAddr, user: &str, request: &str, body: &str) -> (u16, Str
     (status, body.to_owned())
 }
 
-/// Transactions in front of that manager.
+/// Starts a hub with its queue and HTTP interface in front of that manager.
 fn transactions(manager: &Manager, folder: &Path) -> SocketAddr {
     let settings = settings(folder);
     let hub = start(manager, &settings);

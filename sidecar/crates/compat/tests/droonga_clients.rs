@@ -133,7 +133,7 @@ fn the_acknowledgement_leaves_before_any_response() {
 #[test]
 fn a_response_goes_to_the_asking_machine_by_whatever_name_it_has_for_itself() {
     let server = start();
-    // The system's resolver reads 127.1 as 127.0.0.1, and an address it is not: a name that needs no name server.
+    // 127.1 is not an IP literal to Rust, but the system's resolver reads it as 127.0.0.1: a name that needs no name server.
     for (host, listens_at) in [
         ("127.0.0.1", [127, 0, 0, 1]),
         ("localhost", [127, 0, 0, 1]),

@@ -142,7 +142,7 @@ fn a_program_sees_nodes_links_and_their_changes_at_once() {
     assert_eq!(client.expect("link").unwrap(), "link office-1/udp dead");
     nodes.change(regain_office_1);
     assert_eq!(client.expect("node").unwrap(), "node office-1 active");
-    // The view tells of a silence after warntime (400 ms), clients after deadtime (800 ms).
+    // The view shows a silent node after warntime (400 ms); clients are notified after deadtime (800 ms).
     assert!(
         (350..1000).contains(&took.as_millis()),
         "the death was told after {took:?}"
@@ -368,7 +368,7 @@ fn hundreds_of_clients_are_notified_and_stalled_ones_block_nobody() {
         stream.write_all(&frame).unwrap();
         let mut reply = [0; 1024];
         assert!(stream.read(&mut reply).unwrap() > 8);
-        // Two changes may reach the door as one that tells nothing.
+        // Two changes may reach the server together and cancel out.
         stream
             .set_read_timeout(Some(Duration::from_millis(50)))
             .unwrap();

@@ -76,7 +76,7 @@ impl Client {
     }
 }
 
-/// A server without a token; it lives as long as what comes with it.
+/// A server without a token; it runs until the returned sender is dropped.
 fn server() -> (Sysadm, watch::Sender<Arc<View>>) {
     let (view, view_rx) = watch::channel(Arc::new(fixtures::two_nodes()));
     let api = ApiContext {

@@ -150,7 +150,7 @@ impl Node {
         self.begin_stop(now, AfterStop::Nothing, Cause::SidecarRestarted, effects);
     }
 
-    /// Restarts Asterisk under the remaining authority, because there is no suitable heir.
+    /// Restarts Asterisk under the remaining authority, because there is no suitable successor.
     pub(crate) fn restart_in_place(
         &mut self,
         now: BootTime,
@@ -290,7 +290,7 @@ impl Node {
         }
     }
 
-    /// Completes a restart once Asterisk is ready. If that takes too long and there is an heir, hands over.
+    /// Completes a restart once Asterisk is ready. If that takes too long and there is a successor, hands over.
     fn tick_restart(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         if self.condition.is_ready {
             self.asterisk.restarting = None;

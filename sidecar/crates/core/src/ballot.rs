@@ -14,7 +14,7 @@ pub struct Ballot {
     pub grant: Option<(Seat, Epoch, BootTime)>,
     /// The target of a handover, until its first beat arrives.
     pub successor: Option<(Seat, Epoch)>,
-    /// The latest deadline that the guard was told.
+    /// The latest deadline sent to the guard.
     pub ordered_deadline: Option<BootTime>,
     /// The latest deadline that the kernel is known to keep.
     pub confirmed_deadline: Option<BootTime>,

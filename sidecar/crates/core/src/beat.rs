@@ -86,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Announces a changed condition at once, because peers choose the heir by it.
+    /// Announces a changed condition at once, because peers choose the successor by it.
     pub(crate) fn on_condition(&mut self, now: BootTime, condition: Condition) {
         if self.condition == condition {
             return;
@@ -208,7 +208,7 @@ impl Node {
         }
     }
 
-    /// The condition advertised to peers. A node that cannot vote or is leaving reports not ready, so that it is not chosen as heir.
+    /// The condition advertised to peers. A node that cannot vote or is leaving reports not ready, so that it is not chosen as successor.
     fn advertised_condition(&self, now: BootTime) -> PeerCondition {
         let is_ready = self.condition.is_ready && !self.is_leaving() && self.can_vote(now);
         PeerCondition {

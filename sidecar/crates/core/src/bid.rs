@@ -24,7 +24,7 @@ pub(crate) struct Bid {
     pub(crate) origin: Origin,
     /// When this node was promoted.
     pub(crate) promoted_at: Option<BootTime>,
-    /// When to raise the epoch above a newer one found in the API, unless a rival is heard first (R15).
+    /// When to raise the epoch above a newer one found in the API, unless a rival's message arrives first (R15).
     pub(crate) raise_at: Option<BootTime>,
     /// Asterisk served under this bid, at this or an earlier epoch: it may be started again in place.
     pub(crate) has_served: bool,
@@ -204,7 +204,7 @@ impl Node {
         }
     }
 
-    /// The number of ready, recently heard peers that rank above this node.
+    /// The number of ready, recently seen peers that rank above this node.
     pub(crate) fn better_peer_count(&self) -> u32 {
         let warntime = self.settings.timing.warntime;
         let is_ahead = |seat: &Seat| {

@@ -11,11 +11,11 @@ pub enum Cause {
     AsteriskExited,
     /// The active's Asterisk stopped answering.
     AsteriskHung,
-    /// The active was sicker than a standby.
+    /// The active was less healthy than a standby.
     HealthFailed,
     /// The active fell silent for deadtime.
     NodeSilent,
-    /// The active's pod was told to end.
+    /// The active's pod is terminating.
     PodDeleted,
     /// A person asked for it.
     Switchover,

@@ -27,7 +27,7 @@ pub enum Effect {
     },
     /// Kill Asterisk. Confirmed by [`crate::GuardEvent::Stopped`].
     Stop,
-    /// Start Asterisk again here, already armed: the authority lasts, and no heir could do better.
+    /// Start Asterisk again here, already armed: the authority lasts, and no successor could do better.
     RestartInPlace {
         /// The start is refused after it (R3).
         deadline: BootTime,
@@ -46,7 +46,7 @@ pub enum ApiCall {
     Write(LeaseWrite),
 }
 
-/// An event for the parts that handle traffic, trunks, history and doors.
+/// An event for the parts that handle traffic, trunks, history and the interfaces for other programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Notice {
     /// This node serves: authority held and the kernel's deadline confirmed.
@@ -103,15 +103,15 @@ pub enum Suppression {
     /// No peer answered within warntime.
     #[serde(rename = "NoHeir")]
     NoSuccessor,
-    /// The only heirs are not ready.
+    /// The only successors are not ready.
     #[serde(rename = "HeirNotReady")]
     SuccessorNotReady,
-    /// The heir could not move the traffic.
+    /// The successor could not move the traffic.
     #[serde(rename = "HeirWithoutApi")]
     SuccessorWithoutApi,
     /// This node is not the active, or is already giving the role up.
     NotActive,
-    /// The heir is not healthier than this node.
+    /// The successor is not healthier than this node.
     #[serde(rename = "HeirSicker")]
     SuccessorSicker,
     /// Unplanned moves are held back.

@@ -76,7 +76,7 @@ impl Node {
             return;
         }
         self.grant = None;
-        // A higher epoch means that the heir has served or another node has bid, so the next promotion is a separate move.
+        // A higher epoch means that the successor has served or another node has bid, so the next promotion is a separate move.
         let is_superseded =
             |successor: &Successor| self.highest_epoch.max(release.epoch) > successor.epoch;
         if let Some(successor) = self.successor.take().filter(is_superseded) {

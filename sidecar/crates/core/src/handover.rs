@@ -1,4 +1,4 @@
-//! The handover: the vote goes to the heir in one packet (R5, R12), and the heir's side of it.
+//! The handover: the vote goes to the successor in one packet (R5, R12), and the successor's side of it.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ impl Node {
             return effects.push(Effect::Notice(Notice::SwitchoverRefused { reason }));
         }
         match self.choose_successor_for(cause, now, to) {
-            // A hung Asterisk serves nobody: without an heir it is started again in place.
+            // A hung Asterisk serves nobody: without a successor it is started again in place.
             Err(reason) if cause != Cause::AsteriskHung => {
                 effects.push(Effect::Notice(Notice::SwitchoverRefused { reason }));
             }
@@ -103,7 +103,7 @@ impl Node {
         Ok(successor)
     }
 
-    /// Gives the vote, and with it the role, to the heir. Asterisk is stopped (R4).
+    /// Gives the vote, and with it the role, to the successor. Asterisk is stopped (R4).
     pub(crate) fn hand_over(
         &mut self,
         now: BootTime,
@@ -142,7 +142,7 @@ impl Node {
         self.next_beat_at = now.after(self.settings.timing.keepalive);
     }
 
-    /// After Asterisk has stopped: hands over to an heir, else restarts in place if authority remains, else demotes this node.
+    /// After Asterisk has stopped: hands over to a successor, else restarts in place if authority remains, else demotes this node.
     pub(crate) fn hand_over_or_restart(
         &mut self,
         now: BootTime,
@@ -193,7 +193,7 @@ impl Node {
         self.raise_epoch(now, effects);
     }
 
-    /// Repeats the handover until the heir beats, declines, falls silent or changes incarnation. A new incarnation does not know of the
+    /// Repeats the handover until the successor beats, declines, falls silent or changes incarnation. A new incarnation does not know of the
     /// handover, and would be refused for as long as the vote is renewed for the old one.
     pub(crate) fn tick_handover(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
         let Some(mut successor) = self.successor else {
@@ -226,7 +226,7 @@ impl Node {
         self.send(now, successor.seat, successor.epoch, body, effects);
     }
 
-    /// Stops tracking the handover without revoking the vote. If the heir falls silent later, that is an unplanned move.
+    /// Stops tracking the handover without revoking the vote. If the successor falls silent later, that is an unplanned move.
     pub(crate) fn forget_successor(&mut self, now: BootTime, successor: Successor) {
         self.successor = None;
         if successor.cause.is_planned() {
@@ -253,7 +253,7 @@ impl Node {
             .is_some_and(|grant| grant.matches_sender(handover) && grant.epoch < epoch)
         {
             self.grant = None;
-            // The sender may have been this node's heir, whose beats were ignored because it was struck.
+            // The sender may have been this node's successor, whose beats were ignored because it was struck.
             if let Some(successor) = self.successor {
                 self.forget_successor(now, successor);
             }

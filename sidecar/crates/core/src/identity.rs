@@ -13,7 +13,7 @@ pub struct Seat(pub u8);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Occupant(pub u128);
 
-/// Identifies a sidecar's run, or *life*; a restart with the record keeps it. Increasing: the shell derives it from the wall clock.
+/// Identifies one run of a sidecar; a restart with the record keeps it. Increasing: the shell derives it from the wall clock.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -81,7 +81,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// The rank of a node that knows it would answer no calls. It serves only when no other node is heard.
+    /// The rank of a node that knows it would answer no calls. It serves only when no other node is reachable.
     pub const LAST_RESORT: u8 = 200;
 }
 

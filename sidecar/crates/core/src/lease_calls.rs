@@ -62,7 +62,7 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(150);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_HINT_INTERVAL: Duration = Duration::from_secs(2);
-/// No answer for longer than two of the longest polls: the API counts as not heard.
+/// No answer for longer than two of the longest polls: the API counts as unreachable.
 const API_UNREACHABLE_AFTER: Duration = Duration::from_millis(2500);
 
 impl Witness {

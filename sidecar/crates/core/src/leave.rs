@@ -31,7 +31,7 @@ enum Stage {
         /// Tq after the last grant: the seat may be emptied.
         may_vacate_at: BootTime,
     },
-    /// Silent.
+    /// Has left: sends nothing.
     Gone,
 }
 
@@ -161,7 +161,7 @@ impl Node {
             .is_some_and(|leaving| !matches!(leaving.stage, Stage::Announced { .. }))
     }
 
-    /// Says and does nothing any more.
+    /// Whether the node has left: it sends and does nothing any more.
     pub(crate) fn has_left_cluster(&self) -> bool {
         self.leaving
             .is_some_and(|leaving| leaving.stage == Stage::Gone)

@@ -5,7 +5,7 @@
 //!
 //! # The protocol in a few words
 //! Every node has one vote; an even number of nodes shares one more, the *witness*, a Lease object in the API. A vote is *granted* to one
-//! candidate for deadtime, and the candidate's beats renew it. A candidate with a quorum of votes is *active*, and tells the kernel a
+//! candidate for deadtime, and the candidate's beats renew it. A candidate with a quorum of votes is *active*, and gives the kernel a
 //! deadline by which Asterisk is killed: a little before the votes run out, each counted from the moment that the beat was *sent*. So nodes
 //! need no common clock, and a standby can take over without the old active's consent by waiting for the votes to expire. `RULES.md` lists
 //! the rules that make this safe (R1 to R14, and R15, which `rivals` implements), and each rule's function carries its number.
@@ -24,8 +24,10 @@
 //! - A [`Input::Tick`] at [`Node::next_deadline`], or earlier; later ones cost time, never safety.
 //!
 //! # Reading order
-//! `input`, `effect`, `message` (the border); `node` (state and step); `grant`, `bid`, `authority` (votes);
-//! `asterisk` (deadline and stop), `handover`, `rivals`; `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes).
+//! `identity`, `time`, `timing`, `settings`, `cause` (basic types); `input`, `effect`, `message`, `lease`, `record` (inputs and outputs);
+//! `node` (state and step); `peer`, `beat` (receiving and sending); `grant`, `bid`, `authority` (votes);
+//! `asterisk` (deadline and stop), `handover`, `rivals`; `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
+//! `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
 //!
 //! # What is not here
 //! Traffic, trunks, health, drains, notices to people: the shell acts on [`Notice`]s.

@@ -21,7 +21,7 @@ pub struct Message {
     pub epoch: Epoch,
     /// The send time on the sender's clock (R2).
     pub sent_at: BootTime,
-    /// The sender's condition, by which the receiver chooses an heir.
+    /// The sender's condition, by which the receiver chooses a successor.
     pub condition: PeerCondition,
     /// The payload.
     pub body: Body,
@@ -58,9 +58,9 @@ pub enum Body {
         /// Tells the candidate whether a higher epoch would help.
         because: Refusal,
     },
-    /// The sender has stopped Asterisk and grants its vote to the receiver, its heir (R5).
+    /// The sender has stopped Asterisk and grants its vote to the receiver, its successor (R5).
     Handover {
-        /// The last timestamp received from the heir. The vote counts from it.
+        /// The last timestamp received from the successor. The vote counts from it.
         echo: BootTime,
         /// The cause of the move.
         cause: Cause,

@@ -30,7 +30,7 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Whether it was heard less than `duration` ago.
+    /// Whether its last message arrived less than `duration` ago.
     pub(crate) fn is_seen_within(&self, now: BootTime, duration: Duration) -> bool {
         self.last_seen_at
             .is_some_and(|last_seen_at| now.since(last_seen_at) < duration)

@@ -23,7 +23,7 @@ pub enum Rule {
     StrikeFirst,
     /// R14: a take that the API server did not store counts for nothing.
     CountStored,
-    /// R15: an active stops at once on hearing an active with a higher epoch, or that its votes went to another node.
+    /// R15: an active stops at once on learning of an active with a higher epoch, or that its votes went to another node.
     YieldToRivals,
 }
 

@@ -55,7 +55,7 @@ impl Node {
         self.membership.struck[usize::from(seat.0)]
     }
 
-    /// Asked to vacate: barred from the witness, and never an heir.
+    /// Asked to vacate: barred from the witness, and never a successor.
     pub(crate) fn is_requested(&self, seat: Seat) -> bool {
         self.membership
             .seats

@@ -7,7 +7,7 @@ use crate::{BootTime, Incarnation, Occupant, Record, Seat, Seats, Timing};
 /// Settings that are fixed while the sidecar runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Settings {
-    /// This node's place.
+    /// This node's seat.
     pub seat: Seat,
     /// This node's identity.
     pub occupant: Occupant,
@@ -15,7 +15,7 @@ pub struct Settings {
     pub nodes: u8,
     /// All durations. The shell has already checked them with [`Timing::problems`].
     pub timing: Timing,
-    /// Pod mode: a node that cannot reach the API cannot move the traffic, so it is not chosen as heir.
+    /// Pod mode: a node that cannot reach the API cannot move the traffic, so it is not chosen as successor.
     pub traffic_needs_api: bool,
     /// The node that takes the role back when it is ready again; `None`: no failback.
     pub preferred_seat: Option<Seat>,
@@ -32,7 +32,7 @@ pub enum OnQuorumLoss {
     /// The active stops in time: at most one node serves, whatever fails.
     #[default]
     Demote,
-    /// The active keeps serving: there may be two actives until they hear each other (R15).
+    /// The active keeps serving: there may be two actives until they reach each other (R15).
     Continue,
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Timing {
     /// A beat leaves this often; while all is well, every [`Timing::relaxed_keepalive`].
     pub keepalive: Duration,
-    /// After this much silence a peer is suspect: the Lease is read, and the peer is not chosen as heir.
+    /// After this much silence a peer is suspect: the Lease is read, and the peer is not chosen as successor.
     pub warntime: Duration,
     /// T: how long a voter keeps a grant after the last beat.
     pub deadtime: Duration,
@@ -233,7 +233,7 @@ impl Timing {
         self.keepalive / 2
     }
 
-    /// How long a peer may be silent and still be chosen as heir: warntime, plus the extra delay of the relaxed rate, plus half a keepalive. At
+    /// How long a peer may be silent and still be chosen as successor: warntime, plus the extra delay of the relaxed rate, plus half a keepalive. At
     /// the lower beat rate, neither a late ack nor one lost hello (hellos are not retried) may make a peer look absent.
     pub fn max_silence(&self) -> Duration {
         let later = self.relaxed_keepalive().saturating_sub(self.keepalive);
@@ -243,7 +243,7 @@ impl Timing {
         self.warntime + later + self.keepalive / 2
     }
 
-    /// How often a handover is repeated until the heir beats.
+    /// How often a handover is repeated until the successor beats.
     pub(crate) fn handover_repeat(&self) -> Duration {
         self.keepalive.min(Duration::from_millis(40))
     }

@@ -26,7 +26,7 @@ pub enum Role {
     Bidding,
     /// Serves, under a confirmed deadline (or starts Asterisk again under the same authority).
     Active,
-    /// Has told the guard to stop; gives nothing up before that is confirmed (R4).
+    /// Has ordered the guard to stop Asterisk; gives nothing up before that is confirmed (R4).
     Stopping,
     /// Goes for good; still votes as long as the active needs it.
     Leaving,

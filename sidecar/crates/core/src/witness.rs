@@ -135,7 +135,7 @@ impl Node {
         !self.has_witness() && self.lacks_votes(now)
     }
 
-    /// Whether the bid needs the witness. A new candidate that hears possible voters first gives them a moment to answer.
+    /// Whether the bid needs the witness. A new candidate that has recently seen possible voters first gives them a moment to answer.
     fn needs_witness(&self, now: BootTime) -> bool {
         let timing = &self.settings.timing;
         let Some(bid) = &self.bid else { return false };

@@ -100,7 +100,7 @@ fn ack_of_an_older_beat_does_not_postpone_the_next() {
     assert_eq!(active.next_beat(), 100);
 }
 
-/// A timer is always a little late: what was planned a keepalive after the last beat is no beat after a pause.
+/// A timer is always a little late: a beat scheduled one keepalive after the last must not count as postponed.
 #[test]
 fn late_timer_is_not_mistaken_for_a_postponed_beat() {
     let mut active = ActiveNode::new();

@@ -5,20 +5,20 @@ use std::time::Duration;
 use pbx_core::{Body, Cause, Command, Epoch, GuardEvent, Input, Notice, Refusal, Seat};
 use pbx_model::node_harness::NodeHarness;
 
-/// The heir's fate before this node serves again.
+/// The successor's fate before this node serves again.
 #[derive(Clone, Copy, Debug)]
 enum SuccessorOutcome {
     /// It declines.
     Declines,
-    /// It declines, and a later bid was heard of.
+    /// It declines, and a later bid was seen.
     DeclinesLate,
     /// It releases the vote under a later epoch than it was given.
     EndsLater,
-    /// Nobody hears of it, since this node stood still for longer than its vote lasts.
+    /// Its outcome is never seen, since this node was paused for longer than its vote lasts.
     Unseen,
 }
 
-/// Of an heir that has served meanwhile, or lost to another, the end is no switchover any more: each is counted once.
+/// If the successor has served meanwhile, or lost to another node, the next promotion is not a switchover: each switchover is counted once.
 #[test]
 fn r12_promotion_is_unplanned_if_the_successor_may_have_served() {
     for (outcome, expected) in [
@@ -82,7 +82,7 @@ fn next_promotion_cause(rig: &mut NodeHarness) -> Cause {
         .expect("it is promoted")
 }
 
-/// A third hears that the active leaves, after another has bid: if nobody comes, that one may have served.
+/// A third node learns that the active leaves. If another node has bid before that, it may have served, so the cause is not the pod's deletion.
 #[test]
 fn r6_pod_deletion_is_the_cause_until_another_node_has_bid() {
     for (other_bid, expected) in [(false, Cause::PodDeleted), (true, Cause::QuorumLost)] {

@@ -1,5 +1,5 @@
-//! Each safety rule is dropped once: the random worlds must then show two serving. What this proves is the
-//! simulation's sharpness, not the rules.
+//! Each safety rule is dropped once: the random worlds must then show two serving. This proves that the
+//! simulation detects violations, not that the rules are correct.
 //!
 //! `cargo test -p pbx-core --test mutation`
 

@@ -140,7 +140,7 @@ fn r15_active_stops_when_another_node_holds_the_lease() {
     assert_eq!(rig.view().epoch, Some(Epoch(5)), "it claims nothing more");
 }
 
-/// How long two answer after a machine that stood still goes on.
+/// How long two nodes serve after a paused machine resumes.
 fn contention_after_machine_pause(nodes: u8, seed: u64, for_ns: u64) -> u64 {
     let mut world = World::new(nodes, seed);
     world.run_for(40_000);
@@ -195,7 +195,7 @@ fn r15_paused_lone_active_with_a_long_hold_stops_on_the_first_packet() {
         world.run_for(3_000);
         assert_eq!(world.active(), Some(other));
         let contention = world.contended_until - thawed_at;
-        // The other was booted in between, and knows whom it speaks to from the first beat only.
+        // The other was booted in between, and learns the old active's incarnation only from its first beat.
         assert!(contention < 110 * MS, "seed {seed}: {contention} ns");
     }
 }

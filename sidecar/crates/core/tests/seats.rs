@@ -121,7 +121,7 @@ fn with_every_other_seat_empty_the_witness_is_held_long_at_once() {
     world.run_for(40_000);
     let standby = 1 - world.active().unwrap();
     world.roll(standby);
-    // Its seat is empty after Tq; its successor fills it a second later.
+    // Its seat is empty after Tq; its replacement fills it a second later.
     world.run_for(1_500);
     let content = world.api.lease.unwrap().content;
     assert_eq!(content.seats.occupants[standby], None);
@@ -143,7 +143,7 @@ fn the_last_node_that_leaves_empties_its_seat_and_its_successor_serves() {
     assert_ne!(world.active(), Some(last));
 }
 
-/// Seat 2 of three, or none of two, as the Lease has it now.
+/// A free Lease with this version and seat map.
 fn lease_with(version: u64, seats: pbx_core::Seats) -> ApiAnswer {
     let mut lease = free_lease();
     lease.version = version;
@@ -187,7 +187,7 @@ fn r13_seat_count_with_a_different_quorum_is_not_adopted() {
     assert!(rig.view().is_count_mismatched);
 }
 
-/// Resizes a quiet world; how long nobody served, and how often the role moved.
+/// Resizes a world without faults. Its notices and longest gap cover only the resizing.
 fn resized(from: u8, to: u8, seed: u64) -> World {
     let mut world = World::new(from, seed);
     world.run_for(20_000);

@@ -1,4 +1,4 @@
-//! Whom a move goes to, and which moves are not made: health decides with the rank, people hold unplanned moves back.
+//! The choice of the successor, and suppressed moves: the rank reflects health, and users can hold unplanned moves back.
 
 use pbx_core::{
     Body, Cause, Command, Condition, Effect, Epoch, GuardEvent, Input, Notice, Role, Suppression,

@@ -39,7 +39,7 @@ fn timings_derived_from_detection_hold() {
     }
 }
 
-/// Timings with one broken rule each, and what is said of it.
+/// Timings with one broken rule each, and the expected message.
 fn invalid_timings() -> Vec<(Timing, &'static str)> {
     let good = Timing::default();
     let with = |change: fn(&mut Timing)| {

@@ -2,7 +2,7 @@
 //!
 //! The core says "armed until", "stop", "start again"; whether that means a start with a deadline, or a later deadline for
 //! the run that exists, depends on what the guard has confirmed. Nothing is assumed: after a lost connection the state is
-//! unknown until the guard has told it, since the end of a socket is no proof of death.
+//! unknown until the guard has reported it, since the end of a socket is no proof of death.
 
 use std::time::Duration;
 
@@ -20,9 +20,9 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 pub enum Order {
     /// Send it to the guard.
     Send(Command),
-    /// Tell the core.
+    /// Pass it to the core.
     Core(GuardEvent),
-    /// Tell the rest of the sidecar.
+    /// Notify the rest of the sidecar.
     Note(GuardNote),
 }
 
@@ -46,7 +46,7 @@ pub enum GuardNote {
     Idle,
     /// Asterisk takes no new work any more, and lives until its calls have ended.
     Draining,
-    /// The pod is told to end.
+    /// The pod is terminating.
     Terminating {
         /// When everything is killed.
         grace_ends: BootTime,
@@ -78,7 +78,7 @@ pub struct Driver {
     state: RunState,
     /// The deadline the core wants, in force or still to be ordered.
     wanted: Option<BootTime>,
-    /// The core wants Asterisk gone, and was not yet told that it is.
+    /// The core wants Asterisk gone, and has no confirmation yet.
     is_stop_wanted: bool,
     started_at: BootTime,
     /// When this run's deadline was confirmed last.
@@ -275,7 +275,7 @@ impl Driver {
             }
             self.state = RunState::Idle;
             self.is_stop_wanted = false;
-            // The core is told that nothing runs, so its later orders apply to the next run.
+            // The core learns that nothing runs, so its later orders apply to the next run.
             self.wanted = None;
             orders.push(Order::Core(GuardEvent::Stopped));
             orders.push(Order::Note(GuardNote::Idle));
@@ -317,7 +317,7 @@ impl Driver {
             RunState::Running(current) | RunState::Closing(current, _) if current == run => {
                 orders.push(Order::Core(GuardEvent::Armed { deadline }));
             }
-            // The core was told of this run's end.
+            // This run's end was already reported to the core.
             _ => {}
         }
     }

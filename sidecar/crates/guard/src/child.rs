@@ -30,7 +30,7 @@ pub enum Reaped {
 /// kernel kills it when the calling thread ends, however it ends. Returns once it is executed.
 ///
 /// A program with set-user-ID or file capabilities, or one that changes its user itself, loses that
-/// tie (prctl(2), `PR_SET_PDEATHSIG`): start it as the user that it shall run as.
+/// parent-death signal (prctl(2), `PR_SET_PDEATHSIG`): start it as the user that it shall run as.
 #[allow(
     unsafe_code,
     reason = "only code between fork and exec can set what exec keeps"
@@ -45,7 +45,7 @@ pub fn spawn_with_pdeathsig(command: &[OsString]) -> io::Result<Pid> {
     unsafe {
         spawn.pre_exec(move || {
             set_parent_process_death_signal(Some(Signal::KILL))?;
-            // The parent may have died before the tie was made: then nothing would kill us.
+            // The parent may have died before the parent-death signal was set: then nothing would kill us.
             if getppid() != Some(parent) {
                 return Err(Errno::SRCH.into());
             }

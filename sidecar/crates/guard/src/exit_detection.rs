@@ -51,7 +51,7 @@ impl ExitWatch {
         let threads = tasks
             .filter_map(|task| task.ok()?.file_name().to_str()?.parse().ok())
             .filter_map(Pid::from_raw)
-            // The first thread's descriptor tells no more than the process's own.
+            // The first thread's descriptor shows no more than the process's own.
             .filter(|&thread| thread != self.process)
             .filter_map(|thread| pidfd_open(thread, PIDFD_THREAD).ok());
         self.threads.extend(threads.take(WATCHED_THREADS));
@@ -70,7 +70,7 @@ impl ExitWatch {
     }
 }
 
-/// Whether `/proc/PID/stat` tells that the process ends, with a code other than 0. The kernel shows a code only once
+/// Whether `/proc/PID/stat` shows that the process is exiting, with a code other than 0. The kernel shows a code only once
 /// every thread carries the signal (`SIGNAL_GROUP_EXIT`), or while the process is stopped.
 fn is_fatal(stat: &str) -> bool {
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);

@@ -46,7 +46,7 @@ impl InstallError {
     }
 }
 
-/// Installs this binary in `directory`: whole or not at all, also over an older or a running one.
+/// Installs this binary in `directory`: atomically, also over an older or a running one.
 pub fn run(directory: &Path) -> Result<(), InstallError> {
     let binary = File::open("/proc/self/exe").map_err(InstallError::OpenSelf)?;
     let temporary = directory.join(format!(".{INSTALLED_NAME}.{}", std::process::id()));

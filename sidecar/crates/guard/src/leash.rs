@@ -1,7 +1,7 @@
 //! The leash: the process between guard and Asterisk that the kernel kills at the deadline, and
 //! Asterisk with it.
 //!
-//! Three ties, none of which needs a process to act: the timer kills the leash; the leash's death kills Asterisk (`PR_SET_PDEATHSIG`); the
+//! Three mechanisms, none of which needs a process to act: the timer kills the leash; the leash's death kills Asterisk (`PR_SET_PDEATHSIG`); the
 //! guard's death kills the leash. It is a process of its own because PID 1 is immune to its own timer, and so that any image of Asterisk
 //! works. The guard's socket is its standard input. Any error ends the leash, so an armed Asterisk never runs on without a deadline.
 

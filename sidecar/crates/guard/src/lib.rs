@@ -1,10 +1,10 @@
 //! PID 1 of both containers of a PBX pod, and the leash between it and Asterisk.
 //!
-//! Reading order: [`protocol`] is what the sidecar says to the guard; [`deadline`] and [`backoff`] are the rules about time, without system
-//! calls; [`pbx`] is the loop that carries out the sidecar's orders; [`process`]
-//! is one run of Asterisk as the guard sees it, [`exit_detection`] its end as early as the kernel shows it; [`leash`] is the process that the kernel
-//! kills at the deadline; [`sidecar`] keeps the sidecar running; [`install`] and [`seed`] are what init containers do; [`schedule`] gives
-//! deadline-critical threads CPU priority.
+//! Reading order: [`protocol`] has the messages between sidecar and guard, `connection` their socket; [`deadline`] and [`backoff`] are the rules
+//! about time, without system calls; [`pbx`] is the loop that carries out the sidecar's orders; `process` is one run of Asterisk as the guard sees
+//! it, `exit_detection` its end as early as the kernel shows it; [`leash`] is the process that the kernel kills at the deadline, with its `timer` and
+//! its `leash_link` to the guard; [`sidecar`] keeps the sidecar running; [`install`] and [`seed`] are what init containers do; [`schedule`] gives
+//! deadline-critical threads CPU priority. The rest is support: [`arguments`], [`log`], [`child`], `signals`, [`memory`], [`writers`].
 //!
 //! Left out on purpose: threads (a parent-death signal follows the *thread* that forked), an async
 //! runtime, and any decision about roles: the guard knows deadlines, not votes.

@@ -94,7 +94,7 @@ pub(crate) struct AsteriskProcess {
 }
 
 impl AsteriskProcess {
-    /// Starts a leash and orders the launch. `deadline_ns` 0 leaves it slack.
+    /// Starts a leash and orders the launch. `deadline_ns` 0 leaves it unarmed.
     pub(crate) fn spawn(
         run: RunId,
         command: &[OsString],
@@ -212,7 +212,7 @@ impl AsteriskProcess {
         self.reported.raise(deadline_ns);
     }
 
-    /// The confirmed deadline, if the sidecar was not told of it.
+    /// The confirmed deadline, if it was not reported to the sidecar yet.
     pub(crate) fn unreported_deadline(&self) -> Option<(RunId, u64)> {
         let is_unreported = self.armed.as_ns() > self.reported.as_ns();
         is_unreported.then(|| (self.run, self.armed.as_ns()))
@@ -263,7 +263,7 @@ impl AsteriskProcess {
     }
 
     /// Lowers the dying Asterisk's priority. Freeing the memory and sockets of a hundred threads takes about ten milliseconds of CPU, just
-    /// when the sidecars, their clients and any heir on this machine need it.
+    /// when the sidecars, their clients and any successor on this machine need it.
     fn lower_asterisk_priority(&self) {
         // Once the exit was reported, the pid may have been reused.
         if let Some(asterisk) = self.asterisk.filter(|_| self.outcome.is_none()) {

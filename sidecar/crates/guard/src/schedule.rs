@@ -44,7 +44,7 @@ fn set_sched_attr(nice: i32) -> bool {
         sched_deadline: 0,
         sched_period: 0,
     };
-    // SAFETY: the attributes are live, of the size that they tell, and only read; 0 is this thread, the last 0 no flags.
+    // SAFETY: the attributes are live, of the size that they declare, and only read; 0 is this thread, the last 0 no flags.
     unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) == 0 }
 }
 

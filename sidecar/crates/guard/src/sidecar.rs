@@ -1,7 +1,7 @@
 //! `pbx-guard sidecar`: PID 1 of the sidecar's container. It restarts the sidecar at once when it
 //! dies, because kubelet's own restart takes longer than any authority lasts.
 //!
-//! Left out: any judgement of the sidecar's health; a sidecar that hangs is kubelet's to find.
+//! Left out: any judgement of the sidecar's health; kubelet detects a sidecar that hangs.
 
 use std::ffi::OsString;
 use std::io;

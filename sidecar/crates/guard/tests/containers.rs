@@ -256,7 +256,7 @@ fn a_missing_source_leaves_an_empty_volume() {
     assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
 }
 
-/// A volume that meets a second image, as [`Upgraded::seed`] brings it.
+/// A persistent volume that [`Upgraded::seed`] seeds again from a changed image.
 struct Upgraded {
     _directory: tempfile::TempDir,
     image: PathBuf,

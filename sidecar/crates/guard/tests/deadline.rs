@@ -213,7 +213,7 @@ fn a_confirmation_that_nobody_waits_for_wakes_nobody() {
     }
     let count = voluntary_context_switches(guard.pid()) - before;
     assert!(count < EXTENSIONS * 3 / 2, "{count}");
-    // An order whose answer is wanted is answered, and by what the kernel was given last.
+    // An `Arm` is answered, with the latest deadline that the kernel was given.
     assert_eq!(
         arm(&mut sidecar, run, deadline_ns - MS),
         Event::Armed { run, deadline_ns }

@@ -26,7 +26,7 @@ pub const OWN_INCARNATION: Incarnation = Incarnation(100);
 pub const PEER_INCARNATION: Incarnation = Incarnation(1);
 
 impl NodeHarness {
-    /// A standby out of quarantine, from its record; its peers have just been heard. It is not ready.
+    /// A standby out of quarantine, from its record; each peer has just sent a hello. It is not ready.
     pub fn standby(nodes: u8) -> Self {
         let mut harness = Self::started(nodes, Some(record(nodes)), FoundAtStart::Nothing);
         for seat in 1..nodes {

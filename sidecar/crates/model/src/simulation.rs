@@ -167,7 +167,7 @@ pub fn run_world(
     run.unwrap_or_else(|panic| Err(Failure::Panicked(panic_message(panic.as_ref()))))
 }
 
-/// Runs the seeds for each number of nodes on so many threads; `report` is told now and then how many are done.
+/// Runs the seeds for each number of nodes on so many threads; `report` is called periodically with the number of finished seeds.
 pub fn run_many(
     make: MakeWorld,
     nodes: &[u8],
@@ -336,7 +336,7 @@ fn check_causes(world: &World) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Two nodes serve only where a clock stood still, or where quorum is not asked for, and not for long after they can hear each other (R15).
+/// Two nodes serve only where a clock stood still, or where quorum is not asked for, and not for long after they can reach each other (R15).
 fn check_rivals(world: &World) -> Result<(), Failure> {
     if world.longest_contention > MAX_CONTENTION.as_nanos() as u64 {
         let for_ms = world.longest_contention / MS;

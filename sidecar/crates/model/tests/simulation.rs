@@ -40,7 +40,7 @@ fn a_pod_that_is_missing_in_the_copy_of_the_map_keeps_its_seat() {
     }
 }
 
-/// An heir that served for a moment, unheard by the node before, and then declined its repeated handover: what came next was told as the same
+/// A successor served for a moment, unseen by the old active, and then declined the repeated handover: the next promotion was reported as the same
 /// planned move.
 #[test]
 fn switchover_is_reported_once_though_the_successor_served_only_briefly() {
@@ -62,14 +62,14 @@ fn the_third_seat_of_a_recreated_lease_waits_for_the_hold_of_the_lost_one() {
     assert!(result.is_ok(), "{result:?}");
 }
 
-/// A node that was struck while it had the vote as an heir gives the role back: its vote is free then, and the heir forgotten.
+/// A node that was struck while it had the vote as a successor gives the role back: its vote is free then, and the successor forgotten.
 #[test]
 fn a_struck_successor_may_give_the_role_back() {
     let result = run_world(random_world, 2, 3_900_126_143_000_551, false);
     assert!(result.is_ok(), "{result:?}");
 }
 
-/// Two pods of one seat each rise above the name of the other: the Lease has one of the names before.
+/// Two pods of one seat keep raising their incarnations above each other, while the Lease names an earlier one.
 #[test]
 fn node_recognizes_its_lease_after_raising_its_incarnation_twice() {
     let result = run_world(random_world, 2, 3_900_126_143_008_200, false);

@@ -17,7 +17,7 @@ pub struct DedicatedAction {
     pub action: Vec<u8>,
 }
 
-/// The outcome of an [`DedicatedAction`].
+/// The outcome of a [`DedicatedAction`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DedicatedOutcome {
     /// Asterisk's answer, as it sent it.

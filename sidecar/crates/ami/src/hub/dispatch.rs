@@ -143,7 +143,7 @@ impl Hub {
         }
     }
 
-    /// Serves waiting clients while Asterisk is unavailable: local actions are answered, the others are refused after `HOLD`. Queued actions
+    /// Serves waiting clients while Asterisk is unavailable: local actions are answered, the others are refused after `HOLD_TIMEOUT`. Queued actions
     /// keep waiting, which is the purpose of the queue.
     pub(super) fn serve_waiting_clients(&mut self, now: Instant) {
         for id in std::mem::take(&mut self.waiting_clients) {
@@ -183,7 +183,7 @@ impl Hub {
             }
         };
         match decide(&frame, session, &self.upstream, is_unavailable) {
-            // Answers keep the order of the questions.
+            // Answers keep the order of the actions.
             Disposition::Local(_) | Disposition::Refuse(_) | Disposition::Dedicated
                 if has_in_flight =>
             {

@@ -1,8 +1,9 @@
 //! The hub as a state machine: bytes of clients and of Asterisk in, bytes for them out. No sockets, no clock, no randomness.
 //!
-//! Reading order: this file (inputs and outputs), `session.rs` (a client), `upstream.rs` (the connection to Asterisk), `dispatch.rs` (scheduling and
-//! checking actions), `session_actions.rs` (actions that the hub answers itself), `routing.rs` (routing Asterisk's messages), `channels.rs` (Hangup events
-//! after a crash), `originated.rs` (the channels of queued Originates).
+//! Reading order: this file (inputs and outputs), `session.rs`, `sessions.rs`, `output.rs` (clients and their buffers), `upstream.rs` (the connection
+//! to Asterisk), `dispatch.rs` (scheduling and checking actions), `session_actions.rs` (actions that the hub answers itself), `routing.rs` (routing
+//! Asterisk's messages), `channels.rs` (Hangup events after a crash), `originate.rs` and `dedicated.rs` (synchronous Originates), `originated.rs`
+//! (the channels of queued Originates), `failed_login.rs`.
 //!
 //! After each input the shell asks which clients have output ([`Hub::take_dirty`]), writes it, and reports how many bytes were written.
 
@@ -81,7 +82,7 @@ pub struct Counters {
     pub actions: AtomicU64,
     /// Pings that shared the answer to another one.
     pub merged_pings: AtomicU64,
-    /// Actions refused: malformed, unknown or without right.
+    /// Actions refused: malformed, unknown or not permitted.
     pub actions_refused: AtomicU64,
     /// Actions whose outcome is unknown.
     pub unknown: AtomicU64,
@@ -127,7 +128,7 @@ pub struct Outcome {
 pub struct Submission {
     /// Its number, unique among those under way.
     pub number: u64,
-    /// One whole action as on the wire.
+    /// One complete action as on the wire.
     pub action: Vec<u8>,
     /// The write classes of the action's user.
     pub write: Classes,

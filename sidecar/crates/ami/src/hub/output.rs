@@ -1,4 +1,4 @@
-//! A client's output buffer. Answers are kept whole; unsolicited events are bounded.
+//! A client's output buffer. Answers are never dropped; unsolicited events are bounded.
 
 use std::collections::VecDeque;
 

@@ -391,7 +391,7 @@ impl Upstream {
     }
 
     pub(super) fn on_fully_booted(&mut self, message: &Message<'_>, now: Instant) {
-        // Asterisk sends one for each connection. A later one is a caller's text.
+        // Asterisk sends one for each connection. A later one was injected through a caller's text.
         self.fully_booted
             .get_or_insert_with(|| message.bytes.to_vec());
         if self.phase == Phase::Booting {

@@ -250,7 +250,7 @@ struct Worker {
 
 impl Worker {
     fn run(mut self, mut inbox: mpsc::Receiver<Request>) {
-        // The first batch is empty, so restored records are settled without waiting for an order.
+        // The first batch is empty, so restored records are settled without waiting for a request.
         let mut batch = Vec::new();
         loop {
             for request in batch.drain(..) {

@@ -11,8 +11,8 @@ use crate::wire::{Frame, lines};
 ///
 /// ```text
 ///  New ──► Ready ──► Sent ──► Done
-///            │         ├────► Failed (Asterisk said no)
-///            │         └────► Unknown (nobody knows what became of it; it is not repeated)
+///            │         ├────► Failed (Asterisk reported an error)
+///            │         └────► Unknown (the answer was lost; it is not repeated)
 ///            └──────────────► Failed (it was refused, and not sent)
 /// ```
 /// From `Ready` on, each state is on disk before it takes effect: `Sent` is written before the first byte is sent.

@@ -17,7 +17,7 @@ use crate::wire::{Frame, MessageReader};
 const CALLS_LIMIT: usize = 64;
 /// From the connection to the accepted login.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long Asterisk lets a call ring that gives no `Timeout`.
+/// How long Asterisk lets a call ring if the action has no `Timeout`.
 const RING_TIME: Duration = Duration::from_secs(30);
 /// Added to the ring time when waiting for the response.
 const MARGIN: Duration = Duration::from_secs(30);

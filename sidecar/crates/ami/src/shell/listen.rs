@@ -209,7 +209,7 @@ where
     }
 }
 
-/// Random digits, as Asterisk gives.
+/// Random digits, like Asterisk's MD5 challenge.
 pub(super) fn challenge() -> String {
     let mut bytes = [0; 8];
     SystemRandom::new()

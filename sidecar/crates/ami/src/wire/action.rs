@@ -75,7 +75,7 @@ impl Fault {
     }
 }
 
-/// A whole action, well formed.
+/// A complete, well-formed action.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// All its lines, the empty one at its end included.

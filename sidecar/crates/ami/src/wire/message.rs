@@ -10,7 +10,7 @@ const MESSAGE_LIMIT_BYTES: usize = 16 << 20;
 /// An empty buffer larger than this is freed.
 const IDLE_CAPACITY_BYTES: usize = 256 << 10;
 
-/// Why the connection to Asterisk is of no more use.
+/// Why the connection to Asterisk is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// Something larger than anything that Asterisk is known to send.
@@ -42,7 +42,7 @@ pub enum ListMark {
     End,
 }
 
-/// A whole message.
+/// A complete message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Message<'a> {
     /// All its lines, the empty one at its end included.

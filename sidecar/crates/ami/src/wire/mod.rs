@@ -26,7 +26,7 @@ pub(crate) fn value_of<'a>(line: &'a [u8], name: &[u8]) -> Option<&'a [u8]> {
     Some(line[name.len() + 1..].trim_ascii_start())
 }
 
-/// The lines of a whole frame or message, without line ends and without the empty last one.
+/// The lines of a complete frame or message, without line ends and without the empty last one.
 pub(crate) fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes
         .split(|&byte| byte == b'\n')

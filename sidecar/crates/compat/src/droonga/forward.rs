@@ -75,7 +75,7 @@ impl Messages {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The length of the next whole message, to be [parsed](Self::parse) and [taken out](Self::take_out).
+    /// The length of the next complete message, to be [parsed](Self::parse) and [consumed](Self::consume).
     pub fn next_length(&mut self) -> Result<Option<usize>, ForwardError> {
         let length = match self.bytes.len() {
             0 => None,

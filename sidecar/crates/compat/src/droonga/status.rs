@@ -3,9 +3,9 @@
 //! | a node that | is |
 //! |---|---|
 //! | is active | `active`: in service |
-//! | is heard, and not active | `inactive`: works, and is not in service |
-//! | was never heard since this node began, less than initdead ago | `inactive`: may be starting |
-//! | is not heard | `dead` |
+//! | is up, and not active | `inactive`: works, and is not in service |
+//! | was never seen since this node started, less than initdead ago | `inactive`: may be starting |
+//! | is silent | `dead` |
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! One client's dialogue with HAAst's socket: bytes in, text and actions out. Leaves out sockets and waiting.
+//! One client's dialogue with HAAst's socket: bytes in, text and actions out. No sockets and no timeouts.
 //!
 //! ```text
 //!  Open ──── request ────► Open, or Acting while an action is being begun ──── its outcome ────► Open

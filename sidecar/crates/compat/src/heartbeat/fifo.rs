@@ -32,7 +32,7 @@ pub fn open(path: &Path) -> io::Result<Receiver> {
     OpenOptions::new().read_write(true).open_receiver(path)
 }
 
-/// Requests an action for each order written to the FIFO, until reading fails.
+/// Requests an action for each role request written to the FIFO, until reading fails.
 pub async fn serve(mut fifo: Receiver, actions: mpsc::Sender<Request>) {
     let mut buffer = MessageBuffer::default();
     let mut piece = [0; 512];

@@ -132,7 +132,7 @@ pub(super) struct Client {
 pub(super) mod filter {
     /// The clients' default filter: changes and messages.
     pub const KEEPIT: u32 = 0x01;
-    /// Beats that tell nothing new.
+    /// Heartbeats that report no change.
     pub const NOCHANGE: u32 = 0x02;
     /// Requests of clients.
     pub const APICALL: u32 = 0x10;
@@ -402,7 +402,7 @@ impl Hub {
             .collect()
     }
 
-    /// The time until [`Input::Deadline`] is due, if ever: when the next silent or never-heard node is declared dead.
+    /// The time until [`Input::Deadline`] is due, if ever: when the next silent or never-seen node is declared dead.
     pub fn until_deadline(&self, now: Moment) -> Option<Duration> {
         let initdead = nodes::initdead_ends_at(&self.view).duration_since(now.wall);
         let initdead = Duration::try_from(initdead)

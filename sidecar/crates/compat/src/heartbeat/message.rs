@@ -1,6 +1,6 @@
 //! Heartbeat's messages: an ordered list of named fields, in one of two written forms (`string_form`, `netstring`).
 //!
-//! Fields that this interface does not look into keep the bytes they came with, so a message is handed on as it was sent.
+//! Fields that this interface does not interpret keep their original bytes, so a message is forwarded as it was sent.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

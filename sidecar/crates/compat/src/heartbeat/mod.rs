@@ -1,8 +1,9 @@
 //! Linux-HA Heartbeat's client interface: what programs linked with `libhbclient`, and `cl_status`, find at its socket.
 //!
-//! Reading order: [`frame`] and [`message`] (bytes), [`requests`] (queries), [`hub`] (all clients, pure), `routing` (between clients of
-//! different nodes), `role_requests` (role changes), [`server`] (sockets). `docs/heartbeat_api.md` lists the supported requests and the differences
-//! from Heartbeat.
+//! Reading order: [`frame`], [`message`], `string_form`, `netstring` (encoding); [`nodes`], [`changes`], `deadtime` (the cluster in Heartbeat's
+//! terms); `signon`, [`permission`] (authorisation); [`requests`] (queries); [`hub`] (all clients, pure); `routing`, [`peers`] (between clients of
+//! different nodes); `role_requests`, `fifo` (role changes); [`server`], `connection`, `signals` (sockets and processes). `docs/heartbeat_api.md`
+//! lists the supported requests and the differences from Heartbeat.
 
 pub mod changes;
 mod connection;

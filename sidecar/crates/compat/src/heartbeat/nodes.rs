@@ -1,4 +1,4 @@
-//! The cluster in Heartbeat's words: which nodes there are, whether they live, over which links they are heard, who holds the
+//! The cluster in Heartbeat's words: which nodes there are, whether they are alive, which of their links are up, who holds the
 //! resources. Heartbeat's `active` means alive: our standby is `active` too.
 
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub fn is_own(view: &View, node: &NodeView) -> bool {
     view.own().name == node.name
 }
 
-/// `active`: heard. `dead`: not heard any more. `init`: never heard, and this sidecar began less than initdead ago.
+/// `active`: up. `dead`: silent. `init`: never seen, and this sidecar started less than initdead ago.
 pub fn status(view: &View, node: &NodeView, now: Timestamp) -> &'static str {
     if node.is_up || is_own(view, node) {
         "active"
@@ -43,7 +43,7 @@ pub fn status(view: &View, node: &NodeView, now: Timestamp) -> &'static str {
     }
 }
 
-/// When a node that was never heard is called dead.
+/// When a node that was never seen is declared dead.
 pub fn initdead_ends_at(view: &View) -> Timestamp {
     let initdead = SignedDuration::try_from(view.initdead).unwrap_or(SignedDuration::MAX);
     view.started_at

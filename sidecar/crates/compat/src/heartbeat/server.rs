@@ -1,4 +1,4 @@
-//! Sockets around the hub: accepts, reads, writes, and does what the hub orders. No decision is made here.
+//! Sockets around the hub: accepts, reads, writes, and carries out the hub's outputs. No decision is made here.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 pub const MAX_TEXT_BYTES: usize = 64 << 10;
 /// Longer ids, bridge ids and tokens are not echoed or compared.
 const MAX_FIELD_BYTES: usize = 1024;
-/// As SysAdm's own server has it: no end within the life of a connection.
+/// The token lifetime that SysAdm's own server announces. Here a login lasts as long as its connection.
 const TOKEN_SECONDS: u64 = 900;
 
 /// The topics that clients can subscribe to.
@@ -72,9 +72,9 @@ pub enum Kind {
     Logout,
     /// Ask the server to identify itself.
     Identify,
-    /// Nothing that is known here.
+    /// An unsupported operation.
     Unknown,
-    /// It is no request at all.
+    /// Not a valid request.
     Malformed,
 }
 
@@ -85,7 +85,7 @@ pub enum Code {
     BadRequest,
     /// A token is needed.
     Unauthorized,
-    /// It is understood and not known here.
+    /// The request is well-formed but unsupported.
     NotFound,
 }
 
@@ -218,14 +218,14 @@ pub fn topic_args(verb: &str, topics: &[Topic]) -> Value {
     }
 }
 
-/// The arguments of the answer to an authentication: the token to use again, and for how many seconds. An empty one is none to
-/// SysAdm's own client: where nothing had to be shown, a word stands for it.
+/// The arguments of the answer to an authentication: the token to use again, and for how many seconds. SysAdm's own client treats
+/// an empty token as a failure, so a placeholder is sent if no token is required.
 pub fn token_args(token: &str) -> Value {
     let token = if token.is_empty() { "guest" } else { token };
     json!([token, TOKEN_SECONDS])
 }
 
-/// Any text: no panic, and an answer that is JSON.
+/// Fuzz target: no text causes a panic, and every answer is JSON.
 pub fn fuzz_one(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else {
         return;

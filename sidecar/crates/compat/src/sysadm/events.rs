@@ -65,16 +65,16 @@ pub struct PreserverEvent {
     pub message: String,
     /// How much it matters.
     pub priority: Priority,
-    /// Which part it is of.
+    /// Snapshot or replication.
     pub class: Class,
 }
 
 /// How much an event matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
-    /// All is well.
+    /// Informational.
     Info,
-    /// Somebody should look.
+    /// Needs attention.
     Critical,
 }
 
@@ -83,7 +83,7 @@ pub enum Priority {
 pub enum Class {
     /// A configuration was taken into use.
     Snapshot,
-    /// A copy came to another node.
+    /// Data was replicated to another node.
     Replication,
 }
 
@@ -96,7 +96,7 @@ pub enum Form {
     Class,
 }
 
-/// The dispatcher's event of `job`, and in which form: what concerns the cluster as a whole is reported as a class.
+/// The dispatcher's event for `job` in the given form. Cluster-wide jobs are also reported in the class form.
 pub fn dispatcher(job: &Job, form: Form) -> String {
     let details = Value::Object(process_details(job));
     let args = match form {
@@ -188,7 +188,7 @@ pub fn system_state(hostname: &str, has_hostname_changed: bool, storage: &[Stora
     event(Topic::SystemState.name(), NONE, &args)
 }
 
-/// The event of a snapshot or of a copy.
+/// The event of a snapshot or a replication.
 pub fn life_preserver(entry: &PreserverEvent) -> String {
     let args = json!({
         "message": entry.message,

@@ -26,7 +26,7 @@ const STORAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An event on its way to the clients.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Of which topic.
+    /// Its topic.
     pub topic: Topic,
     /// Its text.
     pub text: Arc<str>,
@@ -36,12 +36,12 @@ pub struct Event {
 #[derive(Clone)]
 pub struct Hub {
     events: broadcast::Sender<Event>,
-    /// Held for the time of a copy, by this one thread.
+    /// The last event of each topic. Locked only to clone or replace an entry, and only by the listeners' thread.
     last: Arc<Mutex<[Option<Arc<str>>; Topic::ALL.len()]>>,
 }
 
 impl Hub {
-    /// Of the sidecar behind `api`, with `storage` by name and folder; and the task that makes the events.
+    /// Returns a hub that follows `api`, and the task that produces its events. `storage` lists the file systems to report, by name and folder.
     pub fn follow(
         api: ApiContext,
         storage: Vec<(String, PathBuf)>,
@@ -196,7 +196,7 @@ impl Snapshots {
     }
 }
 
-/// The copies of each node, as last reported.
+/// The replication status of each node, as last reported.
 #[derive(Default)]
 struct Replication {
     known: Vec<Vec<CopyStatus>>,

@@ -1,7 +1,7 @@
-//! Events in the words of SysAdm's own server, which its own client takes, where they differ from the handbook's page: names with
-//! hyphens, and how much an event matters. Pure.
+//! Events in the format of SysAdm's own server, which its own client expects, where they differ from the handbook's page: names with
+//! hyphens, and priorities. Pure.
 //!
-//! Source: `EventWatcher.cpp` and `globals-qt.h` of SysAdm's server, `sysadm-client.cpp` of its client. Whole texts are reworded, so
+//! Source: `EventWatcher.cpp` and `globals-qt.h` of SysAdm's server, `sysadm-client.cpp` of its client. Encoded messages are converted, so
 //! that those of nodes behind a bridge are too, whatever version they have.
 
 use std::borrow::Cow;
@@ -13,7 +13,7 @@ use super::codec::{join_bridge, split_bridge};
 /// Priority of a changed host name.
 const RENAMED: u8 = 3;
 
-/// `text` as SysAdm's own server would say it.
+/// `text` as SysAdm's own server would send it.
 pub fn to_original_format(text: &str) -> Cow<'_, str> {
     let (node, payload) = split_bridge(text);
     let Some(payload) = convert(payload) else {
@@ -25,7 +25,7 @@ pub fn to_original_format(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// `None`: both say it the same way.
+/// `None`: both formats are the same.
 fn convert(payload: &str) -> Option<String> {
     let mut event: Value = serde_json::from_str(payload).ok()?;
     if event["namespace"] != "events" {
@@ -42,7 +42,7 @@ fn convert(payload: &str) -> Option<String> {
     Some(event.to_string())
 }
 
-/// The highest of all that the event tells.
+/// The highest priority in the event.
 fn priority_of_state(args: &Value) -> u8 {
     let pools = args["zpools"].as_object().into_iter().flatten();
     let pools = pools.map(|(_, pool)| number(&pool["priority"]));

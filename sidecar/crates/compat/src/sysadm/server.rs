@@ -63,7 +63,7 @@ impl<T: TextTransport + Send> TextTransport for OriginalFormat<T> {
 /// Why a session ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The client went.
+    /// The client disconnected.
     Gone,
     /// The client did not read.
     Slow,
@@ -121,7 +121,7 @@ impl Sysadm {
         }
     }
 
-    /// A client that reaches the other nodes through this one: it is told who is there, and each text names its node first.
+    /// A client that reaches the other nodes through this one: it receives the list of nodes, and each text is prefixed with its node's name.
     pub async fn serve_bridge(
         &self,
         transport: &mut impl TextTransport,
@@ -160,7 +160,7 @@ impl Sysadm {
         }
     }
 
-    /// Serves the clients of bridges on other nodes, which have been let in there.
+    /// Serves the clients of bridges on other nodes, which were authenticated there.
     pub async fn serve_peers(self, mut incoming: mpsc::Receiver<Incoming>) {
         while let Some(Incoming { stream, .. }) = incoming.recv().await {
             let sysadm = self.clone();
@@ -171,7 +171,7 @@ impl Sysadm {
         }
     }
 
-    /// The nodes that can be spoken to.
+    /// The reachable nodes.
     fn connections(&self) -> Vec<String> {
         let view = self.shared.api.view.borrow();
         let up = view.nodes.iter().filter(|node| node.is_up);

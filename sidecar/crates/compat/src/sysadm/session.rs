@@ -17,7 +17,7 @@ use super::codec::{Code, Kind, Request, Topic, error, parse, response, token_arg
 pub enum ServerKind {
     /// A node.
     Server,
-    /// The way to all nodes.
+    /// A relay to all nodes.
     Bridge,
 }
 
@@ -104,7 +104,7 @@ impl Session {
         }
     }
 
-    /// The answer, and of each topic that is new the last event.
+    /// The response, followed by the last event of each newly subscribed topic.
     fn subscribe(
         &mut self,
         request: &Request,

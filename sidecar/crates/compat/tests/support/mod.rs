@@ -32,7 +32,7 @@ impl Nodes {
         Self::start_with(Settings::default())
     }
 
-    /// The same with rules of who may.
+    /// The same with sign-on rules.
     pub fn start_with(settings: Settings) -> Self {
         linux_ha::ensure().unwrap();
         let folder = tempfile::tempdir().unwrap();
@@ -109,7 +109,7 @@ impl Nodes {
 
     /// The same as another user, of this group.
     pub fn client_of(&self, node: usize, name: &str, (uid, gid): (u32, u32)) -> Client {
-        // The cache is not for other users. What runs cannot be written again.
+        // Other users cannot read the cache, so the program is copied; only once, since a running binary cannot be overwritten.
         let program = self.folder.path().join("heartbeat_client");
         if !program.exists() {
             std::fs::copy(compile_c_client().unwrap(), &program).unwrap();

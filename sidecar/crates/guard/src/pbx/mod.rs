@@ -1,11 +1,11 @@
 //! `pbx-guard pbx`: PID 1 of the PBX container. One loop carries out the sidecar's orders and
 //! reports what becomes of Asterisk.
 //!
-//! It never starts Asterisk by itself, never ends because Asterisk did, and stops it only when told
+//! It never starts Asterisk by itself, never ends because Asterisk did, and stops it only when ordered
 //! to, when its deadline has passed and the kernel did not (the backup), or shortly before kubelet
 //! would. Loss of the sidecar's connection changes nothing: the deadline stands.
 //!
-//! Each turn of the loop looks at what is ready in a fixed order, without waiting: ended threads, signals and dead children, then the
+//! Each turn of the loop handles what is ready in a fixed order, without waiting: ended threads, signals and dead children, then the
 //! leash's reports, then the sidecar, then the time. A leash's last reports are thus read before its run is finished, and its confirmations
 //! before its deadline is judged. Confirmations that the sidecar does not wait for do not wake the loop: they are read when the next order
 //! arrives.

@@ -37,7 +37,7 @@ pub enum Command {
     Hello,
     /// Starts Asterisk. With a deadline the kernel's timer is armed before Asterisk is executed.
     Start {
-        /// Absolute `CLOCK_BOOTTIME` nanoseconds; `None` leaves the leash slack (a standby).
+        /// Absolute `CLOCK_BOOTTIME` nanoseconds; `None` leaves the leash unarmed (a standby).
         deadline_ns: Option<u64>,
     },
     /// Moves the deadline of a run to a later moment.
@@ -73,9 +73,9 @@ pub enum Event {
         run: Option<RunId>,
         /// Asterisk's process id as the guard sees it; 0: none, or not executed yet.
         pid: u32,
-        /// The deadline that the leash has confirmed; 0: slack, or no run.
+        /// The deadline that the leash has confirmed; 0: unarmed, or no run.
         deadline_ns: u64,
-        /// Whether the guard was told to terminate; [`Event::Terminating`] then follows.
+        /// Whether the guard has received a termination signal; [`Event::Terminating`] then follows.
         terminating: bool,
         /// The guard's `CLOCK_BOOTTIME`, which must be the sidecar's too.
         boot_now_ns: u64,
@@ -128,7 +128,7 @@ pub enum Event {
         /// Whether the exit was requested: by `Stop`, by `Exit`, or by the end of the grace period.
         requested: bool,
     },
-    /// The guard was told to terminate (kubelet deletes the pod). Asterisk goes on.
+    /// The guard has received a termination signal (kubelet deletes the pod). Asterisk goes on.
     Terminating {
         /// When, `CLOCK_BOOTTIME` nanoseconds.
         at_ns: u64,

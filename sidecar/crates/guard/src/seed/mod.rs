@@ -4,7 +4,7 @@
 //! It copies files, directories and symbolic links with their modes, but not their owners: it runs
 //! unprivileged. A file that it may not read is reported and left out. A seeding that was cut off is
 //! done again: a marker stands in the volume until it is complete. A volume that outlives its pods is
-//! not only filled once, see [`persistent_volume`].
+//! not only filled once, see `persistent_volume`.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirEntry, File, Metadata, Permissions};
@@ -54,7 +54,7 @@ pub struct Seeded {
 /// Why a volume was not filled.
 #[derive(Debug, Error)]
 pub enum SeedError {
-    /// The destination could not be made or looked into.
+    /// The destination could not be created or read.
     #[error("failed to prepare {}: the volume must be writable", path.display())]
     Prepare {
         /// The destination.

@@ -50,7 +50,7 @@ pub enum Action {
 pub const ONE_SERVES: &str = "at most one serves";
 /// No node breaks an invariant of its own.
 pub const INVARIANTS_HOLD: &str = "no node breaks";
-/// An active that hears that it is outranked stops at once (R15).
+/// An active that learns that it is outranked stops at once (R15).
 pub const OUTRANKED_STOPS: &str = "who is outranked stops";
 /// Guards against a vacuous check: the role moves in some run.
 pub const FAILS_OVER: &str = "another serves";

@@ -22,7 +22,7 @@ pub struct Pod {
     pub record: Option<Record>,
     /// Asterisk.
     pub process: Process,
-    /// As told to the node.
+    /// As last passed to the node.
     pub is_ready: bool,
     /// All its processes stand still.
     pub is_paused: bool,
@@ -57,7 +57,7 @@ pub enum Order {
 pub enum Process {
     /// Does not run.
     Dead,
-    /// A standby's.
+    /// Runs unarmed, as on a standby.
     Slack,
     /// Serves; the kernel's timer is set.
     Armed(BootTime),

@@ -12,7 +12,7 @@ use super::scenario::Scenario;
 /// Everything at one moment. All clocks show [`NOW`].
 #[derive(Clone, Debug, PartialEq, Hash)]
 pub struct State {
-    /// Successors in a seat come after those they replace.
+    /// A replacement pod comes after the one that it replaces.
     pub pods: Vec<HashedPod>,
     /// In no order that matters.
     pub packets: Vec<Packet>,
@@ -24,7 +24,7 @@ pub struct State {
     pub fault_counts: FaultCounts,
     /// A node broke one of its own invariants.
     pub has_violated_invariant: bool,
-    /// A node kept serving after hearing an active with a higher epoch (R15).
+    /// A node kept serving after a beat of an active with a higher epoch (R15).
     pub has_ignored_rival: bool,
 }
 
@@ -73,14 +73,14 @@ pub struct FaultCounts {
     pub replacements: u8,
     /// Leases made anew.
     pub lease_losses: u8,
-    /// Pods that were told to leave.
+    /// Pods that were ordered to leave.
     pub leaves: u8,
     /// Changes of the number of seats.
     pub resizes: u8,
 }
 
 impl State {
-    /// The number of serving pods. Excludes pods whose clock was recently stopped, which cannot know until they hear a peer, and pods that
+    /// The number of serving pods. Excludes pods whose clock was recently stopped, which cannot know until a peer's message arrives, and pods that
     /// deliberately serve without a quorum.
     pub fn serving(&self) -> usize {
         let has_quorum = |node: &Node| !node.view(NOW).is_without_quorum;
@@ -91,7 +91,7 @@ impl State {
             .count()
     }
 
-    /// Whether the packet tells an active that another active outranks it.
+    /// Whether the packet shows an active that another active outranks it.
     pub fn reveals_rival(&self, packet: &Packet) -> bool {
         let Packet { to, message } = packet;
         let is_sender =

@@ -111,7 +111,7 @@ impl Scenario {
             && pod.node.as_ref().is_some_and(is_present)
     }
 
-    /// The pod object is deleted by force, and a successor made; the old pod keeps running.
+    /// The pod object is deleted by force, and a replacement created; the old pod keeps running.
     pub(super) fn replace(&self, state: &mut State, seat: Seat) {
         let occupant = Occupant(1_000 + state.pods.len() as u128);
         state.pods.push(HashedPod::new(Pod::new(seat, occupant)));
@@ -134,7 +134,7 @@ impl Scenario {
         });
     }
 
-    /// A pod that is told to end; its seat is not filled again.
+    /// A pod terminates; its seat is not filled again.
     pub(super) fn leave(&self, state: &mut State, index: usize) {
         self.input(state, index, Input::Command(Command::Leave));
     }

@@ -374,7 +374,7 @@ impl World {
         }
     }
 
-    /// As kubelet does: told to leave, ended when it has left or its grace is over.
+    /// As kubelet does: the pod is ordered to leave, and ended when it has left or its grace is over.
     pub fn roll(&mut self, pod: usize) {
         if self.pods[pod].is_terminating || self.pods[pod].dead_since.is_some() {
             return;

@@ -1,7 +1,10 @@
 //! A deterministic virtual world around real nodes: clocks, network, API server, kernels, a StatefulSet and an operator.
 //!
 //! The world counts as *serving* every Asterisk that is alive under an armed leash, whether or not its node has
-//! been told so: that is stricter than I1. What it leaves out: traffic, and whatever rests on it.
+//! received the confirmation: that is stricter than I1. What it leaves out: traffic, and whatever depends on it.
+//!
+//! Reading order: this file (the event loop), [`event`], [`pod`], [`random`]; `shell`, `guard`, [`api`], `operator` (the models); [`faults`];
+//! `serving` (checks I1); `trace`.
 
 #![allow(
     clippy::large_types_passed_by_value,
@@ -86,7 +89,7 @@ pub struct World {
     pub api: Api,
     /// The operator's copy of the seat map, in the status: what a lost Lease is made from.
     pub status: Seats,
-    /// The highest epoch that the operator has been told of, in the status too.
+    /// The highest epoch that the operator has collected, in the status too.
     pub status_epoch: Epoch,
     /// The status has a number of seats that the Lease may not have yet.
     pub is_status_ahead: bool,
@@ -104,7 +107,7 @@ pub struct World {
     pub steps: u64,
     /// Switchovers that were ordered.
     pub switchovers: u64,
-    /// Pods that were told to go, or replaced, or may find themselves outside of a Lease made anew.
+    /// Pods that were ordered to leave, or replaced, or may find themselves outside of a Lease made anew.
     pub departures: u64,
     /// Machines that stood still, clock and all.
     pub clock_stops: u64,

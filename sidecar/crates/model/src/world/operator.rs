@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// A pod may have taken a seat since the status was written. If the new Lease left that seat empty, a successor could fill it too. So
+    /// A pod may have taken a seat since the status was written. If the new Lease left that seat empty, a replacement pod could fill it too. So
     /// the watch's last map overrides the status, and an empty seat goes to its existing pod, which may have taken it even later.
     fn seats_of_new_lease(&self) -> Seats {
         let mut seats = self.status;

@@ -51,7 +51,7 @@ pub struct Pod {
     pub guard_min_connection: u32,
     /// It reaches no API until then.
     pub api_cut_until: u64,
-    /// It was told to end.
+    /// It was ordered to terminate.
     pub is_terminating: bool,
     /// The sidecar dies in the middle of its next effects.
     pub crashes_mid_step: bool,
