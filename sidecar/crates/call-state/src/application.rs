@@ -47,7 +47,7 @@ pub struct Application {
     /// The caller's `QUEUE_PRIO`.
     #[serde(rename = "priority")]
     pub queue_priority: i32,
-    /// When the caller came here, by the clock of the node that served.
+    /// When the caller entered the application, by the clock of the node that was active.
     pub since: u64,
     /// None until the caller has entered the conference, and from a node of an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,7 +112,7 @@ impl Application {
                 .any(|(name, value)| **name == *PRESENTATION && value.starts_with("allowed"))
     }
 
-    /// The station for the new channel; none if a member of a conference might become audible.
+    /// The application for the new channel; none if a member of a conference might become audible.
     pub fn keeping_mute(&self) -> Option<Self> {
         let mut station = self.clone();
         if self.conference().is_none() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::address::{uri, user};
 use crate::leg::Leg;
 
-/// The part of a call that a dead PBX carried.
+/// The record of a call, for the time that a dead PBX carried it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cdr {
     /// The call's linkedid, if it is known.

@@ -77,7 +77,7 @@ impl DialogTracker {
         }
     }
 
-    /// Updates `leg_store` from a message; returns the leg that the message ends. New legs are recorded only if `is_active`.
+    /// Updates `store` from a message; returns the leg that the message ends. New legs are recorded only if `is_active`.
     pub fn on_message(
         &mut self,
         now: BootTime,
@@ -164,7 +164,7 @@ impl DialogTracker {
     }
 }
 
-/// A final response ends the ringing. So does an ACK or a CANCEL, since the copy of the response may be lost, and the sidecar's own 503 has none.
+/// A final response ends the ringing. So does an ACK or a CANCEL, since the response's HEP packet may be lost, and the sidecar's own 503 is not captured.
 fn end_ringing(
     store: &mut LegStore,
     message: &Message,

@@ -1,4 +1,4 @@
-//! The fuzz target of mirror and relay: one call is mirrored, taken over and transferred, with the input in the place of one of its messages.
+//! The fuzz target of tracker and relay: one call is tracked, recovered and transferred, with the input in place of one of its messages.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! HEP version 3, as Asterisk's `res_hep` sends it: a copy of one message, with the addresses that it went between.
+//! HEP version 3, as Asterisk's `res_hep` sends it: one captured message, with its source and destination.
 //!
 //! A packet is `HEP3`, its length, and chunks, each of a vendor, a kind, its length (these six bytes included) and its value.
 
@@ -29,7 +29,7 @@ pub struct HepPacket<'a> {
 }
 
 impl<'a> HepPacket<'a> {
-    /// The complete messages in the packet. For each message on a connection, Asterisk copies all the bytes that it has read at once.
+    /// The complete messages in the packet. For each message on a connection, Asterisk captures all the bytes that it has read at once.
     pub fn messages(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (mut rest, is_udp) = (self.message, self.is_udp);
         std::iter::from_fn(move || {

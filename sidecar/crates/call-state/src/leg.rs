@@ -13,7 +13,7 @@ use crate::relay::RelayDialog;
 use crate::ringing::Ringing;
 use crate::sdp;
 
-/// Added to the `CSeq` to exceed every request of the dead PBX, including those whose copies were lost.
+/// Added to the `CSeq` to exceed every request of the dead PBX, including those whose HEP packets were lost.
 pub(crate) const CSEQ_STEP: u32 = 1000;
 /// Limit on the successive PBXs that may have used a dialog without this node learning of it.
 const MAX_MISSED_EPOCHS: u64 = 100;

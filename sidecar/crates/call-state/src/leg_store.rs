@@ -13,7 +13,7 @@ use crate::cdr::{self, Cdr};
 use crate::connection::Transport;
 use crate::leg::Leg;
 
-/// Limit on mirrored legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
+/// Limit on tracked legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
 pub const MAX_LEGS: usize = 10_000;
 /// Limit on ringing legs, each of which may hold a whole INVITE.
 const MAX_RINGING: usize = 1000;
@@ -47,7 +47,7 @@ pub struct Batch {
     pub is_complete: bool,
 }
 
-/// A channel's call and connection, as reported by the PBX.
+/// A channel's call and location, as reported by the PBX.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChannelUpdate {
     /// The ID that all channels of the call share.
@@ -65,7 +65,7 @@ pub enum ChannelLocation {
     MultiParty,
     /// Running an application that can be repeated. Holds the channel's endpoint and the application.
     InApplication(Box<str>, Box<Application>),
-    /// Still in the conference that is its station.
+    /// Still in its conference. Holds the member's mute state.
     Member(Member),
     /// Neither bridged nor in such an application.
     InDialplan,
@@ -136,7 +136,7 @@ impl PeerQueue {
     }
 }
 
-/// Calls, each with the number of its legs. One that is not joined with another is a call of its own.
+/// Calls, each with the number of its legs. A leg without a linkedid is a call of its own.
 #[derive(Debug, Default)]
 struct CallCounts {
     by_name: BTreeMap<Box<str>, usize>,
@@ -197,7 +197,7 @@ impl CallCounts {
 pub struct LegStore {
     entries: BTreeMap<Arc<str>, Entry>,
     calls: CallCounts,
-    /// Channel events that arrived before the HEP copy of the 200, by Call-ID. Many applications answer the call themselves.
+    /// Channel events that arrived before the HEP packet of the 200, by Call-ID. Many applications answer the call themselves.
     early_updates: BTreeMap<Box<str>, ChannelUpdate>,
     peers: [Option<PeerQueue>; MAX_NODES],
     is_full: bool,
@@ -427,7 +427,7 @@ impl LegStore {
     pub fn claim(&mut self, name: &Arc<str>) {
         if let Some(entry) = self.entries.get_mut(name) {
             (entry.leg.is_lost, entry.leg.relay_dialog) = (false, None);
-            // The next part has a record of its own.
+            // The rest of the call gets a CDR of its own.
             entry.leg.answered_at = 0;
             self.enqueue(name);
         }

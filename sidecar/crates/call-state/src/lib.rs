@@ -1,15 +1,20 @@
-//! Answered SIP calls, known from copies of their messages, and what becomes of them when their PBX dies. Pure: bytes, events and time in,
+//! Tracks SIP calls from HEP captures of their messages, and decides what happens to them when their PBX dies. Pure: bytes, events and time in,
 //! steps out; no socket, no clock, no randomness.
 //!
 //! ```text
-//!  active's PBX ── copies (HEP), channels (AMI) ──► Tracker ══ batches ══► Tracker of a peer ── after its promotion: a BYE to each phone
+//!  active's PBX ── SIP (HEP), channels (AMI) ──► Tracker ══ batches ══► a peer's Tracker ── after its promotion: re-INVITE or BYE ──► phones
 //! ```
 //!
-//! A *leg* is what one phone or trunk has with the PBX, a dialog of RFC 3261; a call has one or more. Reading order: [`leg`] (what is known of
-//! one), [`hep`] and [`message`] (bytes), [`dialog_tracker`] (from messages to legs), [`leg_store`] (all legs, and what each peer still needs), [`tracker`] (the machine that
-//! joins these); for calls that are taken over [`recovery`] (which, and when), [`application`] (queues, conferences, menus), [`relay`] (between their old and their new dialogs), [`sdp`] (session
-//! descriptions), [`identity`] (caller ID and privacy), [`transfer`] (calls that a phone names), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets), [`cdr`]
-//! (call detail records), [`refusals`] (bad input). Not here: the keys of encrypted media, which are passed on and never kept.
+//! A *leg* is one phone's or trunk's dialog (RFC 3261) with the PBX; a call has one or more. Reading order:
+//!
+//! - Tracking: [`leg`] (the state of one), [`hep`], [`message`] and [`address`] (parsers), [`dialog_tracker`] (from messages to legs), [`leg_store`]
+//!   (all legs, and what each peer still needs), [`tracker`] (the state machine that joins these).
+//! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records).
+//! - Recovering them: [`recovery`] (which, and when), [`relay`] (between old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
+//!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets).
+//! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
+//!
+//! Not here: sockets and AMI (`pbx-calls`), and the keys of encrypted media, which are forwarded and never stored.
 
 pub mod address;
 pub mod application;

@@ -144,7 +144,7 @@ impl Recovery {
         self.relay_near(leg.local_address, leg.next_hop)
     }
 
-    /// The relay at the IP address of `local_address`, or else one in the address family of `remote`.
+    /// The relay at the IP address of `local`, or else one in the address family of `remote`.
     pub fn relay_near(&self, local: SocketAddr, remote: SocketAddr) -> Option<SocketAddr> {
         let known = SocketAddr::new(local.ip(), RELAY_PORT);
         let known = Some(known).filter(|known| self.is_relay_ip(*known));
@@ -208,7 +208,7 @@ impl Recovery {
         self.queue_found();
     }
 
-    /// Follows the registrations of phones that are sought, and the INVITEs that replace their dialogs.
+    /// Follows the registrations of phones that are being searched for, and the INVITEs that replace their dialogs.
     pub fn on_captured(
         &mut self,
         now: BootTime,
@@ -545,7 +545,7 @@ impl Recovery {
         }
     }
 
-    /// Forgets legs that are no longer in `leg_store`.
+    /// Forgets legs that are no longer in `store`.
     pub fn forget_ended(&mut self, store: &LegStore) {
         self.legs.retain(|_, name| store.get(name).is_some());
     }

@@ -4,7 +4,7 @@
 //!  new PBX ── INVITE of a new call, by way of the relay ──► relay ── re-INVITE in the old dialog ──► phone
 //! ```
 //!
-//! RFC 3261 obliges a phone to take a re-INVITE that changes where its media go. It never hears of the new dialog, and the PBX never of the old one.
+//! RFC 3261 obliges a phone to take a re-INVITE that changes where its media go. The phone never sees the new dialog, and the PBX never the old one.
 //! The new dialog's state is kept in the leg ([`RelayDialog`]), so that a restarted sidecar gets it back with the leg.
 
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! An attended transfer: a phone asks the PBX, within one call, to put the other side of a second call in its own place, and names that second call by
 //! `Replaces` in Refer-To (RFC 3891). Of a call that was taken over the phone knows the old dialog, and the PBX the new one.
 //!
-//! A transfer of either kind is [`DelayedRefers`] while calls are taken over.
+//! While calls are being recovered, blind and attended transfers wait in [`DelayedRefers`].
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! Follows channels by AMI, to learn which legs form a call and which ended without a HEP copy.
+//! Follows channels by AMI, to learn which legs form a call and which ended without a HEP packet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 const EVENT_QUEUE_CAPACITY: usize = 4096;
 /// Events handled together. A redial waits for them.
 const EVENT_BATCH_SIZE: usize = 64;
-/// An active lists its channels this often: copies are datagrams, and may be lost.
+/// An active lists its channels this often: HEP packets are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ pub enum AsteriskEvent {
     },
     /// The Call-IDs of all channels that there are.
     ChannelList(BTreeSet<Box<str>>),
-    /// So many events or list entries had a line break in a value.
+    /// This many events or list entries had a line break in a value.
     Ambiguous(u64),
     /// The [`AsteriskRequest::Dial`] of this leg was not placed.
     Unrecoverable(Arc<str>, Unrecoverable),
@@ -97,10 +97,10 @@ struct AsteriskClient<'a> {
     recovers: bool,
     channel_states: ChannelStates,
     conferences: Conferences,
-    /// Not written yet.
+    /// CDRs that are not written yet.
     cdrs: Vec<Cdr>,
     has_checked_module: bool,
-    /// By channel.
+    /// SIP Call-IDs by channel.
     call_ids: BTreeMap<Box<str>, Box<str>>,
 }
 
@@ -173,7 +173,7 @@ impl AsteriskClient<'_> {
         }
     }
 
-    /// Handles `first` and the events that wait behind it. Asterisk is asked about all of their channels at once, since each round trip may cost a batching pause.
+    /// Handles `first` and the events that wait behind it. All their channels are queried at once: each round trip may cost a batching pause.
     async fn on_events(
         &mut self,
         ami: &Ami,

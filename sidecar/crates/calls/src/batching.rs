@@ -1,6 +1,6 @@
 //! Lets the calls' thread work in batches while Asterisk is busy.
 //!
-//! A call causes about twenty HEP packets and events, and a wake-up for each costs more than the work. So a busy thread pauses whenever it has nothing left to do.
+//! A call causes about twenty HEP packets and events, and a wake-up for each costs more than the work. So a busy thread pauses whenever it is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use pbx_core::BootTime;
 
 /// A call must be on every peer 50 ms after its answer. Its event waits for one pause, and Asterisk's answer with the Call-ID for another.
 const MAX_PAUSE: Duration = Duration::from_millis(20);
-/// Packets a second from which on the thread pauses: about 30 new calls. Below, the time saved is not worth the calls that a crash catches unreplicated.
+/// The packet rate above which the thread pauses: about 30 new calls. Below, the time saved is not worth the calls that a crash catches unreplicated.
 const BUSY_PACKETS_PER_SECOND: u32 = 350;
 /// The packets of one pause. A socket with the default buffer, as in a pod, holds twice as many.
 const PACKETS_PER_PAUSE: u32 = 48;
@@ -53,7 +53,7 @@ impl Batching {
         self.packets = self.packets.saturating_add(packets);
     }
 
-    /// Sets the next pause. `may_pause`: no phone and no planned move waits for this thread.
+    /// Sets the next pause. `may_pause`: no phone and no switchover waits for this thread.
     pub fn update(&mut self, now: BootTime, may_pause: bool) {
         let counted = now.since(self.counted_since);
         if counted >= RATE_WINDOW {

@@ -1,4 +1,4 @@
-//! Copies of Asterisk's SIP messages, on loopback: read for the calls, and sent on to the user's own capture server.
+//! Receives Asterisk's SIP messages as HEP packets on loopback, passes them to the tracker, and forwards them to the user's own capture server.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -13,7 +13,7 @@ use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use socket2::{Domain, SockFilter, Socket, Type};
 use tokio::net::{UdpSocket, lookup_host};
 
-/// With an ordinary buffer an eighth of the copies is lost at 50 new calls a second on a busy machine; with this none.
+/// With an ordinary buffer an eighth of the packets is lost at 50 new calls a second on a busy machine; with this none.
 const BUFFER_BYTES: usize = 8 << 20;
 const MAX_DATAGRAM_BYTES: usize = 1 << 16;
 /// Datagrams read before yielding to other tasks.
@@ -23,7 +23,7 @@ const ADDRESSES_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval for resolving the capture server's name.
 const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The socket that receives HEP copies.
+/// The socket that receives HEP packets.
 pub struct HepCapture {
     socket: Option<UdpSocket>,
     buffer: Vec<u8>,
@@ -54,7 +54,7 @@ impl HepCapture {
         }
     }
 
-    /// Sets the capture server that copies are forwarded to.
+    /// Sets the capture server that packets are forwarded to.
     pub fn set_server(&mut self, server: Option<SocketAddr>) {
         self.server = server.and_then(|server| {
             let any = SocketAddr::new(

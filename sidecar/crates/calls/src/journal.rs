@@ -21,7 +21,7 @@ const SLACK_BYTES: usize = 256 << 10;
 /// Room for the longest file, and for votes: a node that cannot write its record cannot serve.
 const MIN_FREE_BYTES: u64 = 3 * MAX_LIST_BYTES as u64;
 
-/// The journal's need after a batch.
+/// What the journal needs next, after a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalNeed {
     /// The next changes.

@@ -1,14 +1,19 @@
-//! The calls of the active's Asterisk, known to every node, so that no phone goes on talking to a dead one: the heir ends them.
+//! Replicates the active's calls to every node, so that no phone goes on talking to a dead Asterisk: the successor recovers or ends them.
 //!
 //! ```text
-//!  active's Asterisk ── copies (HEP), channels (AMI) ──► tracker ══ stream ══► tracker of a peer ── BYE ──► phones, after its promotion
+//!  active's Asterisk ── SIP (HEP), channels (AMI) ──► tracker ══ stream ══► a peer's tracker ── after its promotion: re-INVITE or BYE ──► phones
 //! ```
 //!
-//! All decisions are made in `pbx-calls`. Around it: [`capture`] (copies of SIP messages), [`asterisk_client`] and [`channel_state`] (which legs are one call,
-//! and where a single caller is), [`conferences`] (who is muted), [`originate`] (how Asterisk
-//! takes a call over), [`replication_stream`] (from
-//! node to node), [`sip_sender`] (messages to phones), [`relay_socket`] and [`relay_tcp`] (the relay's UDP and TCP), [`cdr_writer`] (call detail records),
-//! [`journal`] (the calls in a file), [`reporting`] (metrics), [`batching`] (batches), and this file's loop. If any of these fails, everything else is as without them.
+//! All decisions are made in `pbx-call-state`; this crate does the I/O. Reading order, after this file's loop:
+//!
+//! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channel_state` (which legs form a call, and which application a single caller is
+//!   in), `conferences` (who is muted), `batching` (fewer wake-ups under load).
+//! - Replication: `replication_stream` (to the peers), `journal` (to a file).
+//! - Recovery and teardown: `originate` (how Asterisk takes a call over), `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
+//!   UDP and TCP), `cdr_writer` (call detail records).
+//! - [`metrics`], which `reporting` updates.
+//!
+//! If any of these fails, the rest of the sidecar keeps working.
 
 mod asterisk_client;
 mod batching;
@@ -62,7 +67,7 @@ const EVENT_QUEUE_CAPACITY: usize = 64;
 const REQUEST_QUEUE_CAPACITY: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// Notice of a planned move away from this node.
+/// Notice of a switchover away from this node.
 #[derive(Debug)]
 pub struct HandoverNotice {
     /// Whether the calls stay or move.
@@ -97,7 +102,7 @@ pub struct Inputs {
     pub metrics: CallMetrics,
     /// Publishes lost calls for the failover history.
     pub losses: watch::Sender<Option<CallLoss>>,
-    /// Notices of planned moves.
+    /// Notices of switchovers.
     pub handovers: mpsc::Receiver<HandoverNotice>,
 }
 
@@ -265,9 +270,9 @@ struct CallTask {
     events: mpsc::Sender<Event>,
     metrics: MetricsReporter,
     losses: watch::Sender<Option<CallLoss>>,
-    /// A planned move that waits for Asterisk's pending events.
+    /// A switchover that waits for Asterisk's pending events.
     flushing: Option<HandoverNotice>,
-    /// A planned move that waits until the peers are up to date.
+    /// A switchover that waits until the peers are up to date.
     handover: Option<HandoverNotice>,
 }
 

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Of calls, and of what phones have subscribed to.
+/// The metrics of calls and subscriptions. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct CallMetrics {
     /// Legs of answered calls that this node knows.
@@ -21,7 +21,7 @@ pub struct CallMetrics {
     pub lost: Counter,
     /// Calls whose Asterisk died, and that went on through this node's.
     pub recovered: Counter,
-    /// Legs of such calls, by how they ended.
+    /// Legs of lost calls, by how they ended.
     pub ended_legs: Family<Reason, Counter>,
     /// Lost calls whose recovery would have done harm.
     pub unrecoverable: Family<Reason, Counter>,

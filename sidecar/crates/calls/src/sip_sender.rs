@@ -1,6 +1,6 @@
 //! Sends SIP on behalf of a dead Asterisk, from the address and port that phones know, so that NAT and firewalls let it pass.
 //!
-//! The new Asterisk owns that port, so the message is sent by a raw socket. Asterisk ignores the response, and the sidecar sees its HEP copy. A sidecar
+//! The new Asterisk owns that port, so the message is sent by a raw socket. Asterisk ignores the response, and the sidecar sees its HEP packet. A sidecar
 //! that may not open raw sockets (mode Pod) sends and receives on a port of its own.
 
 use std::io;
@@ -68,7 +68,7 @@ impl SipSender {
         }
     }
 
-    /// Gives the tracker the answers.
+    /// Passes the responses on the fallback socket to the tracker.
     pub fn read(&self, now: BootTime, tracker: &mut Tracker) {
         let Some(socket) = &self.fallback else { return };
         let mut buffer = vec![0; MAX_RESPONSE_BYTES];
@@ -299,7 +299,7 @@ mod tests {
         );
         let datagram = datagram(from, to, b"odd");
         assert_eq!(datagram[..6], [0x13, 0xc4, 0x13, 0xc6, 0, 11]);
-        // With its own checksum, everything sums up to nothing.
+        // With its own checksum, everything sums to zero.
         let mut summed = [octets(from.ip()), octets(to.ip())].concat();
         summed.extend([0, UDP, 0, 11]);
         summed.extend(&datagram);

@@ -1,8 +1,8 @@
 //! This node's health: sensor readings add up to a score, the score gives a level, and at level Failure the active looks for a healthier node.
 //!
-//! Reading order: `sensors.rs` (which sensors), `score.rs` (readings to a level; pure), `policy.rs` (the reaction; pure), `probe/` (the readings),
-//! `monitor.rs` (the sensor tasks). Not here: choosing the successor (the core), and watching Asterisk's process (the guard reports its exit at
-//! once).
+//! Reading order: `sensors` (which sensors), `score` (readings to a level; pure), `policy` (the reaction; pure), `probe` (the readings), `node_state`
+//! (what the sensors know of this node), `monitor` (the sensor tasks), [`metrics`]. Not here: choosing the successor (the core), and watching Asterisk's
+//! process (the guard reports its exit at once).
 
 pub mod metrics;
 mod monitor;

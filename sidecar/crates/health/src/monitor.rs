@@ -20,7 +20,7 @@ use super::sensors::{self, Sensor};
 const SLOW_INTERVAL_FACTOR: u32 = 4;
 /// The longest pause after a slow list, in intervals.
 const MAX_PAUSE_INTERVALS: u32 = 10;
-/// After a change of the node, the next reading waits for the interval divided by this.
+/// After a change of the `SensorContext`, the next reading waits for the interval divided by this.
 const SETTLE_DIVISOR: u32 = 10;
 /// Divides the timeout of the retry after silence: Asterisk has already had the full timeout once.
 const RETRY_TIMEOUT_DIVISOR: u32 = 4;

@@ -12,7 +12,7 @@ pub struct SensorContext {
     pub is_active: bool,
     /// The current run of Asterisk, once it is fully booted.
     pub asterisk: Option<AsteriskProcess>,
-    /// Asterisk has been told to read its files again: it may be slow to answer.
+    /// Asterisk is reloading its configuration: it may be slow to answer.
     pub is_reloading: bool,
     /// Addresses that only the active can be reached at.
     pub vips: Arc<[IpAddr]>,

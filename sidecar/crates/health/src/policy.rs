@@ -32,7 +32,7 @@ pub struct PolicyInput<'a> {
     pub is_active: bool,
     /// Asterisk is fully booted, and no planned stop is under way.
     pub is_booted: bool,
-    /// Maintenance.
+    /// The cluster is paused for maintenance.
     pub is_paused: bool,
     /// A healthier standby is able and allowed to take over.
     pub has_successor: bool,
@@ -53,7 +53,7 @@ pub enum Decision {
     HandOver(Cause),
     /// Kill this standby's Asterisk: it is started again.
     RestartStandby,
-    /// Count a suppressed move under this reason.
+    /// Count a suppressed failover under this reason.
     Suppress(&'static str),
 }
 

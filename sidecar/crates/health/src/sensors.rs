@@ -136,7 +136,7 @@ fn default_spec(kind: SensorKind) -> SensorSpec {
 fn defaults(kind: SensorKind) -> Defaults {
     let (interval_ms, timeout_ms, points, failures) = match kind {
         SensorKind::AmiPing => (5_000, 1_000, 100, 2),
-        // Interval, timeout and a retry with a quarter of the timeout: under 2 s, including the move itself.
+        // Interval, timeout and a retry with a quarter of the timeout: under 2 s, including the failover itself.
         SensorKind::Channels => (1_000, 700, 100, 2),
         SensorKind::SipOptions => (1_000, 650, 100, 2),
         SensorKind::Registrations | SensorKind::Trunks => (5_000, 3_000, 30, 2),

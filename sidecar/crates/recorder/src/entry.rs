@@ -48,7 +48,7 @@ pub enum Entry<N = Box<Node>> {
 /// Failover events outside the core, from which the latency can be broken down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mark {
-    /// Asterisk's end as the guard saw it first; the core's step follows.
+    /// The guard detected Asterisk's exit; the core's step follows.
     #[serde(rename = "EndSeen")]
     ExitDetected,
     /// Asterisk was reaped: nothing of it is left.
@@ -56,7 +56,7 @@ pub enum Mark {
     AsteriskReaped,
     /// The packet that gives the role away has left the socket.
     HandoverSent {
-        /// The heir.
+        /// The successor.
         to: Seat,
     },
     /// A Lease call was sent.

@@ -1,6 +1,8 @@
 //! Flight files: their format, parsing, and the folder that keeps the newest ones.
 //!
-//!     "PBXFLT\r\n" | format 2 | length 2, header | length 2, entry | … | SHA-256 of all before
+//! ```text
+//! "PBXFLT\r\n" | format 2 | length 2, header | length 2, entry | … | SHA-256 of all before
+//! ```
 //!
 //! The digest finds damage, not forgery: any process that may write the folder is trusted.
 
@@ -106,7 +108,7 @@ pub enum FlightError {
     NoInitialState,
 }
 
-/// Turns the ring's bytes into a complete file, in their own buffer: glibc would keep the room of a second one in the arena of each thread that ever wrote a flight.
+/// Turns the ring's bytes into a complete file, in place: glibc would keep a second buffer in the arena of each thread that ever wrote a flight.
 pub fn assemble(header: &Header, mut bytes: Vec<u8>) -> Vec<u8> {
     let mut front = [0; 2048];
     let header = postcard::to_slice(header, &mut front).expect("names have bounded lengths");

@@ -1,10 +1,11 @@
 //! The flight recorder. The core is deterministic, so the last minutes of its inputs are kept and replayed to explain its decisions.
 //!
-//! - [`Recorder`] lives on the core's thread: it encodes each step into the [`ring`] (a microsecond, nothing allocated), and copies the
-//!   ring out at a change of roles, immediately and again with the aftermath, or on request.
-//! - [`entry`] and [`file`] are the bytes; [`replay`] runs the core again.
+//! - [`Recorder`] lives on the core's thread: it encodes each step into the `ring` (a microsecond, nothing allocated), and dumps the ring at a role
+//!   change (at once, and again with the aftermath) or on request.
+//! - [`writer`] turns a dump into a file or an HTTP body, outside the core's thread.
+//! - [`entry`] and [`file`](mod@file) are the formats; [`replay`] runs the core again.
 //!
-//! Not here: what the controller does with a copy (they write it), and anything of calls, registrations or keys: none of it enters the core.
+//! Not recorded: calls, registrations and keys. None of them enters the core.
 
 pub mod entry;
 pub mod file;
@@ -26,36 +27,36 @@ use pbx_core::{
 use entry::{Entry, Mark};
 use ring::Ring;
 
-/// About four to eight minutes of three calm nodes at a keepalive of 100 ms.
+/// About four to eight minutes of three idle nodes at a keepalive of 100 ms.
 const RING_BYTES: usize = 512 << 10;
 /// How much time after a role change its file covers.
 const FOLLOW_UP_DELAY: Duration = Duration::from_secs(3);
-/// Minimum interval between requested copies: each takes the core a third of a millisecond.
+/// Minimum interval between requested dumps: each takes the core a third of a millisecond.
 const MIN_DUMP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A copy of the ring.
 #[derive(Debug)]
 pub struct RingDump {
-    /// The reason for the copy.
+    /// The reason for the dump.
     pub trigger: Trigger,
-    /// The time of the copy.
+    /// The time of the dump.
     pub taken_at: BootTime,
     /// The entries.
     pub entries: Vec<u8>,
 }
 
-/// The reason for a copy. Two copies of one occasion share a file; the later one holds more.
+/// The reason for a dump. Two dumps with one trigger share a file; the later one holds more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trigger {
     /// The kind of event.
     pub kind: TriggerKind,
     /// The time of the event.
     pub at: BootTime,
-    /// The event's epoch; zero for a requested copy.
+    /// The event's epoch; zero for a requested dump.
     pub epoch: u64,
 }
 
-/// The events that cause a copy.
+/// The events that cause a dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TriggerKind {
     /// This node began to serve.
@@ -64,7 +65,7 @@ pub enum TriggerKind {
     Demoted,
     /// Its Asterisk is started again in place.
     Restarted,
-    /// A copy was requested.
+    /// A dump was requested.
     Requested,
 }
 
@@ -84,7 +85,7 @@ impl TriggerKind {
 pub struct Recorder {
     ring: Ring,
     trigger: Option<Trigger>,
-    /// The immediate copy is still to be taken.
+    /// The immediate dump is still to be taken.
     is_first_dump_pending: bool,
     dumped_at: Option<BootTime>,
 }
@@ -134,7 +135,7 @@ impl Recorder {
         })
     }
 
-    /// The copy that a change of roles makes due, if any. Asked after the effects of a step are carried out.
+    /// The dump that a role change makes due, if any. Call it after the effects of a step are carried out.
     pub fn take_due_dump(&mut self, now: BootTime) -> Option<RingDump> {
         let trigger = self.trigger?;
         let is_over = now >= trigger.at.after(FOLLOW_UP_DELAY);
@@ -145,7 +146,7 @@ impl Recorder {
         (is_over || is_first).then(|| self.dump(now, trigger))
     }
 
-    /// A copy on request; `None`: too soon after the last.
+    /// A dump on request; `None`: too soon after the last.
     pub fn dump_on_request(&mut self, now: BootTime) -> Option<RingDump> {
         let trigger = Trigger {
             kind: TriggerKind::Requested,

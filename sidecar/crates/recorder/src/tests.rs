@@ -328,7 +328,7 @@ fn recording_a_step_allocates_nothing() {
     assert_eq!(cost_of_recording(&mut world, &steps).1, 0);
 }
 
-/// `cargo test --release -p pbx-sidecar cost_of_a_step -- --nocapture`
+/// `cargo test --release -p pbx-recorder cost_of_a_step -- --nocapture`
 #[test]
 #[cfg_attr(debug_assertions, ignore = "a benchmark: needs --release")]
 fn cost_of_a_step() {

@@ -1,4 +1,4 @@
-//! Turns a copy of the ring into a file in the record's folder or into a response body. Runs with the controller; the slow part (hashing up
+//! Turns a dump of the ring into a file in the record's folder or into a response body. Runs with the controller; the slow part (hashing up
 //! to a megabyte) has its own thread, so that it never delays a traffic move.
 
 use std::path::Path;
@@ -20,12 +20,12 @@ use super::{MIN_DUMP_INTERVAL, RingDump, Trigger};
 const FOLDER: &str = "flights";
 /// Limit of concurrent downloads. A slow reader holds up to a megabyte; further readers must retry.
 const MAX_READERS: usize = 2;
-/// A copy arrives during a role change, so writing it is delayed to leave the CPU to the move and its notifications.
+/// A dump arrives during a role change, so writing it is delayed to leave the CPU to the failover and its notifications.
 const WRITE_DELAY: Duration = Duration::from_millis(20);
-/// The core answers within a step, and gives a copy every half second; a core that does not is stuck.
+/// The core answers within a step, and gives a dump every half second; a core that does not is stuck.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Gets copies from the core, on request.
+/// Gets dumps from the core, on request.
 #[derive(Clone)]
 pub struct RecorderHandle {
     request: Arc<RequestFn>,
@@ -33,10 +33,10 @@ pub struct RecorderHandle {
     readers: Arc<Semaphore>,
 }
 
-/// Asks the core to send a copy to the given channel; returns whether the request was queued.
+/// Asks the core to send a dump to the given channel; returns whether the request was queued.
 type RequestFn = dyn Fn(oneshot::Sender<Option<RingDump>>) -> bool + Send + Sync;
 
-/// Writes copies to files.
+/// Writes dumps to files.
 pub struct FlightWriter {
     handle: RecorderHandle,
     store: Arc<Mutex<FlightStore>>,
@@ -75,7 +75,7 @@ impl RecorderHandle {
         Some((bytes, permit))
     }
 
-    /// The core refuses a copy right after another one, so this retries.
+    /// The core refuses a dump right after another one, so this retries.
     async fn request_dump(&self) -> Option<RingDump> {
         let retries = async {
             loop {
@@ -102,7 +102,7 @@ impl FlightWriter {
         }
     }
 
-    /// Writes what the core sends, and a copy at each SIGUSR1, until the core is gone.
+    /// Writes what the core sends, and a dump at each SIGUSR1, until the core is gone.
     pub async fn run(mut self, mut dumps: mpsc::Receiver<RingDump>) {
         let mut sigusr1 = listen_for_sigusr1();
         loop {
@@ -142,7 +142,7 @@ impl FlightWriter {
         });
     }
 
-    /// The follow-up copy of an occasion overwrites the first one.
+    /// The follow-up dump of a trigger overwrites the first one.
     fn stem(&mut self, dump: &RingDump) -> String {
         if let Some((trigger, stem)) = &self.last
             && *trigger == dump.trigger

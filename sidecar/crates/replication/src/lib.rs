@@ -1,7 +1,8 @@
 //! Replicates Asterisk's data from the active to every other node, and backs it up.
 //!
-//! Keyed data (`registrations`, `astdb`) travels over a `link`, files (`voicemail`, `files`) by `transfer`, with their IO in `disk`. [`status`] says
-//! how current a standby is, and [`backup`] writes and restores archives of all four. Not here: calls (`pbx-calls`), Asterisk's configuration.
+//! Keyed data (`registrations`, `astdb`) travels over a `link`, files (`voicemail`, `files`) by `transfer`, with their I/O in `disk`. [`status`] and
+//! [`metrics`] say how current a standby is. [`backup`] writes and restores archives of all four; it reaches the replicas through a `task_queue`.
+//! Not here: calls (`pbx-calls`), Asterisk's configuration.
 
 mod astdb;
 pub mod backup;

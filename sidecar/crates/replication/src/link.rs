@@ -204,7 +204,7 @@ async fn run_receiver<P, E>(
     P: DeserializeOwned + Send + 'static,
     E: From<LinkEvent<P>> + Send + 'static,
 {
-    // The seat that sent the last batch. The stream of a dead machine ends seconds after its heir's has begun: that end is not reported.
+    // The seat that sent the last batch. The stream of a dead machine ends seconds after its successor's has begun: that end is not reported.
     let last_sender = Arc::new(AtomicUsize::new(usize::MAX));
     serve_each_peer(incoming, |Incoming { seat, stream }| {
         let (events, last_sender) = (events.clone(), Arc::clone(&last_sender));
@@ -253,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    /// An active in seat 0, whose peer in seat 1 has these routes; the senders of what it stands on live as long as the listener.
+    /// An active in seat 0, whose peer in seat 1 has these routes; the senders of its keys and addresses live as long as the listener.
     async fn start_active(
         routes: Routes,
     ) -> (Replicator<String>, mpsc::Receiver<LinkEvent<String>>) {

@@ -48,7 +48,7 @@ impl ReplicationMetrics {
     }
 }
 
-/// Of registrations, or of AstDB's keys.
+/// The metrics of registrations, or of AstDB's keys.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyValueMetrics {
     /// Entries that this node knows.
@@ -61,7 +61,7 @@ pub(crate) struct KeyValueMetrics {
 pub(crate) struct VoicemailMetrics {
     /// Messages on this node's disk.
     pub messages: Gauge,
-    /// For how long a listening peer has lacked something.
+    /// For how long a connected peer has lacked something.
     pub lag: SecondsGauge,
 }
 
@@ -86,7 +86,7 @@ impl VoicemailMetrics {
     }
 }
 
-/// Of recordings and other files.
+/// The metrics of recordings and other files.
 #[derive(Clone, Debug)]
 pub(crate) struct FilesMetrics {
     /// Files on this node's disk.

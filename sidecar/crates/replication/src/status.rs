@@ -1,5 +1,5 @@
-//! How current this standby's copies of the active's data are. The loops that copy report their [`Progress`]; [`ReplicationStatus`], a pure machine,
-//! turns that into levels for the status and decides whether the node may call itself ready.
+//! How current this standby's replicas of the active's data are. The replication tasks report their `Progress`; [`ReplicationStatus`], a pure state
+//! machine, turns that into levels for the status and decides whether the node is ready.
 //!
 //! No level keeps a node from taking over: old data is better than no service.
 
@@ -33,7 +33,7 @@ pub(crate) enum DataKind {
     Files,
 }
 
-/// How far one kind of data has been copied to this node.
+/// How far one kind of data has been replicated to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Progress {
     /// No active has a stream to this node.
@@ -73,7 +73,7 @@ pub struct ReplicationStatus {
 }
 
 impl ReplicationStatus {
-    /// Returns whether the status may have changed; an ordinary change on its way changes nothing there.
+    /// Returns whether the status may have changed; an ordinary change in transit does not affect it.
     fn on_progress(&mut self, now: BootTime, kind: DataKind, progress: Progress) -> bool {
         let replica = &mut self.replicas[kind as usize];
         let was_outdated = replica.is_outdated(now);
@@ -131,7 +131,7 @@ impl ReplicationStatus {
         named.filter(|_| !self.is_active).map(status).collect()
     }
 
-    /// Whether a standby with current copies would be the better heir.
+    /// Whether a standby with current replicas would be the better successor.
     pub fn is_outdated(&self, now: BootTime) -> bool {
         !self.is_active && self.replicas.iter().any(|replica| replica.is_outdated(now))
     }
@@ -150,7 +150,7 @@ impl ReplicationStatus {
         })
     }
 
-    /// When a level may change by time alone. A complete replica cannot be too old sooner than [`MAX_LAG`] from now.
+    /// When a level may change by time alone. A complete replica cannot be too old sooner than `MAX_LAG` from now.
     pub fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
         let since = self.standby_since?;
         let complete_times = self
@@ -195,7 +195,7 @@ pub(crate) struct SyncProgress {
     is_connected: bool,
     has_full_list: bool,
     is_apply_failed: bool,
-    /// No Asterisk of this hot standby has had the whole list yet. The list may arrive while Asterisk boots.
+    /// No Asterisk of this hot standby has had the full list yet. The list may arrive while Asterisk boots.
     awaits_asterisk: bool,
 }
 

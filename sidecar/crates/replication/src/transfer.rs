@@ -1,5 +1,5 @@
 //! Request-response streams on which the active replicates files: JSON messages and chunked contents, rate-limited to leave bandwidth for calls. One-way
-//! replication is in `telling.rs`.
+//! replication is in [`crate::link`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

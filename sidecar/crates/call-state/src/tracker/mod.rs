@@ -1,12 +1,12 @@
 //! The call-tracking state machine: records legs, replicates them to the peers, and recovers or ends them when their PBX dies.
 //!
 //! ```text
-//!  active    its PBX's legs, mirrored and sent     its PBX ends ──► they wait for whoever serves next
-//!  standby   the active's legs, as received         promoted ──► each is lost: taken over ([`recovery`](crate::recovery)) where that is enabled
-//!                                                              and possible; else a BYE, repeated until it is answered
+//!  active    tracks and replicates its PBX's legs   its PBX exits ──► the legs wait for the next PBX that serves
+//!  standby   stores the active's legs               promoted ──► each leg is lost: recovered where that is enabled and possible,
+//!                                                                else ended by a BYE, retransmitted until it is answered
 //! ```
 //!
-//! Only the active sends to phones: another node may own their calls by now.
+//! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
 mod relaying;
 
@@ -31,7 +31,7 @@ use crate::transfer::DelayedRefers;
 
 /// A leg changes several times while it is answered. This delay merges the changes into one update.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(5);
-/// If the role has not moved within this time, the move counts as refused.
+/// If the role has not moved within this time, the switchover counts as refused.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The PBX's assumed port when both ends of a message are on this machine.
 const SIP_PORT: u16 = 5060;
@@ -45,12 +45,12 @@ pub struct RoleState {
     pub epoch: u64,
 }
 
-/// What happens to this node's calls in a planned move.
+/// What happens to this node's calls in a switchover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverMode {
     /// This node's PBX drains the calls; the next active must leave them alone.
     Drain,
-    /// The heir takes them over.
+    /// The successor takes them over.
     Recover,
 }
 
@@ -129,7 +129,7 @@ pub struct Tracker {
     response_limiter: ResponseLimiter,
     /// A loss that is not reported yet, because calls are still being taken over.
     loss: Option<CallLoss>,
-    /// The records of that loss. Writing them would slow the takeover.
+    /// The CDRs of that loss. Writing them would slow the takeover.
     cdrs: Vec<Cdr>,
     /// Addresses of this machine.
     local_ips: BTreeSet<IpAddr>,
@@ -217,7 +217,7 @@ impl Tracker {
         }
     }
 
-    /// A planned move begins. The peers first need all pending changes, and whether the calls stay or move.
+    /// A switchover begins. The peers first need all pending changes, and whether the calls stay or move.
     pub fn on_handover(&mut self, now: BootTime, handover: HandoverMode) {
         self.handover = Some((handover, now.after(HANDOVER_TIMEOUT)));
         self.store.force_batch();
@@ -229,7 +229,7 @@ impl Tracker {
         self.store.is_replicated()
     }
 
-    /// Whether this node is the active, and neither a phone nor a planned move waits for its next step.
+    /// Whether this node is the active, and neither a phone nor a switchover waits for its next step.
     pub fn is_idle(&self) -> bool {
         let is_waited_for = self.handover.is_some() || self.teardowns.next_deadline().is_some();
         self.role.is_active && self.recovery.is_finished() && !is_waited_for
@@ -282,12 +282,12 @@ impl Tracker {
         }
     }
 
-    /// Sets this machine's addresses, which give the direction of a copied message.
+    /// Sets this machine's addresses, which give the direction of a captured message.
     pub fn set_local_ips(&mut self, local_ips: BTreeSet<IpAddr>) {
         self.local_ips = local_ips;
     }
 
-    /// Handles a HEP copy; returns whether its source or destination is local.
+    /// Handles a HEP packet; returns whether its source or destination is local.
     pub fn on_hep_packet(&mut self, now: BootTime, packet: &HepPacket) -> bool {
         let is_relay = |address: SocketAddr| {
             address.port() == RELAY_PORT && self.recovery.is_relay_ip(address)

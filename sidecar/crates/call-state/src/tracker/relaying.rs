@@ -1,7 +1,7 @@
 //! Decides which messages pass the [relay](crate::relay), and what a phone is answered in the *gap* between the promotion and the return of its call.
 //!
 //! A 481 would make the phone hang up. The new PBX gives that answer to a request in an old dialog, so the fence holds the PBX's 481 back, and the
-//! request's copy is handled here.
+//! captured request is handled here.
 
 use std::net::SocketAddr;
 
@@ -56,8 +56,8 @@ impl Tracker {
         }
     }
 
-    /// Returns whether a copy belongs to a dialog that the PBX does not know. A phone responds to the PBX's port, and sends its requests there until
-    /// it learns the relay's Contact.
+    /// Returns whether a captured message belongs to a dialog that the PBX does not know. A phone responds to the PBX's port, and sends its requests there
+    /// until it learns the relay's Contact.
     pub(super) fn relay_captured(&mut self, now: BootTime, captured: &CapturedMessage) -> bool {
         if !captured.is_udp || !self.role.is_active {
             return false;
@@ -99,7 +99,7 @@ impl Tracker {
     }
 
     /// A phone refuses the re-INVITE with 491 while its own INVITE is unanswered, and with 500 while it waits for a dead PBX's ACK (RFC 3261, 14.2).
-    /// The PBX would end the call. So over UDP the PBX hears of neither, and its next retransmission goes out as a new request.
+    /// The PBX would end the call. So over UDP neither is forwarded to the PBX, and its next retransmission goes out as a new request.
     fn on_reinvite_response(
         &mut self,
         now: BootTime,

@@ -6,7 +6,7 @@ use super::super::score::{Reading, Verdict};
 const WARNING_BELOW: f64 = 10.0;
 const CRITICAL_BELOW: f64 = 3.0;
 
-/// Looks at the file system of `path`.
+/// Checks the file system of `path`.
 pub(super) fn read(path: &str) -> Reading {
     let found = match rustix::fs::statvfs(path) {
         Ok(found) => found,

@@ -19,11 +19,11 @@ pub(super) type SipSocket = tokio::net::UdpSocket;
 /// The retransmission interval: even loopback loses a datagram when a buffer is full.
 const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long overload is tolerated. While a queue is above its high-water mark, Asterisk ignores new UDP requests and relies on their
-/// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a move would end its calls. Beyond this time it counts as
+/// retransmission (`pjsip_distributor.c`). It catches up within seconds, and a failover would end its calls. Beyond this time it counts as
 /// unresponsive, whatever the reason.
 const OVERLOAD_GRACE: Duration = Duration::from_secs(5);
 /// Overload is also tolerated for this long after an Asterisk begins to serve. Taking over 1,000 calls overloads it for ten seconds on two
-/// processors, and a further move would bring the same load to the next node.
+/// processors, and a further failover would bring the same load to the next node.
 const TAKEOVER_GRACE: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 4096;
 

@@ -26,7 +26,7 @@ pub enum Payload {
         /// The round-trip probe of the link that carried the datagram.
         probe: Probe,
     },
-    /// A part of a ledger, as JSON.
+    /// A fragment of a ledger, as JSON.
     Ledger(Vec<u8>),
 }
 
@@ -92,7 +92,7 @@ pub fn encode_core(message: &Message, ledger_digest: u64, probe: Probe, out: &mu
     }
 }
 
-/// Appends a part of a ledger to `out`.
+/// Appends a fragment of a ledger to `out`.
 pub fn encode_ledger(json: &[u8], out: &mut Vec<u8>) {
     out.push(KIND_LEDGER);
     out.extend(json);
@@ -183,7 +183,7 @@ pub fn seat(number: u8) -> Result<Seat, CodecError> {
     }
 }
 
-/// The wire number of each cause: a twin of the core's enum, so that neither moves unnoticed.
+/// The wire number of each cause: listed separately, so that reordering the core's enum does not change the protocol.
 pub const CAUSES: [Cause; 14] = [
     Cause::Startup,
     Cause::AsteriskExited,

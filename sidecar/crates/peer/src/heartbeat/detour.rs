@@ -1,6 +1,6 @@
-//! Decides which heartbeats also travel through the API server. Pure; `kubernetes/detour.rs` carries them.
+//! Decides which heartbeats also travel through the API server. Pure; `sidecar/src/kubernetes/detour.rs` carries them.
 //!
-//! Two nodes that cannot hear each other have the witness. Three or more have no majority then, so a network policy that forgets the heartbeat
+//! Two nodes that cannot reach each other have the witness. Three or more have no majority then, so a network policy that forgets the heartbeat
 //! port would end the service. To the core the detour is a slow network that duplicates messages: no voting rule knows of it.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(7);
 pub struct Detour {
     timing: Timing,
     peers: [Peer; MAX_NODES],
-    /// When this node last sent or heard the beat of an active.
+    /// When this node last sent or received the beat of an active.
     served_at: Option<BootTime>,
 }
 

@@ -32,7 +32,7 @@ impl Header {
         ])
     }
 
-    /// Unique within the session and key: a counter, and the link of the copy.
+    /// Unique within the session and key: the message's counter, and the datagram's link.
     pub fn nonce(&self) -> Nonce {
         let mut bytes = [0; 12];
         bytes[4..].copy_from_slice(&self.link_and_counter().to_be_bytes());
@@ -51,7 +51,7 @@ impl Header {
         out.extend(self.link_and_counter().to_le_bytes());
     }
 
-    /// `None` of a malformed header.
+    /// `None` for a malformed header.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let u64_at = |at: usize| {
             bytes[at..]

@@ -1,11 +1,11 @@
 //! Key rotation: which keys this node uses for each peer, and when an old key is refused. Pure.
 //!
 //! ```text
-//!  one key ── a second is read ──► both are heard ── every other node has shown to have the new one ──► one key
+//!  one key ── a second is read ──► both are accepted ── every other node has shown to have the new one ──► one key
 //! ```
 //!
 //! No coordinator or agreement is needed: a datagram that decrypts proves that its sender has the key. Each message is sent with the newest
-//! key that the receiver has shown to have, and again with every newer one, which the receiver may have by now. A peer not yet heard gets a
+//! key that the receiver has shown to have, and again with every newer one, which the receiver may have by now. A peer not yet seen gets a
 //! copy under every key.
 //!
 //! So the receiver can always decrypt with the newest key that both nodes share. Once all peers have used the newest key, older keys are

@@ -1,4 +1,4 @@
-//! Key rotation under any order of events: nodes that were given the keys hear each other at every moment.
+//! Key rotation under any order of events: nodes that were given the keys can decrypt each other's datagrams at every moment.
 
 use proptest::prelude::*;
 
@@ -9,9 +9,9 @@ use super::*;
 enum Event {
     /// The administrator goes on with the next host, or begins the next step once all hosts have the last.
     Administrate,
-    /// A node looks at its files.
+    /// A node reads its key files.
     ReadFiles(usize),
-    /// A node says something to another.
+    /// A node sends a message to another.
     Send(usize, usize),
     /// A datagram in flight arrives, in any order; one that never does is lost.
     Arrive(usize),
@@ -38,7 +38,7 @@ struct Host {
     ring: Keyring,
     incarnation: u32,
     is_up: bool,
-    /// The newest life of each peer that it has heard.
+    /// The newest incarnation of each peer that it has seen.
     seen_incarnations: [u32; MAX_NODES],
 }
 
@@ -171,7 +171,7 @@ impl World {
         pairs.filter(lacks_shared_key).collect()
     }
 
-    /// Everything is well for a while.
+    /// Runs without faults for a while.
     fn converge(&mut self) {
         for at in 0..self.hosts.len() {
             if !self.hosts[at].is_up {
@@ -212,7 +212,7 @@ proptest! {
         }
     }
 
-    /// Running nodes keep hearing each other even if the old key is removed from the files.
+    /// Running nodes keep sharing a key even if the old key is removed from the files.
     #[test]
     fn a_key_that_is_replaced_outright_rotates_normally(
         hosts in 2..=MAX_NODES,

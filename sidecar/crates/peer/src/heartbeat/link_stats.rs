@@ -1,6 +1,6 @@
 //! The state of a link: up or silent, its round-trip time and jitter, and whether it is too slow for the timing rules. Pure.
 //!
-//! Each datagram carries the newest stamp that its sender heard from the receiver over this very link, and how long it kept it ([`Probe`]).
+//! Each datagram carries the newest stamp that its sender got from the receiver over the same link, and how long it kept it ([`Probe`]).
 //! So both ends measure each link separately, whichever copy of a beat came first, as do two standbys, which never acknowledge each other.
 //! Queueing and scheduling delays are included, because the timing rules must tolerate them too.
 
@@ -11,7 +11,7 @@ use pbx_core::{BootTime, Timing};
 /// The echo from which the receiver computes the link's round-trip time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Probe {
-    /// The receiver's own stamp that was heard last over this link; zero: none.
+    /// The receiver's own stamp that last arrived over this link; zero: none.
     pub echo: BootTime,
     /// Time from receiving that stamp to sending this datagram.
     pub held_us: u32,
@@ -107,7 +107,7 @@ impl LinkStats {
             })
     }
 
-    /// Whether it was heard less than `silence` ago.
+    /// Whether a datagram arrived less than `silence` ago.
     pub fn is_up(&self, now: BootTime, silence: Duration) -> bool {
         self.last_seen_at
             .is_some_and(|last_seen_at| now.since(last_seen_at) < silence)
@@ -141,11 +141,11 @@ impl SlowState {
     }
 }
 
-/// The longest round trip (with four times its jitter, D) that `timing` bears.
+/// The longest round trip (with four times its jitter, D) that `timing` tolerates.
 ///
 /// An acknowledgement comes back D after its beat, and counts from when the beat *left* (R2); the next one comes a keepalive
 /// later. So the newest vote is up to D + keepalive old. It must be younger than warntime, or the active takes its peer for silent
-/// and reaches for the witness; and with one beat lost (D + 2 keepalives) it must still carry the authority to the orderly stop:
+/// and falls back on the witness; and with one beat lost (D + 2 keepalives) it must still carry the authority to the orderly stop:
 ///
 /// ```text
 /// D + keepalive ≤ warntime,    D + 2 · keepalive ≤ Tc − stop margin

@@ -21,7 +21,7 @@ pub struct HeartbeatMetrics {
     pub duplicates: Counter,
     /// Datagrams dropped, by reason.
     pub dropped: Family<Reason, Counter>,
-    /// By seat and link; none of the own seat.
+    /// By seat and link; none for this node's seat.
     links: Arc<[Vec<Option<LinkCell>>]>,
 }
 
@@ -57,12 +57,12 @@ impl HeartbeatMetrics {
         }
     }
 
-    /// The gauges of a link to a peer that is there; made when they are first asked for.
+    /// The gauges of a link to an existing peer; created on first use.
     pub fn link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
         self.cell(seat, link).map(LinkCell::gauges)
     }
 
-    /// The same of one that may never have been there.
+    /// The gauges of a link, if they have been created.
     pub fn existing_link(&self, seat: Seat, link: usize) -> Option<&LinkGauges> {
         self.cell(seat, link)?.gauges.get()
     }
@@ -117,7 +117,7 @@ impl LinkCell {
     }
 }
 
-/// How a link is.
+/// The gauges of one link.
 #[derive(Clone)]
 pub struct LinkGauges {
     /// Its name in the status.
@@ -140,7 +140,7 @@ impl LinkGauges {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LinkLabel {
     peer: String,
-    /// The link's name; `default` of one without.
+    /// The link's name; `default` if it has none.
     link: String,
 }
 

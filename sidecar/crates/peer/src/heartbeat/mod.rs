@@ -1,6 +1,6 @@
-//! Heartbeats between nodes. Reading order: [`plan`] (which links there are), [`network`] (their sockets), [`key`] and [`keyring`] (the
-//! cluster's keys, and their rotation), [`seal`] and [`open`] (datagrams and replay windows), [`codec`] (bytes), [`link_stats`] (link state),
-//! [`addresses`] (where the peers are), [`detour`] (when the links are blocked).
+//! Heartbeats between nodes. Reading order: [`plan`] (which links there are), [`network`] (their sockets), [`key`], [`key_files`] and [`keyring`] (the
+//! cluster's keys, and their rotation), `header`, [`seal`], [`open`] and `replay_window` (encryption and replay protection), [`codec`] (the payload),
+//! [`link_stats`] (link state), [`addresses`] (where the peers are), `detour` (when the links are blocked), [`metrics`].
 
 pub mod addresses;
 pub mod codec;

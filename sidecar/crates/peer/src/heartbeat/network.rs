@@ -57,7 +57,7 @@ pub enum NetworkError {
 /// A link to a peer as the listeners see it; it changes seldom.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkView {
-    /// The peer was heard over this link recently.
+    /// A datagram from the peer arrived over this link recently.
     pub is_up: bool,
     /// Too slow for the timing rules, for a while.
     pub is_slow: bool,
@@ -265,7 +265,7 @@ impl Network {
             .then_some(message)
     }
 
-    /// Sends a part of the ledger over every link.
+    /// Sends a fragment of the ledger over every link.
     pub fn send_ledger(&mut self, seat: Seat, part: &[u8]) {
         self.send_to(seat, |_, out| codec::encode_ledger(part, out));
     }

@@ -4,9 +4,9 @@
 //! copy over another link or under another key from a replay, and detects replays under every key.
 //!
 //! A session replaces the known one if it began later than all earlier ones, by the sender's clock. If that clock went back, the echo
-//! decides: every heartbeat carries the newest stamp that its sender heard from the receiver. A stamp made *after* the known session was
-//! last heard cannot appear in an older session. So replays fail, and a restarted peer is accepted with its first answer. Out of scope:
-//! detecting a replayed session before any session of that sender was heard; the core tolerates late messages.
+//! decides: every heartbeat carries the newest stamp that its sender got from the receiver. A stamp made *after* the known session was
+//! last seen cannot appear in an older session. So replays fail, and a restarted peer is accepted with its first answer. Out of scope:
+//! detecting a replayed session before any session of that sender was seen; the core tolerates late messages.
 
 use pbx_core::{BootTime, Incarnation, Seat};
 use ring::aead::{Aad, LessSafeKey};
@@ -172,7 +172,7 @@ impl Opener {
             if !payload.is_some_and(|payload| echoes_fresh_stamp(payload, last_seen_at, context)) {
                 return Err(OpenError::Replayed);
             }
-            // This session may have been heard before a late datagram displaced it, so treat its earlier counters as seen.
+            // This session may have been seen before a late datagram displaced it, so treat its earlier counters as seen.
             session.window = ReplayWindow::all_seen(header.counter);
         }
         let new = KnownSession {

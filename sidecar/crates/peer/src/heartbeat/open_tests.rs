@@ -264,13 +264,13 @@ enum Event {
     Restart {
         started_us: u64,
     },
-    /// The sender hears the receiver.
+    /// The sender gets a stamp from the receiver.
     Answer,
-    /// The sender speaks, and is heard, or not.
+    /// The sender sends a datagram, which arrives or is lost.
     Send {
         arrives: bool,
     },
-    /// Something that was said before comes again, or late.
+    /// An earlier datagram arrives again, or late.
     Replay(usize),
 }
 
@@ -290,7 +290,7 @@ proptest! {
     ) {
         let mut opener = opener();
         let (mut sealer, mut incarnation, mut echo) = (session(25), 0, 0);
-        // Each with its life, and whether it opened.
+        // Each with its incarnation, and whether it opened.
         let mut recorded: Vec<(usize, Vec<u8>, bool)> = Vec::new();
         let mut incarnations_seen: Vec<usize> = Vec::new();
         for (now, event) in (1..).zip(events) {

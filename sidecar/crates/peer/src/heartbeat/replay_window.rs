@@ -25,7 +25,7 @@ impl ReplayWindow {
         counter + WINDOW_COUNTERS <= self.highest
     }
 
-    /// Seen, or too old to tell.
+    /// Seen, or too old to know.
     pub(super) fn has_seen(&self, counter: u64) -> bool {
         if self.is_too_old(counter) {
             return true;

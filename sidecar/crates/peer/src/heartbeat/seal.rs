@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The first 42 bytes are the additional data. A message sent over several links is sealed for each, under one counter: so the link is
-//! authentic, no nonce is used twice, and the second copy is told from a replay. The same holds during a key rotation, when a message is
-//! sealed with the old and the new one. [`super::open`] is the other side. Out of scope: hiding who talks to whom; which key a peer has
+//! authentic, no nonce is used twice, and the second copy is distinguished from a replay. The same holds during a key rotation, when a message is
+//! sealed with the old and the new key. [`super::open`] is the other side. Out of scope: hiding who talks to whom; which key a peer has
 //! ([`super::keyring`]).
 
 use pbx_core::{Occupant, Seat};

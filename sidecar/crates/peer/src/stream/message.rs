@@ -4,7 +4,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::PeerStreamError;
 
-/// So much of a message is written together with its length: each write is encrypted and sent by itself, and wakes the peer.
+/// This much of a message is written together with its length: each write is encrypted and sent by itself, and wakes the peer.
 const HEAD_BYTES: usize = 16 << 10;
 
 /// Reads the next message; `None` if the stream ends cleanly between messages. Not cancel-safe: let one task read.

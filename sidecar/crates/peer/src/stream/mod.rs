@@ -9,7 +9,7 @@
 //!
 //! Each stream is a TCP connection of its own and begins with the byte of its [`Service`]. Reading order: [`noise`] (keys and
 //! handshake), [`frame`] (bytes), [`encrypted`] (a frame at a time becomes `AsyncRead + AsyncWrite`), [`dial`], [`listen`],
-//! [`message`] (messages over a stream). Peer discovery and the services' own protocols are elsewhere.
+//! [`message`] (messages over a stream), and the helpers `socket`, `retry` and `each_peer`. Peer discovery and the services' own protocols are elsewhere.
 
 pub mod dial;
 mod each_peer;

@@ -43,7 +43,7 @@ impl<'a> Describer<'a> {
         format!("the sidecar starts {record}; {found}")
     }
 
-    /// The whole of a node in one line.
+    /// A node's state in one line.
     pub(crate) fn state(&self, state: &NodeState) -> String {
         let active = match state.view.active {
             Some((seat, epoch)) => format!("{} is active (epoch {})", self.name(seat), epoch.0),

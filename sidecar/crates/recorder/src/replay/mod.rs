@@ -1,6 +1,6 @@
 //! Replay: runs the core again on a recording, and describes each step's input, state changes and effects.
 //!
-//! [`describe`] has the sentences, [`changes`] compares two states, [`fold`] puts routine steps into one line, and [`print`] prints. A step
+//! `describe` has the sentences, `changes` compares two states, `fold` puts routine steps into one line, and `print` prints. A step
 //! whose effects are not the recorded ones, or a checkpoint that the replay does not reach, is flagged: the cause is another build or a
 //! defect, and the rest of the replay cannot be trusted.
 

@@ -1,4 +1,4 @@
-//! Prints a replay: lines for people, or JSON for programs. Moments are UTC, computed from when the copy was taken.
+//! Prints a replay: lines for people, or JSON for programs. Moments are UTC, computed from when the dump was taken.
 
 use std::io::Write;
 use std::time::Duration;

@@ -45,7 +45,7 @@ struct Cursor {
     has_full_list: bool,
     /// The previous batch has been sent to the peer.
     is_idle: bool,
-    /// The peer has been told that the database cannot be read.
+    /// The peer has been notified that the database cannot be read.
     knows_unreadable: bool,
 }
 

@@ -1,6 +1,6 @@
-//! Which keys of Asterisk's database belong to the service, and which to the node. Pure.
+//! Which keys of Asterisk's database belong to the cluster, and which to the node. Pure.
 //!
-//! A key is copied unless an Asterisk module keeps node-specific state in it, or it is replicated another way.
+//! A key is replicated unless an Asterisk module keeps node-specific state in it, or it is replicated another way.
 
 use super::queue_members::QUEUE_MEMBERS;
 
@@ -8,7 +8,7 @@ use super::queue_members::QUEUE_MEMBERS;
 pub const SIDECAR_FAMILY: &str = "/pbx-ha/";
 /// Prefix of keys that were set aside.
 pub const KEPT_FAMILY: &str = "/pbx-ha-kept";
-/// Registrations go by `phones/`; subscriptions belong to a dialog of this node. Both are many and change all the time, so Asterisk is
+/// Registrations are replicated by `registrations`; subscriptions belong to a dialog of this node. Both are many and change all the time, so Asterisk is
 /// not even asked for them.
 pub const NEVER_READ: [&str; 2] = ["/registrar/", "/subscription_persistence/"];
 /// Node-specific keys: the node's identity, its connections and its local files.

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! The database is never opened: Asterisk sets no busy timeout, and a reader at the wrong moment makes it roll a second of writes back. So
-//! all reads and writes go through Asterisk. Reading order: [`families`] (which keys), [`queries`] (the SQL), [`queue_members`]
-//! (queues), [`change_log`] (all keys), [`cursors`] (each peer's position), [`replica`] (the machine that joins these, pure); around it [`asterisk_client`] (a thin
-//! shell) and this file's loop. Not here: the streams (`telling.rs`), registrations of phones (`phones/`).
+//! all reads and writes go through Asterisk. Reading order: [`families`] (which keys), [`queries`] (the SQL), [`queue_members`] (queues),
+//! [`change_log`] (all keys), [`cursors`] (each peer's position), [`replica`] (the pure state machine that joins these); around it
+//! [`asterisk_client`] (the I/O) and this file's loop. Not here: the streams ([`crate::link`]), registrations ([`crate::registrations`]).
 
 mod asterisk_client;
 mod change_log;

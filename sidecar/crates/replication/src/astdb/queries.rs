@@ -17,9 +17,9 @@ pub const EPOCH_KEY: &str = "/pbx-ha/astdb";
 const STAGING_KEY: &str = "/pbx-ha/part";
 /// Counts the commands of a [`batch`] that were not rolled back.
 const COUNTER_KEY: &str = "/pbx-ha/tally";
-/// Longer keys are not copied: Asterisk's own limit was the same.
+/// Longer keys are not replicated: Asterisk's own limit was the same.
 pub const MAX_KEY_BYTES: usize = 256;
-/// Longer values are not copied: a variable of the dialplan has 4,096 bytes.
+/// Longer values are not replicated: a variable of the dialplan has 4,096 bytes.
 pub const MAX_VALUE_BYTES: usize = 8192;
 /// Rows of one answer.
 const PAGE_ROWS: i64 = 500;
@@ -27,7 +27,7 @@ const PAGE_ROWS: i64 = 500;
 const ROW_IDS_PER_LINE: i64 = 2048;
 /// Limit on the value of one AMI header.
 const MAX_COMMAND_BYTES: usize = 980;
-/// A statement of this length fits into a command beside the tally's.
+/// A statement of this length fits into a command beside the one that updates [`COUNTER_KEY`].
 const MAX_STATEMENT_BYTES: usize = 800;
 
 /// How far the database has been read.
@@ -67,7 +67,7 @@ pub struct QueryResult {
     pub synced_epoch: u64,
     /// Rows of a page, or those that are new.
     pub rows: Vec<AstDbRow>,
-    /// The numbers of all rows, if [some were deleted](Position::lacks_rows).
+    /// The IDs of all rows, if [some were deleted](ReadPosition::has_deletions).
     pub row_ids: Vec<i64>,
 }
 
@@ -207,7 +207,7 @@ pub struct Write<'a> {
 
 /// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
 ///
-/// Asterisk keeps a transaction open and commits it once a second. On a nearly full disk it rolls the writes back instead, without a word to their
+/// Asterisk keeps a transaction open and commits it once a second. On a nearly full disk it rolls the writes back instead, without reporting it to their
 /// writer (`db_sync_thread` in main/db.c). So each command raises the [`COUNTER_KEY`], which starts at `first`, and the last command checks the sum.
 /// `first` must exceed the sum of every earlier batch.
 pub fn batch(all: &[Write], first: u64) -> Vec<String> {

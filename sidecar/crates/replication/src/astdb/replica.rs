@@ -1,11 +1,11 @@
-//! The key replica's state machine: tracks keys, replicates them to the peers, and updates the local Asterisk. Pure: time and events in, steps out.
+//! The AstDB replica's state machine: tracks keys, replicates them to the peers, and updates the local Asterisk. Pure: time and events in, steps out.
 //!
-//! Nothing is deleted when in doubt. Each database records the epoch in which it last matched the active's ([`MARK`]), and an active announces the epoch
-//! whose data it inherited. A peer deletes or overwrites keys only if the active inherited the peer's data; otherwise it sets them aside first ([`KEPT`]).
-//! So a node with an empty or old database can serve without destroying saved data.
+//! Nothing is deleted when in doubt. Each database records the epoch in which it last matched the active's ([`EPOCH_KEY`]), and an active announces the
+//! epoch whose data it inherited. A peer deletes or overwrites keys only if the active inherited the peer's data; otherwise it sets them aside first
+//! ([`KEPT_FAMILY`]). So a node with an empty or old database can serve without destroying saved data.
 //!
-//! [`MARK`]: super::queries::MARK
-//! [`KEPT`]: super::families::KEPT
+//! [`EPOCH_KEY`]: super::queries::EPOCH_KEY
+//! [`KEPT_FAMILY`]: super::families::KEPT_FAMILY
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const FULL_READ_INTERVAL: Duration = Duration::from_mins(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Keys that are written at a time.
 const WRITE_BATCH_SIZE: usize = 64;
-/// A copy does not count as inherited if the active served this long without replicating.
+/// A replica does not count as inherited if the active served this long without replicating.
 const MAX_REPLICATION_GAP: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -589,7 +589,7 @@ impl AstDbReplica {
         was_read && self.is_complete() && self.pending_writes() == 0
     }
 
-    /// Whether a running Asterisk has keys still to write, or cannot tell which keys it has.
+    /// Whether a running Asterisk has keys still to write, or cannot read its database.
     pub fn waits_for_asterisk(&self) -> bool {
         let waits = |process: &ProcessState| process.is_unreadable || self.pending_writes() > 0;
         self.process.as_ref().is_some_and(waits)

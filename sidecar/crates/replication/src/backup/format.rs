@@ -32,7 +32,7 @@ pub const SPOOL: &str = "spool";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
-    /// See [`FORMAT`].
+    /// The version of the archive format.
     pub format: u32,
     /// The version of the sidecar that wrote the archive.
     pub version: String,

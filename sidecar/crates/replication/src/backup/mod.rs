@@ -1,12 +1,13 @@
 //! Backup and restore of all data that cannot be regenerated, as one tar.gz archive.
 //!
 //! ```text
-//!  user's files, astdb's replica, phones' replica, folder of voicemail ── save ──► archive ── entries ──► restore ──► the same, but the files
+//!  configuration, AstDB, registrations, voicemail ── save ──► archive ── archive_reader ── restore ──► AstDB, registrations, voicemail
 //! ```
 //!
-//! Reading order: [`format`] (what is in an archive), [`save`], [`spool_folders`] (by choice), [`archive_reader`] (reading an untrusted one), [`restore`], [`report`] (what
-//! became of everything), [`throttle`]. Each works on a thread of its own, streams, and keeps some hundred kilobytes in memory; a restore also all
-//! keys and registrations. Not here: who may ask (`doors/http/backup.rs`), and what Kubernetes has.
+//! Reading order: `format` (what is in an archive), `save`, [`spool_folders`] (optional folders), `archive_reader` (reading an untrusted archive),
+//! `restore`, `report` (the result of a restore), `throttle`; and `revisions` (the last configurations). A backup or restore streams on a thread of its
+//! own and keeps some hundred kilobytes in memory; a restore also all keys and registrations. Not here: the HTTP routes and their authorization, and
+//! Kubernetes' objects.
 
 mod archive_reader;
 mod format;

@@ -70,7 +70,7 @@ impl RestoreReport {
         }
     }
 
-    /// Lists an item that was not restored. The caller updates the tally.
+    /// Lists an item that was not restored. The caller updates the counts.
     pub fn add_skipped(&mut self, what: impl Into<String>, why: impl Into<String>) {
         if self.left.len() == MAX_LISTED {
             self.left_unnamed += 1;

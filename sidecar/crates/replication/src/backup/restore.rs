@@ -28,7 +28,7 @@ use crate::voicemail::{export, refresh_all_mwi};
 
 /// Size limit of a JSON Lines file or the manifest.
 const MAX_LINES_BYTES: u64 = 4 << 20;
-/// Keys and registrations in memory, as text: twice what any cluster copies.
+/// Keys and registrations in memory, as text: twice what any cluster replicates.
 const MAX_MEMORY_BYTES: usize = 32 << 20;
 /// Size limit for skipped files that are not part of a backup, such as a user's notes.
 const MAX_FOREIGN_BYTES: u64 = 64 << 20;

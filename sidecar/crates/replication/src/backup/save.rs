@@ -46,7 +46,7 @@ pub enum BackupError {
         "another archive is being written or read here: ask again when that is done, or ask another node"
     )]
     Busy,
-    /// The node has just started, or hears nobody.
+    /// The node has just started, or reaches no peer.
     #[error(
         "this node does not know yet what is in Asterisk's database: ask again in some seconds, or ask another node"
     )]

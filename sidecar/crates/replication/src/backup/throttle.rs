@@ -49,7 +49,7 @@ impl Throttle {
     }
 }
 
-/// How long a stretch takes at least.
+/// The minimum duration of work on `bytes` that used `cpu_time`.
 fn min_duration(bytes: u64, cpu_time: Duration) -> Duration {
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     (TIME_PER_BYTE * bytes).max(cpu_time * CPU_SHARE_DIVISOR)

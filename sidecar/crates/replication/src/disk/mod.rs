@@ -21,7 +21,7 @@ pub use self::raw_path::RawPath;
 pub use self::recent_set::RecentSet;
 pub use self::thread::{DiskThread, is_owned_by_other_user};
 
-/// Names with this prefix in a copied folder belong to the sidecar, and are never copied.
+/// Names with this prefix in a replicated folder belong to the sidecar, and are never replicated.
 const RESERVED_PREFIX: &str = "pbx-ha-";
 /// Staging folder for incoming files. It also holds the marker that detects a shared volume.
 pub const STAGING_DIR: &str = "pbx-ha-new";
@@ -145,7 +145,7 @@ pub fn write_marker(root: &Path, seat: usize, marker: &str) -> Result<(), DiskEr
     fs::write(&path, marker).map_err(io_error_at(&path))
 }
 
-/// Whether the node in this seat has the same folder: on a shared volume nothing is copied.
+/// Whether the node in this seat has the same folder: on a shared volume nothing is replicated.
 pub fn has_marker(root: &Path, seat: usize, marker: &str) -> bool {
     fs::read_to_string(marker_path(root, seat)).is_ok_and(|found| found == marker)
 }

@@ -1,4 +1,4 @@
-//! Applies the active's files on a standby. Files that only this node has stay in place, and are copied to the peers when this node serves. A file that
+//! Applies the active's files on a standby. Files that only this node has stay in place, and are replicated to the peers when this node serves. A file that
 //! differs from the active's is set aside in `pbx-ha-kept/` of the same folder, under the time it was found; files truncated by a dead Asterisk go to
 //! `TIME-cut-off/`.
 
@@ -22,7 +22,7 @@ use crate::disk::{
 };
 use crate::transfer::CHUNK_BYTES;
 
-/// This part of a disk stays free: at 3 % the node counts as sick (`health/probe/disk.rs`), and copies are not to make it so.
+/// A twentieth of the disk stays free: below 3 % the disk sensor of `pbx-health` is critical, and replication must not cause that.
 const RESERVED_SPACE_DIVISOR: u64 = 20;
 
 /// A file that a peer sends.

@@ -1,7 +1,7 @@
 //! Transfers a file in chunks, each compressed if worthwhile and sent as a delta against the peer's version. A SHA-256 verifies the whole file. Pure except
 //! for [`OutgoingFile`], which reads the file.
 //!
-//! A chunk is compared with the same stretch of the peer's file, so that neither side ever holds more than that: a recording may be of any length.
+//! A chunk is compared with the same byte range of the peer's file, so that neither side ever holds more than that: a recording may be of any length.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
@@ -21,11 +21,11 @@ const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
 /// Flag for a delta; may be combined with compression.
 const DELTA: u8 = 2;
-/// A delta against unrelated data is slightly larger than the part.
+/// A delta against unrelated data is slightly larger than the chunk.
 const MAX_ENCODED_BYTES: usize = CHUNK_BYTES + 1024;
 /// The fastest compression level: an eighth of a processor at a stream's rate limit.
 const COMPRESSION_LEVEL: u8 = 1;
-/// If compression saves less than 1/`MIN_SAVING_DIVISOR` of a part, it is skipped for this and later parts: the audio is already compressed.
+/// If compression saves less than 1/`MIN_SAVING_DIVISOR` of a chunk, it is skipped for later chunks: the audio is already compressed.
 const MIN_SAVING_DIVISOR: usize = 16;
 /// Rsync's own: blocks of a kilobyte, known by 12 bytes each.
 const SIGNATURE_OPTIONS: SignatureOptions = SignatureOptions {
@@ -42,7 +42,7 @@ pub fn encode(chunk: &[u8], basis: &[u8], is_worth_compressing: &mut bool) -> Ve
     };
     let compressed = is_worth_compressing.then(|| compress_to_vec(body, COMPRESSION_LEVEL));
     if let Some(compressed) = &compressed {
-        // A difference is small, and says nothing of the parts after it.
+        // A delta is small, and says nothing about the chunks after it.
         *is_worth_compressing =
             delta.is_some() || compressed.len() + chunk.len() / MIN_SAVING_DIVISOR <= chunk.len();
         if compressed.len() < body.len() {
@@ -60,7 +60,7 @@ fn compute_delta(chunk: &[u8], basis: &[u8]) -> Option<Vec<u8>> {
     if basis.is_empty() {
         return None;
     }
-    // With an invalid signature the peer gets the whole part.
+    // With an invalid signature the peer gets the entire chunk.
     let basis = Signature::deserialize(basis.to_vec()).ok()?;
     let mut delta = Vec::new();
     diff(&basis.index(), chunk, &mut delta).ok()?;

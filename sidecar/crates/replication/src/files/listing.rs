@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::RawPath;
 
-/// The metadata that identifies a version of a file. Copies preserve it.
+/// The metadata that identifies a version of a file. Replication preserves it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FileVersion {

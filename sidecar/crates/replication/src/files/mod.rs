@@ -5,10 +5,10 @@
 //! ```
 //!
 //! Reading order: [`listing`] (the wire format), [`index`] (what has changed, and each peer's position), [`plan`] (what a standby does with it), all
-//! pure; [`delta`] (a file on its way), [`store`] and [`apply`] (the folders, on a thread of `disk/`), [`inotify`]; [`sender`], [`receiver`] (the stream),
+//! pure; [`delta`] (encoding of chunks), [`store`] and [`apply`] (the folders, on a thread of `disk/`), [`inotify`]; [`sender`], [`receiver`] (the stream),
 //! and this file's loop.
 //!
-//! Files are known by name, length and time, as rsync has it, and not by content as voicemail's are: nobody renames recordings, and reading all of
+//! Files are known by name, length and time, as in rsync, and not by content as voicemail's are: nobody renames recordings, and reading all of
 //! them after each promotion would keep the disk busy for hours.
 
 mod apply;

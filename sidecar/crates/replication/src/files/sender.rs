@@ -1,7 +1,7 @@
 //! The active's side of a stream. New changes go before the backlog, and wait for at most one file.
 //!
 //! ```text
-//!  active ── Hello ──────────────► peer      all folders; a mark in each shows whether both have the same
+//!  active ── Hello ──────────────► peer      all folders; a marker in each shows whether both have the same
 //!         ◄─ those that it takes ─
 //!         ── Listing ────────────►           files of a folder, by name, length and time
 //!         ◄─ MissingFiles ────────
@@ -274,7 +274,7 @@ impl FileSender {
     }
 }
 
-/// Tells the peer to discard a partly sent file.
+/// Makes the peer discard a partly sent file.
 async fn abort_file(
     stream: &mut PeerStream,
     Unsent { has_changed }: Unsent,

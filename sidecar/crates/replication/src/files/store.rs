@@ -53,7 +53,7 @@ const CRASH_DEMOTION_WINDOW: Duration = Duration::from_secs(2);
 /// The staging path of an incoming file.
 pub(super) const STAGING_FILE: &str = "pbx-ha-new/file";
 
-/// A folder that is copied with all below it.
+/// A folder that is replicated recursively.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Root {
     /// The path as Asterisk sees it, which is the same on all nodes.
@@ -356,7 +356,7 @@ impl Store {
         !std::mem::replace(&mut self.has_error, true) && !self.had_error
     }
 
-    /// Logs the error; other files are still copied.
+    /// Logs the error; other files are still replicated.
     pub(super) fn log_error_once(&mut self, error: &FilesError) {
         self.last_error = Some(chain(error));
         if !matches!(error, FilesError::IsActive) && self.should_log_error() {

@@ -1,4 +1,4 @@
-//! Two nodes' folders, and what is copied from one to the other.
+//! Two nodes' folders, and what is replicated from one to the other.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
@@ -40,7 +40,7 @@ pub fn names(files: &[(&str, u64)]) -> FolderFiles {
     files.map(|file| (file.name, file.state)).collect()
 }
 
-/// A node's spool, with one folder that is copied.
+/// A node's spool, with one folder that is replicated.
 struct Node {
     spool: TempDir,
     store: Store,
@@ -206,7 +206,7 @@ fn files_unknown_to_successor_are_kept() {
         .map(|time| time.unwrap().path())
         .find(|path| path.to_string_lossy().ends_with("-cut-off"));
     assert!(cut_off.unwrap().join("cut.wav").exists());
-    // A volume that is missing at the heir.
+    // A volume that is missing at the successor.
     fs::remove_dir_all(successor.path("")).unwrap();
     replicate(&mut successor, &mut returning).unwrap();
     assert_eq!(returning.files().len(), 3);
@@ -302,7 +302,7 @@ async fn files_changes_and_deletions_go_over_the_stream() {
     };
     let to = (1, Service::Files);
     tokio::spawn(replicate_while_active(sender, is_active, lag, to));
-    // The epoch is raised while the stream opens, so the catalogue is empty until the next scan.
+    // The epoch is raised while the stream opens, so the index is empty until the next scan.
     scans.send_replace(1);
     tokio::task::yield_now().await;
     scans.send_replace(0);

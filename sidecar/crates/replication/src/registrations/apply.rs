@@ -1,11 +1,11 @@
 //! Schedules the writes of registrations to the local Asterisk, one at a time. Pure.
 //!
 //! ```text
-//!             a standby's Asterisk                     after the promotion
-//!  reachable  there, and not asked by OPTIONS          the same; asked again from ten seconds on, one AOR after the other
-//!  silent     not there: it would be called            there, once its AOR is asked
-//!  bound      not there: it would count towards        ended with its connection
-//!             `max_contacts`, and lock the phone out
+//!  contact           in a standby's Asterisk                    after the promotion
+//!  reachable         present, not qualified by OPTIONS          present; qualified again after ten seconds, one AOR at a time
+//!  unreachable       absent: it would be called                 present, once its AOR is qualified
+//!  connection-bound  absent: it would count towards             ended with its connection
+//!                    `max_contacts`, and lock the phone out
 //! ```
 
 use std::collections::BTreeSet;

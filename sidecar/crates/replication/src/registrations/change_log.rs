@@ -30,7 +30,7 @@ pub enum ContactState {
 pub struct Entry {
     /// As in [`Registration`]; `None` for a tombstone.
     pub fields: Option<Box<str>>,
-    /// In served time.
+    /// In seconds of the `ServiceClock`.
     pub expires_at: u32,
     /// The phone answers OPTIONS, or is not qualified.
     pub is_reachable: bool,
@@ -42,7 +42,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The registration as sent to peers and Asterisk, at served time `service_time`.
+    /// The registration as sent to peers and Asterisk, at `service_time`.
     pub fn registration(&self, id: &str, service_time: u32) -> Option<Registration> {
         Some(Registration {
             id: id.into(),

@@ -30,7 +30,7 @@ pub struct Batch {
     /// This batch ends the full list: registrations missing from the list have ended.
     #[serde(rename = "isWhole")]
     pub ends_list: bool,
-    /// Why the active copies no registrations; such a batch has nothing else.
+    /// Why the active replicates no registrations; such a batch has nothing else.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "notCopied")]
     pub disabled_reason: Option<String>,

@@ -1,12 +1,12 @@
-//! Registrations of phones, copied from the active's Asterisk to every other node, so that a phone can be called right after a failover.
+//! Replicates registrations from the active's Asterisk to every other node, so that a phone can be called right after a failover.
 //!
 //! ```text
 //!  active's Asterisk ── AMI ──► replica ══ stream ══► replica of a peer ── ARI ──► standby's Asterisk
 //! ```
 //!
-//! Reading order: [`registration`] (one of them), [`change_log`] (all of them), [`cursors`] (each peer's position), [`backlog`] and [`apply`] (writes to Asterisk),
-//! [`replica`] (the machine that joins these, pure); around it [`asterisk_client`] (a thin shell) and this file's loop. Not here: the
-//! streams (`telling.rs`), which node serves, and what a standby's files say (`asterisk/config/contacts.rs`).
+//! Reading order: [`registration`] (one of them), [`service_clock`] (their expiry), [`change_log`] (all of them), [`cursors`] (each peer's position),
+//! [`backlog`] and [`apply`] (writes to Asterisk), [`replica`] (the pure state machine that joins these); around it [`asterisk_client`] (the I/O) and
+//! this file's loop. Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/contacts.rs` in `pbx-asterisk`).
 
 mod apply;
 mod asterisk_client;
@@ -73,7 +73,7 @@ impl From<LinkEvent<Batch>> for Event {
     }
 }
 
-/// Copies registrations for as long as the sidecar lives.
+/// Replicates registrations for as long as the sidecar lives.
 pub async fn run(mut inputs: Inputs) {
     let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let replicator = Replicator::start(inputs.links, &events);
@@ -122,7 +122,7 @@ struct ReplicationTask {
     connection: Option<AsteriskConnection>,
     events: mpsc::Sender<Event>,
     metrics: KeyValueMetrics,
-    /// The last logged reason why nothing is copied.
+    /// The last logged reason why nothing is replicated.
     disabled_reason: Option<String>,
     /// The same reason from the active: a cold standby has no Asterisk whose files would show it.
     active_disabled_reason: Option<String>,

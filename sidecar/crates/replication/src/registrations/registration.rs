@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// In seconds since 1970; the only field that means something on one machine alone.
 const EXPIRY_FIELD: &str = "expiration_time";
-/// How often Asterisk asks the phone by OPTIONS.
+/// How often Asterisk qualifies the phone with OPTIONS.
 const QUALIFY_FREQUENCY_FIELD: &str = "qualify_frequency";
 /// Between the name of the AOR and the hash of the URI, in the name of a contact.
 const AOR_SEPARATOR: &str = ";@";

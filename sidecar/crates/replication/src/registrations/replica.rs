@@ -1,5 +1,5 @@
-//! The phone replica's state machine: tracks registrations, replicates them to the peers, and updates the local Asterisk. Pure: time and events in, steps
-//! out.
+//! The registration replica's state machine: tracks registrations, replicates them to the peers, and updates the local Asterisk. Pure: time and events in,
+//! steps out.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::cursors::{Batch, Cursors};
 use super::registration::{Registration, aor_of, is_connection_bound};
 use super::service_clock::ServiceClock;
 
-/// Registrations that have expired are looked for this often.
+/// Interval between sweeps for expired registrations.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Asterisk removes expired registrations and the active reports that. After this grace period they are dropped without a report.
 const EXPIRY_GRACE_SECONDS: u32 = 60;
@@ -35,7 +35,7 @@ enum Listing {
     /// Asterisk has booted or was demoted, and its list is awaited.
     #[default]
     Unknown,
-    /// Listed as a standby and promoted since. Contacts may be placed, because only this replica writes to a standby's Asterisk.
+    /// Listed as a standby and promoted since. Contacts may be written, because only this replica writes to a standby's Asterisk.
     BeforePromotion,
     /// Listed in the present role.
     Current,

@@ -1,6 +1,6 @@
 //! Makes a standby's mailbox match the active's.
 //!
-//! All contents are staged on the same file system first; then they are renamed, in a millisecond and at one go of the disk's thread. What
+//! All contents are staged on the same file system first; then they are renamed, in a millisecond and in one job of the disk thread. What
 //! this node alone had is set aside in `pbx-ha-kept/`, by the time at which that was found.
 
 use std::collections::BTreeMap;

@@ -97,7 +97,7 @@ impl Node {
         outcomes
     }
 
-    /// IDs of a folder's messages, each with its own sound beside it, in order.
+    /// IDs of a folder's messages, each with its own audio file beside it, in order.
     fn messages(&self, folder: &str) -> Vec<String> {
         let files = fs::read_dir(self.root().join(folder)).into_iter().flatten();
         let mut texts: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
@@ -153,7 +153,7 @@ fn restore_appends_and_overwrites_nothing() {
     old.write("default/100/unavail.wav", "old greeting");
     old.write("default/100/busy.wav", "busy");
     new.leave_message(&format!("{INBOX}/msg0000"), "new");
-    // Heard since, and so moved.
+    // The user has listened to it since, which moved it.
     new.leave_message("default/100/Old/msg0003", "b");
     new.write("default/100/unavail.gsm", "new greeting");
     let archive = old.saved(|_| {});

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{RawPath, is_reserved};
 
-/// A longer file is not copied: an hour of sound has 58 MB as a WAV file.
+/// A longer file is not replicated: an hour of audio has 58 MB as a WAV file.
 pub const MAX_FILE_BYTES: u64 = 256 << 20;
 
 /// The prefix of a message's file names.
@@ -41,7 +41,7 @@ impl RawPath {
         self.is_text() && self.is_message_file()
     }
 
-    /// Whether a file is the text or the sound of a message.
+    /// Whether a file is the text or the audio of a message.
     pub fn is_message_file(&self) -> bool {
         let name = self.as_ref().file_name().unwrap_or_default();
         name.as_bytes().starts_with(MESSAGE_PREFIX)

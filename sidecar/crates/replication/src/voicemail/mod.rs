@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`mailbox`] (the wire format), [`tombstones`] (what may be deleted elsewhere), [`plan`] (how a mailbox becomes another one), all
 //! pure; [`store`] and [`apply`] (the folder, on a thread of `disk/`); [`sender`], [`receiver`] (the stream), [`mwi`], and this file's loop. Beside
-//! it [`export`] and [`import`], for archives (`backup/`). Not here: recordings of calls, and anything else below Asterisk's spool.
+//! it [`export`], [`import`] and [`lock`], for archives (`backup/`). Not here: recordings of calls, and anything else below Asterisk's spool.
 
 mod apply;
 #[cfg(test)]
@@ -115,7 +115,7 @@ pub async fn run(mut inputs: Inputs) {
                     is_active.send_replace(is_serving);
                     scan_at = now().after(SCAN_DELAY);
                     if is_serving {
-                        // On a shared volume, the locks of the active before are here too.
+                        // On a shared volume, the previous active's locks are here too.
                         died_at = SystemTime::now();
                         let mwi_refresh = mwi_refresh.clone();
                         tokio::spawn(async move {

@@ -1,7 +1,7 @@
 //! The active's side of a stream: one mailbox after the other, the newest change first.
 //!
 //! ```text
-//!  active ── Hello ──────────────► peer      a mark in the folder shows whether both have the same
+//!  active ── Hello ──────────────► peer      a marker in the folder shows whether both have the same
 //!         ◄─ is it declined? ─────
 //!         ── Mailbox ────────────►           all files, by name and content
 //!         ◄─ Response: Missing ───

@@ -1,7 +1,7 @@
 //! This node's voicemail folder: its mailboxes and their files. Owned by one thread (`disk/thread.rs`), which may block on the disk.
 //!
 //! A mailbox is published once two scans agree: Asterisk renumbers its messages one file after the other. Symbolic links are not
-//! followed. What is written for a peer's sake is in `apply.rs`.
+//! followed. Writing received mailboxes is in `apply.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -332,7 +332,7 @@ impl Store {
         !std::mem::replace(&mut self.has_error, true) && !self.had_error
     }
 
-    /// Logs the error; other files are still copied.
+    /// Logs the error; other files are still replicated.
     fn log_error_once(&mut self, error: &StoreError) {
         if self.should_log_error() {
             tracing::error!(
@@ -447,7 +447,7 @@ fn remove_stale_lock(lock: &DirEntry, stale_before: SystemTime) {
     }
 }
 
-/// Hashes a file in the given state. A file too large to copy is identified by its state alone.
+/// Hashes a file in the given state. A file too large to replicate is identified by its state alone.
 pub(super) fn digest(path: &Path, state: FileVersion) -> Result<Digest, StoreError> {
     let mut hasher = Sha256::new();
     if state.bytes > MAX_FILE_BYTES {

@@ -1,4 +1,4 @@
-//! Two folders, and what is copied from one to the other.
+//! Two folders, and what is replicated from one to the other.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -45,7 +45,7 @@ impl Node {
         write(&self.path(relative), text);
     }
 
-    /// A message is its text and its sound.
+    /// A message is its text and its audio.
     fn leave_message(&self, name: &str, text: &str) {
         self.write(&format!("{INBOX}/{name}.wav"), &format!("sound of {text}"));
         self.write(&format!("{INBOX}/{name}.txt"), text);
@@ -87,7 +87,7 @@ fn write(path: &Path, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// Each with its own sound beside it.
+/// Each with its own audio file beside it.
 fn texts(folder: &Path) -> Vec<String> {
     let files = fs::read_dir(folder).into_iter().flatten();
     let paths = files.map(|file| file.unwrap().path());

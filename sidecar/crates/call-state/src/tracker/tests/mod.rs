@@ -120,7 +120,7 @@ fn bridged(call: &str, endpoint: &str) -> ChannelUpdate {
     }
 }
 
-/// An active with a call, and a standby that has been told of it.
+/// An active with a call, and a standby to which it has been replicated.
 fn pair() -> (Tracker, Tracker) {
     let (mut primary, mut standby) = (tracker(active(1)), tracker(RoleState::default()));
     primary.on_opened(at(0), 1, Vec::new());
@@ -133,7 +133,7 @@ fn pair() -> (Tracker, Tracker) {
     (primary, standby)
 }
 
-/// Events come by AMI and copies by UDP, in either order.
+/// Events come by AMI and HEP packets by UDP, in either order.
 #[test]
 fn legs_bridged_before_their_200_is_captured_form_one_call() {
     let mut tracker = tracker(active(1));
@@ -234,7 +234,7 @@ fn ended_call_is_not_counted_as_lost() {
         "CSeq: 8 BYE",
     );
     capture(&mut primary, ALICE, PBX, &bye);
-    // The other leg ends without a HEP copy: it is missing from two channel lists.
+    // The other leg ends without a HEP packet: it is missing from two channel lists.
     primary.on_channel_list(at(0), &BTreeSet::new());
     assert_eq!(primary.legs(), 1);
     primary.on_channel_list(at(0), &BTreeSet::new());
@@ -257,7 +257,7 @@ fn calls_draining_on_old_active_are_left_alone() {
     assert_eq!(steps(&mut successor, at(5000)), []);
     assert_eq!(successor.legs(), 0);
 
-    // The move was refused.
+    // The switchover was refused.
     let (mut primary, mut successor) = pair();
     primary.on_handover(at(50), HandoverMode::Drain);
     replicate(&mut primary, &mut successor, at(50));
@@ -476,7 +476,7 @@ fn batch_ignores_unknown_json_fields() {
     assert_eq!(serde_json::from_value::<Batch>(json).unwrap(), batch);
 }
 
-/// A PBX that dials by way of the relay, told of the active's calls.
+/// A standby with recovery enabled that has received the active's calls.
 fn successor() -> Tracker {
     let (mut primary, _) = pair();
     let mut successor = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
@@ -551,7 +551,7 @@ fn sent(steps: &[Step]) -> (String, String, String) {
 const RELAY: &str = "192.0.2.50:15061";
 const SDP: &str = "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nm=audio 6000 RTP/AVP 0\r\n";
 
-/// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns what the phone had.
+/// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns the re-INVITE that the phone received.
 fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_strings: &str, id: &str) -> String {
     respond_to_reinvite(successor, phone, dial_strings, id, "200 OK")
 }
@@ -729,7 +729,7 @@ fn replaces_in_refer_is_translated_to_relay_dialog() {
     assert_eq!(to, PBX);
     let line = "\r\nRefer-To: <sip:bob@192.0.2.50?Replaces=new2%3Bto-tag%3Dn2%3Bfrom-tag%3Dq1>\r\n";
     assert!(text.contains(line), "{text}");
-    // Another's, or a new one.
+    // `Replaces` of an unknown or new dialog is left unchanged.
     let other = named.replace("1-out", "1-in");
     let (.., text) = sent(&phone_request(&mut successor, at(600), "REFER", &other));
     assert!(text.contains(&other), "{text}");
@@ -757,7 +757,7 @@ fn request_during_recovery_gets_no_481() {
         "{ended:?}"
     );
 
-    // A sidecar that was started again hears of its calls from its peers.
+    // A sidecar that has restarted learns of its calls from its peers.
     let mut restarted = Tracker::new(vec![PBX.parse::<SocketAddr>().unwrap().ip()]);
     restarted.on_role_change(at(20), active(2));
     assert_eq!(phone_request(&mut restarted, at(30), "INFO", ""), []);
@@ -1002,7 +1002,7 @@ fn an_invite_with_a_final_response_is_not_replayed() {
     assert_eq!(restart_pbx(&mut tracker, at(1)), []);
 }
 
-/// A copy of a message over TLS between the PBX and `dial_string`, which is its receiver if `is_out`.
+/// Captures a message over TLS between the PBX and `phone`, which is its receiver if `is_out`.
 fn over_tls(tracker: &mut Tracker, phone: &str, is_out: bool, text: &str) -> Vec<Step> {
     let text = text.replacen("\r\n", "\r\nVia: SIP/2.0/TLS h;branch=z9hG4bK1\r\n", 1);
     let [from, to] =
