@@ -1,7 +1,10 @@
 //! `pbx-sidecar`: sends heartbeats to its peers, decides by a quorum lease which node is active, drives Asterisk, moves the traffic.
 //!
 //! Reading order: [`config`] (the file), [`startup`] (the threads, and how the libraries are connected), [`daemon`] (the loop around the core),
-//! [`controller`] (all that may wait), [`listeners`] (what clients see). Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
+//! [`controller`] (all that may wait), [`listeners`] (what clients see). They use [`switchover`] (planned moves), [`kubernetes`] (API objects),
+//! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`metrics`] and [`tcp_listener`].
+//!
+//! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 
 mod config;
 mod controller;

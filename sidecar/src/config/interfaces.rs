@@ -1,9 +1,9 @@
-//! The doors' section of the file, checked: each problem with its path and what to change. Pure.
+//! Validates the section `doors` of the file: each problem with its path and what to change. Pure.
 
 use pbx_crds::sidecar_config::SidecarConfig;
 use pbx_crds::sidecar_doors::WebrtcDoor;
 
-/// Appends what is wrong with the doors of `file`.
+/// Appends the problems of the section `doors` in `file`.
 pub fn check(file: &SidecarConfig, problems: &mut Vec<String>) {
     let doors = &file.doors;
     let haast = doors.haast.as_ref().and_then(|interface| interface.listen);

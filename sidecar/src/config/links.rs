@@ -1,5 +1,5 @@
 //! The links of a cluster, from its file: one unnamed link (a pod's, or a host's only address), or the named ones that every node
-//! has an address on. Pure; every problem is said with its path.
+//! has an address on. Pure; every problem is reported with its path.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,5 @@
-//! The sidecar's file, read and checked as a whole: every problem at once, each with its path in the file.
+//! Reads and validates the sidecar's file, and reports all problems at once, each with its path in the file. [`links`], [`network`] and [`interfaces`]
+//! validate their sections.
 //!
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
 
@@ -70,7 +71,7 @@ impl Environment {
     }
 }
 
-/// A checked configuration.
+/// A validated configuration.
 pub struct ValidatedConfig {
     pub file: SidecarConfig,
     /// Name of this node.
@@ -89,7 +90,7 @@ pub struct ValidatedConfig {
     pub endpoint: Option<OwnEndpoint>,
     /// The links to the peers.
     pub links: Vec<LinkPlan>,
-    /// Names of the nodes by seat: of pods all that may ever come, since their number can change.
+    /// Names of the nodes by seat. For pods this covers all possible seats, since their number can change.
     pub names: Vec<String>,
 }
 

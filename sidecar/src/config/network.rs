@@ -1,4 +1,4 @@
-//! The `network` part of the sidecar's file, checked as a whole: which addresses float, on which links, and what is fenced. Pure.
+//! Validates the section `network` of the sidecar's file: which addresses float, on which links, and what is fenced. Pure.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Runs the actions requested through the doors: one job at a time, with every change of its state broadcast.
+//! Runs the actions requested by clients: one job at a time, with every change of its state broadcast.
 //!
 //! ```text
 //!  request ──► Pending ──► Running ──► Finished        a step's code: 0 done, 1 refused by the core, 2 not done in time
@@ -23,7 +23,7 @@ const DONE: i32 = 0;
 const REFUSED: i32 = 1;
 const TIMED_OUT: i32 = 2;
 
-/// The ends of the queues to the doors, and the job under way.
+/// The ends of the queues to the listeners, and the job under way.
 pub struct Jobs {
     requests: mpsc::Receiver<Request>,
     updates: broadcast::Sender<Arc<Job>>,
@@ -59,7 +59,7 @@ impl Jobs {
         }
     }
 
-    /// The next request; stays pending once the doors are gone. Cancel-safe.
+    /// The next request; stays pending once the listeners are gone. Cancel-safe.
     pub(super) async fn next_request(&mut self) -> Request {
         match self.requests.recv().await {
             Some(request) => request,
@@ -242,7 +242,7 @@ impl Controller {
         Ok(ActionStart::Pending(WaitFor::Switchover))
     }
 
-    /// The doors ask for it only while no node is active.
+    /// The dispatcher requests this only while no node is active.
     fn begin_promotion(&mut self) -> Result<ActionStart, Refusal> {
         if self.lockout.is_set() {
             return Err(fenced_refusal());

@@ -31,7 +31,7 @@ const RETRY: Duration = Duration::from_millis(250);
 const RESOURCE_RETRY: Duration = Duration::from_secs(2);
 /// Initial lookup interval for a silent peer's pod, which may just be starting. `SLOW_LOOKUP_INTERVAL` applies afterwards.
 const FAST_LOOKUP_INTERVAL: Duration = Duration::from_millis(300);
-/// While all peers are heard: the longest wait between checks if the core reports no change.
+/// While all peers are up: the longest wait between checks if the core reports no change.
 const IDLE_LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 const SLOW_LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 const FAST_LOOKUP_COUNT: u32 = 60;
@@ -196,7 +196,7 @@ fn silent_peers(config: &ValidatedConfig, view: &CoreView) -> Vec<Seat> {
         .map(Seat)
         .filter(|seat| {
             let at = usize::from(seat.0);
-            // A peer that is heard only by the detour may have a new address.
+            // A peer that is reached only through the detour may have a new address.
             let is_connected = view.is_peer_up[at] && view.links[at].iter().any(|link| link.is_up);
             *seat != config.settings.seat && !is_connected && !has_address(at)
         })

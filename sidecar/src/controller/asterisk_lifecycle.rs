@@ -22,7 +22,7 @@ const CRASH_LOOP_EXITS: u32 = 3;
 /// Deleting a pod loads kubelet, the API server and kube-proxy. The move needs all three and is not urgent, so it waits until most of that work is done.
 const POD_DELETION_DELAY: Duration = Duration::from_millis(500);
 
-/// The services' view of the Asterisk process, and their tasks that talk to it.
+/// The controller's view of the Asterisk process, and its tasks that talk to it.
 #[derive(Default)]
 pub(super) struct AsteriskLifecycle {
     booted: Option<BootedAsterisk>,
@@ -240,7 +240,7 @@ impl Controller {
             return;
         }
         tracing::info!("the pod is terminating: handing over and leaving");
-        // First, since a node that is ending begins no move.
+        // First, since a node that is shutting down starts no switchover.
         if let Some(grace_ends) = grace_ends {
             self.switch_over_before_shutdown(grace_ends);
         }

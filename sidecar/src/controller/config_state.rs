@@ -35,7 +35,7 @@ impl ConfigVersion for BuiltConfig {
     }
 }
 
-/// An action for the services. It refers to [`ConfigState::current`] unless it names a hash.
+/// An action for the controller. It refers to [`ConfigState::current`] unless it names a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ConfigAction {
     /// The first configuration is available, so Asterisk may start.
@@ -229,7 +229,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         }
     }
 
-    /// The order that is due. `fault` is the known fault of the configuration on trial, if any.
+    /// The action that is due. `fault` is the known fault of the configuration on trial, if any.
     pub(super) fn on_tick(
         &mut self,
         now: BootTime,

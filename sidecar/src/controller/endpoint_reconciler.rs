@@ -78,7 +78,7 @@ impl EndpointReconciler {
         (self.next_write_at, self.next_read_at) = (now, now);
     }
 
-    /// The same service under a higher epoch (R10).
+    /// This node keeps serving, under a higher epoch (R10).
     pub fn on_epoch_raised(&mut self, epoch: Epoch) {
         self.serving = self.serving.map(|_| epoch);
     }
@@ -223,7 +223,7 @@ mod tests {
     fn a_node_that_serves_again_reads_the_slice_anew() {
         let mut reconciler = serving();
         reconciler.on_demoted();
-        // Another node has served meanwhile; no watch told of it.
+        // Another node has served meanwhile; no watch reported it.
         reconciler.on_serving(NOW, Epoch(9), false);
         assert_eq!(reconciler.on_tick(NOW), Some(ReconcileStep::Read(Epoch(9))));
         reconciler.on_read(NOW, Epoch(9), Some(view(7, 8, THERE)));

@@ -1,4 +1,4 @@
-//! Traffic in the services: carries out the steps of the [endpoint reconciler](crate::controller::endpoint_reconciler) and reports their results to it.
+//! Moves the traffic in Pod mode: carries out the steps of the [endpoint reconciler](crate::controller::endpoint_reconciler) and reports their results to it.
 
 use std::time::Duration;
 

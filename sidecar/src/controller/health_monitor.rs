@@ -1,4 +1,4 @@
-//! Health in the services: gives the sensors their context, and acts on the health level.
+//! The controller's side of health: gives the sensors their context, and acts on the health level.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -24,7 +24,7 @@ use crate::peer_streams::configuration::FetchReply;
 /// Interval for asking the peers again while this node has no configuration.
 const FETCH_RETRY: Duration = Duration::from_secs(3);
 
-/// Exchanges configurations with the peers, through the doors.
+/// Exchanges configurations with the peers, through the peer streams.
 pub struct LastGood {
     in_use: watch::Sender<Option<Arc<Snapshot>>>,
     fetch_requests: mpsc::Sender<FetchReply>,
@@ -42,7 +42,7 @@ pub struct FallbackConfig {
 }
 
 impl LastGood {
-    /// The doors hold the other ends of these channels.
+    /// The network thread holds the other ends of these channels.
     pub fn new(
         in_use: watch::Sender<Option<Arc<Snapshot>>>,
         fetch_requests: mpsc::Sender<FetchReply>,
@@ -154,7 +154,7 @@ impl Controller {
             .then_some(built_config)
     }
 
-    /// Gives the doors the snapshot that this node can offer to a peer.
+    /// Publishes to the network thread the snapshot that this node can offer to a peer.
     pub(super) fn offer_configuration(&self) {
         let Some(built_config) = self.good_configuration() else {
             return;

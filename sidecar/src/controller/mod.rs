@@ -1,7 +1,13 @@
 //! Everything that may wait, on one thread beside the core's: API calls, traffic, Asterisk's boot and trunks, history, report.
 //!
-//! Reading order: this file (state, loop, dispatch), [`asterisk_lifecycle`] (Asterisk), [`endpoints`] (the EndpointSlice), [`vip_events`] (floating addresses),
-//! [`serving`] (whether anybody would be answered), [`actions`] (what doors ask for).
+//! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
+//!
+//! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`health_monitor`], [`shutdown`];
+//! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`];
+//! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
+//! - the API server: [`api_watch`], [`settings`], [`detour`];
+//! - requests: [`actions`] and [`job_completion`] (from clients), [`manual_requests`], [`switchover_steps`];
+//! - reporting: [`publish`], [`report`], [`quorum_diagnosis`], [`redundancy`], [`hooks`].
 //!
 //! One owner of all state: events come in through one bounded queue, what takes time is a task that ends in an event.
 
@@ -101,7 +107,7 @@ pub enum TaskEvent {
     TrafficSeen(SliceView),
     /// The supervisor's uncached read.
     TrafficRead(Option<SliceView>),
-    /// The signpost's uncached read, for this epoch.
+    /// The endpoint reconciler's uncached read, for this epoch.
     TrafficVerified(Epoch, Option<SliceView>),
     /// The traffic points here, or somebody with a newer epoch wrote first.
     TrafficMoved(Epoch, MoveOutcome, Duration),
@@ -151,20 +157,20 @@ pub struct KubeObjects {
     pub traffic: Option<SliceClient>,
 }
 
-/// The ends of the queues that the services hold.
+/// The ends of the queues that the controller holds.
 pub struct Channels {
     pub to_core: mpsc::Sender<ToCore>,
     pub from_core: mpsc::Receiver<FromCore>,
     pub view: watch::Receiver<CoreView>,
     /// The report, for HTTP.
     pub report: watch::Sender<Arc<Report>>,
-    /// How current this node's copies are; the doors' thread reports their progress.
+    /// How current this node's replicated data is; the network thread reports its progress.
     pub replication: watch::Sender<ReplicationStatus>,
     /// Calls lost with the previous active.
     pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
     pub handover_notices: mpsc::Sender<HandoverNotice>,
-    /// Fetches a peer's configuration through the doors.
+    /// Fetches a peer's configuration through the peer streams.
     pub last_good: LastGood,
     /// Publishes the running Asterisk to the replication tasks.
     pub asterisk: watch::Sender<Option<AsteriskProcess>>,
@@ -211,7 +217,7 @@ pub struct Controller {
 }
 
 impl Controller {
-    /// Starts the tasks that look at the API.
+    /// Starts the tasks that watch the API.
     pub fn start(
         config: Arc<ValidatedConfig>,
         objects: Option<KubeObjects>,
@@ -324,7 +330,7 @@ impl Controller {
         loop {
             let wait = self.next_wait();
             tokio::select! {
-                // A notice before the view that it explains: one report tells both.
+                // Handle a notice before the view that it explains, so that one report has both.
                 biased;
                 from_core = self.channels.from_core.recv() => match from_core {
                     Some(message) => {

@@ -37,7 +37,7 @@ impl Controller {
     /// On the active, updates the redundancy gauge and notifies hooks when redundancy is lost or restored.
     pub(super) fn tick_redundancy(&mut self) {
         let is_active = self.active_epoch.is_some();
-        // An active that needs the witness gets no votes from its standbys: it may hear them, but they do not hear it.
+        // An active that needs the witness gets no votes from its standbys: it may receive their heartbeats, but they do not receive its own.
         let is_redundant = self.has_successor(None) && !self.channels.view.borrow().holds_witness;
         self.metrics
             .redundant
@@ -52,7 +52,7 @@ impl Controller {
         let role_state = RoleState::from(&*self.channels.view.borrow());
         self.channels.replication.send_if_modified(|replication| {
             replication.on_role(now(), role_state.is_active, role_state.has_active);
-            // This loop is the only listener.
+            // This loop is the only receiver.
             false
         });
     }

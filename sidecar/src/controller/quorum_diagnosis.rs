@@ -7,7 +7,7 @@ use pbx_crds::report::{HEARS_NOBODY, HEARTBEATS_BLOCKED, Problem};
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 
-/// The witness, as it was read while its holder was not heard.
+/// The witness, as it was read while its holder was silent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct QuorumDiagnosis {
     witness: Option<ObservedLease>,
@@ -42,14 +42,14 @@ impl QuorumDiagnosis {
         });
     }
 
-    /// Forgets the Lease once its holder is heard again: the Lease is then no longer read, so the copy would go stale.
+    /// Forgets the Lease once its holder is up again: the Lease is then no longer read, so the copy would go stale.
     pub fn on_view(&mut self, view: &CoreView) {
         self.witness = self
             .witness
             .filter(|witness| !view.is_peer_up[usize::from(witness.holder.0)]);
     }
 
-    /// Whether the reachable votes make a quorum: this node's, those of the peers that it hears, and the witness unless another node holds it.
+    /// Whether the reachable votes make a quorum: this node's, those of its live peers, and the witness unless another node holds it.
     pub fn can_win_election(
         &self,
         config: &ValidatedConfig,
@@ -90,7 +90,7 @@ impl QuorumDiagnosis {
                 ),
             });
         }
-        // Until a peer has been heard once, assume that the cluster is starting.
+        // Until a peer has been seen once, assume that the cluster is starting.
         let has_seen_peer = peer_seats(config, view).any(|seat| view.is_peer_known[seat]);
         let has_live_peer = peer_seats(config, view).any(|seat| view.is_peer_up[seat]);
         (has_seen_peer && !has_live_peer && self.witness.is_none()).then(|| Problem {

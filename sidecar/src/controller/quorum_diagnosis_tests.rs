@@ -29,7 +29,7 @@ fn config(names: &[&str]) -> ValidatedConfig {
     load(&file, &Environment::default()).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// A standby that hears these seats, and has heard all.
+/// A standby for which these seats are up, and which has seen all seats before.
 fn view(live_seats: &[usize]) -> CoreView {
     let mut view = CoreView {
         has_started: true,

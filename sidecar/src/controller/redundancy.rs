@@ -11,7 +11,7 @@ pub struct Redundancy {
 }
 
 impl Redundancy {
-    /// The notice that is due, if any. Only the active gives notices, and the next active begins anew.
+    /// The hook event that is due, if any. Only the active reports, and the next active starts from scratch.
     pub fn on_tick(
         &mut self,
         now: BootTime,

@@ -1,5 +1,5 @@
 //! Applies a changed configuration: a standby tries it, and the active follows once a standby has proven it.
-//! [`Configuration`](super::configuration::Configuration) decides each step.
+//! [`ConfigState`](super::config_state::ConfigState) decides each step.
 
 use pbx_asterisk::bind_addresses::BindAddresses;
 use pbx_asterisk::config::ConfigError;

@@ -20,7 +20,7 @@ use crate::config::ValidatedConfig;
 use crate::controller::quorum_diagnosis::peer_seats;
 use crate::daemon::CoreView;
 
-/// The report's inputs from the services, in addition to the core's view.
+/// The report's inputs from the controller, in addition to the core's view.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct ReportInputs<'a> {
     pub view: CoreView,
@@ -33,7 +33,7 @@ pub struct ReportInputs<'a> {
     pub is_ready: bool,
     /// How well its Asterisk could serve.
     pub sip_readiness: SipReadiness,
-    /// The pod was told to end.
+    /// The pod is terminating.
     pub is_terminating: bool,
     pub version: Option<&'a str>,
     /// Hash of its configuration.
@@ -120,7 +120,7 @@ fn is_voting(role: Role) -> bool {
     matches!(role, Role::Standby | Role::Bidding | Role::Active)
 }
 
-/// Its Asterisk has ended and another node serves. That the traffic still pointed here let it be promoted while nobody did.
+/// Its Asterisk has exited and another node serves. It counted as ready only while the traffic pointed here and no node served.
 fn is_replaced(inputs: &ReportInputs<'_>) -> bool {
     let is_stopped = inputs.phase == Phase::Stopped && !inputs.is_cold;
     is_stopped && inputs.view.role != Role::Active && inputs.view.active.is_some()
@@ -185,7 +185,7 @@ pub fn key_mismatch_problem(config: &ValidatedConfig, view: &CoreView) -> Option
     })
 }
 
-/// The other nodes as their heartbeats tell of them.
+/// The other nodes according to their heartbeats.
 fn peers(config: &ValidatedConfig, view: &CoreView) -> Vec<PeerReport> {
     let peer = |seat: usize| PeerReport {
         name: config.name_of(Seat(seat as u8)),
@@ -195,7 +195,7 @@ fn peers(config: &ValidatedConfig, view: &CoreView) -> Vec<PeerReport> {
     peer_seats(config, view).map(peer).collect()
 }
 
-/// Each link to each peer that was ever heard.
+/// Each link to each peer that was ever seen.
 fn links(config: &ValidatedConfig, view: &CoreView) -> Vec<LinkStatus> {
     known_peers(config, view)
         .flat_map(|(seat, peer)| {

@@ -31,7 +31,7 @@ const SEND_DELAYS: [Duration; 3] = [
     Duration::from_secs(1),
 ];
 
-/// Tells the peers that this node's Asterisk failed while active.
+/// Notifies the peers that this node's Asterisk failed while active.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct FaultMessage {
@@ -60,7 +60,7 @@ pub(super) struct ServingState {
 /// A standby's Asterisk with changed files.
 #[derive(Default)]
 struct Trial {
-    /// The standing with the previous files, so that a transport that was already missing does not block other changes.
+    /// The readiness with the previous files, so that a transport that was already missing does not block other changes.
     readiness_before: SipReadiness,
     inventory_before: Option<Inventory>,
     result: TrialResult,
@@ -276,7 +276,7 @@ impl Controller {
         self.serving.watchdog.on_phase(now(), serving_phase);
     }
 
-    /// The next timer for absence, faults or a missing guard.
+    /// The next deadline of the watchdog, of a recorded fault, or for a missing guard.
     pub(super) fn serving_deadline(&self) -> Option<BootTime> {
         let at = now();
         let missing_since = self.serving.guard_missing_since;
@@ -289,7 +289,7 @@ impl Controller {
         due.into_iter().flatten().filter(|due| *due > at).min()
     }
 
-    /// Records that Asterisk failed while active, and tells the peers.
+    /// Records that Asterisk failed while active, and notifies the peers.
     pub(super) fn record_fault(&mut self, fault: Fault) {
         tracing::warn!(?fault, "the active's Asterisk failed");
         self.serving

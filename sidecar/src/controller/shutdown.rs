@@ -10,7 +10,7 @@
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
     stage: Stage,
-    /// This process itself was told to end.
+    /// This process has received SIGTERM.
     is_signalled: bool,
 }
 
@@ -50,7 +50,7 @@ impl Shutdown {
         self.stage = Stage::Left;
     }
 
-    /// The node is ending, or has ended.
+    /// Whether the shutdown has begun.
     pub(super) fn is_started(&self) -> bool {
         self.stage != Stage::Serving
     }

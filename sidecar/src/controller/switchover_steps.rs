@@ -1,4 +1,4 @@
-//! Planned moves in the services: carries out manual and scheduled requests step by step, and reports their progress.
+//! The controller's side of switchovers: carries out manual and scheduled requests step by step, and reports their progress.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -314,7 +314,7 @@ impl Controller {
         }
     }
 
-    /// Tells the hooks of `event`.
+    /// Notifies the hooks of `event`.
     pub(super) fn notify_hooks(
         &self,
         event: HookEvent,

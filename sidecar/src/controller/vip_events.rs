@@ -1,4 +1,4 @@
-//! Floating addresses in the services: readiness depends on them, they are announced when this node serves, and conflicts are reported. Also the
+//! The controller's side of floating addresses: readiness depends on them, they are announced when this node serves, and conflicts are reported. Also the
 //! messages about them between nodes.
 
 use std::time::Duration;
@@ -26,7 +26,7 @@ const SEND_DELAYS: [Duration; 3] = [
     Duration::from_secs(4),
 ];
 
-/// Tells the peers that this node's fence was reloaded. While the fence was missing, the node may have answered for a floating address.
+/// Notifies the peers that this node's fence was reloaded. While the fence was missing, the node may have answered for a floating address.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct FenceReloaded {

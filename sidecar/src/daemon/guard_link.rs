@@ -45,7 +45,7 @@ impl GuardLink {
         link
     }
 
-    /// Whether the guard answers the connection.
+    /// Whether the guard is connected.
     pub fn is_connected(&self) -> bool {
         self.stream.is_some()
     }
@@ -112,7 +112,7 @@ impl GuardLink {
         }
     }
 
-    /// Whether the connection lives on.
+    /// Reads from the socket; returns whether the connection is still open.
     async fn receive(&mut self) -> bool {
         let stream = self.stream.as_ref().expect("only called while connected");
         let Ok(mut ready) = stream.readable().await else {

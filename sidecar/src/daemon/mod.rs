@@ -1,7 +1,7 @@
 //! The loop around the core, on a thread of its own: await one event, apply it, carry out all effects in order, repeat.
 //!
-//! One owner, no locks. Nothing here waits for the API server, for Asterisk or for a client: calls, notices and what peers tell
-//! of their ledgers go to the services' thread through bounded queues, and come back as inputs.
+//! One owner, no locks. Nothing here waits for the API server, for Asterisk or for a client: calls, notices and the peers' ledgers go to the controller's
+//! thread through bounded queues, and come back as inputs.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -44,18 +44,18 @@ pub use self::view::{CoreView, view_before_start};
 /// under an older deadline, even if the guard is frozen.
 const GUARD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Requests from the services to the core loop.
+/// Requests from the controller to the core loop.
 #[derive(Debug)]
 pub enum ToCore {
     /// An input of the core.
     Input(Box<Input>),
     /// Start Asterisk without a deadline: a standby's.
     StartStandby,
-    /// End a standby's Asterisk, which does not answer or has to read its files anew.
+    /// End a standby's Asterisk, which does not answer or has to restart with other files.
     StopStandby,
     /// Hand over, and let this node's calls continue until `until`.
     Drain {
-        /// The heir; none: the best.
+        /// The successor; `None` picks the best standby.
         to: Option<Seat>,
         /// The cause recorded in the history.
         cause: Cause,
@@ -74,7 +74,7 @@ pub enum ToCore {
     SendLedger(Seat, Vec<Vec<u8>>),
     /// The state of the fence's rules.
     Fence(FenceEvent),
-    /// Neighbours may look for the floating addresses in the wrong place.
+    /// Neighbours may map the floating addresses to the wrong machine.
     Reannounce(ReannounceReason),
     /// The Lease as it was read at this moment or later, by [`FromCore::ReadWitness`].
     Witness(BootTime, Holder),
@@ -82,13 +82,13 @@ pub enum ToCore {
     StopGuard,
     /// The addresses that Asterisk needs before it is started.
     BindAddresses(BindAddresses),
-    /// Add an event of the services to the flight recorder.
+    /// Add an event of the controller to the flight recorder.
     Mark(BootTime, Mark),
-    /// A copy of the flight recorder; none, if one was taken just before.
+    /// Requests a dump of the flight recorder; the reply is `None` if one was taken just before.
     SnapshotRecorder(oneshot::Sender<Option<RingDump>>),
 }
 
-/// Requests and events from the core loop to the services.
+/// Requests and events from the core loop to the controller.
 #[derive(Debug)]
 pub enum FromCore {
     /// The core calls the API.
@@ -113,15 +113,15 @@ pub enum FromCore {
 
 /// The ends of the queues that the loop holds.
 pub struct Channels {
-    /// Requests from the services.
+    /// Requests from the controller.
     pub inbox: mpsc::Receiver<ToCore>,
-    /// Requests and events for the services.
+    /// Requests and events for the controller.
     pub outbox: mpsc::Sender<FromCore>,
-    /// The core's state, for the doors.
+    /// The core's state, for the controller and the listeners.
     pub view: watch::Sender<CoreView>,
     /// The role alone, for replication and call tracking.
     pub role: watch::Sender<RoleState>,
-    /// Copies of the flight recorder, to be written.
+    /// Dumps of the flight recorder, to be written.
     pub snapshots: mpsc::Sender<RingDump>,
     /// The keys of the streams between the nodes, the newest first.
     pub keys: watch::Sender<Vec<StreamKey>>,
@@ -225,7 +225,7 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// Runs until the services are gone.
+    /// Runs until the controller is gone.
     pub async fn run(mut self) {
         let mut buffer = vec![0; MAX_DATAGRAM_BYTES + 1];
         loop {

@@ -1,4 +1,4 @@
-//! The core's state for the doors and the services: a copy, taken after a step. Pure.
+//! The core's state for the listeners and the controller: a copy, taken after a step. Pure.
 
 use std::time::Duration;
 
@@ -22,19 +22,19 @@ pub struct CoreView {
     pub holds_witness: bool,
     /// It serves without a quorum (`onQuorumLoss: Continue`).
     pub is_without_quorum: bool,
-    /// Whether each peer is heard.
+    /// Whether each peer is up.
     pub is_peer_up: [bool; pbx_core::MAX_NODES],
-    /// Whether each peer is heard, and says that it could take over.
+    /// Whether each peer is up, and reports that it could take over.
     pub is_peer_ready: [bool; pbx_core::MAX_NODES],
     /// Each peer's last reported health rank.
     pub peer_ranks: [u8; pbx_core::MAX_NODES],
-    /// Whether each peer was ever heard.
+    /// Whether each peer was ever seen.
     pub is_peer_known: [bool; pbx_core::MAX_NODES],
     /// The state of the links to each peer.
     pub links: LinkViews,
     /// The core's seat map; none until this node is seated.
     pub seats: Option<Seats>,
-    /// Where each peer was heard last, by link.
+    /// Each peer's last source address, by link.
     pub addresses: Addresses,
     /// The heartbeat keys.
     pub keys: KeyView,

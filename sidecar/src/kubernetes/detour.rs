@@ -1,4 +1,4 @@
-//! Carries encrypted heartbeats in the annotations of a Lease, one annotation for each sender and receiver. `peer/detour.rs` says when.
+//! Carries encrypted heartbeats in the annotations of a Lease, one annotation for each sender and receiver. `heartbeat/detour.rs` in `pbx-peer` decides when.
 //!
 //! The witness is another Lease, because its readers take every write for a renewal (R9).
 

@@ -105,7 +105,7 @@ impl SliceClient {
         view.address.as_deref() == Some(&self.own.address)
     }
 
-    /// Points the traffic here under `epoch`, to the `desired_ports` ports if Asterisk listens on them. The write is conditional on the `cached` version;
+    /// Points the traffic here under `epoch`, to `desired_ports` if Asterisk listens on them. The write is conditional on the `cached` version;
     /// after a conflict the slice is read and written again.
     pub async fn move_here(
         &self,

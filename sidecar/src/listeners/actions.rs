@@ -1,4 +1,4 @@
-//! Dispatches requested actions to the node that carries them out (`route.rs`): to this node's services, or over a stream to a peer. A peer's
+//! Dispatches requested actions to the node that carries them out (`route.rs`): to this node's controller, or over a stream to a peer. A peer's
 //! progress is published as a job of this node.
 
 use std::sync::Arc;
@@ -47,7 +47,7 @@ enum PeerReply {
 }
 
 impl Dispatcher {
-    /// A dispatcher for the doors that share `api`.
+    /// A dispatcher for the listeners that share `api`.
     pub fn new(inputs: &ListenerInputs, api: ApiContext) -> Self {
         Self {
             api,
@@ -56,7 +56,7 @@ impl Dispatcher {
         }
     }
 
-    /// Serves this node's doors.
+    /// Serves the requests of this node's listeners.
     pub async fn serve(self, mut incoming: mpsc::Receiver<Request>) {
         while let Some(request) = incoming.recv().await {
             let route = route(&self.api.view.borrow(), request.action.clone());
@@ -72,7 +72,7 @@ impl Dispatcher {
         }
     }
 
-    /// Serves the doors of peers.
+    /// Serves the requests that peers forward.
     pub async fn serve_peers(self, mut incoming: mpsc::Receiver<Incoming>) {
         while let Some(Incoming { seat, stream }) = incoming.recv().await {
             let dispatcher = self.clone();

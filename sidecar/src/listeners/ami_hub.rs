@@ -1,4 +1,4 @@
-//! The AMI hub as a door: clients of this node reach the manager of whichever Asterisk serves, this node's or a peer's.
+//! The AMI hub's listener: clients of this node reach the manager of whichever Asterisk serves, this node's or a peer's.
 //!
 //! Each node's manager has its own secret. A stream from a peer's hub is first sent that secret, authenticated and encrypted like all traffic
 //! between nodes; after that the stream carries raw AMI.

@@ -1,4 +1,4 @@
-//! How many descriptors this process may have. Clients of the doors must not use them up: the core opens a file for each record, and
+//! How many descriptors this process may have. Clients must not use them up: the core opens a file for each record, and
 //! a record that cannot be written ends the sidecar.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};

@@ -1,4 +1,4 @@
-//! Heartbeat's door: its settings, and the transport of client messages over the streams between sidecars.
+//! Heartbeat's client interface: its settings, and the transport of client messages over the streams between sidecars.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// Converts the configuration section into the door's settings.
+/// Converts the configuration section into the interface's settings.
 pub fn settings(interface: &HeartbeatDoor, udp_port: u16) -> Settings {
     let rules = interface.apiauth.iter().map(|rule| Rule {
         client: rule.name.clone(),

@@ -1,6 +1,7 @@
 //! The interfaces for clients: HTTP, AMI, WebRTC and the compatibility protocols.
 //!
-//! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`actions`] (which node carries out a request), [`http`], [`webrtc`].
+//! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
+//! [`ami_hub`], [`webrtc`], [`heartbeat`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod ami_hub;
@@ -41,7 +42,7 @@ pub struct ListenerInputs {
     pub recorder: RecorderHandle,
     /// Actions for this node's controller.
     pub controller: mpsc::Sender<Request>,
-    /// Jobs of this node, and those it had others do.
+    /// Jobs of this node, and those that it forwarded to peers.
     pub jobs: broadcast::Sender<Arc<Job>>,
     /// The next job's number.
     pub next_job_id: Arc<AtomicU64>,

@@ -1,4 +1,4 @@
-//! Opens each configured door. A door that fails to open is logged and does not stop the others.
+//! Opens each configured listener. One that fails to open is logged and does not stop the others.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use tokio::net::TcpListener;
 use super::{ListenerInputs, ami_hub, heartbeat, http, webrtc};
 use crate::tcp_listener;
 
-/// Opens them; `routes` are given to those that peers reach too.
+/// Opens the listeners; those that also serve peers subscribe to `routes`.
 pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes: &mut Routes) {
     let doors = &inputs.config.file.doors;
     let (token, reread) = Token::load_and_watch(doors.token_file.clone());
@@ -134,7 +134,7 @@ fn open_sysadm(
     Sysadm::new(api.clone(), hub, token)
 }
 
-/// By the name of the folder that is kept on it.
+/// The storage that SysAdm reports, each named after the folder that is kept on it.
 fn storage(inputs: &ListenerInputs, door: &SysadmDoor) -> Vec<(String, PathBuf)> {
     let file = &inputs.config.file;
     if door.storage.is_empty() {

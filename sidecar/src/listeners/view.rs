@@ -1,4 +1,4 @@
-//! The view that all doors show, built from the core's view, this node's report and the peers' reports.
+//! The view that all interfaces show, built from the core's view, this node's report and the peers' reports.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

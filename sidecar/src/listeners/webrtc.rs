@@ -1,5 +1,5 @@
-//! The reverse proxy for WebRTC phones. Asterisk serves the same paths, including ARI, on all its HTTP listeners, so it stays on loopback. This
-//! door forwards only `/ws` and the paths that the user lists.
+//! The reverse proxy for WebRTC phones. Asterisk serves the same paths, including ARI, on all its HTTP listeners, so it stays on loopback. This proxy
+//! forwards only `/ws` and the paths that the user lists.
 //!
 //! A phone stays connected only while this node is active. After a move this Asterisk answers no phones, and the phone's next connection reaches
 //! the new active.
@@ -245,7 +245,7 @@ async fn close_gracefully(client: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
 }
 
 /// Resets the connection, dropping undelivered data. A RST is the only packet that the fence of a floating address lets out once the role has
-/// moved (`host/fence/ruleset.rs`); without it the client would keep waiting for an unreachable host.
+/// moved (`fence/ruleset.rs` in `pbx-vip`); without it the client would keep waiting for an unreachable host.
 fn reset(client: Upgraded) {
     let socket = match client.downcast::<TokioIo<TcpStream>>() {
         Ok(plain) => Some(plain.io.into_inner()),

@@ -1,4 +1,4 @@
-//! The AMI hub's own counters in `/metrics`. They are the hub's atomics, read when somebody asks; a node without a hub shows none.
+//! The AMI hub's own counters in `/metrics`. They are the hub's atomics, read at each scrape; a node without a hub shows none.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -43,9 +43,9 @@ pub struct Metrics {
     pub fence: FenceMetrics,
     /// Times that another machine claimed a floating address of this active node.
     pub address_conflicts: Counter,
-    /// Actions that were asked for by HTTP, by what came of it.
+    /// Actions that were asked for by HTTP, by outcome.
     pub actions: Family<Reason, Counter>,
-    /// Clients of the doors that were dropped, by reason.
+    /// Clients that were dropped, by reason.
     pub clients_dropped: Family<Reason, Counter>,
     /// Incoming peer streams that were refused, by reason.
     pub channel_refused: Family<Reason, Counter>,
@@ -64,7 +64,7 @@ pub struct Metrics {
     pub calls: CallMetrics,
     /// Digest of this node's ledger, sent with every beat.
     pub ledger_digest: Arc<AtomicU64>,
-    /// When the core's loop made its last step, boot time in nanoseconds: `/healthz` looks at nothing else.
+    /// When the core's loop made its last step, boot time in nanoseconds: `/healthz` checks nothing else.
     pub last_step_at_ns: Arc<AtomicU64>,
     registry: Arc<Registry>,
 }

@@ -1,4 +1,4 @@
-//! Sends this node's Asterisk configuration to a peer that has none, and fetches a peer's. `asterisk/config/bundle.rs` defines the format.
+//! Sends this node's Asterisk configuration to a peer that has none, and fetches a peer's. `config/bundle.rs` in `pbx-asterisk` defines the format.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,11 +19,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reply channel for a fetch: the peer's seat and its bundle.
 pub type FetchReply = oneshot::Sender<Option<(usize, Vec<u8>)>>;
 
-/// The channels for configurations between the services and the doors.
+/// The channels for configurations between the controller and the network thread.
 pub struct ConfigChannels {
     /// The configuration that this node's Asterisk runs with.
     pub in_use: watch::Receiver<Option<Arc<Snapshot>>>,
-    /// The services' requests for a peer's configuration.
+    /// The controller's requests for a peer's configuration.
     pub fetch_requests: mpsc::Receiver<FetchReply>,
 }
 
@@ -65,7 +65,7 @@ async fn send_config(
     Ok(tokio::io::AsyncWriteExt::shutdown(&mut stream).await?)
 }
 
-/// For each request from the services, asks the peers in turn until one has a configuration.
+/// For each request from the controller, asks the peers in turn until one has a configuration.
 pub async fn fetch(channel: Dialer, own: usize, mut fetch_requests: mpsc::Receiver<FetchReply>) {
     while let Some(reply) = fetch_requests.recv().await {
         let mut found = None;
@@ -77,7 +77,7 @@ pub async fn fetch(channel: Dialer, own: usize, mut fetch_requests: mpsc::Receiv
                 break;
             }
         }
-        // The services may have ended.
+        // The controller may have ended.
         let _ = reply.send(found);
     }
 }

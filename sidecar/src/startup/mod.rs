@@ -32,7 +32,7 @@ use crate::{controller, daemon, kubernetes, listeners, peer_streams};
 const FLIGHT_SNAPSHOT_QUEUE: usize = 2;
 /// Messages between the threads; a full queue is counted, and the core never waits for it.
 const QUEUE: usize = 1024;
-/// Actions that doors ask for, on their way to the services.
+/// Capacity of the queue of clients' actions for the controller.
 const REQUESTS: usize = 16;
 
 /// Runs the node until it has left the cluster.

@@ -90,7 +90,7 @@ async fn run(mut inputs: ListenerInputs) {
     let peer_reports = streams.exchange_reports(report);
     listeners::start(&inputs.listeners, peer_reports, backups, &mut streams);
     streams.listen(metrics);
-    // The tasks live as long as the runtime, and it as long as this.
+    // Keep the runtime, and with it the spawned tasks, alive.
     std::future::pending::<()>().await;
 }
 

@@ -10,7 +10,7 @@ use thiserror::Error;
 pub enum ManualRequest {
     /// A move.
     Switchover {
-        /// The heir; `None` picks the best standby.
+        /// The successor; `None` picks the best standby.
         to: Option<String>,
         /// None: as configured.
         strategy: Option<SwitchoverStrategy>,

@@ -10,9 +10,8 @@
 //!                                                                    Refused
 //! ```
 //!
-//! Before the core is asked, the trunks are unregistered, and with Move the other nodes are told of the calls. From then on nothing is called off:
-//! the role is on its way. Not here: whether the move is safe (the core), what closes Asterisk (`asterisk/calls.rs`), how calls are taken over
-//! (`calls/`).
+//! Before the core is asked, the trunks are unregistered, and with Move the calls are replicated to the other nodes. From then on the move cannot be
+//! cancelled. Not here: whether the move is safe (the core), what closes Asterisk (`drain.rs` in `pbx-asterisk`), how calls are taken over (`pbx-calls`).
 
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A requested move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwitchoverRequest {
-    /// The heir; `None` picks the best standby.
+    /// The successor; `None` picks the best standby.
     pub to: Option<Seat>,
     /// Switchover, Drill, or another planned cause.
     pub cause: Cause,
@@ -49,11 +48,11 @@ pub struct Preconditions {
     pub is_serving: bool,
     /// Maintenance.
     pub is_paused: bool,
-    /// The heir, or some standby, could take over.
+    /// The successor, or some standby, could take over.
     pub has_successor: bool,
-    /// Why Drain would lose the calls: floating addresses take their traffic to the heir.
+    /// Why Drain would lose the calls: floating addresses take their traffic to the successor.
     pub drain_blocker: Option<String>,
-    /// An heir takes over the calls of a dead Asterisk.
+    /// A successor takes over the calls of a dead Asterisk.
     pub recovers_calls: bool,
 }
 
@@ -80,7 +79,7 @@ pub enum SwitchoverError {
         "calls cannot be taken along while calls.recover is false: set it to true, or choose Drain, WhenIdle or Immediate"
     )]
     CannotMoveCalls,
-    /// The named heir does not exist.
+    /// The named successor does not exist.
     #[error("there is no node {0}: see the list of nodes")]
     NoSuchNode(String),
     /// The request is malformed.
@@ -121,7 +120,7 @@ pub enum SwitchoverStep {
     Register,
     /// Ask the core to hand over.
     HandOver {
-        /// The heir.
+        /// The successor.
         to: Option<Seat>,
         /// The cause to record in the history.
         cause: Cause,
@@ -158,7 +157,7 @@ enum Stage {
     Waiting { until: BootTime, count_at: BootTime },
     /// The trunks are being unregistered.
     Unregistering,
-    /// The other nodes are being told of the calls.
+    /// The calls are being replicated to the other nodes.
     ReplicatingCalls,
     /// The core has been asked to hand over.
     HandingOver {

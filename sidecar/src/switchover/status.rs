@@ -19,7 +19,7 @@ pub struct StatusReporter {
 }
 
 impl StatusReporter {
-    /// The status to report now. `to` is the requested heir's name, `wall_time` the wall-clock time.
+    /// The status to report now. `to` is the requested successor's name, `wall_time` the wall-clock time.
     pub fn status(
         &mut self,
         now: BootTime,

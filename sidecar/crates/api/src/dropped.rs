@@ -7,7 +7,7 @@ use std::sync::Arc;
 pub struct OnDropped(Arc<dyn Fn(&'static str) + Send + Sync>);
 
 impl OnDropped {
-    /// Wraps the callback `callback`.
+    /// Wraps `callback`.
     pub fn new(callback: impl Fn(&'static str) + Send + Sync + 'static) -> Self {
         Self(Arc::new(callback))
     }

@@ -18,7 +18,7 @@ pub fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("within the range of time")
 }
 
-/// Two nodes that hear each other: office-0, this node and the active, and office-1. Began at 1,700,000,000.
+/// Two connected nodes: office-0, this node and the active, and office-1. Began at 1,700,000,000.
 pub fn two_nodes() -> View {
     View {
         cluster: "office".into(),

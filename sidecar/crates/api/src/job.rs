@@ -62,7 +62,7 @@ pub struct Request {
     pub action: Action,
     /// The requester, for the audit log: the interface and its details of the client.
     pub who: String,
-    /// The job that was begun, or why none was.
+    /// The number of the job that was started, or the refusal.
     pub reply: oneshot::Sender<Result<u64, Refusal>>,
 }
 
@@ -98,7 +98,7 @@ impl Refusal {
 /// An action in progress, published at every change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Its number, unique for the life of the sidecar.
+    /// Its number, unique within this sidecar process.
     pub id: u64,
     /// The requested action.
     pub action: Action,

@@ -1,5 +1,6 @@
-//! What all interfaces for clients share: the cluster's state as one [`View`], one queue of [`Request`]s with their [`Job`]s, the [`token`] and
-//! [`tls`]. No interface can slow the core, the controller or another interface (I5). Not here: any protocol.
+//! What all interfaces for clients share: the cluster's state as one [`View`], one queue of [`Request`]s with their [`Job`]s (both reached through the
+//! [`ApiContext`]), the [`token`], [`tls`], and [`OnDropped`] for counting dropped clients. No interface can slow the core, the controller or another
+//! interface (I5). Not here: any protocol.
 
 mod context;
 mod dropped;

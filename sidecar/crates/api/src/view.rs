@@ -12,9 +12,9 @@ use pbx_crds::report::Report;
 pub struct View {
     /// Name of the cluster.
     pub cluster: String,
-    /// When this cluster began, as far as history tells; else when this sidecar did.
+    /// When this cluster started, according to its history; without one, when this sidecar started.
     pub cluster_started_at: Timestamp,
-    /// When this sidecar began.
+    /// When this sidecar started.
     pub started_at: Timestamp,
     /// This node's index in `nodes`.
     pub own: usize,

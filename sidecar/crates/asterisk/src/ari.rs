@@ -1,4 +1,4 @@
-//! A minimal client of ARI, Asterisk's REST interface, that gives a phone's registration to a running Asterisk. A contact written with `DBPut`
+//! A minimal client of ARI, Asterisk's REST interface, that adds a phone's registration to a running Asterisk. A contact written with `DBPut`
 //! instead can be called, but has no device state.
 
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ const MAX_ANSWER_BYTES: usize = 64 << 10;
 /// Why an ARI request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AriError {
-    /// Nobody listens there.
+    /// The connection was refused.
     #[error("failed to connect to Asterisk's HTTP server at {address}")]
     Connect {
         /// Asterisk's HTTP server.
@@ -45,7 +45,7 @@ pub enum AriError {
         "Asterisk has no ARI here ({0}): load res_ari.so and res_ari_asterisk.so, and what they need"
     )]
     Missing(StatusCode),
-    /// It does not take this registration.
+    /// Asterisk refused this registration.
     #[error("Asterisk refused the registration: {0}")]
     Refused(String),
 }

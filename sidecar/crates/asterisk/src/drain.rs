@@ -1,8 +1,8 @@
 //! The calls of this node's Asterisk: how many there are, and how it is closed to new ones.
 //!
 //! `core stop gracefully` answers new INVITE and OPTIONS with 503, still takes REGISTER (200; measured with 22.10.1), and ends
-//! Asterisk about 1.5 s after its last call. Its own AMI session gets no answer before that; every other one is told
-//! "Asterisk is shutting down", which is how the closing is confirmed. Nothing here takes it back.
+//! Asterisk about 1.5 s after its last call. Its own AMI session gets no answer before that; every other one gets "Asterisk is shutting down", which
+//! confirms that it is closed. Nothing here reopens it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Detects a fault that follows the role: a file, module or call that breaks whichever Asterisk is active. Another move would fix nothing and drop
 //! the next node's calls too. Pure.
 //!
-//! Each node tells its peers when its Asterisk failed while active. Once two nodes had the same fault within a minute, the role stays in place until
+//! Each node notifies its peers when its Asterisk failed while active. Once two nodes had the same fault within a minute, the role stays in place until
 //! a minute passes without that fault. A lost node, pod or guard does not count, nor does an Asterisk killed from outside.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub enum Fault {
     Ended,
     /// It did not answer.
     Hung,
-    /// Its sensors said Failure, or it lacked a part of its configuration.
+    /// Its sensors reported Failure, or it lacked a part of its configuration.
     Sick,
 }
 

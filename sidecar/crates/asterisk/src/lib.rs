@@ -1,7 +1,7 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
-//! ([`trunk_registration`]), applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`],
-//! [`serving_watchdog`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
+//! (`trunk_registration.rs`), applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`],
+//! [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
 
 pub mod ami_client;
 pub mod ari;
@@ -199,7 +199,7 @@ impl BuiltConfig {
         Ami::connect(address, login, deadline, subscription).await
     }
 
-    /// The ARI client for adding phone registrations, or the reason why they are not copied.
+    /// The ARI client for adding phone registrations, or the reason why they are not replicated.
     pub fn ari(&self) -> Result<Ari, String> {
         let endpoint = self
             .snapshot
@@ -221,7 +221,7 @@ impl BuiltConfig {
         })
     }
 
-    /// The active's Asterisk, which is fully booted, registers its trunks.
+    /// Makes the active's fully booted Asterisk register its trunks.
     pub async fn register_trunks(self) {
         let modules = self.snapshot.trunks.modules_to_reload();
         if modules.is_empty() {

@@ -1,5 +1,5 @@
 //! Strict parsers for Asterisk's lists: a response that is not in the format of Asterisk 20 to 23 is an error, never an empty list. Pure. The
-//! requests are in `ami/`.
+//! requests are in `ami_client/`.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ pub struct Channel<'a> {
     pub linked_id: &'a str,
 }
 
-/// Asterisk's own channel, through which the dialplan sees messages: made for the first SIP MESSAGE, and kept until the end.
+/// Asterisk's internal channel for running messages through the dialplan: created for the first SIP MESSAGE, and kept until Asterisk exits.
 const MESSAGE_CHANNEL_PREFIX: &str = "Message/";
 
 /// The channels of `CoreShowChannels` that are part of calls.
@@ -98,7 +98,7 @@ pub enum RegistrationState {
     Rejected,
 }
 
-/// The registrations of `PJSIPShowRegistrationsOutbound`. Behind each stands an `AuthDetail` for every `outbound_auth` that it has.
+/// The registrations of `PJSIPShowRegistrationsOutbound`. Each is followed by an `AuthDetail` for every `outbound_auth` that it has.
 pub fn registrations(entries: &[Message]) -> Result<Vec<Registration<'_>>, UnknownFormat> {
     const QUERY: &str = "PJSIPShowRegistrationsOutbound";
     let mut registrations = Vec::new();
@@ -244,8 +244,8 @@ pub struct TaskProcessor {
     pub high_water: u64,
 }
 
-/// Name, processed, queued, deepest, low and high water. 20.18, 22.8 and 23.2 added the shortest and the longest time of a task, in
-/// microseconds; whatever else follows is left alone.
+/// Parses `core show taskprocessors`: name, processed, queued, maximum depth, low and high water. 20.18, 22.8 and 23.2 added the shortest and the longest
+/// time of a task, in microseconds; further columns are ignored.
 pub fn parsed<'a>(
     lines: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<TaskProcessor>, UnknownFormat> {

@@ -1,10 +1,10 @@
 //! Rolls out a new configuration: a standby tries it first, then the active applies it. A pure state machine; each node has one, and all see the same files.
 //!
 //! ```text
-//!                  standby: starts with it                     lived, and is well
-//!  Settled ──new──────────────────────────► Trying ──────────────────────────────► Settled, told to the others
-//!     │                                        │ ended, too late, sick
-//!     │                                        └────────────► goes back: Rejected until the files change again
+//!                  standby: starts with it                     stable and healthy
+//!  Settled ──new──────────────────────────► Trying ──────────────────────────────► Settled, announced to the peers
+//!     │                                        │ exited, timed out, unhealthy
+//!     │                                        └────────────► rolls back: Rejected until the files change again
 //!     │ active: waits until another node has verified it
 //!     └──────────────► Waiting ──► reload ──► Settled            (or hands over, and tries it as a standby)
 //! ```
@@ -48,7 +48,7 @@ pub struct RolloutInputs {
     pub is_unhealthy: bool,
     /// Asterisk answers no SIP, so a new configuration risks nothing.
     pub has_no_sip: bool,
-    /// A move is under way, or the node ends.
+    /// A move is under way, or the node is shutting down.
     pub is_busy: bool,
     /// Number of standbys with a lower seat, in any state.
     pub standbys_before: u32,
@@ -56,7 +56,7 @@ pub struct RolloutInputs {
 
 #[cfg(any(test, feature = "fixtures"))]
 impl RolloutInputs {
-    /// A standby that is well.
+    /// A healthy standby.
     pub const STANDBY: Self = Self {
         is_active: false,
         is_booted: true,
@@ -66,7 +66,7 @@ impl RolloutInputs {
         is_busy: false,
         standbys_before: 0,
     };
-    /// An active that is well.
+    /// A healthy active.
     pub const ACTIVE: Self = Self {
         is_active: true,
         ..Self::STANDBY
@@ -362,7 +362,7 @@ mod tests {
         }
     }
 
-    /// Asterisk's words: `action_reload` and `process_message` of main/manager.c.
+    /// Asterisk's messages: `action_reload` and `process_message` of main/manager.c.
     #[test]
     fn another_reload_under_way_is_no_verdict() {
         let busy = ReloadOutcome::of(Err(refused("A reload is in progress")));

@@ -1,4 +1,4 @@
-//! When a standby's Asterisk may run: a pure machine.
+//! Decides when a standby's Asterisk may run: a pure state machine.
 //!
 //! In Pod mode stale paths (kube-proxy, conntrack) lead to a demoted node for up to a second, so a demoted Asterisk starts again
 //! only after an uncached read has shown the traffic pointing elsewhere, and a settling time. While the API is down, it stays
@@ -22,7 +22,7 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(30);
 /// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SupervisorAction {
-    /// Read where the traffic points, uncached, and say so by [`Supervisor::on_traffic`].
+    /// Read where the traffic points, uncached, and report it to [`Supervisor::on_traffic`].
     ReadTraffic,
     /// Start Asterisk without a deadline.
     StartStandby,
@@ -158,7 +158,7 @@ impl Supervisor {
         self.has_served |= is_active;
     }
 
-    /// The pod ends: nothing is started any more.
+    /// The pod is terminating: nothing is started any more.
     pub fn on_leaving(&mut self) {
         self.is_leaving = true;
     }
@@ -261,7 +261,7 @@ impl Supervisor {
 
 const RETRY: Duration = Duration::from_millis(250);
 
-/// How long a standby that keeps dying is held back.
+/// The restart backoff of a standby's Asterisk that keeps exiting.
 fn restart_delay(quick_exits: u32) -> Duration {
     match quick_exits {
         0 => Duration::ZERO,

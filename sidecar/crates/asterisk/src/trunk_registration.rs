@@ -68,7 +68,7 @@ impl BuiltConfig {
         }
     }
 
-    /// Names the registrations that are new since `before`, and that Asterisk left out at its reload. No standby reads them, so no trial can tell.
+    /// Names the registrations that are new since `before`, and that Asterisk left out at its reload. No standby reads them, so no trial detects this.
     pub async fn refused_trunks(&self, booted: &BootedAsterisk, before: &Self) -> Option<String> {
         let names = self.snapshot.trunks.registrations.iter();
         let new = names.filter(|name| !before.snapshot.trunks.registrations.contains(name));

@@ -1,4 +1,5 @@
-//! What several of the sidecar's libraries need: clocks, the node's role, metrics, the log format, users' commands, certificates and watched folders.
+//! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], helpers for [`metrics`], the log format ([`mod@log`]),
+//! running users' commands ([`command`]), reloading a [`certificate`], and inotify ([`folder_watch`]).
 
 pub mod certificate;
 pub mod clock;

@@ -1,4 +1,4 @@
-//! Telling the neighbours where the address is now: gratuitous ARP and unsolicited neighbour advertisements.
+//! Announces a floating address to the neighbours: gratuitous ARP and unsolicited neighbour advertisements.
 //!
 //! Both leave by sockets that are opened in advance, so that the first announcement costs two sends. They pass the fence like
 //! everything else: a node whose authority is over announces nothing.

@@ -17,10 +17,10 @@ pub const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum interval between reads of the Lease.
 const WITNESS_READ_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why neighbours may look for the addresses in the wrong place.
+/// Why neighbours may map the addresses to the wrong machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReannounceReason {
-    /// Another machine said that this floating address is its own.
+    /// Another machine claimed this floating address.
     Conflict(IpAddr),
     /// A node's fence was briefly missing, so that node may have answered for the address; or the address itself was missing.
     StaleNeighbours,
@@ -29,7 +29,7 @@ pub enum ReannounceReason {
 /// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefenceStep {
-    /// Tell the neighbours where all addresses are.
+    /// Announce all addresses.
     AnnounceAll,
     /// Announce one address.
     Announce(IpAddr),
@@ -150,7 +150,7 @@ mod tests {
         }
     }
 
-    /// A node that hears nobody: it counts itself and the witness.
+    /// A node without live peers: it counts itself and the witness.
     fn alone(now: BootTime, witness_at: Option<BootTime>) -> QuorumEvidence {
         QuorumEvidence {
             by_votes: Confirmed {
@@ -231,7 +231,7 @@ mod tests {
         assert_eq!(answered, Some(DefenceStep::AnnounceAll));
     }
 
-    /// A machine that comes up with both says so within a second.
+    /// A machine that comes up with both addresses announces them within a second.
     #[test]
     fn each_address_is_defended_by_itself() {
         let mut defence = Defence::default();

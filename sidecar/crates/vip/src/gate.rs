@@ -38,7 +38,7 @@ impl FenceGate {
                 return self.open();
             }
             Effect::Stop => self.close(),
-            // Announce at once. The services send the repeats, but may be delayed on a busy host.
+            // Announce at once. The controller sends the repeats, but may be delayed on a busy host.
             Effect::Notice(Notice::Promoted { .. }) => self.announcers.announce(),
             _ => {}
         }
@@ -67,7 +67,7 @@ impl FenceGate {
         self.open()
     }
 
-    /// Neighbours may look for the addresses in the wrong place. Only the active corrects them.
+    /// Neighbours may map the addresses to the wrong machine. Only the active corrects them.
     pub fn request_announcement(&mut self, now: BootTime, reason: ReannounceReason) {
         self.defence.request_announcement(now, reason);
     }

@@ -1,8 +1,8 @@
-//! Host mode: floating addresses that only the active answers at, by a fence that the kernel keeps.
+//! Host mode: floating addresses (VIPs) at which only the active answers, enforced by a fence in the kernel.
 //!
 //! Reading order: [`plan`] (the configuration), [`fence`] (nothing passes unless authority lasts), [`gate`] (a promotion waits for it),
-//! [`defence`] (when the neighbours are told again), [`network`] (addresses, announcements, other holders) over [`address`], [`announce`],
-//! [`conflict`] and [`sysctl`]; [`claimants`] (conflicts in the status).
+//! [`defence`] (when the addresses are announced again), [`network`] (addresses, announcements, other holders) over [`address`], [`announce`],
+//! [`conflict`] and `sysctl.rs`; [`claimants`] (conflicts in the status), [`metrics`].
 //!
 //! ```text
 //!   core ── deadline ──► guard: leash ──┐

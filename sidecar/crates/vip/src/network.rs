@@ -1,6 +1,6 @@
 //! The floating addresses of this node: kept on their links behind the fence, announced at a promotion, watched for another holder.
 //!
-//! One task maintains the addresses and sends events to the services, which own all state. It acts only once the fence is loaded, so it
+//! One task maintains the addresses and sends events to the controller, which owns all state. It acts only once the fence is loaded, so it
 //! never exposes an address: neither at the first start nor when it finds a stale one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,14 +36,14 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How many claims may wait; a storm of them says no more than the first.
 const EVENT_QUEUE: usize = 16;
 
-/// The network's events, for the services.
+/// The network's events, for the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VipEvent {
     /// Fence and addresses are in place: this node could serve.
     Ready,
     /// Fence or addresses are not in place: this node must not serve.
     NotReady(Problem),
-    /// Another machine says that a floating address is its own.
+    /// Another machine claims a floating address.
     Conflict(Claim),
     /// An address was put on its link.
     AddressAdded,
@@ -51,7 +51,7 @@ pub enum VipEvent {
     FenceReloaded,
 }
 
-/// The services' side.
+/// The controller's handle to the floating addresses.
 pub struct VipNetwork {
     plan: VipPlan,
     handle: Handle,
@@ -60,7 +60,7 @@ pub struct VipNetwork {
 }
 
 impl VipNetwork {
-    /// Starts the task. `fence` tells how the fence is; `announcers` are opened as the links come.
+    /// Starts the task. `fence` carries the fence's state; `announcers` are opened as the links come up.
     pub fn start(
         plan: VipPlan,
         fence: watch::Receiver<Option<FenceEvent>>,
@@ -90,7 +90,7 @@ impl VipNetwork {
         Ok((network, inbox))
     }
 
-    /// Tells the neighbours that the addresses are here: at once, and a few times more with growing gaps.
+    /// Announces the addresses at once, and repeats that a few times at growing intervals.
     pub fn announce(&mut self) {
         self.announcers.announce();
         let announcers = self.announcers.clone();
@@ -104,7 +104,7 @@ impl VipNetwork {
         self.repeats = Some(repeats.abort_handle());
     }
 
-    /// The node serves no longer.
+    /// Cancels the repeats: the node no longer serves.
     pub fn stop_announcing(&mut self) {
         if let Some(repeats) = self.repeats.take() {
             repeats.abort();
@@ -281,7 +281,7 @@ async fn watch_conflicts(
     }
 }
 
-/// Two links of a host may be in one network, and hear each other.
+/// Two links of a host may be in one network, and receive each other's announcements.
 fn is_own_link(mac: [u8; 6]) -> bool {
     let Ok(mut links) = nix::ifaddrs::getifaddrs() else {
         return false;

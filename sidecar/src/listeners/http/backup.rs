@@ -1,5 +1,5 @@
-//! `GET /v1/backup`, `POST /v1/restore`, `GET /v1/configurations`: archives, with the token of actions, and over TLS unless the client is on this machine: they hold
-//! SIP passwords and voicemail.
+//! `GET /v1/backup`, `POST /v1/restore`, `GET /v1/configurations`: archives, with the token of actions, and over TLS unless the client is on this machine:
+//! they hold SIP passwords and voicemail.
 
 use std::net::SocketAddr;
 
@@ -18,7 +18,7 @@ use super::HttpState;
 use super::actions::{ErrorResponse, authorize, refused};
 use super::server::OverTls;
 
-/// Names what the archive lacks: for a script, which does not look into it.
+/// Lists what the archive lacks, for scripts that do not unpack it.
 const LEFT_OUT: HeaderName = HeaderName::from_static("pbx-ha-left-out");
 const REPLACE: &str = "replace=true";
 const INCLUDE: &str = "include=";
@@ -29,7 +29,7 @@ type ClientInfo = (
     axum::Extension<OverTls>,
 );
 
-/// The archive, as it is made.
+/// Streams the archive while it is being created.
 pub async fn save(
     State(shared): State<HttpState>,
     (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,
@@ -58,7 +58,7 @@ pub async fn save(
     }
 }
 
-/// The archive in the body is brought back; the answer says what became of everything.
+/// Restores the archive in the body; the response reports the outcome for everything in it.
 pub async fn restore(
     State(shared): State<HttpState>,
     (axum::Extension(ConnectInfo(from)), axum::Extension(over_tls)): ClientInfo,

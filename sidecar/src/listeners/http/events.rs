@@ -51,7 +51,7 @@ struct Node<'a> {
 /// The newest jobs. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct JobList {
-    /// Locked only briefly, and only by the doors' thread.
+    /// Locked only briefly, and only by the network thread.
     jobs: Arc<Mutex<VecDeque<Arc<Job>>>>,
 }
 

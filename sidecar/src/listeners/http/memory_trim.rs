@@ -1,4 +1,4 @@
-//! Decides when to return freed memory to the kernel. Startup and the departure of many listeners leave holes in the heap that nothing else
+//! Decides when to return freed memory to the kernel. Startup and the departure of many clients leave holes in the heap that nothing else
 //! fills. Ordinary requests are not counted: they are short, or few.
 
 use std::sync::Arc;

@@ -44,9 +44,9 @@ pub struct HttpInputs {
     pub report: watch::Receiver<Arc<Report>>,
     /// Counters and gauges.
     pub metrics: Metrics,
-    /// Copies of the flight recorder.
+    /// Dumps of the flight recorder.
     pub recorder: RecorderHandle,
-    /// The doors' interface to the sidecar.
+    /// The listeners' interface to the sidecar.
     pub api: ApiContext,
     /// The token that authorises actions.
     pub token: Token,

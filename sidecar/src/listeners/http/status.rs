@@ -20,7 +20,7 @@ use super::HttpState;
 
 /// The chunk size for sending a flight recording.
 const CHUNK_BYTES: usize = 64 << 10;
-/// An empty line this often shows a reader that the stream lives.
+/// An empty line this often shows a reader that the stream is alive.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 /// A core that made no step for so long is stuck: its ticks come every keepalive.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ fn lines(
     })
 }
 
-/// Looks at the core's loop alone: a container must not be restarted because something else is slow.
+/// Checks only the core's loop: a container must not be restarted because something else is slow.
 pub async fn healthz(State(shared): State<HttpState>) -> Response {
     let last = shared.metrics.last_step_at_ns.load(Ordering::Relaxed);
     let silent = Duration::from_nanos(pbx_guard::boot_now_ns().saturating_sub(last));

@@ -1,8 +1,7 @@
-//! The sidecar's one AMI connection: connect, log in, ask, with a deadline on everything.
+//! The sidecar's one AMI connection: connects, logs in and sends actions, each with a timeout.
 //!
-//! Nothing is sent before FullyBooted but the login: Asterisk takes logins earlier than it can
-//! answer. After a loss, the outcome of an action that was sent is unknown; nothing is repeated
-//! here.
+//! Nothing is sent before FullyBooted but the login: Asterisk accepts logins before it can answer actions. After a lost connection, the outcome of an
+//! action that was sent is unknown; nothing is retried here.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,7 +21,7 @@ pub enum AmiError {
     /// The TCP connection was refused or broke while greeting.
     #[error("failed to connect to asterisk's manager at {address}")]
     Connect {
-        /// Where.
+        /// The manager's address.
         address: SocketAddr,
         /// The error of the socket.
         source: std::io::Error,
@@ -47,7 +46,7 @@ pub enum AmiError {
     TimedOut {
         /// The action.
         action: String,
-        /// How long was waited.
+        /// The timeout that expired.
         deadline: Duration,
     },
     /// The connection ended before the answer; whether the action was carried out is unknown.
@@ -160,8 +159,7 @@ impl Ami {
         *self.fully_booted.borrow()
     }
 
-    /// Waits for FullyBooted, as long as the caller likes; ends with an error when the connection
-    /// does.
+    /// Waits for FullyBooted, without a timeout; fails when the connection ends.
     pub async fn fully_booted(&self) -> Result<(), AmiError> {
         let mut booted = self.fully_booted.clone();
         let outcome = booted.wait_for(|booted| *booted).await.map(drop);

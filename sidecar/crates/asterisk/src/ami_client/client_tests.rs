@@ -1,4 +1,4 @@
-//! The client against a socket that says what Asterisk says; the real Asterisk is in the
+//! The client against a socket that replays Asterisk's responses; the real Asterisk is in the
 //! integration tests.
 
 use std::time::Duration;

@@ -22,12 +22,12 @@ use super::super::raw_text;
 
 /// The longest line that is sent; Asterisk takes 1022 bytes.
 const LINE_SENT_LIMIT_BYTES: usize = 1000;
-/// Asterisk passes over the headers of an action beyond the 128th.
+/// Asterisk ignores the headers of an action beyond the 128th.
 const HEADERS_SENT_LIMIT: usize = 100;
 /// Without a line end within this many bytes, the server is not Asterisk.
 const BANNER_LIMIT_BYTES: usize = 1024;
 
-/// Why bytes are no message, or an action is not sent.
+/// Why a message cannot be decoded, or an action cannot be encoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// A name or value with a line end in it would be read as another header.
@@ -138,7 +138,7 @@ pub fn read_messages(text: &str) -> Vec<Message> {
     std::iter::from_fn(|| decoder.next_message().expect("AMI's own words")).collect()
 }
 
-/// Collects bytes and gives messages.
+/// Decodes a byte stream into messages.
 #[derive(Debug, Default)]
 pub(super) struct Decoder {
     reader: MessageReader,
@@ -169,8 +169,8 @@ impl Decoder {
         Ok(self.has_banner)
     }
 
-    /// The next whole message, or nothing until more bytes are pushed. After an error the
-    /// connection is of no more use.
+    /// The next complete message, or nothing until more bytes are pushed. After an error the
+    /// connection is unusable.
     pub(super) fn next_message(&mut self) -> Result<Option<Message>, CodecError> {
         if !self.read_banner()? || !self.reader.fetch()? {
             return Ok(None);

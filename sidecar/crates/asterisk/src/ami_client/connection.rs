@@ -1,5 +1,5 @@
 //! The task that owns the socket: it sends requests and routes each response to its caller. Events outside a response are dropped, except FullyBooted
-//! and the subscribed event.
+//! and the subscribed events.
 //!
 //! The task ends with the connection. Waiting callers then learn that the outcome is unknown.
 
@@ -42,7 +42,7 @@ pub(super) struct EventSinks {
     pub(super) subscription: Option<EventSubscription>,
 }
 
-/// A subscription to the events of one name.
+/// A subscription to events by name.
 #[derive(Clone, Debug)]
 pub struct EventSubscription {
     /// Such as `Hangup`.

@@ -1,8 +1,8 @@
 //! AMI, Asterisk's manager interface, as far as the sidecar itself needs it.
 //!
 //! Reading order: `codec.rs` (bytes, pure), `connection.rs` (the task that owns the socket),
-//! `client.rs` (`Ami`), `commands.rs` (what is asked), `sequential.rs` (the sensors' connections). Not here: other people's AMI clients, who
-//! talk to the hub.
+//! `client.rs` (`Ami`), `commands.rs` (typed requests), `sequential.rs` (the sensors' connections), `fake.rs` (a server for tests). Not here: users' AMI
+//! clients, which connect to the hub (`pbx-ami`).
 
 mod client;
 mod codec;

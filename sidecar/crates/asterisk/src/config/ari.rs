@@ -1,4 +1,4 @@
-//! Enables ARI for the sidecar. It is the only way to give a running Asterisk a phone's registration from another node.
+//! Enables ARI for the sidecar. It is the only way to add a registration replicated from another node to a running Asterisk.
 //!
 //! - ari.conf: our user `[pbx-ha]`, and ARI enabled;
 //! - http.conf: the HTTP server enabled, on the user's port or else on ours. `overrides.rs` binds it to loopback.

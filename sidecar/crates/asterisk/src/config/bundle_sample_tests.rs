@@ -32,7 +32,7 @@ fn fields() {
     });
 }
 
-/// Unpacking computes the hash again, so this holds the hash function too.
+/// Unpacking computes the hash again, so this also pins the hash function.
 #[test]
 fn secret() {
     let folder = tempfile::tempdir().unwrap();

@@ -17,16 +17,16 @@ use super::tree::{OnUnresolved, Section, Tree, matches};
 /// Asterisk's default store for registrations.
 const DEFAULT_CONTACT_STORE: &str = "astdb,registrar";
 
-/// The settings for copying registrations.
+/// The settings for replicating registrations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContactPlan {
-    /// The ARI address for adding registrations, or a message saying why they are not copied.
+    /// The ARI address for adding registrations, or a message saying why they are not replicated.
     pub ari_endpoint: Result<AriEndpoint, String>,
     /// AORs that the active qualifies and a standby does not.
     pub unqualified_aors: Arc<BTreeSet<String>>,
 }
 
-/// How registrations are copied, if they are.
+/// The ARI address for replicating registrations, or why they are not replicated.
 pub(super) fn ari_endpoint(files: &Files, ari: Option<AriEndpoint>) -> Result<AriEndpoint, String> {
     let sorcery = Tree::load(files, "sorcery.conf", OnUnresolved::Ignore).unwrap_or_default();
     let sections = sorcery.sections.iter();

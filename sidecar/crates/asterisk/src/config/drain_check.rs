@@ -1,9 +1,9 @@
-//! Whether calls stay with a node when its floating addresses go: what is sent within a call goes where its Contact and its session
-//! description say, and from the socket of its endpoint's transport. Pure but for reading the snapshot. Judged is `PJSIP` alone.
+//! Checks whether a node's calls survive when its floating addresses move away. Traffic within a call goes to the addresses in its Contact and SDP, and
+//! leaves by the socket of its endpoint's transport. Pure, except for reading the snapshot. Only `PJSIP` is checked.
 //!
-//! Measured with 22.10.1, two transports, one bound to the floating address, this one fenced under a call: requests of the other side
-//! arrive when `external_signaling_address` is the node's own address; those of Asterisk leave by the transport that the endpoint
-//! names, and by that of the first request when it names none.
+//! Measured with 22.10.1 and two transports, one of them bound to the floating address, which was fenced during a call: the other side's requests arrive
+//! when `external_signaling_address` is the node's own address; those of Asterisk leave by the transport that the endpoint names, and by that of the first
+//! request when it names none.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use super::tree::{OnUnresolved, Section, Tree};
 /// The options by which a transport on a floating address advertises another address.
 const EXTERNAL: [&str; 2] = ["external_signaling_address", "external_media_address"];
 
-/// Why calls would go with a floating address, and what to change; none: they stay.
+/// Why calls would be lost when the floating addresses move, and what to change; `None` if they survive.
 pub fn drain_blocker(snapshot: &Snapshot, vips: &[IpAddr]) -> Result<Option<String>, ConfigError> {
     let files = sources::read_dir(&snapshot.path.join("active"))?;
     drain_blocker_in(&files, vips)
@@ -58,7 +58,7 @@ fn drain_blocker_in(files: &Files, vips: &[IpAddr]) -> Result<Option<String>, Co
     }))
 }
 
-/// A transport bound to a floating address that names this address in calls.
+/// A message if this transport, which is bound to a floating address, also advertises that address in calls.
 fn advertises_vip(section: &Section, vips: &[IpAddr]) -> Option<String> {
     let is_own = |option: &&str| {
         let mut values = section.values(option);

@@ -73,7 +73,7 @@ pub enum ConfigError {
         /// The file's name.
         file: String,
     },
-    /// An include leads to where the sidecar cannot look.
+    /// An include names a path that the sidecar cannot read.
     #[error(
         "{file}:{line} includes {name}, which cannot be seen from here: put that file beside {file} and include it by its bare name{}",
         if *.trunks { ", or set asterisk.trunks to Untouched" } else { "" }
@@ -136,7 +136,7 @@ pub enum ConfigError {
         /// The most statements allowed.
         limit: usize,
     },
-    /// A file serves a registration in one place and something else in another.
+    /// A file is included both into a registration and into another kind of section.
     #[error(
         "{file}:{line} is included into a registration and into other sections: include it into sections of one type only, or set asterisk.trunks to Untouched"
     )]

@@ -38,7 +38,7 @@ impl RealtimeMappings {
     }
 }
 
-/// `driver,database[,table[,priority]]`, the database perhaps in quotes; nothing if Asterisk does not look there.
+/// `driver,database[,table[,priority]]`, the database perhaps in quotes; `None` if Asterisk ignores the line.
 fn parse_driver(value: &str) -> Option<String> {
     let (driver, rest) = value.split_once(',')?;
     let rest = match rest.split_once('"') {

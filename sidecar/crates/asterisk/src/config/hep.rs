@@ -1,7 +1,7 @@
-//! HEP capture of all SIP messages, by which the sidecar knows the calls (`res_hep` and `res_hep_pjsip`, in hep.conf). Pure.
+//! HEP capture of all SIP messages, by which the sidecar tracks calls (`res_hep` and `res_hep_pjsip`, in hep.conf). Pure.
 //!
-//! They go to the sidecar on loopback, which sends them on to the capture server that the user's file names. A file that cannot be read, or lies
-//! in a database, stays as it is: then calls are not known, and all else works.
+//! The packets go to the sidecar on loopback, which forwards them to the capture server named in the user's file. A file that cannot be read, or is mapped
+//! to a database, is left unchanged: calls are then not tracked, but everything else works.
 
 use super::extconfig::RealtimeMappings;
 use super::overrides::{append, general};

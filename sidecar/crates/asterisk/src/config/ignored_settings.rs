@@ -23,17 +23,17 @@ const TYPES: [&str; 16] = [
     "transport",
 ];
 
-/// The remark for a sip.conf when pjsip.conf has no transport.
+/// The warning for a sip.conf when pjsip.conf has no transport.
 pub(super) const CHAN_SIP_WARNING: &str = "sip.conf has no effect, since Asterisk has chan_sip only up to release 20, and pjsip.conf has no transport, so no phone is answered: write its phones into pjsip.conf (contrib/scripts/sip_to_pjsip in Asterisk's source does that)";
 
-/// The remark for a pjsip.conf that is mapped to a database.
+/// The warning for a pjsip.conf that is mapped to a database.
 pub(super) fn realtime_warning(object: &str, source: &str) -> String {
     format!(
         "extconfig.conf takes {object} from {source}: Asterisk does not read the file pjsip.conf"
     )
 }
 
-/// Remarks for sections that Asterisk ignores because their type is slightly misspelt.
+/// Warnings for sections that Asterisk ignores because their type is slightly misspelt.
 pub(super) fn pjsip_warnings(pjsip: &Tree) -> Vec<String> {
     let sections = pjsip.sections.iter().filter(|section| !section.is_template);
     let warnings = sections.filter_map(|section| {

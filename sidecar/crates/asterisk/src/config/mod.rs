@@ -5,7 +5,7 @@
 //! 1. the image's defaults (`defaults_dir`, a copy of its /etc/asterisk), without Asterisk's samples of listeners, accounts and dialplans (`sample_filter.rs`);
 //! 2. the user's files (`user_dirs`, in order): a file replaces the default of the same name as a
 //!    whole;
-//! 3. ours, added to what is there (`overrides.rs` says what; AMI and HTTP end up on loopback whatever
+//! 3. ours, added to what is there (see `overrides.rs`; AMI and HTTP end up on loopback whatever
 //!    the user says).
 //!
 //! Anything that Asterisk ignores or reads from a database is ignored here too. The reference is its main/config.c and `res_sorcery_config.c`, whose
@@ -16,11 +16,12 @@
 //! text, with paths below /etc/asterisk rewritten (`path_rewrite.rs`) and statements appended. The standby's copy has lines blanked, so that line
 //! numbers in Asterisk's messages stay correct.
 //!
-//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (what is in no file), `trunks.rs`,
-//! `affected_modules.rs`, `overrides.rs`, `hep.rs` (calls), `ari.rs` and `contacts.rs` (registrations of phones), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart),
-//! `drain_check.rs` (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs),
-//! `expected.rs` (what a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another). Not here: when to build, when
-//! to switch, and the reload itself (`ami`).
+//! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`,
+//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `ari.rs` and `contacts.rs` (registrations of
+//! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
+//! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
+//! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
+//! worked), `source_archive.rs` (the user's original files), `error.rs`. Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
 mod ari;
@@ -85,7 +86,7 @@ pub struct BuildInputs {
     /// would refuse to load it. Without it, the first REGISTER after a promotion is up to ten
     /// seconds late.
     pub quick_registration: bool,
-    /// Whether WebRTC phones have a door here: Asterisk serves them on loopback.
+    /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
     pub has_webrtc: bool,
 }
 
@@ -146,7 +147,7 @@ pub fn user_files(user_dirs: &[PathBuf]) -> Result<BTreeMap<String, Vec<u8>>, Co
     sources::read_verbatim(user_dirs)
 }
 
-/// The transports of pjsip.conf, and remarks on its ignored parts. The file may be large, so it is parsed once for both.
+/// The transports of pjsip.conf, and warnings on its ignored parts. The file may be large, so it is parsed once for both.
 fn read_pjsip(files: &sources::Files) -> Result<(Vec<Transport>, Vec<String>), ConfigError> {
     let databases = extconfig::RealtimeMappings::read(files)?;
     if let Some((object, source)) = databases.mapping_for("pjsip.conf") {
@@ -173,7 +174,7 @@ fn run_user(files: &sources::Files) -> Result<RunUser, ConfigError> {
     Ok(run_user::run_user(&asterisk))
 }
 
-/// The secret of the AMI user that every snapshot below `out_dir` has; drawn at the first call.
+/// The secret of the AMI user that every snapshot below `out_dir` has; generated at the first call.
 pub fn ami_secret(out_dir: &std::path::Path) -> Result<String, ConfigError> {
     secret::load_or_generate(out_dir)
 }

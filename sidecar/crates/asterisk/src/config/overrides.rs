@@ -2,9 +2,8 @@
 //!
 //! - asterisk.conf: the writable directories are ours, those of modules and data come from the image, and options that would break Asterisk here are
 //!   reset. Everything else stays as the user wrote it.
-//! - manager.conf: our user `[pbx-ha]`, and AMI on loopback whatever the user says: people reach
-//!   AMI through the sidecar, not past it.
-//! - http.conf: on loopback likewise, plain and TLS. Where WebRTC phones have a door (`doors/webrtc.rs`), it serves in any case, at a
+//! - manager.conf: our user `[pbx-ha]`, and AMI on loopback whatever the user says: clients reach AMI only through the sidecar.
+//! - http.conf: on loopback likewise, plain and TLS. With the WebRTC proxy (the sidecar's `listeners/webrtc.rs`), the HTTP server is always enabled, on a
 //!   port of its own.
 //! - pjsip.conf: an endpoint for the sidecar's own OPTIONS.
 //! - modules.conf: the user's choice; the modules that health, trunks and WebRTC phones need are added where
@@ -23,21 +22,21 @@ use super::tree::{LineKind, OnUnresolved, Section, Tree};
 pub const AMI_USER: &str = "pbx-ha";
 /// Where Asterisk listens for it, on loopback. Not AMI's usual port, which is the hub's, on every address of the node.
 pub const AMI_PORT: u16 = 15038;
-/// Where Asterisk serves HTTP for the door of WebRTC phones, on loopback. Not HTTP's usual port, which is the door's.
+/// Where Asterisk serves HTTP for the WebRTC proxy, on loopback. Not HTTP's usual port, which is the proxy's.
 pub const HTTP_PORT: u16 = 15088;
-/// The HTTPS port, if the user enables TLS. The door uses the usual 8089.
+/// The HTTPS port, if the user enables TLS. The WebRTC proxy uses the usual 8089.
 const HTTPS_PORT: u16 = 15089;
-/// Limit of concurrent WebRTC phones and other clients of that door.
+/// Limit of concurrent WebRTC phones and other clients of that proxy.
 pub const MAX_WEB_CLIENTS: usize = 4096;
-/// By default Asterisk takes 100 connections of HTTP: as many are left to programs on the node itself.
+/// By default Asterisk accepts 100 HTTP connections: as many are left to programs on the node itself.
 const OTHER_WEB_CLIENTS: usize = 100;
 
 /// The endpoint that the sidecar's own OPTIONS come from. It can do nothing: its context does not exist, and it has no address.
 pub const SELF_ENDPOINT: &str = "pbx-ha-self";
 
-/// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload =
-/// no`, Asterisk 22 does not load what a module depends on (its symbols are then missing), so that
-/// stands here too. The last eight are ARI's, for the registrations of phones, and those that copy SIP messages (`hep.rs`).
+/// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload = no`, Asterisk 22 does not load what a module depends on
+/// (its symbols are then missing), so dependencies are listed too. The last eight are ARI's, for the registrations of phones, and those that capture
+/// SIP messages (`hep.rs`).
 const NEEDED_MODULES: [&str; 19] = [
     "res_pjproject.so",
     "res_sorcery_astdb.so",
@@ -47,7 +46,7 @@ const NEEDED_MODULES: [&str; 19] = [
     "res_pjsip_pubsub.so",
     "res_pjsip_session.so",
     "res_rtp_asterisk.so",
-    // For recovered calls (`calls/redial.rs`).
+    // For recovered calls (`originate.rs` in `pbx-calls`).
     "func_frame_drop.so",
     "res_pjsip_outbound_registration.so",
     "chan_pjsip.so",
@@ -87,18 +86,18 @@ const RUN_USER_OPTIONS: [&str; 2] = ["runuser", "rungroup"];
 /// The settings that the sidecar's additions depend on.
 #[derive(Debug, Clone)]
 pub(super) struct OverrideSettings {
-    /// Where Asterisk finds its configuration: the link that `set_trunks` switches.
+    /// Where Asterisk finds its configuration: the link that `activate` switches.
     pub(super) config_dir: PathBuf,
     /// The file with the AMI user's secret; outside of the snapshot, so that its hash does not
     /// depend on it.
     pub(super) secret_file: PathBuf,
     /// Whether Asterisk becomes another user.
     pub(super) changes_user: bool,
-    /// Whether WebRTC phones have a door here.
+    /// Whether the WebRTC proxy is enabled.
     pub(super) has_webrtc: bool,
 }
 
-/// Adds our settings to the files. Returns a remark for each of the user's settings that is not applied.
+/// Adds our settings to the files. Returns a warning for each of the user's settings that is not applied.
 pub(super) fn overlay(
     sources: &mut Sources,
     settings: &OverrideSettings,
@@ -172,7 +171,7 @@ fn directories(kept: Directories, settings: &OverrideSettings) -> String {
 }
 
 /// The image's directories overridden by the user's, excluding ours. A user's file is often from another machine, and a missing module or data
-/// directory would make Asterisk exit at startup, so such a directory is skipped with a remark.
+/// directory would make Asterisk exit at startup, so such a directory is skipped with a warning.
 fn kept_directories(users: &Tree, image_config: &Tree) -> (Directories, Vec<String>) {
     let (mut kept, mut warnings) = (user_directories(image_config), Vec::new());
     // A template has no effect, but names what Asterisk was built with.
@@ -385,7 +384,7 @@ fn overlay_modules(files: &mut Files, settings: &OverrideSettings) -> Result<(),
     Ok(())
 }
 
-/// The head under which options are added to `[general]`: the last value counts, but only in the
+/// The section header under which options are added to `[general]`: the last value counts, but only in the
 /// first section of the name.
 pub(super) fn general(tree: &Tree) -> &'static str {
     if tree.section("general").is_some() {

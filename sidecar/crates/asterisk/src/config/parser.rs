@@ -4,7 +4,7 @@
 //! nested comments `;-- --;`, escaped semicolons, over-long lines skipped, options of a header only
 //! directly after `]`. The dialect has no continuation of lines: a backslash at the end of a line
 //! is part of the value. Files are never rendered from what is parsed: the bytes of a line stay as
-//! they are, or the whole line is blanked. What several files mean together is `tree.rs`.
+//! they are, or the whole line is blanked. `tree.rs` resolves includes and inheritance.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -23,7 +23,7 @@ pub(super) type Text = Arc<str>;
 /// A line's meaning, without its comments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Statement {
-    /// Nothing: empty, a comment, or something that Asterisk passes over.
+    /// Nothing: empty, a comment, or something that Asterisk ignores.
     Empty,
     /// `[name](options)`.
     Header(Box<Header>),
@@ -52,7 +52,7 @@ pub(super) enum Statement {
     },
 }
 
-/// The head of a section.
+/// A section header.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Header {
     /// Between the brackets.
@@ -216,7 +216,7 @@ fn parse_statement(code: &[u8]) -> Statement {
     }
 }
 
-/// A name as it is written between the brackets of a head.
+/// A name as it is written between the brackets of a section header.
 pub(super) fn escaped(name: &str) -> String {
     name.replace(';', "\\;")
 }

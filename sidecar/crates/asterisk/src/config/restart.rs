@@ -1,4 +1,4 @@
-//! Whether a running Asterisk can take a new configuration by a reload, or has to be started anew.
+//! Whether a running Asterisk can take a new configuration by a reload, or needs a restart.
 //!
 //! | what changed | why a reload is not enough |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | iax.conf, extensions.ael and the like are removed | a module that misses its file at a reload keeps its socket, accounts and dialplan |
 //! | `func_odbc.conf` becomes readable | the module that declined cannot be loaded again (`affected_modules.rs`) |
 //! | `type=transport`, `type=system` of pjsip.conf | a socket is opened, and the threads are made, at the start |
-//! | a certificate or key of a transport | Asterisk would start the transport anew, and may hang for ever on it (`transport_apply` and `ast_sip_get_transport_states` wait for each other) |
+//! | a transport's certificate or key | Asterisk would restart the transport, and may deadlock (`transport_apply`, `ast_sip_get_transport_states`) |
 //!
 //! Everything else is applied by `core reload`, which touches no call.
 

@@ -64,7 +64,7 @@ impl RunUser {
             .try_for_each(|file| chown(file, None, Some(group)))
     }
 
-    /// The remark for a user or group that does not exist.
+    /// The warning for a user or group that does not exist.
     pub(super) fn warning(&self) -> Option<String> {
         let Self::Missing(name) = self else {
             return None;

@@ -1,4 +1,4 @@
-//! The secret of our user of AMI and ARI: drawn once, kept beside the snapshots as the files that manager.conf and ari.conf
+//! The secret of the sidecar's AMI and ARI user: generated once, kept beside the snapshots as the files that manager.conf and ari.conf
 //! include.
 //!
 //! It outlives a restart of the sidecar, since Asterisk runs on with what it has read.
@@ -27,7 +27,7 @@ pub(super) fn ari_path(out_dir: &Path) -> PathBuf {
     out_dir.join("ari-secret.conf")
 }
 
-/// The secret kept in `out_dir`, drawn and written if there is none.
+/// The secret kept in `out_dir`, generated and written if there is none.
 pub(super) fn load_or_generate(out_dir: &Path) -> Result<String, ConfigError> {
     let secret = load_or_generate_for_ami(out_dir)?;
     let path = ari_path(out_dir);

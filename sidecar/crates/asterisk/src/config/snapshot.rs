@@ -7,8 +7,8 @@
 //! modifications.
 //!
 //! Three are kept: the one in use, the one before it (the link `before`), and the newest. The volume
-//! in a pod is sized for that, so room is made before a new one is written. Files are readable for the owner and the group (scripts executable too): `out_dir` must carry Asterisk's group with
-//! the set-group-id bit (an emptyDir with `fsGroup` does), or belong to Asterisk's user.
+//! in a pod is sized for that, so room is made before a new one is written. Files are readable for the owner and the group (scripts executable too):
+//! `out_dir` must carry Asterisk's group with the set-group-id bit (an emptyDir with `fsGroup` does), or belong to Asterisk's user.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -40,7 +40,7 @@ const CURRENT: &str = "current";
 const PREVIOUS: &str = "before";
 /// Suffix of a snapshot that is still being written.
 const PARTIAL: &str = ".partial";
-/// Limit of remarks in a status message; the log has all of them.
+/// Limit of warnings in a status message; the log has all of them.
 const MAX_WARNINGS_SHOWN: usize = 3;
 pub(super) const ACTIVE: &str = "active";
 pub(super) const STANDBY: &str = "standby";
@@ -60,13 +60,13 @@ pub struct Snapshot {
     pub trunks: TrunkPlan,
     /// The SIP transports that Asterisk must have.
     pub transports: Vec<Transport>,
-    /// How registrations of phones are copied.
+    /// How registrations of phones are replicated.
     pub contacts: ContactPlan,
     /// Messages about settings of the user that have no effect.
     pub warnings: Vec<String>,
     /// Files that Asterisk refuses.
     pub invalid_files: Vec<InvalidFile>,
-    /// The user's files as a tar.gz; none for a snapshot that a peer gave.
+    /// The user's files as a tar.gz; none for a snapshot received from a peer.
     pub sources: Option<Arc<[u8]>>,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Analysis {
     pub(super) transports: Vec<Transport>,
     pub(super) warnings: Vec<String>,
     pub(super) invalid_files: Vec<InvalidFile>,
-    /// The ARI address for adding registrations, or a message saying why they are not copied.
+    /// The ARI address for adding registrations, or a message saying why they are not replicated.
     pub(super) ari_endpoint: Result<AriEndpoint, String>,
 }
 
@@ -92,7 +92,7 @@ impl Snapshot {
         self.invalid_files.iter().find(|file| !was(file))
     }
 
-    /// The remarks as a problem for the status; `None` if there are none.
+    /// The warnings as a problem for the status; `None` if there are none.
     pub fn problem(&self) -> Option<Problem> {
         let shown = &self.warnings[..self.warnings.len().min(MAX_WARNINGS_SHOWN)];
         let mut message = shown.join("; ");

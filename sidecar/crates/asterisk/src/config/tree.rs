@@ -96,7 +96,7 @@ pub(super) struct LineLocation {
     pub(super) kind: LineKind,
 }
 
-/// The kind of a placed line.
+/// The kind of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LineKind {
     Header,
@@ -329,7 +329,7 @@ impl Reader<'_> {
         Ok(section)
     }
 
-    /// By default Asterisk passes over `#exec`; in asterisk.conf itself it always does.
+    /// By default Asterisk ignores `#exec`; in asterisk.conf itself it always does.
     fn is_exec_enabled(&self) -> bool {
         const OPTIONS: &str = "asterisk.conf";
         let options = Tree::load(self.files, OPTIONS, OnUnresolved::Ignore).unwrap_or_default();

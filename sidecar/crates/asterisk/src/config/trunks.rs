@@ -4,8 +4,7 @@
 //! Held back are `type=registration` and `type=outbound-publish` of pjsip.conf,
 //! `sends_registrations` of `pjsip_wizard.conf` and `register` of iax.conf, each with all includes.
 //! The active's copy is what the user wrote, plus two options at the end of pjsip.conf that make a
-//! promotion quick. Not here: registrations in a database (refused), and telling Asterisk to
-//! reload.
+//! promotion quick. Not here: registrations in a database (refused), and reloading Asterisk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -75,7 +74,7 @@ pub(super) struct RoleFiles {
     pub(super) unqualified_aors: BTreeSet<String>,
 }
 
-/// Seconds after a start or a promotion within which every contact has been asked once; by default
+/// Seconds after a start or a promotion within which every contact has been qualified once; by default
 /// the first OPTIONS are spread over the whole `qualify_frequency`, and a phone counts as
 /// unreachable until then.
 const INITIAL_QUALIFY_SECONDS: &str = "1";

@@ -1,4 +1,4 @@
-//! Which snapshot Asterisk last ran well with, noted beside the snapshots. A restarted sidecar goes on with that one: the user's files may have
+//! Records, beside the snapshots, which one Asterisk last ran successfully. A restarted sidecar continues with that one: the user's files may have
 //! changed since, and must pass their trial first.
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use super::trunks::TrunkPlan;
 
 const FILE: &str = "proven.json";
 
-/// The facts of a snapshot that its files do not tell.
+/// The properties of a snapshot that cannot be derived from its files.
 #[derive(Serialize, Deserialize)]
 struct VerifiedRecord {
     hash: String,
@@ -44,7 +44,7 @@ pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
     )
 }
 
-/// The noted snapshot, if it is still there and its hash is not `built`. A note that cannot be read counts as none.
+/// The recorded snapshot, if it is still there and its hash is not `built`. A record that cannot be read counts as none.
 pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapshot> {
     let record = serde_json::from_slice::<VerifiedRecord>(&fs::read(out_dir.join(FILE)).ok()?).ok();
     let record = record.filter(|record| Some(record.hash.as_str()) != built)?;

@@ -45,11 +45,11 @@ impl BootTimer {
                 .await
                 .expect("the runtime lives as long as its timers");
             let mut expirations = [0; 8];
-            // Nothing to read: it was set anew since it became readable.
+            // Nothing to read: it was set again since it became readable.
             let read = ready
                 .try_io(|timer| rustix::io::read(timer, &mut expirations).map_err(io::Error::from));
             if let Ok(Ok(_)) = read {
-                // It fires once: until it is set again there is nothing to look for.
+                // It fires once: until it is set again there is nothing to read.
                 ready.clear_ready();
                 self.set_to = None;
                 return;

@@ -31,7 +31,7 @@ const AFTER_BEAT: Duration = Duration::from_millis(2);
 /// A pause shorter than this many beats is not aligned to them.
 const MIN_BEATS: u32 = 3;
 
-/// The core's last send time, and its calm beat interval; zero until known.
+/// The core's last send time, and its relaxed beat interval; zero until known.
 static SENT_AT_NS: AtomicU64 = AtomicU64::new(0);
 static BEAT_NS: AtomicU64 = AtomicU64::new(0);
 
@@ -39,7 +39,7 @@ thread_local! {
     static CLOCK: RefCell<TimerQueue> = RefCell::default();
 }
 
-/// Sets the calm beat interval. Called once by the core's thread.
+/// Sets the relaxed beat interval. Called once by the core's thread.
 pub fn set_beat_interval(interval: Duration) {
     BEAT_NS.store(interval.as_nanos() as u64, Ordering::Relaxed);
 }
@@ -69,7 +69,7 @@ pub async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Opt
     }
 }
 
-/// Sleeps for `pause` or a little less: see above. Cancel-safe.
+/// Sleeps for `pause` or a little less: see the module's documentation. Cancel-safe.
 pub async fn sleep_coalesced(pause: Duration) {
     let now = now();
     let sent_at = BootTime(SENT_AT_NS.load(Ordering::Relaxed));
@@ -94,7 +94,7 @@ fn align_to_beat(moment: BootTime, sent_at: BootTime, beat: Duration) -> BootTim
     BootTime(moment.0 - since_beat_ns as u64)
 }
 
-/// This thread's pending alarms, ordered by due time.
+/// This thread's pending timers, ordered by due time.
 #[derive(Default)]
 struct TimerQueue {
     waiting: BTreeMap<(BootTime, u64), Timer>,
@@ -115,7 +115,7 @@ impl TimerQueue {
         self.waiting.keys().next().map(|(due_at, _)| *due_at)
     }
 
-    /// Registers an alarm; returns the key for removing it.
+    /// Registers a timer; returns the key for removing it.
     fn add(&mut self, due_at: BootTime, entry: Timer) -> (BootTime, u64) {
         if self.earliest().is_none_or(|earliest| due_at < earliest) {
             self.changed.notify_one();
@@ -143,7 +143,7 @@ impl TimerQueue {
         }
     }
 
-    /// Removes the alarms that may fire now, and returns their wakers.
+    /// Removes the timers that may fire now, and returns their wakers.
     fn take_due(&mut self, now: BootTime) -> Vec<Waker> {
         let due = self.waiting.extract_if(.., |_, entry| entry.from <= now);
         due.map(|(_, entry)| entry.waker).collect()
@@ -172,7 +172,7 @@ async fn run_timers(changed: Arc<Notify>) {
     }
 }
 
-/// Lets the woken tasks register their next alarms before the timer is set again. Tokio's yield would poll the sockets first.
+/// Lets the woken tasks register their next timers before the kernel timer is set again. Tokio's yield would poll the sockets first.
 async fn yield_once() {
     let mut has_waited = false;
     poll_fn(|context| {

@@ -1,5 +1,5 @@
-//! The boot-time clock, the wall clock, and ways to wait: for tasks ([`coalescing_timer`], [`sliced_timeout`]), for the core ([`boot_timer`]), and for readable descriptors
-//! ([`input_watch`]).
+//! The boot-time clock, the wall clock, and ways to wait: for tasks ([`coalescing_timer`], [`sliced_timeout`]), for the core ([`boot_timer`]), and for
+//! readable descriptors ([`input_watch`]).
 
 pub mod boot_timer;
 pub mod coalescing_timer;

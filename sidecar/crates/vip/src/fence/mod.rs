@@ -1,8 +1,8 @@
 //! The fence: nothing passes to or from a floating address unless the kernel's own timeouts say that authority lasts.
 //!
-//! Reading order: [`ruleset`] (the rules), [`timeout_steps`] (for how long they may be opened), [`renewal`] (requests to the rules), [`monitor`]
-//! (checks and reloads), this file (what the core's thread does with all of it). Nothing here waits: the rules are controlled by datagrams
-//! and read without a lock, and only the monitor, on its own thread, changes any.
+//! Reading order: `ruleset.rs` (the rules), `timeout_steps.rs` (for how long they may be opened), `renewal.rs` (requests to the rules), `nftables.rs` and
+//! `netlink.rs` (loading and reading them), `monitor.rs` and `wakeup.rs` (checks and reloads), this file (what the core's thread does with all of it).
+//! Nothing here waits: the rules are controlled by datagrams and read without a lock, and only the monitor, on its own thread, changes any.
 //!
 //! The core decides which node is active and until when; this module only receives deadlines.
 
@@ -68,7 +68,7 @@ impl FenceEvent {
     }
 }
 
-/// The fence cannot be kept.
+/// The fence cannot be started.
 #[derive(Debug, Error)]
 #[error("cannot start the fence: it needs a thread, a netlink socket and random bytes")]
 pub struct StartError(#[from] io::Error);
@@ -83,7 +83,7 @@ pub struct FenceCallbacks {
     pub on_loaded: Box<dyn Fn() + Send>,
 }
 
-/// The fence as the core's loop has it.
+/// The fence, owned by the core's loop.
 pub struct Fence {
     timeout_steps: TimeoutSteps,
     secrets: Secrets,

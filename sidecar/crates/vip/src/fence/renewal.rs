@@ -43,7 +43,7 @@ impl Secrets {
 /// The requests that the rules recognise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Accept [`Request::Open`] for a [moment](super::ladder::FRESH).
+    /// Accept [`Request::Open`] for the [fresh window](super::timeout_steps::FRESH_WINDOW).
     Freshen,
     /// Let nothing pass.
     Close,

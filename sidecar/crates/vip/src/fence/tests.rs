@@ -113,7 +113,7 @@ impl Fixture {
         }
     }
 
-    /// As a service that begins.
+    /// Opens the fence as a promotion does.
     fn open_for(&mut self, time: Duration) -> BootTime {
         let mut deadline = now();
         self.run_until(|fixture| {
@@ -269,7 +269,7 @@ fn modified_fence_is_not_opened_until_repaired_as_root() {
         fixture.open_for(MAX_OPEN_TIME);
         assert!(fixture.has_repaired(times), "{times}");
     }
-    // A change of others' rules hinders nothing, and is nothing to mend.
+    // A change of others' rules blocks nothing, and needs no repair.
     fixture.nft(&["add", "table", "inet", "others"]);
     fixture.open_for(MAX_OPEN_TIME);
     assert!(fixture.are_open());
@@ -293,7 +293,7 @@ fn a_sidecar_that_comes_back_finds_its_fence_open_and_keeps_it_as_root() {
     let (mut later, rules, _states) = start(&network);
     assert_eq!(rules.recv_timeout(TIMEOUT), Ok(FenceEvent::Healthy));
     assert!(network.are_open());
-    // The rules know the later one now, and nobody else.
+    // The rules now accept only the new sidecar's secrets.
     let path = network.lan.hosts()[0].path();
     let earlier = run_in(&path, || RenewalSocket::open(secrets).unwrap()).unwrap();
     assert_eq!(earlier.send(Request::Close).ok(), Some(false));

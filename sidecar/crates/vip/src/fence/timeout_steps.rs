@@ -1,7 +1,7 @@
 //! How long the fence may be opened. nftables supports only relative timeouts, fixed in its rules, not deadlines. Pure.
 //!
 //! A delayed request to "open for 700 ms" would keep the fence open past the deadline. Hence two phases: the sidecar makes the rules
-//! [fresh](FRESH), reads the clock, and requests a timeout that ends before the deadline even if applied at the last fresh moment. The
+//! [fresh](FRESH_WINDOW), reads the clock, and requests a timeout that ends before the deadline even if applied at the last fresh moment. The
 //! rules accept the request only while they are fresh.
 //!
 //! ```text

@@ -1,6 +1,6 @@
 //! Wakes the monitor on a request from the fence, or on a kernel notification of changed rules in this network namespace.
 //!
-//! Without the notices a standby whose rules were flushed answers phones until the next check, for up to a second.
+//! Without the notifications a standby whose rules were flushed answers phones until the next check, for up to a second.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Whole builds on a real file system: precedence, snapshots, the switch. What each file means is
+//! Complete builds on a real file system: precedence, snapshots, the switch. What each file means is
 //! tested beside its code.
 
 use std::fs;
@@ -87,7 +87,7 @@ fn files_that_do_not_differ_are_one_file_and_those_that_do_differ_in_size() {
         metadata("active", "rtp.conf").ino(),
         metadata("standby", "rtp.conf").ino()
     );
-    // Asterisk tells a changed file by time and size, and the times may be equal.
+    // Asterisk detects a changed file by time and size, and the times may be equal.
     assert_ne!(
         metadata("active", "pjsip.conf").len(),
         metadata("standby", "pjsip.conf").len()

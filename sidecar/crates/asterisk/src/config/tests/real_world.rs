@@ -171,7 +171,7 @@ fn a_byte_order_mark_and_windows_line_ends_change_nothing() {
     let maxcalls = effective(&snapshot, "asterisk.conf", "options", "maxcalls");
     assert_eq!(maxcalls.as_deref(), Some("5"));
     assert_eq!(snapshot.trunks.registrations, ["b"]);
-    // Asterisk passes over the mark of the first file of a pattern only.
+    // Asterisk skips the byte-order mark only in the first file of a pattern.
     assert!(read(&snapshot.path, "active/p_2.conf").starts_with("[b]"));
     assert!(read(&snapshot.path, "active/asterisk.conf").contains("\n[options]"));
 }
