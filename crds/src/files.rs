@@ -126,8 +126,8 @@ mod tests {
             "/etc/asterisk/pjsip.d/trunk.conf",
             "pjsip.d/trunk.conf",
         ] {
-            let said = how_to_place(included).unwrap();
-            assert!(said.contains("folder: pjsip.d}"), "{included}: {said}");
+            let output = how_to_place(included).unwrap();
+            assert!(output.contains("folder: pjsip.d}"), "{included}: {output}");
         }
         for elsewhere in [
             "trunk.conf",

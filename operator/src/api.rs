@@ -20,7 +20,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
     /// Neither a pod's ServiceAccount nor a kubeconfig.
-    #[error("no way to the API server: run in a pod, or set KUBECONFIG")]
+    #[error("no configuration for the API server: run in a pod, or set KUBECONFIG")]
     Infer(#[source] kube::config::InferConfigError),
     /// The certificates or the token are unusable.
     #[error("cannot make a client of the API server")]

@@ -104,8 +104,8 @@ impl BrowserPhone {
     }
 
     /// The next step called `name`; those before it are passed over, and printed.
-    pub fn wait_for(&self, name: &str, patience: Duration) -> Result<Value> {
-        let deadline = Instant::now() + patience;
+    pub fn wait_for(&self, name: &str, timeout: Duration) -> Result<Value> {
+        let deadline = Instant::now() + timeout;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let step = self.steps.recv_timeout(left);
@@ -141,7 +141,7 @@ impl Drop for BrowserPhone {
 
 /// Parses steps from the browser's log, which quotes each console line and appends its source location.
 fn read_steps(log: impl Read + Send + 'static) -> Receiver<Value> {
-    let (steps, told) = channel();
+    let (steps, reported) = channel();
     thread::spawn(move || {
         for line in BufReader::new(log).lines().map_while(Result::ok) {
             let step = line.split_once(MARK).and_then(|(_, rest)| {
@@ -156,7 +156,7 @@ fn read_steps(log: impl Read + Send + 'static) -> Receiver<Value> {
             }
         }
     });
-    told
+    reported
 }
 
 /// The SPKI hash by which Chromium identifies a certificate's key.

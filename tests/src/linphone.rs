@@ -76,12 +76,12 @@ impl Linphone {
     /// Repeats a command until its output has `words`.
     pub fn wait_answer(&self, command: &str, words: &str) -> Result<()> {
         let log = self.folder.join("log");
-        let said = || fs::read_to_string(&log).context("read the phone's log");
-        let mark = said()?.len();
+        let output = || fs::read_to_string(&log).context("read the phone's log");
+        let mark = output()?.len();
         wait_until(words, WAIT_TIMEOUT, || {
             self.ask(command)?;
             std::thread::sleep(Duration::from_millis(200));
-            Ok(said()?[mark..].contains(words))
+            Ok(output()?[mark..].contains(words))
         })
     }
 }

@@ -45,7 +45,7 @@ struct Recorded {
     /// The latest INVITE.
     invite: Mutex<String>,
     /// Each NOTIFY, and who sent it.
-    lamp: Mutex<Vec<(IpAddr, String)>>,
+    blf: Mutex<Vec<(IpAddr, String)>>,
     /// The addresses that sent OPTIONS.
     askers: Mutex<BTreeSet<IpAddr>>,
     /// The sequence number and status code of the last answered REGISTER.
@@ -66,11 +66,11 @@ impl Phone {
         limited.context("set up the phone's socket")?;
         let sound = Arc::new(RtpEndpoint::start(namespace, *own.ip())?);
         let noted = Arc::new(Recorded::default());
-        let heard = socket.try_clone().context("share the phone's socket")?;
+        let reader = socket.try_clone().context("share the phone's socket")?;
         let (shared, speaking) = (Arc::clone(&noted), Arc::clone(&sound));
         let worker = thread::Builder::new().name("phone".into());
         let own = SocketAddr::from(own);
-        let worker = worker.spawn(move || answer_all(&heard, own, &shared, &speaking));
+        let worker = worker.spawn(move || answer_all(&reader, own, &shared, &speaking));
         Ok(Self {
             name: name.to_owned(),
             socket,
@@ -141,26 +141,28 @@ impl Phone {
 
     /// Whether the latest NOTIFY contains `text`.
     pub fn last_notify_contains(&self, text: &str) -> bool {
-        let told = lock(&self.noted.lamp);
-        told.last().is_some_and(|(_, told)| told.contains(text))
+        let reported = lock(&self.noted.blf);
+        reported
+            .last()
+            .is_some_and(|(_, reported)| reported.contains(text))
     }
 
     /// How many NOTIFY requests contained `text`, excluding retransmissions.
     pub fn notify_count(&self, text: &str) -> usize {
-        let told = lock(&self.noted.lamp);
-        let meant = told
+        let reported = lock(&self.noted.blf);
+        let meant = reported
             .iter()
-            .map(|(_, told)| told)
-            .filter(|told| told.contains(text));
+            .map(|(_, reported)| reported)
+            .filter(|reported| reported.contains(text));
         meant.collect::<BTreeSet<_>>().len()
     }
 
     /// Whether the latest NOTIFY from `sender` contains `text`.
     pub fn last_notify_from_contains(&self, sender: IpAddr, text: &str) -> bool {
-        let told = lock(&self.noted.lamp);
-        let mut latest = told.iter().rev();
+        let reported = lock(&self.noted.blf);
+        let mut latest = reported.iter().rev();
         let by_it = latest.find(|(by, _)| *by == sender);
-        by_it.is_some_and(|(_, told)| told.contains(text))
+        by_it.is_some_and(|(_, reported)| reported.contains(text))
     }
 
     /// The longest gap in received audio since this method was last called; `None` if no audio ever arrived.
@@ -252,7 +254,7 @@ fn answer_all(socket: &UdpSocket, own: SocketAddr, noted: &Recorded, sound: &Rtp
                 session(own, sound.port())
             }
             Some("NOTIFY") => {
-                lock(&noted.lamp).push((from.ip(), message.clone()));
+                lock(&noted.blf).push((from.ip(), message.clone()));
                 String::new()
             }
             Some("BYE") => {

@@ -29,7 +29,7 @@ pub struct RtpEndpoint {
 #[derive(Debug, Default)]
 struct Shared {
     is_over: AtomicBool,
-    heard: Mutex<Reception>,
+    reception: Mutex<Reception>,
 }
 
 #[derive(Debug, Default)]
@@ -68,18 +68,18 @@ impl RtpEndpoint {
         let ip = line("c=IN IP4 ").and_then(|ip| ip.parse().ok());
         let port = line("m=audio ").and_then(|rest: &str| rest.split(' ').next()?.parse().ok());
         if let (Some(ip), Some(port)) = (ip, port) {
-            self.heard().to = Some(SocketAddr::new(ip, port));
+            self.reception().to = Some(SocketAddr::new(ip, port));
         }
     }
 
     /// The longest gap in received audio since this method was last called; `None` if no audio ever arrived.
     pub fn take_audio_gap(&self) -> Option<Duration> {
-        let mut heard = self.heard();
-        let present = heard.last_at?.elapsed();
-        Some(std::mem::take(&mut heard.longest).max(present))
+        let mut reception = self.reception();
+        let present = reception.last_at?.elapsed();
+        Some(std::mem::take(&mut reception.longest).max(present))
     }
 
-    fn heard(&self) -> std::sync::MutexGuard<'_, Reception> {
+    fn reception(&self) -> std::sync::MutexGuard<'_, Reception> {
         lock(&self.shared)
     }
 }
@@ -96,7 +96,10 @@ impl Drop for RtpEndpoint {
 
 /// Ignores poisoning: the recorded data stays consistent even if a holder panicked.
 fn lock(shared: &Shared) -> std::sync::MutexGuard<'_, Reception> {
-    shared.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    shared
+        .reception
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
 }
 
 fn talk(socket: &UdpSocket, shared: &Shared) {
@@ -114,13 +117,13 @@ fn talk(socket: &UdpSocket, shared: &Shared) {
                 number = number.wrapping_add(1);
             }
         } else if socket.set_read_timeout(Some(wait)).is_ok() && socket.recv(&mut buffer).is_ok() {
-            let mut heard = lock(shared);
+            let mut reception = lock(shared);
             let now = Instant::now();
-            let pause = heard
+            let pause = reception
                 .last_at
                 .replace(now)
                 .map_or(Duration::ZERO, |at| now - at);
-            heard.longest = heard.longest.max(pause);
+            reception.longest = reception.longest.max(pause);
         }
     }
 }

@@ -131,9 +131,9 @@ impl Softphone {
             // Skip events, which share this connection.
             let answer = read_netstring(&mut answers).context("hear the phone's answer")?;
             if answer["response"] == true {
-                let said = answer["data"].as_str().unwrap_or_default();
-                ensure!(answer["ok"] == true, "baresip refuses {command}: {said}");
-                return Ok(said.to_owned());
+                let output = answer["data"].as_str().unwrap_or_default();
+                ensure!(answer["ok"] == true, "baresip refuses {command}: {output}");
+                return Ok(output.to_owned());
             }
         }
     }
@@ -167,7 +167,7 @@ impl Softphone {
 
     /// The log's current length, as a mark for searching only later output.
     pub fn mark(&self) -> Result<usize> {
-        self.said().map(|said| said.len())
+        self.output().map(|output| output.len())
     }
 
     /// Waits until `text` appears in the log after `mark`.
@@ -182,14 +182,14 @@ impl Softphone {
 
     /// How often `text` appears in the log after `mark`.
     pub fn times_logged(&self, text: &str, mark: usize) -> Result<usize> {
-        let said = self.said()?;
-        Ok(said.get(mark..).unwrap_or_default().matches(text).count())
+        let output = self.output()?;
+        Ok(output.get(mark..).unwrap_or_default().matches(text).count())
     }
 
     /// The dialog of the phone's latest answered outgoing call.
     pub fn last_placed(&self) -> Result<DialogId> {
-        let said = self.said()?;
-        let mut answers = said.rsplit("SIP/2.0 200 ");
+        let output = self.output()?;
+        let mut answers = output.rsplit("SIP/2.0 200 ");
         let is_its_own = |text: &&str| {
             let head = text.split("\n\n").next().unwrap_or_default();
             let is_invite = head
@@ -214,9 +214,9 @@ impl Softphone {
         })
     }
 
-    fn said(&self) -> Result<String> {
-        let said = fs::read(self.folder.join("log")).context("read the phone's log")?;
-        Ok(String::from_utf8_lossy(&said).replace('\r', ""))
+    fn output(&self) -> Result<String> {
+        let output = fs::read(self.folder.join("log")).context("read the phone's log")?;
+        Ok(String::from_utf8_lossy(&output).replace('\r', ""))
     }
 
     fn latest(&self) -> String {

@@ -68,7 +68,7 @@ fn ready_with(cluster: Cluster, images: &ProjectImages) -> Result<TestCluster> {
     cluster.repair()?;
     load(&cluster, images)?;
     install(&cluster, images)?;
-    let step = Step::begin("Telephone system: applied, until it is whole", "5 s");
+    let step = Step::begin("Telephone system: applying, until it is healthy", "5 s");
     let office = TestCluster::deploy(cluster)?;
     step.done();
     Ok(office)
@@ -322,7 +322,7 @@ impl TestCluster {
         ];
         let pods = ["get", "pods", "--all-namespaces", "--output=wide"];
         let shown = [&pods[..], &log].map(|asked| match self.cluster.kubectl(asked) {
-            Ok(told) => told,
+            Ok(reported) => reported,
             Err(error) => format!("{error:#}"),
         });
         shown.join("\n")

@@ -353,9 +353,9 @@ mod tests {
             stop: None,
             worker: None,
         };
-        let patience = Duration::from_millis(20);
+        let timeout = Duration::from_millis(20);
         let error = watcher
-            .wait_until("a miracle", patience, |_| false)
+            .wait_until("a miracle", timeout, |_| false)
             .unwrap_err();
         assert!(error.to_string().contains("a miracle"), "{error}");
         watcher.shared.note(|view| {
@@ -363,7 +363,7 @@ mod tests {
             Some(Change::Traffic(view.traffic.clone()))
         });
         let view = watcher
-            .wait_until("epoch 9", patience, |view| view.traffic.epoch == 9)
+            .wait_until("epoch 9", timeout, |view| view.traffic.epoch == 9)
             .unwrap();
         assert_eq!(view.traffic.epoch, 9);
         assert_eq!(watcher.seen_since(Moment(0)).len(), 1);

@@ -134,7 +134,7 @@ fn pings(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
 }
 
 fn latency(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<Figure>> {
-    let median = |door: AmiEndpoint| median(&ping::times_us(stand, door, PINGS)?);
+    let median = |endpoint: AmiEndpoint| median(&ping::times_us(stand, endpoint, PINGS)?);
     let (mut added, mut direct) = (Vec::new(), Vec::new());
     for _ in 0..arguments.runs {
         let own = median(DIRECT)?;
@@ -168,9 +168,9 @@ fn sequential_pings(stand: &AmiHubFixture, arguments: &Arguments) -> Result<Vec<
             .into_iter()
             .zip(values.chunks_mut(3))
         {
-            let time_ms = |door: AmiEndpoint| -> Result<f64> {
+            let time_ms = |endpoint: AmiEndpoint| -> Result<f64> {
                 let times =
-                    ping::times_of_many_us(stand, door, headers, CLIENTS, PINGS_PER_CLIENT)?;
+                    ping::times_of_many_us(stand, endpoint, headers, CLIENTS, PINGS_PER_CLIENT)?;
                 Ok(median(&times)? / 1e3)
             };
             let (own, through) = (time_ms(DIRECT)?, time_ms(HUB)?);

@@ -33,7 +33,7 @@ pub enum ReconcileError {
     Ownership(#[source] ownership::OwnershipError),
     #[error("cannot read what the cluster refers to")]
     Dereference(#[source] dereference::DereferenceError),
-    #[error("the spec is unsound")]
+    #[error("the spec is invalid")]
     Validate(#[source] validate::ValidateError),
     #[error("cannot apply the cluster's objects")]
     Apply(#[source] apply::ApplyError),

@@ -8,7 +8,7 @@ use kube::runtime::events::EventType;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
-use pbx_crds::switchover::REDUNDANCY_PATIENCE;
+use pbx_crds::switchover::REDUNDANCY_TIMEOUT;
 
 use super::facts::Observed;
 use super::readiness::node_problem;
@@ -152,7 +152,7 @@ fn redundancy(status: &PbxClusterStatus) -> Option<&Condition> {
 
 fn loss_reportable_at(status: &PbxClusterStatus) -> Option<Timestamp> {
     let lost = redundancy(status).filter(|condition| condition.status == "False")?;
-    let delay = SignedDuration::try_from(REDUNDANCY_PATIENCE).unwrap_or(SignedDuration::MAX);
+    let delay = SignedDuration::try_from(REDUNDANCY_TIMEOUT).unwrap_or(SignedDuration::MAX);
     status
         .active
         .is_some()

@@ -57,7 +57,7 @@ pub enum StreamError {
     Silent,
     #[error("the sidecar sent a line of more than {MAX_LINE_BYTES} bytes")]
     LineTooLong,
-    #[error("the sidecar sent what is no report")]
+    #[error("the sidecar sent an invalid report")]
     NoReport(#[source] serde_json::Error),
     #[error("the observer is gone")]
     Closed,

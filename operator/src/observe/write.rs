@@ -36,7 +36,7 @@ pub enum WriteError {
         /// The API server's error.
         source: kube::Error,
     },
-    #[error("cannot make pod {pod}")]
+    #[error("cannot create pod {pod}")]
     Create {
         /// The pod's name.
         pod: String,

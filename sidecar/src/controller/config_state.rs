@@ -585,7 +585,7 @@ mod tests {
         assert_eq!(
             configs.due_announcement(NOW, Seat(1), false),
             None,
-            "it does not live"
+            "its Asterisk does not work"
         );
         assert_eq!(
             configs.due_announcement(NOW, Seat(1), true).as_deref(),

@@ -99,7 +99,7 @@ impl Controller {
         self.health.boot_count += 1;
         let process = AsteriskProcess {
             number: self.health.boot_count,
-            configured: Arc::new(built_config),
+            built_config: Arc::new(built_config),
         };
         self.channels.asterisk.send_replace(Some(process.clone()));
         self.health.scoreboard.on_asterisk_restart(now());

@@ -468,11 +468,11 @@ impl Controller {
                     self.update_ledger_metrics();
                 }
             }
-            TaskEvent::SeatsDiffer => self.send_input(&Input::Command(Command::LookAtSeats)),
+            TaskEvent::SeatsDiffer => self.send_input(&Input::Command(Command::ReadSeatMap)),
             TaskEvent::ReadyToLeave => self.send_input(&Input::Command(Command::Leave)),
             TaskEvent::Sensor(name, reading) => self.on_sensor(&name, reading),
             TaskEvent::TrunksUnregistered => self.on_trunks_unregistered(),
-            TaskEvent::CallsReplicated(outlook) => self.on_calls_replicated(outlook),
+            TaskEvent::CallsReplicated(forecast) => self.on_calls_replicated(forecast),
             TaskEvent::CallCount(calls) => self.on_call_count(calls),
             TaskEvent::DesiredState(desired) => self.on_desired_state(*desired),
             TaskEvent::ManualRequest(value) => self.on_request_file(&value),

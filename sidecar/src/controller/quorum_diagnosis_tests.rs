@@ -98,7 +98,7 @@ fn standby_of_two_wins_with_witness_unless_silent_peer_holds_it() {
     diagnosis.on_view(&view(&[0]));
     assert!(
         diagnosis.can_win_election(&config, &alone, true),
-        "heard again: what was read is old"
+        "the peer is up again: the Lease that was read is stale"
     );
     diagnosis.on_lease(own, &lease(Some(0), 7));
     diagnosis.on_lease(own, &lease(None, 8));

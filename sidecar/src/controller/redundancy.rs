@@ -1,7 +1,7 @@
 //! Decides when to report that redundancy is lost or restored. Pure.
 
 use pbx_core::BootTime;
-use pbx_crds::switchover::{HookEvent, REDUNDANCY_PATIENCE};
+use pbx_crds::switchover::{HookEvent, REDUNDANCY_TIMEOUT};
 
 /// The active's knowledge of its standbys.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,7 +28,7 @@ impl Redundancy {
             return was_reported.then_some(HookEvent::RedundancyBack);
         }
         let lost_at = *self.lost_at.get_or_insert(now);
-        let is_due = !self.is_reported && now >= lost_at.after(REDUNDANCY_PATIENCE);
+        let is_due = !self.is_reported && now >= lost_at.after(REDUNDANCY_TIMEOUT);
         self.is_reported |= is_due;
         is_due.then_some(HookEvent::RedundancyLost)
     }
@@ -36,7 +36,7 @@ impl Redundancy {
     /// When there may be something to report though nothing happens.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let lost_at = self.lost_at.filter(|_| !self.is_reported)?;
-        Some(lost_at.after(REDUNDANCY_PATIENCE))
+        Some(lost_at.after(REDUNDANCY_TIMEOUT))
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(
             redundancy.on_tick(at(30), false, false),
             None,
-            "others tell"
+            "only the active reports"
         );
     }
 }

@@ -224,8 +224,8 @@ impl Controller {
         let acked = self.send_handover_notice(tracker::HandoverMode::Recover);
         let task_events = self.task_events.clone();
         spawn_local(async move {
-            let outlook = acked.await;
-            let _ = task_events.send(TaskEvent::CallsReplicated(outlook)).await;
+            let forecast = acked.await;
+            let _ = task_events.send(TaskEvent::CallsReplicated(forecast)).await;
         });
     }
 
@@ -234,19 +234,19 @@ impl Controller {
         &self,
         kind: tracker::HandoverMode,
     ) -> impl Future<Output = Option<HandoverForecast>> + use<> {
-        let (acked, outlook) = oneshot::channel();
+        let (acked, forecast) = oneshot::channel();
         let _ = self.channels.handover_notices.try_send(HandoverNotice {
             mode: kind,
             reply: acked,
         });
         async move {
-            let acked = tokio::time::timeout(CALL_REPLICATION_TIMEOUT, outlook).await;
+            let acked = tokio::time::timeout(CALL_REPLICATION_TIMEOUT, forecast).await;
             acked.ok()?.ok()
         }
     }
 
-    pub(super) fn on_calls_replicated(&mut self, outlook: Option<HandoverForecast>) {
-        match outlook {
+    pub(super) fn on_calls_replicated(&mut self, forecast: Option<HandoverForecast>) {
+        match forecast {
             Some(HandoverForecast {
                 calls,
                 unrecoverable: ending,
@@ -255,11 +255,11 @@ impl Controller {
             }
             None => {
                 tracing::warn!(
-                    "the other nodes may not know the newest calls of this one: phones in calls that were just answered may be told that these are over"
+                    "the peers have not acknowledged the newest calls: calls that were just answered may be dropped"
                 );
             }
         }
-        if let Some(step) = self.switchover.on_calls_replicated(now(), outlook) {
+        if let Some(step) = self.switchover.on_calls_replicated(now(), forecast) {
             self.run_switchover_step(step);
         }
     }

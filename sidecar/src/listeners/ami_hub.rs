@@ -49,7 +49,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> O
     let (connector_tx, route) = watch::channel(None);
     let connectors = Connectors {
         local: Arc::new(local),
-        channel: api.dialer.clone(),
+        dialer: api.dialer.clone(),
     };
     tokio::spawn(follow_active(api.view.clone(), connectors, connector_tx));
     let opened = start(interface, inputs, route);
@@ -159,7 +159,7 @@ fn reload_users(path: &Path, known: &mut Vec<UserConfig>, users: &Users) -> anyh
 /// The means to reach the local manager and the peers' managers.
 struct Connectors {
     local: Arc<LocalConnector>,
-    channel: Dialer,
+    dialer: Dialer,
 }
 
 /// Points the hub at the active's Asterisk whenever the active changes.
@@ -181,7 +181,7 @@ async fn follow_active(
                     return connectors.local.clone();
                 }
                 Arc::new(PeerConnector {
-                    channel: connectors.channel.clone(),
+                    dialer: connectors.dialer.clone(),
                     seat,
                 })
             }));
@@ -228,14 +228,14 @@ impl Connector for LocalConnector {
 
 /// A peer's manager.
 struct PeerConnector {
-    channel: Dialer,
+    dialer: Dialer,
     seat: usize,
 }
 
 impl Connector for PeerConnector {
     fn connect(&self) -> Pin<Box<dyn Future<Output = io::Result<Connection>> + '_>> {
         Box::pin(async {
-            let mut stream = self.channel.open(self.seat, Service::Ami).await?;
+            let mut stream = self.dialer.open(self.seat, Service::Ami).await?;
             let secret = read_message(&mut stream, MAX_SECRET_BYTES).await?;
             let secret = secret.ok_or(io::ErrorKind::UnexpectedEof)?;
             let secret = String::from_utf8(secret).map_err(io::Error::other)?;

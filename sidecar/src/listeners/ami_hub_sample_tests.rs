@@ -17,7 +17,7 @@ async fn start_of_the_stream() {
     let mut incoming = routes.subscribe(Service::Ami);
     let listeners = Listeners::new(keys.clone(), 1, routes, |_| {});
     tokio::spawn(async move { listeners.serve(listener).await });
-    let channel = Dialer::new(keys, 0, addresses);
+    let dialer = Dialer::new(keys, 0, addresses);
 
     tokio::spawn(async move {
         let mut stream = incoming.recv().await.unwrap().stream;
@@ -27,7 +27,7 @@ async fn start_of_the_stream() {
             .unwrap();
         stream.flush().await.unwrap();
     });
-    let (_, account) = PeerConnector { channel, seat: 1 }.connect().await.unwrap();
+    let (_, account) = PeerConnector { dialer, seat: 1 }.connect().await.unwrap();
     assert_eq!(
         (&*account.user, account.secret.as_bytes()),
         ("pbx-ha", &b"secret"[..])

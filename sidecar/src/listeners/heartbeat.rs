@@ -39,7 +39,7 @@ pub fn settings(interface: &HeartbeatDoor, udp_port: u16) -> Settings {
 
 /// Carries messages between this node's clients and those on other nodes. `names` lists the nodes in seat order.
 pub async fn relay_messages(
-    channel: Dialer,
+    dialer: Dialer,
     own: usize,
     names: Vec<String>,
     peer_channel: PeerChannel,
@@ -49,7 +49,7 @@ pub async fn relay_messages(
     let peers = names.iter().enumerate().map(|(seat, name)| {
         let (queue, pending) = mpsc::channel(PEER_QUEUE);
         if seat != own {
-            tokio::spawn(send_to_peer(channel.clone(), seat, pending));
+            tokio::spawn(send_to_peer(dialer.clone(), seat, pending));
         }
         (name.clone(), queue)
     });
@@ -68,10 +68,10 @@ pub async fn relay_messages(
 }
 
 /// Sends the queued messages to the node in `seat`, reconnecting as needed.
-async fn send_to_peer(channel: Dialer, seat: usize, mut pending: mpsc::Receiver<Vec<u8>>) {
+async fn send_to_peer(dialer: Dialer, seat: usize, mut pending: mpsc::Receiver<Vec<u8>>) {
     let mut backoff = MIN_BACKOFF;
     while !pending.is_closed() {
-        match channel.open(seat, Service::Heartbeat).await {
+        match dialer.open(seat, Service::Heartbeat).await {
             Ok(stream) => {
                 backoff = MIN_BACKOFF;
                 if let Err(error) = send_on_stream(stream, &mut pending).await {

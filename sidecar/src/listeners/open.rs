@@ -26,8 +26,8 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes:
     let doors = &inputs.config.file.doors;
     let (token, reread) = Token::load_and_watch(doors.token_file.clone());
     tokio::spawn(reread);
-    let sysadm = doors.sysadm.as_ref().map(|door| {
-        let sysadm = open_sysadm(inputs, api, token.clone(), door);
+    let sysadm = doors.sysadm.as_ref().map(|interface| {
+        let sysadm = open_sysadm(inputs, api, token.clone(), interface);
         tokio::spawn(
             sysadm
                 .clone()
@@ -36,43 +36,43 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes:
         sysadm
     });
     let droonga = doors.droonga.as_ref();
-    let droonga = droonga.map(|door| open_droonga(inputs, api, door));
-    if let Some(door) = &doors.haast {
-        open_haast(inputs, api, &token, door);
+    let droonga = droonga.map(|interface| open_droonga(inputs, api, interface));
+    if let Some(interface) = &doors.haast {
+        open_haast(inputs, api, &token, interface);
     }
-    if let Some(door) = &doors.heartbeat {
-        open_heartbeat(inputs, api, routes, door);
+    if let Some(interface) = &doors.heartbeat {
+        open_heartbeat(inputs, api, routes, interface);
     }
-    if let Some(door) = &doors.webrtc {
-        open_webrtc(inputs, door);
+    if let Some(interface) = &doors.webrtc {
+        open_webrtc(inputs, interface);
     }
     let ami = ami_hub::open(inputs, api, routes);
     open_http(inputs, api, (token, backups), (sysadm, droonga, ami));
 }
 
-fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, door: &HaastDoor) {
+fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, interface: &HaastDoor) {
     let haast = haast::HaastContext {
         view: api.view.clone(),
         actions: api.requests.clone(),
         on_dropped: on_dropped(inputs),
     };
-    if let Some(path) = &door.socket {
+    if let Some(path) = &interface.socket {
         match haast::bind(path) {
             Ok(listener) => drop(tokio::spawn(haast::serve(listener, haast.clone()))),
-            Err(error) => log_open_error("HAAst's door", &error),
+            Err(error) => log_open_error("HAAst", &error),
         }
     }
     let files = inputs.config.file.doors.tls.clone();
-    let Some((address, files)) = door.listen.zip(files) else {
+    let Some((address, files)) = interface.listen.zip(files) else {
         return;
     };
     match Tls::read(&files, &[]) {
         Ok(tls) => {
-            if let Some(listener) = bind("HAAst's door over TLS", address) {
+            if let Some(listener) = bind("HAAst over TLS", address) {
                 tokio::spawn(haast::serve_remote(listener, tls, token.clone(), haast));
             }
         }
-        Err(error) => log_open_error("HAAst's door over TLS", &error),
+        Err(error) => log_open_error("HAAst over TLS", &error),
     }
 }
 
@@ -80,18 +80,18 @@ fn open_heartbeat(
     inputs: &ListenerInputs,
     api: &ApiContext,
     routes: &mut Routes,
-    door: &HeartbeatDoor,
+    interface: &HeartbeatDoor,
 ) {
-    let listener = match pbx_compat::heartbeat::bind(&door.socket) {
+    let listener = match pbx_compat::heartbeat::bind(&interface.socket) {
         Ok(listener) => listener,
-        Err(error) => return log_open_error("Heartbeat's door", &error),
+        Err(error) => return log_open_error("Heartbeat", &error),
     };
     let links = &inputs.config.links;
     let udp_port = links.first().map_or(0, |link| link.listen.port());
     let (messages, peer_channel) = peers::queue_pair();
     let serving = pbx_compat::heartbeat::serve(
         listener,
-        heartbeat::settings(door, udp_port),
+        heartbeat::settings(interface, udp_port),
         api.view.clone(),
         api.requests.clone(),
         messages,
@@ -115,9 +115,9 @@ fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
     OnDropped::new(move |reason| count_reason(&dropped, reason))
 }
 
-fn log_open_error(door: &'static str, error: &(dyn std::error::Error + 'static)) {
+fn log_open_error(settings: &'static str, error: &(dyn std::error::Error + 'static)) {
     tracing::error!(
-        door,
+        door = settings,
         error = %chain(error),
         "cannot open a listener: the node runs without it"
     );
@@ -127,37 +127,37 @@ fn open_sysadm(
     inputs: &ListenerInputs,
     api: &ApiContext,
     token: Token,
-    door: &SysadmDoor,
+    interface: &SysadmDoor,
 ) -> Sysadm {
-    let (hub, events) = Hub::follow(api.clone(), storage(inputs, door));
+    let (hub, events) = Hub::follow(api.clone(), storage(inputs, interface));
     tokio::spawn(events);
     Sysadm::new(api.clone(), hub, token)
 }
 
 /// The storage that SysAdm reports, each named after the folder that is kept on it.
-fn storage(inputs: &ListenerInputs, door: &SysadmDoor) -> Vec<(String, PathBuf)> {
+fn storage(inputs: &ListenerInputs, interface: &SysadmDoor) -> Vec<(String, PathBuf)> {
     let file = &inputs.config.file;
-    if door.storage.is_empty() {
+    if interface.storage.is_empty() {
         return vec![
             ("record".into(), file.record_dir.clone()),
             ("config".into(), file.asterisk.config_dir.clone()),
         ];
     }
-    let folders = door.storage.iter();
+    let folders = interface.storage.iter();
     folders
         .map(|folder| (folder.display().to_string(), folder.clone()))
         .collect()
 }
 
-fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, door: &DroongaDoor) -> Droonga {
+fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, interface: &DroongaDoor) -> Droonga {
     let links = &inputs.config.links;
     let naming = Naming {
-        port: door.listen.port(),
+        port: interface.listen.port(),
         internal_port: links.first().map_or(0, |link| link.listen.port()),
-        tag: door.tag.clone(),
+        tag: interface.tag.clone(),
     };
     let droonga = Droonga::new(api.view.clone(), naming);
-    if let Some(listener) = bind("Droonga's door", door.listen) {
+    if let Some(listener) = bind("Droonga", interface.listen) {
         let dropped = inputs.metrics.clients_dropped.clone();
         let serving = droonga
             .clone()
@@ -189,10 +189,15 @@ fn open_http(
     serve_http(inputs, ["HTTP", "HTTPS"], listen, &router);
 }
 
-fn open_webrtc(inputs: &ListenerInputs, door: &WebrtcDoor) {
-    let router = webrtc::router(&door.paths, inputs.core.clone(), on_dropped(inputs));
+fn open_webrtc(inputs: &ListenerInputs, interface: &WebrtcDoor) {
+    let router = webrtc::router(&interface.paths, inputs.core.clone(), on_dropped(inputs));
     let names = ["WebRTC phones' ws", "WebRTC phones' wss"];
-    serve_http(inputs, names, (door.listen, door.tls_listen), &router);
+    serve_http(
+        inputs,
+        names,
+        (interface.listen, interface.tls_listen),
+        &router,
+    );
 }
 
 /// Serves `router` on a plain port and on one for TLS, as far as they are asked for.
@@ -220,11 +225,11 @@ fn serve_http(
     }
 }
 
-fn bind(door: &'static str, address: SocketAddr) -> Option<TcpListener> {
+fn bind(settings: &'static str, address: SocketAddr) -> Option<TcpListener> {
     let bound = tcp_listener::bind(address, false);
     bound
         .inspect_err(|error| {
-            tracing::error!(door, %address, %error, "cannot open a listener: free its port; the node runs without it");
+            tracing::error!(door = settings, %address, %error, "cannot open a listener: free its port; the node runs without it");
         })
         .ok()
 }

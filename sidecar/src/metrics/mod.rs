@@ -48,7 +48,7 @@ pub struct Metrics {
     /// Clients that were dropped, by reason.
     pub clients_dropped: Family<Reason, Counter>,
     /// Incoming peer streams that were refused, by reason.
-    pub channel_refused: Family<Reason, Counter>,
+    pub peer_streams_refused: Family<Reason, Counter>,
     /// Messages that found their queue full.
     pub queue_full: Counter,
     /// Moves that were not made, by reason.
@@ -119,7 +119,7 @@ impl Metrics {
                 "doors_dropped",
                 "Clients of the doors that were dropped, by reason",
             ),
-            channel_refused: register(
+            peer_streams_refused: register(
                 metrics_registry,
                 "channel_refused",
                 "TCP connections to the heartbeat port that came to nothing, by reason",

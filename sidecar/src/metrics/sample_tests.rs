@@ -18,7 +18,7 @@ fn series() {
         &metrics.fence.events,
         &metrics.actions,
         &metrics.clients_dropped,
-        &metrics.channel_refused,
+        &metrics.peer_streams_refused,
         &metrics.suppressed,
         &metrics.hooks,
         &metrics.calls.ended_legs,

@@ -66,11 +66,11 @@ async fn send_config(
 }
 
 /// For each request from the controller, asks the peers in turn until one has a configuration.
-pub async fn fetch(channel: Dialer, own: usize, mut fetch_requests: mpsc::Receiver<FetchReply>) {
+pub async fn fetch(dialer: Dialer, own: usize, mut fetch_requests: mpsc::Receiver<FetchReply>) {
     while let Some(reply) = fetch_requests.recv().await {
         let mut found = None;
         for seat in (0..MAX_NODES).filter(|seat| *seat != own) {
-            if let Ok(bundle) = fetch_from(&channel, seat).await
+            if let Ok(bundle) = fetch_from(&dialer, seat).await
                 && !bundle.is_empty()
             {
                 found = Some((seat, bundle));
@@ -82,8 +82,8 @@ pub async fn fetch(channel: Dialer, own: usize, mut fetch_requests: mpsc::Receiv
     }
 }
 
-async fn fetch_from(channel: &Dialer, seat: usize) -> Result<Vec<u8>, PeerStreamError> {
-    let opened = timeout(CONNECT_TIMEOUT, channel.open(seat, Service::Configuration));
+async fn fetch_from(dialer: &Dialer, seat: usize) -> Result<Vec<u8>, PeerStreamError> {
+    let opened = timeout(CONNECT_TIMEOUT, dialer.open(seat, Service::Configuration));
     let timed_out = |_| PeerStreamError::Timeout(TRANSFER_TIMEOUT);
     let mut stream = opened.await.map_err(timed_out)??;
     let read = timeout(

@@ -85,7 +85,7 @@ impl PeerStreams {
 
     /// Accepts streams on every link, for the services that have taken their route.
     pub fn listen(self, metrics: &Metrics) {
-        let refused = metrics.channel_refused.clone();
+        let refused = metrics.peer_streams_refused.clone();
         let own = self.config.settings.seat.0;
         let listeners = Listeners::new(self.keys, own, self.routes, move |reason| {
             count_reason(&refused, reason);

@@ -24,10 +24,10 @@ const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Sends this node's report to the node in `seat` for as long as the sidecar runs.
-pub async fn send_reports(channel: Dialer, seat: usize, report: watch::Receiver<Arc<Report>>) {
+pub async fn send_reports(dialer: Dialer, seat: usize, report: watch::Receiver<Arc<Report>>) {
     let mut backoff = MIN_BACKOFF;
     loop {
-        match channel.open(seat, Service::Report).await {
+        match dialer.open(seat, Service::Report).await {
             Ok(stream) => {
                 backoff = MIN_BACKOFF;
                 if let Err(error) = send_on_stream(stream, report.clone()).await {
@@ -72,8 +72,8 @@ async fn send_on_stream(
             ..Report::clone(&report.borrow_and_update())
         };
         let json = serde_json::to_vec(&trimmed).expect("a report is JSON");
-        let configured_address = timeout(WRITE_TIMEOUT, write_message(&mut stream, &json)).await;
-        configured_address.unwrap_or(Err(PeerStreamError::Timeout(WRITE_TIMEOUT)))?;
+        let written = timeout(WRITE_TIMEOUT, write_message(&mut stream, &json)).await;
+        written.unwrap_or(Err(PeerStreamError::Timeout(WRITE_TIMEOUT)))?;
     }
 }
 

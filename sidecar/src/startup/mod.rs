@@ -47,7 +47,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (snapshots_tx, snapshots) = mpsc::channel(FLIGHT_SNAPSHOT_QUEUE);
     let (view_tx, view) = watch::channel(daemon::view_before_start());
     let (role_tx, role) = watch::channel(RoleState::default());
-    let (keys, channel_keys) = watch::channel(stream_keys(&config.keys));
+    let (keys, stream_keys_rx) = watch::channel(stream_keys(&config.keys));
     let core_channels = daemon::Channels {
         inbox,
         outbox,
@@ -89,7 +89,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (controller_tx, requests) = mpsc::channel(REQUESTS);
     let (job_updates, _) = broadcast::channel(pbx_api::JOB_UPDATES_CAPACITY);
     let next_job_id = Arc::new(AtomicU64::new(1));
-    network::spawn(network::ListenerInputs {
+    network::spawn(network::NetworkInputs {
         listeners: listeners::ListenerInputs {
             config: config.clone(),
             report: report_rx,
@@ -102,7 +102,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         },
         role,
         asterisk: asterisk_rx,
-        keys: channel_keys,
+        keys: stream_keys_rx,
         configurations: peer_streams::configuration::ConfigChannels {
             in_use,
             fetch_requests: fetch_rx,
@@ -171,7 +171,7 @@ fn spawn_core(
 ) -> anyhow::Result<()> {
     let core = move || {
         let is_ahead = pbx_guard::schedule::raise_priority();
-        tracing::info!(is_ahead, "the core's thread begins");
+        tracing::info!(is_ahead, "the core's thread has started");
         let result = runtime().and_then(|runtime| {
             runtime.block_on(async {
                 let daemon = Daemon::start(&config, records, metrics, channels, gate).await?;

@@ -14,7 +14,7 @@ use crate::listeners;
 use crate::peer_streams::{PeerStreams, configuration};
 
 /// The ends of the queues that this thread holds.
-pub struct ListenerInputs {
+pub struct NetworkInputs {
     pub listeners: listeners::ListenerInputs,
     pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
@@ -31,7 +31,7 @@ pub struct ListenerInputs {
 }
 
 /// Starts the thread. A panic ends the process, and the guard starts it again within 50 ms.
-pub fn spawn(inputs: ListenerInputs) -> anyhow::Result<()> {
+pub fn spawn(inputs: NetworkInputs) -> anyhow::Result<()> {
     listeners::fd_limit::raise();
     let runtime = super::runtime()?;
     let network = move || {
@@ -45,7 +45,7 @@ pub fn spawn(inputs: ListenerInputs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run(mut inputs: ListenerInputs) {
+async fn run(mut inputs: NetworkInputs) {
     // A restarted sidecar reports nothing before its core knows whether it still serves.
     if inputs.listeners.report.changed().await.is_err() {
         return;
@@ -69,9 +69,9 @@ async fn run(mut inputs: ListenerInputs) {
     let backups = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
     let vips = config.vip_plan.iter().flat_map(|plan| &plan.addresses);
     pbx_calls::start(pbx_calls::Inputs {
-        active_rx: inputs.role,
+        role: inputs.role,
         asterisk: inputs.asterisk,
-        channel: streams.dialer.clone(),
+        dialer: streams.dialer.clone(),
         incoming: streams.routes.subscribe(Service::Calls),
         own_seat: config.settings.seat.0.into(),
         record_dir: config.file.record_dir.clone(),

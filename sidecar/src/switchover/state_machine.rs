@@ -163,7 +163,7 @@ enum Stage {
     HandingOver {
         until: BootTime,
         /// With Move: how many calls there are, and how many cannot be taken along.
-        outlook: Option<HandoverForecast>,
+        forecast: Option<HandoverForecast>,
     },
     /// The role has moved, and the remaining calls continue here.
     Draining,
@@ -232,22 +232,22 @@ impl Switchover {
         self.hand_over(now, None)
     }
 
-    /// The peers that could be reached know the calls. `outlook` is the calls' expected fate, if known.
+    /// The peers that could be reached know the calls. `forecast` is the calls' expected fate, if known.
     pub fn on_calls_replicated(
         &mut self,
         now: BootTime,
-        outlook: Option<HandoverForecast>,
+        forecast: Option<HandoverForecast>,
     ) -> Option<SwitchoverStep> {
         if self.stage != Stage::ReplicatingCalls {
             return None;
         }
-        self.hand_over(now, outlook)
+        self.hand_over(now, forecast)
     }
 
     fn hand_over(
         &mut self,
         now: BootTime,
-        outlook: Option<HandoverForecast>,
+        forecast: Option<HandoverForecast>,
     ) -> Option<SwitchoverStep> {
         let request = &self.progress.as_ref()?.request;
         let is_drain = request.strategy == SwitchoverStrategy::Drain;
@@ -258,7 +258,7 @@ impl Switchover {
         };
         self.stage = Stage::HandingOver {
             until: now.after(ANSWER_TIMEOUT),
-            outlook,
+            forecast,
         };
         Some(step)
     }
@@ -284,8 +284,8 @@ impl Switchover {
                     "the role has moved; calls may end in peace",
                 );
             }
-            Stage::HandingOver { outlook, .. } => {
-                self.end(SwitchoverState::Done, &completion_message(outlook));
+            Stage::HandingOver { forecast, .. } => {
+                self.end(SwitchoverState::Done, &completion_message(forecast));
             }
             Stage::Waiting { .. } | Stage::Unregistering | Stage::ReplicatingCalls => {
                 self.end(
@@ -415,9 +415,9 @@ fn check_preconditions(
     }
 }
 
-/// The final message of a move; there is an outlook if it took calls along.
-fn completion_message(outlook: Option<HandoverForecast>) -> String {
-    match outlook {
+/// The final message of a move; there is a forecast if it took calls along.
+fn completion_message(forecast: Option<HandoverForecast>) -> String {
+    match forecast {
         None | Some(HandoverForecast { calls: 0, .. }) => "the role has moved".to_owned(),
         Some(HandoverForecast {
             calls,

@@ -57,7 +57,7 @@ fn an_immediate_move_unregisters_asks_and_is_done_with_the_demotion() {
 
 #[test]
 fn move_strategy_replicates_calls_first_and_reports_lost_ones() {
-    for (outlook, expected) in [
+    for (forecast, expected) in [
         (None, "the role has moved"),
         (Some((0, 0)), "the role has moved"),
         (Some((3, 0)), "takes over all calls: 3"),
@@ -68,11 +68,11 @@ fn move_strategy_replicates_calls_first_and_reports_lost_ones() {
             switchover.on_unregistered(at(3)),
             Some(SwitchoverStep::ReplicateCalls)
         );
-        let outlook = outlook.map(|(calls, ending)| HandoverForecast {
+        let forecast = forecast.map(|(calls, ending)| HandoverForecast {
             calls,
             unrecoverable: ending,
         });
-        let step = switchover.on_calls_replicated(at(5), outlook);
+        let step = switchover.on_calls_replicated(at(5), forecast);
         let is_at_once = |step| {
             matches!(
                 step,
@@ -86,7 +86,7 @@ fn move_strategy_replicates_calls_first_and_reports_lost_ones() {
         assert_eq!(
             switchover.on_calls_replicated(at(6), None),
             None,
-            "told late"
+            "a late acknowledgement is ignored"
         );
         switchover.on_demoted();
         let progress = switchover.progress().unwrap();

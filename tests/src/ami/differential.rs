@@ -81,19 +81,19 @@ pub fn answers(stand: &AmiHubFixture) -> Result<Vec<(String, String)>> {
 }
 
 fn both((user, dialogue): (Option<&'static str>, &str)) -> Result<(String, String)> {
-    let at = |door: AmiEndpoint| {
-        let user = user.unwrap_or(door.user);
-        talk(AmiEndpoint { user, ..door }, dialogue)
+    let at = |endpoint: AmiEndpoint| {
+        let user = user.unwrap_or(endpoint.user);
+        talk(AmiEndpoint { user, ..endpoint }, dialogue)
     };
     Ok((at(DIRECT)?, at(HUB)?))
 }
 
 /// For each filter, the events of one call as delivered by Asterisk and by the hub.
 pub fn events(stand: &AmiHubFixture) -> Result<Vec<(String, String)>> {
-    let heard = |filter: &&[(&str, &str)]| {
+    let received = |filter: &&[(&str, &str)]| {
         let mut clients = Vec::new();
-        for door in [DIRECT, HUB] {
-            let mut client = Client::connect_with(door, "call,dialplan")?;
+        for endpoint in [DIRECT, HUB] {
+            let mut client = Client::connect_with(endpoint, "call,dialplan")?;
             let filter = [&[("Operation", "Add")], *filter].concat();
             let answer = client.request("Filter", &filter)?;
             ensure!(answer.contains("Success"), "{filter:?}: {answer}");
@@ -110,7 +110,7 @@ pub fn events(stand: &AmiHubFixture) -> Result<Vec<(String, String)>> {
         let [by_asterisk, by_the_hub] = [0, 1].map(|at| received_events(&mut clients[at]));
         Ok((by_asterisk?, by_the_hub?))
     };
-    stand.run(|| FILTERS.iter().map(heard).collect())?
+    stand.run(|| FILTERS.iter().map(received).collect())?
 }
 
 /// Names and channels of the call's events, until there are no more.
@@ -123,9 +123,9 @@ fn received_events(client: &mut Client) -> Result<String> {
     while let Ok(event) = client.message() {
         if event.contains("Channel: Local/brief@default") {
             let lines = event.lines();
-            let telling =
+            let reporting =
                 lines.filter(|line| line.starts_with("Event: ") || line.starts_with("Channel: "));
-            events.extend(telling.flat_map(|line| [line, "\n"]));
+            events.extend(reporting.flat_map(|line| [line, "\n"]));
         }
     }
     Ok(events)
@@ -146,15 +146,15 @@ pub(super) fn fill() -> Result<()> {
     Ok(())
 }
 
-fn talk(door: AmiEndpoint, dialogue: &str) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(door.address), TIMEOUT)
-        .with_context(|| format!("connect to {}", door.address))?;
+fn talk(endpoint: AmiEndpoint, dialogue: &str) -> Result<String> {
+    let mut stream = TcpStream::connect_timeout(&SocketAddr::V4(endpoint.address), TIMEOUT)
+        .with_context(|| format!("connect to {}", endpoint.address))?;
     stream
         .set_read_timeout(Some(TIMEOUT))
         .context("set up the connection")?;
     let login = format!(
         "Action: Login\r\nUsername: {}\r\nSecret: {SECRET}\r\nEvents: off\r\n\r\n",
-        door.user
+        endpoint.user
     );
     stream
         .write_all((login + dialogue).as_bytes())
@@ -162,15 +162,15 @@ fn talk(door: AmiEndpoint, dialogue: &str) -> Result<String> {
     stream
         .shutdown(Shutdown::Write)
         .context("close the sending side")?;
-    let (mut heard, mut piece) = (Vec::new(), vec![0; PIECE_BYTES]);
+    let (mut received, mut piece) = (Vec::new(), vec![0; PIECE_BYTES]);
     loop {
         match stream.read(&mut piece).context("read the answers")? {
             0 => break,
-            count => heard.extend_from_slice(&piece[..count]),
+            count => received.extend_from_slice(&piece[..count]),
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    let text = String::from_utf8_lossy(&heard);
+    let text = String::from_utf8_lossy(&received);
     let lines = text.lines().filter(|line| !line.starts_with("Timestamp: "));
     Ok(lines.map(normalize).collect::<Vec<_>>().join("\n"))
 }

@@ -148,10 +148,10 @@ impl AmiHubFixture {
         Ok(())
     }
 
-    /// Waits until `door` answers a Ping.
-    pub fn wait_ready(&self, door: AmiEndpoint, name: &str) -> Result<()> {
+    /// Waits until `endpoint` answers a Ping.
+    pub fn wait_ready(&self, endpoint: AmiEndpoint, name: &str) -> Result<()> {
         wait_until(name, BOOT_TIMEOUT, || {
-            let answer = self.run(|| client::Client::connect(door)?.request("Ping", &[]))?;
+            let answer = self.run(|| client::Client::connect(endpoint)?.request("Ping", &[]))?;
             Ok(answer.is_ok_and(|answer| answer.contains("Pong")))
         })
     }

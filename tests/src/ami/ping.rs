@@ -20,14 +20,15 @@ pub const FORCE_FORWARD: Headers = &[("Note", "for itself")];
 /// Total pings per second of `clients` concurrent, pipelining clients.
 pub fn rate(
     stand: &AmiHubFixture,
-    door: AmiEndpoint,
+    endpoint: AmiEndpoint,
     headers: Headers,
     clients: usize,
     time: Duration,
 ) -> Result<f64> {
     stand.run(|| {
         // Connect sequentially: Asterisk's listen backlog is five, so concurrent connections can be dropped silently.
-        let clients: Result<Vec<Client>> = (0..clients).map(|_| Client::connect(door)).collect();
+        let clients: Result<Vec<Client>> =
+            (0..clients).map(|_| Client::connect(endpoint)).collect();
         let clients = clients?;
         let start = Barrier::new(clients.len());
         let one = |client: &Client| -> Result<(usize, Duration)> {
@@ -53,13 +54,14 @@ pub fn rate(
 /// Round-trip times in microseconds when `clients` concurrent clients each send `count` sequential pings.
 pub fn times_of_many_us(
     stand: &AmiHubFixture,
-    door: AmiEndpoint,
+    endpoint: AmiEndpoint,
     headers: Headers,
     clients: usize,
     count: usize,
 ) -> Result<Vec<f64>> {
     stand.run(|| {
-        let clients: Result<Vec<Client>> = (0..clients).map(|_| Client::connect(door)).collect();
+        let clients: Result<Vec<Client>> =
+            (0..clients).map(|_| Client::connect(endpoint)).collect();
         let clients = clients?;
         let start = Barrier::new(clients.len());
         let one = |client: &Client| {
@@ -102,8 +104,8 @@ fn flood(client: &Client, headers: Headers, time: Duration) -> Result<(usize, Du
 }
 
 /// Round-trip times of `count` sequential pings, in microseconds.
-pub fn times_us(stand: &AmiHubFixture, door: AmiEndpoint, count: usize) -> Result<Vec<f64>> {
-    stand.run(|| sequential(&Client::connect(door)?, &[], count))?
+pub fn times_us(stand: &AmiHubFixture, endpoint: AmiEndpoint, count: usize) -> Result<Vec<f64>> {
+    stand.run(|| sequential(&Client::connect(endpoint)?, &[], count))?
 }
 
 fn sequential(client: &Client, headers: Headers, count: usize) -> Result<Vec<f64>> {

@@ -44,7 +44,7 @@ pub fn install() -> Result<()> {
 /// Runs every client against both Asterisk and the hub.
 pub fn run(stand: &AmiHubFixture) -> Result<Vec<ClientOutput>> {
     stand.run(differential::fill)??;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for script in PYTHON {
         let [python, script_path] = clients::python(script)?;
         let command = || {
@@ -52,7 +52,7 @@ pub fn run(stand: &AmiHubFixture) -> Result<Vec<ClientOutput>> {
             command.arg(&script_path);
             command
         };
-        told.push(run_against_both(script, command)?);
+        reported.push(run_against_both(script, command)?);
     }
     for script in NODE {
         let [script_path, node_modules] = clients::node(script)?;
@@ -61,7 +61,7 @@ pub fn run(stand: &AmiHubFixture) -> Result<Vec<ClientOutput>> {
             command.env("NODE_PATH", &node_modules).arg(&script_path);
             command
         };
-        told.push(run_against_both(script, command)?);
+        reported.push(run_against_both(script, command)?);
     }
     let (package, script) = PERL;
     let library = clients::debian(package)?.join("usr/share/perl5");
@@ -72,27 +72,27 @@ pub fn run(stand: &AmiHubFixture) -> Result<Vec<ClientOutput>> {
             .arg(clients::asset(script));
         command
     };
-    told.push(run_against_both(script, command)?);
+    reported.push(run_against_both(script, command)?);
     let classes = compile(stand)?;
     let command = || {
         let mut command = stand.command("java");
         command.args(["-cp", &classes, JAVA.1]);
         command
     };
-    told.push(run_against_both(JAVA.1, command)?);
-    Ok(told)
+    reported.push(run_against_both(JAVA.1, command)?);
+    Ok(reported)
 }
 
 fn run_against_both(program: &'static str, command: impl Fn() -> Command) -> Result<ClientOutput> {
-    let ask = |door: AmiEndpoint| {
+    let ask = |endpoint: AmiEndpoint| {
         let mut command = command();
         command.args([
-            &door.address.ip().to_string(),
-            &door.address.port().to_string(),
-            door.user,
+            &endpoint.address.ip().to_string(),
+            &endpoint.address.port().to_string(),
+            endpoint.user,
             SECRET,
         ]);
-        output_of(&mut command).with_context(|| format!("{program} at {}", door.address))
+        output_of(&mut command).with_context(|| format!("{program} at {}", endpoint.address))
     };
     Ok(ClientOutput {
         program,

@@ -244,7 +244,7 @@ impl BareHosts {
 
     /// Waits until one host is active and all others could take over, as the active knows too; returns the active one.
     pub fn wait_healthy(&self, timeout: Duration) -> Result<usize> {
-        let mut whole_since = None;
+        let mut healthy_since = None;
         wait_until("one active and ready standbys", timeout, || {
             let reports = (0..self.count()).filter_map(|index| self.report(index).ok());
             // The active also reports ready, so check the role too.
@@ -252,10 +252,10 @@ impl BareHosts {
                 |report: &Report| report.ready && report.role == ReportedRole::Standby;
             let ready = reports.filter(is_ready_standby).count();
             if self.actives().len() != 1 || ready + 1 < self.count() {
-                whole_since = None;
+                healthy_since = None;
                 return Ok(false);
             }
-            let since = *whole_since.get_or_insert_with(Instant::now);
+            let since = *healthy_since.get_or_insert_with(Instant::now);
             Ok(since.elapsed() >= REPORT_TIMEOUT)
         })
         .with_context(|| self.describe())?;

@@ -74,11 +74,11 @@ impl BareHosts {
     pub fn wait_metrics(&self, lines: &[&str], limit: Duration) -> Result<()> {
         let wanted: Vec<String> = lines.iter().map(|line| format!("\n{line}\n")).collect();
         wait_until(&format!("every host to tell {lines:?}"), limit, || {
-            let tells = |index| {
+            let reports = |index| {
                 let metrics = self.metrics(index).unwrap_or_default();
                 wanted.iter().all(|line| metrics.contains(line))
             };
-            Ok((0..self.count()).all(tells))
+            Ok((0..self.count()).all(reports))
         })
     }
 

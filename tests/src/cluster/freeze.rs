@@ -115,7 +115,7 @@ impl Frozen {
             "populated 0".to_owned(),
             value.to_owned(),
         ];
-        let told = match self.freezer {
+        let reported = match self.freezer {
             Freezer::Unified => "cgroup.events",
             Freezer::Old => file,
         };
@@ -123,8 +123,8 @@ impl Frozen {
             wait_until("the freezer", FREEZE_TIMEOUT, || {
                 // The v1 freezer can miss a process that is being forked, so repeat the write.
                 order(group)?;
-                let events = fs::read_to_string(group.join(told));
-                let events = events.with_context(|| format!("read {told}"))?;
+                let events = fs::read_to_string(group.join(reported));
+                let events = events.with_context(|| format!("read {reported}"))?;
                 Ok(events
                     .lines()
                     .any(|line| wanted.iter().any(|wanted| wanted == line)))

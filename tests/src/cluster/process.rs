@@ -47,8 +47,8 @@ pub(super) fn start(folder: &Path, name: &str, command: &[String]) -> Result<()>
 /// Like `start`, but restarts the daemon when it exits, as kubelet does for control plane components. The scheduler exits when it
 /// finds its pod cache inconsistent, which API outages can cause. The daemon dies with its supervising shell.
 pub(super) fn start_supervised(folder: &Path, name: &str, command: &[String]) -> Result<()> {
-    let keeper = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
-    let kept = ["sh", "-c", keeper, name].map(str::to_owned);
+    let restart_loop = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
+    let kept = ["sh", "-c", restart_loop, name].map(str::to_owned);
     start(folder, name, &[&kept[..], command].concat())
 }
 

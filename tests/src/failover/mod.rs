@@ -261,8 +261,8 @@ fn inject(
 
 /// Floods a node with unauthenticated, heartbeat-sized datagrams.
 fn flood(lan: &Lan, node: usize) -> Result<()> {
-    let (_, stranger) = clients(lan);
-    let socket = stranger.udp_socket(0)?;
+    let (_, other_client) = clients(lan);
+    let socket = other_client.udp_socket(0)?;
     let target = (lan.hosts()[node].address, HEARTBEAT_PORT);
     socket.connect(target).context("name the target")?;
     let (begun, mut sent) = (Instant::now(), 0_u32);

@@ -142,8 +142,8 @@ impl Pacemaker {
     fn configure(&self) -> Result<()> {
         wait_until("all nodes of pacemaker", HEALTHY_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(500));
-            let told = self.ask(0, &["crm_mon", "-1"]).unwrap_or_default();
-            Ok(told.contains("Online: [ node0 node1 node2 ]"))
+            let reported = self.ask(0, &["crm_mon", "-1"]).unwrap_or_default();
+            Ok(reported.contains("Online: [ node0 node1 node2 ]"))
         })?;
         for (scope, xml) in cib() {
             wait_until(
@@ -198,19 +198,19 @@ impl HaSystem for Pacemaker {
         wait_until("a whole pacemaker", HEALTHY_TIMEOUT, || {
             std::thread::sleep(Duration::from_millis(300));
             // Query the third node, which is always up.
-            let told = self
+            let reported = self
                 .ask(NODES - 1, &["crm_mon", "-1", "-n"])
                 .unwrap_or_default();
-            let online = told.matches(": online").count();
-            let services = told
+            let online = reported.matches(": online").count();
+            let services = reported
                 .lines()
                 .filter(|line| line.contains("responder") && line.contains("Started"))
                 .count();
-            let addresses = told
+            let addresses = reported
                 .lines()
                 .filter(|line| line.contains("IPaddr2") && line.contains("Started"))
                 .count();
-            if told.contains("Failed Resource Actions") {
+            if reported.contains("Failed Resource Actions") {
                 self.ask(NODES - 1, &["crm_resource", "--cleanup"]).ok();
                 return Ok(false);
             }

@@ -23,7 +23,7 @@ pub struct FaultOutcome {
     #[serde(rename = "untrue_ms")]
     pub stale_status_ms: f64,
     /// The reasons that the status reported, in order of appearance.
-    pub said: Vec<String>,
+    pub reasons: Vec<String>,
     /// Whether the status reported a problem at the end of a lasting fault.
     #[serde(rename = "is_told")]
     pub is_reported: bool,
@@ -32,8 +32,8 @@ pub struct FaultOutcome {
 }
 
 /// Appends a reason unless it is already listed.
-fn note(said: &mut Vec<String>, word: &str) {
-    if !said.iter().any(|known| known == word) {
-        said.push(word.to_owned());
+fn note(reasons: &mut Vec<String>, word: &str) {
+    if !reasons.iter().any(|known| known == word) {
+        reasons.push(word.to_owned());
     }
 }

@@ -71,16 +71,16 @@ pub fn run_fault(office: &TestCluster, nodes: usize, steps: &Steps) -> Result<Fa
     let probe = office.probe(office.service()?)?;
     std::thread::sleep(KUBE_PROXY_IDLE);
     let begun_at = Moment::now();
-    let done = run_steps(&scene, steps).and_then(|is_told| {
+    let done = run_steps(&scene, steps).and_then(|is_reported| {
         let serving = office.serving_address()?;
         probe.wait_answered_by(serving, ANSWERS_AFTER, ANSWERED_WITHIN)?;
-        Ok(is_told)
+        Ok(is_reported)
     });
     // Stop probing even after a failure.
     let log = probe.finish()?;
-    let is_told = done?;
+    let is_reported = done?;
     let seen = office.watcher.seen_since(begun_at);
-    Ok(judge(&before, &seen, &log, begun_at, is_told))
+    Ok(judge(&before, &seen, &log, begun_at, is_reported))
 }
 
 /// Waits until no node is missing: two of three nodes already count as redundant.
@@ -114,13 +114,13 @@ fn run_steps(scene: &FaultContext, steps: &Steps) -> Result<bool> {
         std::thread::sleep(steps.lasts);
     }
     let status = scene.test_cluster.watcher.view().status;
-    let is_told = is_troubled(&status) || has_remark(&status);
+    let is_reported = is_troubled(&status) || has_remark(&status);
     // After a failure too: the next fault needs a whole system.
     let healed = (steps.heal)(scene);
     inflicted.context("inflict the fault")?;
     healed.context("end the fault")?;
     wait_complete(scene.test_cluster)?;
-    Ok(is_told)
+    Ok(is_reported)
 }
 
 fn judge(
@@ -128,7 +128,7 @@ fn judge(
     seen: &[ObservedChange],
     log: &ProbeLog,
     begun_at: Moment,
-    is_told: bool,
+    is_reported: bool,
 ) -> FaultOutcome {
     let statuses: Vec<(Moment, &PbxClusterStatus)> = seen
         .iter()
@@ -150,7 +150,7 @@ fn judge(
         .collect();
     answers.sort();
     let of_fault = answers.partition_point(|(at, _)| *at < begun_at);
-    let (moves, said) = moves_and_causes(before, statuses.iter().map(|(_, status)| *status));
+    let (moves, reasons) = moves_and_causes(before, statuses.iter().map(|(_, status)| *status));
     #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]
     let dual = interleaved_answers(answers.iter().copied()) as f64;
     FaultOutcome {
@@ -161,8 +161,8 @@ fn judge(
         dual,
         moves,
         stale_status_ms: longest_mismatch_ms(&claims, &answers[of_fault..], log.ended_at),
-        said,
-        is_reported: is_told,
+        reasons,
+        is_reported,
         is_stalled: log.is_stalled(),
     }
 }
@@ -180,13 +180,13 @@ fn moves_and_causes<'a>(
     statuses: impl Iterator<Item = &'a PbxClusterStatus>,
 ) -> (usize, Vec<String>) {
     let known = before.status.epoch.unwrap_or_default();
-    let (mut moves, mut said) = (Vec::new(), Vec::new());
+    let (mut moves, mut reasons) = (Vec::new(), Vec::new());
     for status in statuses {
         for record in status.failover_history.iter().rev() {
             let is_move = record.from.as_ref() != Some(&record.to);
             if record.epoch > known && is_move && !moves.contains(&record.epoch) {
                 moves.push(record.epoch);
-                note(&mut said, &format!("{:?}", record.cause));
+                note(&mut reasons, &format!("{:?}", record.cause));
             }
         }
         let conditions = status.conditions.iter();
@@ -194,8 +194,8 @@ fn moves_and_causes<'a>(
             REPORTING_CONDITIONS.contains(&one.type_.as_str()) && one.status != "True"
         });
         for condition in wrong {
-            note(&mut said, &condition.reason);
+            note(&mut reasons, &condition.reason);
         }
     }
-    (moves.len(), said)
+    (moves.len(), reasons)
 }

@@ -93,13 +93,13 @@ pub fn run_fault(hosts: &mut BareHosts, steps: &Steps) -> Result<FaultOutcome> {
             standby: (active + 1) % hosts.count(),
             hosts,
         };
-        let is_told = run_steps(scene, steps, &asking, &watch)?;
-        Ok((begun_at, is_told))
+        let is_reported = run_steps(scene, steps, &asking, &watch)?;
+        Ok((begun_at, is_reported))
     });
     // Stop probing even after a failure.
     let (log, looks) = (asking.finish()?, watch.finish()?);
-    let (begun_at, is_told) = done?;
-    Ok(judge(&log, &looks, begun_at, is_told))
+    let (begun_at, is_reported) = done?;
+    Ok(judge(&log, &looks, begun_at, is_reported))
 }
 
 /// Injects and heals the fault; returns whether the status reported a problem before the healing.
@@ -113,7 +113,7 @@ fn run_steps(
     if inflicted.is_ok() {
         std::thread::sleep(steps.lasts);
     }
-    let is_told = watch.reports_problem();
+    let is_reported = watch.reports_problem();
     // After a failure too: the next fault needs whole hosts.
     let healed = (steps.heal)(&mut scene);
     inflicted.context("inflict the fault")?;
@@ -123,28 +123,28 @@ fn run_steps(
     wait_until("answers after the fault", HEALTHY_TIMEOUT, || {
         Ok(asking.answered() > answered + ANSWERS_AFTER)
     })?;
-    Ok(is_told)
+    Ok(is_reported)
 }
 
 fn judge(
     log: &RequestLog,
     looks: &[StatusSample],
     begun_at: Moment,
-    is_told: bool,
+    is_reported: bool,
 ) -> FaultOutcome {
     let claims: Vec<_> = looks.iter().map(|look| (look.at, look.serving())).collect();
     let of_client = log.answers.iter();
     let of_client = of_client.filter(|one| one.from == RequestOrigin::Client && one.at >= begun_at);
     let answers: Vec<_> = of_client.map(|answer| (answer.at, answer.by)).collect();
-    let (moves, said) = moves_and_causes(looks, begun_at);
+    let (moves, reasons) = moves_and_causes(looks, begun_at);
     FaultOutcome {
         gap_ms: log.longest_gap_ms(begun_at),
         #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]
         dual: log.interleaved_answers() as f64,
         moves,
         stale_status_ms: longest_mismatch_ms(&claims, &answers, log.ended_at),
-        said,
-        is_reported: is_told,
+        reasons,
+        is_reported,
         is_stalled: log.is_stalled(),
     }
 }
@@ -153,19 +153,19 @@ fn judge(
 fn moves_and_causes(looks: &[StatusSample], begun_at: Moment) -> (usize, Vec<String>) {
     let known = looks.iter().rfind(|look| look.at < begun_at);
     let epoch = known.map_or(0, StatusSample::epoch);
-    let (mut moves, mut said) = (Vec::new(), Vec::new());
+    let (mut moves, mut reasons) = (Vec::new(), Vec::new());
     for report in looks.iter().flat_map(|look| look.reports.iter().flatten()) {
         for (of, entry) in report.ledger.entries.range(epoch + 1..) {
             if entry.from.as_ref() != Some(&entry.to) && !moves.contains(of) {
                 moves.push(*of);
-                note(&mut said, &format!("{:?}", entry.cause));
+                note(&mut reasons, &format!("{:?}", entry.cause));
             }
         }
         if let Some(problem) = &report.problem {
-            note(&mut said, &problem.reason);
+            note(&mut reasons, &problem.reason);
         }
     }
-    (moves.len(), said)
+    (moves.len(), reasons)
 }
 
 /// The reports of all hosts that responded at one moment.

@@ -66,10 +66,10 @@ pub fn measure() -> Result<Coverage> {
 }
 
 /// Parses the output of `cargo test`.
-fn worked(said: &str) -> Coverage {
+fn worked(output: &str) -> Coverage {
     let mut found = Coverage::default();
     for through in &TESTS {
-        if has_passed(said, through.test) {
+        if has_passed(output, through.test) {
             found.clients.extend(through.clients);
         } else {
             found.failed.push(through.test.to_owned());
@@ -79,8 +79,8 @@ fn worked(said: &str) -> Coverage {
 }
 
 /// A test's output may stand between its name and its result.
-fn has_passed(said: &str, test: &str) -> bool {
-    let Some((_, rest)) = said.split_once(&format!("::{test} ... ")) else {
+fn has_passed(output: &str, test: &str) -> bool {
+    let Some((_, rest)) = output.split_once(&format!("::{test} ... ")) else {
         return false;
     };
     let own = rest.split("\ntest ").next().unwrap_or_default();
@@ -94,15 +94,15 @@ mod tests {
     #[test]
     fn clients_count_only_when_their_test_passed() {
         let [events, linux_ha] = TESTS.map(|through| through.test);
-        let said = format!(
+        let output = format!(
             "running 1 test\ntest interfaces::{events} ... ok\n\ntest result: ok. 1 passed;\n\
              running 1 test\ntest interfaces::{linux_ha} ... FAILED\n\nfailures:\n"
         );
-        let found = worked(&said);
+        let found = worked(&output);
         assert_eq!(found.clients, TESTS[0].clients);
         assert_eq!(found.failed, [linux_ha]);
-        let said = format!("test interfaces::{linux_ha} ... a word of its own\nok\n");
-        assert_eq!(worked(&said).clients, TESTS[1].clients);
+        let output = format!("test interfaces::{linux_ha} ... a word of its own\nok\n");
+        assert_eq!(worked(&output).clients, TESTS[1].clients);
         assert_eq!(worked("").clients, [""; 0]);
     }
 }

@@ -47,7 +47,7 @@ impl Received {
 /// A client that listens until it is dropped.
 #[derive(Debug)]
 pub struct EventClient {
-    heard: Arc<Mutex<Received>>,
+    received: Arc<Mutex<Received>>,
     is_wanted: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -68,9 +68,9 @@ impl EventClient {
     pub fn websocket(hosts: &BareHosts, index: usize) -> Result<Self> {
         let address = SocketAddrV4::new(hosts.host(index).address, HTTP_PORT);
         let stream = connect(hosts, index, address)?;
-        let mut said = raw::websocket_head(address);
-        said.extend(raw::subscription("listener"));
-        Self::start(stream, &said, "\"listener\"")
+        let mut output = raw::websocket_head(address);
+        output.extend(raw::subscription("listener"));
+        Self::start(stream, &output, "\"listener\"")
     }
 
     /// A casual (unnamed) Heartbeat client on a host.
@@ -79,21 +79,21 @@ impl EventClient {
         Self::start(stream, &raw::signon(), "result=OK")
     }
 
-    /// Sends `said` and waits for `greeting`.
+    /// Sends `output` and waits for `greeting`.
     fn start(
         mut stream: impl Read + Write + Send + 'static,
-        said: &[u8],
+        output: &[u8],
         greeting: &str,
     ) -> Result<Self> {
-        stream.write_all(said).context("ask for events")?;
-        let (heard, is_wanted) = (
+        stream.write_all(output).context("ask for events")?;
+        let (received, is_wanted) = (
             Arc::new(Mutex::new(Received::default())),
             Arc::new(AtomicBool::new(true)),
         );
-        let (of_thread, while_wanted) = (heard.clone(), is_wanted.clone());
+        let (of_thread, while_wanted) = (received.clone(), is_wanted.clone());
         let thread = std::thread::spawn(move || listen(&mut stream, &of_thread, &while_wanted));
         let listener = Self {
-            heard,
+            received,
             is_wanted,
             thread: Some(thread),
         };
@@ -115,8 +115,8 @@ impl EventClient {
                 return Ok(at);
             }
             if Instant::now() > deadline {
-                let heard = self.lock();
-                let rest = String::from_utf8_lossy(&heard.bytes[mark.0..]).into_owned();
+                let received = self.lock();
+                let rest = String::from_utf8_lossy(&received.bytes[mark.0..]).into_owned();
                 bail!("no {text} within {limit:?}, but {rest:?}");
             }
             std::thread::sleep(Duration::from_millis(5));
@@ -124,7 +124,7 @@ impl EventClient {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Received> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -148,7 +148,7 @@ fn connect(hosts: &BareHosts, index: usize, address: SocketAddrV4) -> Result<Tcp
 }
 
 /// Records the stream until it ends or the listener is dropped.
-fn listen(stream: &mut impl Read, heard: &Mutex<Received>, is_wanted: &AtomicBool) {
+fn listen(stream: &mut impl Read, received: &Mutex<Received>, is_wanted: &AtomicBool) {
     // A client on a machine of its own would not wait for a processor.
     use_short_time_slices();
     let mut piece = [0; 8192];
@@ -157,8 +157,8 @@ fn listen(stream: &mut impl Read, heard: &Mutex<Received>, is_wanted: &AtomicBoo
             Ok(0) => return,
             Ok(bytes) => {
                 let at = Moment::now();
-                let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-                heard.push(&piece[..bytes], at);
+                let mut received = received.lock().unwrap_or_else(PoisonError::into_inner);
+                received.push(&piece[..bytes], at);
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
             Err(_) => return,
@@ -172,13 +172,13 @@ mod tests {
 
     #[test]
     fn text_is_received_when_its_last_byte_arrives() {
-        let mut heard = Received::default();
-        heard.push(b"xx epo", Moment(1));
-        heard.push(b"ch", Moment(2));
-        heard.push(b" epoch", Moment(3));
-        assert_eq!(heard.when("epoch", 0), Some(Moment(2)));
-        assert_eq!(heard.when("epoch", 8), Some(Moment(3)));
-        assert_eq!(heard.when("xx", 0), Some(Moment(1)));
-        assert_eq!(heard.when("never", 0), None);
+        let mut received = Received::default();
+        received.push(b"xx epo", Moment(1));
+        received.push(b"ch", Moment(2));
+        received.push(b" epoch", Moment(3));
+        assert_eq!(received.when("epoch", 0), Some(Moment(2)));
+        assert_eq!(received.when("epoch", 8), Some(Moment(3)));
+        assert_eq!(received.when("xx", 0), Some(Moment(1)));
+        assert_eq!(received.when("never", 0), None);
     }
 }

@@ -55,11 +55,11 @@ fn heartbeat_socket(hosts: &BareHosts, index: usize) -> PathBuf {
     hosts.heartbeat_folder(index).join("register")
 }
 
-/// Connects to a Unix socket, with `patience` as the read timeout.
-fn connect_unix(path: &Path, patience: Duration) -> Result<UnixStream> {
+/// Connects to a Unix socket, with `timeout` as the read timeout.
+fn connect_unix(path: &Path, timeout: Duration) -> Result<UnixStream> {
     let stream =
         UnixStream::connect(path).with_context(|| format!("connect to {}", path.display()))?;
-    stream.set_read_timeout(Some(patience)).context("set up")?;
+    stream.set_read_timeout(Some(timeout)).context("set up")?;
     Ok(stream)
 }
 

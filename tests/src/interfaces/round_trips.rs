@@ -61,10 +61,11 @@ pub fn cl_status_of_peer_us(nodes: &Heartbeat, count: usize) -> Result<f64> {
 }
 
 fn number(command: &mut Command) -> Result<f64> {
-    let said = output_of(command)?;
-    said.trim()
+    let output = output_of(command)?;
+    output
+        .trim()
         .parse()
-        .with_context(|| format!("read a number of microseconds from {said:?}"))
+        .with_context(|| format!("read a number of microseconds from {output:?}"))
 }
 
 fn median_us(stream: &mut UnixStream, question: &[u8], end: &[u8], count: usize) -> Result<f64> {

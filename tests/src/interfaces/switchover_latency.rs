@@ -102,8 +102,8 @@ fn switch_over(hosts: &BareHosts, from: usize, to: usize) -> Result<()> {
     let address = SocketAddrV4::new(host.address, HTTP_PORT);
     let body = format!("{{\"to\": \"pbx-{to}\"}}");
     let path = "/v1/actions/switchover";
-    let (status, said) = http::post(&host.path(), address, path, Some(TOKEN), &body)?;
-    ensure!(status == 202, "the switchover got {status}: {said}");
+    let (status, output) = http::post(&host.path(), address, path, Some(TOKEN), &body)?;
+    ensure!(status == 202, "the switchover got {status}: {output}");
     Ok(())
 }
 

@@ -57,13 +57,13 @@ pub fn ask(office: &TestCluster) -> Result<String> {
     output_of(console.arg(
         "channel originate Local/100@default application AGI agi://127.0.0.1/sounds/welcome",
     ))?;
-    let mut said = String::new();
+    let mut output = String::new();
     wait_until("the AGI server to be asked", PLAYBACK_TIMEOUT, || {
         let logs = ["logs", &pod.name, "-c", "agi", "--namespace", NAMESPACE];
-        said = office.cluster.kubectl(&logs)?;
-        Ok(!said.is_empty())
+        output = office.cluster.kubectl(&logs)?;
+        Ok(!output.is_empty())
     })?;
-    Ok(said)
+    Ok(output)
 }
 
 fn image() -> Result<Image> {

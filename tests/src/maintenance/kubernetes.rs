@@ -244,21 +244,23 @@ pub fn request_switchover(office: &TestCluster, what: &str) -> Result<(String, M
         let view = office
             .watcher
             .wait_until("a word on the annotation", MOVE_LIMIT, |view| {
-                let told = view.status.switchover.as_ref();
+                let reported = view.status.switchover.as_ref();
                 // The core may still refuse a switchover in the Moving state.
                 let is_word = |state| state != SwitchoverState::Moving;
-                told.is_some_and(|told| told.requested_by == asked && is_word(told.state))
+                reported.is_some_and(|reported| {
+                    reported.requested_by == asked && is_word(reported.state)
+                })
             })?;
-        let told = view.status.switchover.context("there is a switchover")?;
-        if told.state != SwitchoverState::Refused {
+        let reported = view.status.switchover.context("there is a switchover")?;
+        if reported.state != SwitchoverState::Refused {
             return Ok((asked, at));
         }
-        eprintln!("{asked}: {}", told.message);
+        eprintln!("{asked}: {}", reported.message);
         let is_without_successor = ["no standby is ready", "the active goes on"];
         let is_for_now = is_without_successor
             .iter()
-            .any(|said| told.message.contains(said));
-        ensure!(is_for_now, "{told:?}");
+            .any(|output| reported.message.contains(output));
+        ensure!(is_for_now, "{reported:?}");
         std::thread::sleep(REQUEST_RETRY_INTERVAL);
         office.wait_healthy()?;
     }
@@ -291,8 +293,8 @@ pub fn wait_state(
 ) -> Result<SwitchoverStatus> {
     let what = format!("the switchover to be {state:?}");
     let view = office.watcher.wait_until(&what, MOVE_LIMIT, |view| {
-        let told = view.status.switchover.as_ref();
-        told.is_some_and(|told| told.state == state && told.requested_by == asked)
+        let reported = view.status.switchover.as_ref();
+        reported.is_some_and(|reported| reported.state == state && reported.requested_by == asked)
     })?;
     view.status.switchover.context("there is a switchover")
 }

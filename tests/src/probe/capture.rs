@@ -63,8 +63,8 @@ impl PacketCapture {
 pub(crate) fn udp_payload(packet: &[u8]) -> Option<(Ipv4Addr, &[u8])> {
     let first = *packet.first()?;
     let header_bytes = usize::from(first & 0x0f) * 4;
-    let is_whole = packet.get(6..8)? == [0x40, 0] || packet.get(6..8)? == [0, 0];
-    if first >> 4 != 4 || *packet.get(9)? != UDP || !is_whole {
+    let is_unfragmented = packet.get(6..8)? == [0x40, 0] || packet.get(6..8)? == [0, 0];
+    if first >> 4 != 4 || *packet.get(9)? != UDP || !is_unfragmented {
         return None;
     }
     let source: [u8; 4] = packet.get(12..16)?.try_into().ok()?;

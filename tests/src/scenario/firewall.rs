@@ -40,10 +40,10 @@ pub fn heartbeats(office: &TestCluster) -> Result<()> {
         hooked.address
     );
     office.patch("pbxcluster", NAME, &hook)?;
-    let told = block_heartbeats(office, &active, &standby, &hooked);
+    let reported = block_heartbeats(office, &active, &standby, &hooked);
     let healed = [&standby, &active].map(RunningPod::heal_input);
     // Clean up even after a failure.
-    let whole = told.and_then(|()| is_redundant_soon(office, &before, &hooked));
+    let whole = reported.and_then(|()| is_redundant_soon(office, &before, &hooked));
     office.patch("pbxcluster", NAME, r#"{"spec":{"hooks":null}}"#)?;
     healed.into_iter().collect::<Result<()>>()?;
     whole
@@ -99,10 +99,10 @@ pub fn heartbeats_alone(office: &TestCluster, lost: Lost, length: Duration) -> R
     let log = probe.finish()?;
     let calls_lost = usize::from(call.hang_up().is_err());
     done?;
-    let told = condition(&after, "Redundant");
+    let reported = condition(&after, "Redundant");
     ensure!(
-        matches!(told, Some(("False", "HeartbeatsBlocked", _))),
-        "during the cut, Redundant is {told:?}"
+        matches!(reported, Some(("False", "HeartbeatsBlocked", _))),
+        "during the cut, Redundant is {reported:?}"
     );
     let counts = |view: &View| view.status.counts.failovers + view.status.counts.switchovers;
     let has_begun_anew = after.status.active_since != before.status.active_since;
@@ -165,10 +165,10 @@ fn is_redundant_soon(office: &TestCluster, before: &View, hooked: &WebhookReceiv
 pub fn reports(office: &TestCluster) -> Result<()> {
     office.wait_healthy()?;
     let standby = office.pod(&office.standbys()?.remove(0))?;
-    let told = block_reports(office, &standby);
+    let reported = block_reports(office, &standby);
     // Clean up even after a failure.
     standby.heal_input()?;
-    told?;
+    reported?;
     office.wait_healthy().map(drop)
 }
 
@@ -177,10 +177,10 @@ fn block_reports(office: &TestCluster, standby: &RunningPod) -> Result<()> {
     let cannot = format!("cannot reach TCP {HTTP_PORT} of {}", standby.name);
     named(office, "Redundant", "SidecarUnreachable", &cannot)?;
     signal_asterisk(office)?;
-    let is_told = |view: &View| view.status.active.as_deref() == Some(&standby.name);
+    let is_reported = |view: &View| view.status.active.as_deref() == Some(&standby.name);
     office
         .watcher
-        .wait_until("the new active in the status", NAMED_WITHIN, is_told)?;
+        .wait_until("the new active in the status", NAMED_WITHIN, is_reported)?;
     named(office, "Available", "SidecarUnreachable", &cannot)
 }
 
@@ -219,8 +219,8 @@ fn event(office: &TestCluster, reason: &str, words: &str) -> Result<()> {
         columns,
     ];
     wait_until(&format!("the Event {reason}"), REPORT_TIMEOUT, || {
-        let told = office.cluster.kubectl(&list)?;
-        Ok(told
+        let reported = office.cluster.kubectl(&list)?;
+        Ok(reported
             .lines()
             .any(|line| line.starts_with("20") && line.contains(words)))
     })
@@ -229,7 +229,7 @@ fn event(office: &TestCluster, reason: &str, words: &str) -> Result<()> {
 /// An HTTP server that receives webhooks.
 struct WebhookReceiver {
     address: SocketAddrV4,
-    told: Arc<Mutex<String>>,
+    reported: Arc<Mutex<String>>,
 }
 
 impl WebhookReceiver {
@@ -238,8 +238,8 @@ impl WebhookReceiver {
         let listener =
             run_in(namespace, || TcpListener::bind(address))?.context("listen for hooks")?;
         let port = listener.local_addr().context("read the port")?.port();
-        let told = Arc::new(Mutex::new(String::new()));
-        let kept = Arc::clone(&told);
+        let reported = Arc::new(Mutex::new(String::new()));
+        let kept = Arc::clone(&reported);
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let text = take(socket).unwrap_or_default();
@@ -250,15 +250,15 @@ impl WebhookReceiver {
         });
         Ok(Self {
             address: SocketAddrV4::new(*address.ip(), port),
-            told,
+            reported,
         })
     }
 
     fn wait_for(&self, event: &str) -> Result<()> {
         let event = format!("\"event\":\"{event}\"");
         wait_until(&format!("a hook with {event}"), REPORT_TIMEOUT, || {
-            let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-            Ok(told.contains(&event))
+            let reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+            Ok(reported.contains(&event))
         })
     }
 }

@@ -75,11 +75,11 @@ fn hold_for(processes: &[crate::cluster::Process], hold: Hold, length: Duration)
 
 /// A freeze longer than deadtime moves the role; a shorter one must not.
 fn settle(office: &TestCluster, before: &View, length: Duration) -> Result<View> {
-    let patience = Duration::from_secs(30);
+    let timeout = Duration::from_secs(30);
     if length > Duration::from_secs(1) {
         office
             .watcher
-            .wait_until("another active", patience, |view| {
+            .wait_until("another active", timeout, |view| {
                 view.status.active.is_some() && view.status.active != before.status.active
             })?;
     } else {

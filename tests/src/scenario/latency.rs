@@ -50,7 +50,7 @@ pub fn of_kill(office: &TestCluster) -> Result<LatencyBreakdown> {
         ),
         ("the packet arrives", first(&new, "the handover", handover)?),
         (
-            "the heir arms the kernel's deadline: promoted",
+            "the successor arms the kernel's deadline: promoted",
             promoted(&new)?,
         ),
         (
@@ -87,7 +87,7 @@ pub fn of_node_off(office: &TestCluster) -> Result<LatencyBreakdown> {
             time_of_step(&replay_steps, &format!("* {call} was answered"))?,
         ),
         (
-            "the heir arms the kernel's deadline: promoted",
+            "the successor arms the kernel's deadline: promoted",
             promoted(&replay_steps)?,
         ),
         (

@@ -163,12 +163,12 @@ pub fn watches_die_silently(office: &TestCluster) -> Result<(Duration, Duration)
 
 fn wait_applied(office: &TestCluster, before: &View) -> Result<(Duration, Duration)> {
     let asked = format!("any #{}", Moment::now().0);
-    let wish = json!({
+    let request = json!({
         "metadata": { "annotations": { names::SWITCHOVER_ANNOTATION: asked } },
         "spec": { "paused": true },
     });
     let began = Instant::now();
-    office.patch("pbxcluster", NAME, &wish.to_string())?;
+    office.patch("pbxcluster", NAME, &request.to_string())?;
     office.patch("endpointslice", &names::endpoint_slice(NAME), &json!({
         "metadata": { "annotations": { names::EPOCH_ANNOTATION: (before.traffic.epoch - 1).to_string() } },
         "endpoints": [{ "addresses": [standby_address(before)?] }],
@@ -185,13 +185,13 @@ fn wait_applied(office: &TestCluster, before: &View) -> Result<(Duration, Durati
     let view = office
         .watcher
         .wait_until("a word on the annotation", HEARD_AGAIN, |view| {
-            let told = view.status.switchover.as_ref();
-            told.is_some_and(|told| told.requested_by == asked)
+            let reported = view.status.switchover.as_ref();
+            reported.is_some_and(|reported| reported.requested_by == asked)
         })?;
-    let told = view.status.switchover.context("there is a switchover")?;
+    let reported = view.status.switchover.context("there is a switchover")?;
     ensure!(
-        told.state == SwitchoverState::Refused && told.message.contains("paused"),
-        "the switchover was asked for with a pause: {told:?}"
+        reported.state == SwitchoverState::Refused && reported.message.contains("paused"),
+        "the switchover was asked for with a pause: {reported:?}"
     );
     Ok((repaired_after, began.elapsed()))
 }

@@ -177,7 +177,7 @@ pub(super) const FAULTS: [Fault; 17] = [
     },
     Fault {
         name: "upgrade",
-        what: "upgrade from the first release, host by host: the standbys, then a planned move, then the old active",
+        what: "upgrade from a development build before 0.1.0, host by host: the standbys, then a planned move, then the old active",
         steps: plan::Steps::Hosts(Steps {
             prepare: Some(|settings| settings.release = Release::First),
             ..steps(upgrade_hosts, BRIEF_FAULT, no_op)
@@ -301,8 +301,8 @@ fn empty_run_folder(scene: &mut FaultContext) -> Result<()> {
 }
 
 fn claim_once(scene: &mut FaultContext) -> Result<()> {
-    let (_, stranger) = clients(scene.hosts.lan());
-    claim(stranger, VIP.into())
+    let (_, other_client) = clients(scene.hosts.lan());
+    claim(other_client, VIP.into())
 }
 
 fn restart_guards(scene: &mut FaultContext) -> Result<()> {

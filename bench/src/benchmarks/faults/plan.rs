@@ -38,7 +38,7 @@ pub(super) struct Goal {
     /// How many moves of the role there may be.
     pub(super) most_moves: usize,
     /// Whether the status must report a problem during the fault.
-    pub(super) is_told: bool,
+    pub(super) is_reported: bool,
 }
 
 /// Most faults cost a move, and no more time than finding a dead node takes.
@@ -46,7 +46,7 @@ pub(super) const USUAL: Goal = Goal {
     most_ms: USUAL_MS,
     most_untrue_ms: USUAL_MS + FOLLOWS_MS,
     most_moves: 1,
-    is_told: false,
+    is_reported: false,
 };
 
 /// Nothing may move, and nobody is to notice more than a lost packet or two.
@@ -60,7 +60,7 @@ impl Goal {
     /// Requires the status to report the fault.
     pub(super) const fn must_be_reported(self) -> Self {
         Self {
-            is_told: true,
+            is_reported: true,
             ..self
         }
     }

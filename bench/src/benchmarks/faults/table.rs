@@ -78,7 +78,10 @@ fn misses(seen: &FaultOutcome, goal: &Goal) -> Vec<String> {
         (seen.gap_ms > goal.most_ms, "silence"),
         (seen.moves > goal.most_moves, "moves"),
         (seen.stale_status_ms > goal.most_untrue_ms, "status untrue"),
-        (goal.is_told && !seen.is_reported, "status tells nothing"),
+        (
+            goal.is_reported && !seen.is_reported,
+            "status tells nothing",
+        ),
     ];
     let missed = judged.iter().filter(|(is_missed, _)| *is_missed);
     missed.map(|(_, what)| (*what).to_owned()).collect()
@@ -114,7 +117,7 @@ pub(super) fn markdown(rows: &[Row]) -> String {
             row.place,
             runs_text(row),
             row.goal,
-            said(row),
+            reasons(row),
         )
         .expect("a text can grow");
     }
@@ -129,9 +132,9 @@ fn runs_text(row: &Row) -> String {
 }
 
 /// The distinct status reasons of all runs.
-fn said(row: &Row) -> String {
+fn reasons(row: &Row) -> String {
     let mut words: Vec<&str> = Vec::new();
-    for word in row.runs.iter().flat_map(|run| &run.said) {
+    for word in row.runs.iter().flat_map(|run| &run.reasons) {
         if !words.contains(&word.as_str()) {
             words.push(word);
         }

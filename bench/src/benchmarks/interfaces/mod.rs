@@ -228,18 +228,18 @@ fn events(arguments: &Arguments) -> Result<Vec<Figure>> {
     let moves = SwitchoverObserver::new(&hosts)?;
     let mut values = [const { Vec::new() }; INTERFACES.len()];
     let (_, failures) = repeat("move", arguments.moves, || {
-        let told = moves.once(&hosts)?;
-        eprintln!("    {told:.2?}");
-        for (values, ms) in values.iter_mut().zip(told) {
+        let reported = moves.once(&hosts)?;
+        eprintln!("    {reported:.2?}");
+        for (values, ms) in values.iter_mut().zip(reported) {
             values.push(ms);
         }
-        Ok(told.into_iter().fold(0.0, f64::max))
+        Ok(reported.into_iter().fold(0.0, f64::max))
     });
     let rows = INTERFACES
         .iter()
         .zip(&values)
-        .map(|((door, what), values)| {
-            let name = format!("doors.event_ms.{door}");
+        .map(|((interface, what), values)| {
+            let name = format!("doors.event_ms.{interface}");
             let what = format!("the core's decision to serve, until: {what}");
             Figure::new(
                 &name,

@@ -38,11 +38,11 @@ pub(super) fn under_writes() -> Result<Values> {
 
 /// Seconds from the newest write that a host's Asterisk has until `at`.
 fn age(hosts: &BareHosts, index: usize, at: SystemTime) -> Result<f64> {
-    let said = hosts.console(index, "database get T last")?;
-    let written: f64 = said
+    let output = hosts.console(index, "database get T last")?;
+    let written: f64 = output
         .trim()
         .trim_start_matches("Value: ")
         .parse()
-        .context(said)?;
+        .context(output)?;
     Ok(at.duration_since(UNIX_EPOCH)?.as_secs_f64() - written)
 }

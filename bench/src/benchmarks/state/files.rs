@@ -145,8 +145,10 @@ fn rsync(from: &Path, to: &Path, option: &str) -> Result<f64> {
         "--no-human-readable",
         option,
     ]);
-    let said = output_of(rsync.arg(from).arg(to))?;
-    let totals = said.lines().filter(|line| line.starts_with("Total bytes "));
+    let output = output_of(rsync.arg(from).arg(to))?;
+    let totals = output
+        .lines()
+        .filter(|line| line.starts_with("Total bytes "));
     Ok(totals
         .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
         .sum())

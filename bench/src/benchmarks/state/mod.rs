@@ -27,7 +27,7 @@ const GROUPS: [Group; 6] = [
 const FIGURES: [Definition; 17] = [
     figure(
         "state.phones.callable",
-        "1,000 phones with `qualify_frequency=60`, `kill -9` of the active: called through the heir, with the right device state",
+        "1,000 phones with `qualify_frequency=60`, `kill -9` of the active: called through the successor, with the right device state",
         "phones",
         Goal::AtLeast(1000.0),
     ),
@@ -69,7 +69,7 @@ const FIGURES: [Definition; 17] = [
     ),
     figure(
         "state.astdb.lost_s",
-        "… `kill -9`: for how long before it the writes are missing at the heir",
+        "… `kill -9`: for how long before it the writes are missing at the successor",
         "s",
         Goal::Max(2.0),
     ),

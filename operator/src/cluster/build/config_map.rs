@@ -44,7 +44,8 @@ pub fn file_hash(cluster: &ValidatedCluster) -> String {
     if let Some(slice) = kubernetes.and_then(|kubernetes| kubernetes.endpoint_slice.as_mut()) {
         slice.ports = with_target_ports(&ServiceSpec::default().ports);
     }
-    let rest = serde_yaml::to_string(&config).expect("as the whole file");
+    let rest = serde_yaml::to_string(&config)
+        .expect("a sidecar's file holds texts, numbers and lists only");
     short_hex(&Sha256::digest(rest))
 }
 

@@ -5,8 +5,8 @@ use crate::wire::{ActionReader, MessageReader};
 /// Parses the bytes as input from a client and from Asterisk, and checks that splitting them in two changes nothing. Also parses
 /// them as an action file, an event filter, an event mask and a query for transactions.
 pub fn fuzz_one(bytes: &[u8]) {
-    let (whole, split) = (collect(&[bytes]), collect(&halves(bytes)));
-    assert_eq!(whole, split, "the split changed what was read");
+    let (unsplit, split) = (collect(&[bytes]), collect(&halves(bytes)));
+    assert_eq!(unsplit, split, "the split changed what was read");
     crate::queue::parse_actions(bytes).ok();
     let text = String::from_utf8_lossy(bytes);
     crate::filter::fuzz_one(&text);

@@ -64,7 +64,7 @@ fn read(path: &Path) -> Option<[u8; 32]> {
         Err(error) => Some(error.to_string()),
     };
     if let Some(problem) = problem {
-        tracing::warn!(path = %path.display(), problem, "the doors' token cannot be used: nobody may ask for actions");
+        tracing::warn!(path = %path.display(), problem, "cannot use doors.tokenFile: all requests for actions are refused");
         return None;
     }
     let digest = digest(&SHA256, bytes.ok()?.trim_ascii());

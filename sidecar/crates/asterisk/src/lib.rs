@@ -66,7 +66,7 @@ pub struct AsteriskProcess {
     /// Distinguishes this run from others.
     pub number: u64,
     /// How to connect to it.
-    pub configured: Arc<BuiltConfig>,
+    pub built_config: Arc<BuiltConfig>,
 }
 
 /// A fully booted Asterisk.

@@ -246,25 +246,25 @@ pub struct TaskProcessor {
 
 /// Parses `core show taskprocessors`: name, processed, queued, maximum depth, low and high water. 20.18, 22.8 and 23.2 added the shortest and the longest
 /// time of a task, in microseconds; further columns are ignored.
-pub fn parsed<'a>(
+pub fn task_processors<'a>(
     lines: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<TaskProcessor>, UnknownFormat> {
     const QUERY: &str = "core show taskprocessors";
-    let mut parsed = Vec::new();
+    let mut task_processors = Vec::new();
     let mut announced = None;
     let mut unparsed = None;
     for line in lines {
         if let Some(count) = line.trim().strip_suffix(" taskprocessors") {
             announced = count.parse().ok();
         } else if let Some(task_processor) = task_processor(line) {
-            parsed.push(task_processor);
+            task_processors.push(task_processor);
         } else if !line.trim().is_empty() {
             unparsed = Some(line);
         }
     }
     // The header line does not parse either, so the announced count decides.
-    if announced == Some(parsed.len()) {
-        return Ok(parsed);
+    if announced == Some(task_processors.len()) {
+        return Ok(task_processors);
     }
     Err(UnknownFormat::new(QUERY, unparsed.unwrap_or_default()))
 }

@@ -130,7 +130,7 @@ fn listed(title: String, rows: Vec<String>) -> Vec<String> {
 }
 
 fn read(lines: &[String]) -> Result<Vec<TaskProcessor>, UnknownFormat> {
-    parsed(lines.iter().map(String::as_str))
+    task_processors(lines.iter().map(String::as_str))
 }
 
 #[test]

@@ -464,7 +464,11 @@ mod tests {
         rollout.on_peer_verified(NOW, "b", "old");
         assert_eq!(rollout.on_tick(NOW, ACTIVE), None);
         rollout.on_peer_verified(NOW, "b", "new");
-        assert_eq!(rollout.on_tick(at(31), ACTIVE), None, "told long ago");
+        assert_eq!(
+            rollout.on_tick(at(31), ACTIVE),
+            None,
+            "the announcement has expired"
+        );
         rollout.on_peer_verified(at(31), "b", "new");
         assert_eq!(rollout.on_tick(at(31), ACTIVE), Some(RolloutAction::Apply));
         assert_eq!(rollout.on_tick(at(32), ACTIVE), None, "it is asked once");

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn an_asterisk_without_its_transports_answers_nobody() {
+    fn missing_transports_lower_the_readiness() {
         let both = wanted(&["udp", "tls"]);
         let none = found(&[], &["a.so"]).check(&both, None);
         assert_eq!(none.level(), SipReadiness::NoSip);

@@ -114,9 +114,9 @@ impl Application {
 
     /// The application for the new channel; none if a member of a conference might become audible.
     pub fn keeping_mute(&self) -> Option<Self> {
-        let mut station = self.clone();
+        let mut application = self.clone();
         if self.conference().is_none() {
-            return Some(station);
+            return Some(application);
         }
         let member = self.member?;
         let mut arguments: Vec<&str> = self.data.split(',').collect();
@@ -130,15 +130,15 @@ impl Application {
             // Originate sets its variables from the last to the first, and a template overwrites all options.
             let options = [("startmuted", "yes"), ("template", profile)];
             let options = options.into_iter().filter(|(_, value)| !value.is_empty());
-            station
+            application
                 .variables
                 .extend(options.map(|(name, value)| {
                     (format!("CONFBRIDGE(user,{name})").into(), value.into())
                 }));
-            station.data = arguments.join(",").into();
+            application.data = arguments.join(",").into();
         }
         // A profile that the dialplan has built is lost, and with it `wait_marked`.
-        (!member.is_waiting || !profile.is_empty()).then_some(station)
+        (!member.is_waiting || !profile.is_empty()).then_some(application)
     }
 
     /// The name of the conference, if this is one.

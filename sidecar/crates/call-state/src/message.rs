@@ -313,9 +313,9 @@ mod tests {
         ] {
             assert_eq!(Message::parse(bytes), Err(MessageError::NoStartLine));
         }
-        let long_name = format!("BYE a SIP/2.0\n{}", "a: b\n".repeat(MAX_HEADERS + 1));
-        let long_name = Message::parse(long_name.as_bytes());
-        assert_eq!(long_name, Err(MessageError::TooManyHeaders));
+        let oversized = format!("BYE a SIP/2.0\n{}", "a: b\n".repeat(MAX_HEADERS + 1));
+        let oversized = Message::parse(oversized.as_bytes());
+        assert_eq!(oversized, Err(MessageError::TooManyHeaders));
     }
 
     proptest! {

@@ -53,8 +53,8 @@ pub fn replaced_leg(message: &Message) -> Option<String> {
 
 /// Rewrites `Replaces` to name the new PBX's dialog, if the leg was recovered.
 pub fn translate_replaces(message: &mut Message, replaced_leg: &Leg) -> Option<()> {
-    let passage = replaced_leg.relay_dialog.as_deref()?;
-    let (call_id, pbx_tag) = (&passage.call_id, tag(&passage.from)?);
+    let relay_dialog = replaced_leg.relay_dialog.as_deref()?;
+    let (call_id, pbx_tag) = (&relay_dialog.call_id, tag(&relay_dialog.from)?);
     let phone = &replaced_leg.local_tag;
     let named = format!("{call_id};to-tag={pbx_tag};from-tag={phone}");
     let (before, _, after) = split_replaces(message.get(REFER_TO)?)?;

@@ -282,15 +282,15 @@ mod tests {
         )
     }
 
-    fn location(whereabouts: &mut ChannelStates, text: &str) -> Option<ChannelLocation> {
+    fn location(states: &mut ChannelStates, text: &str) -> Option<ChannelLocation> {
         let event = &read_messages(text)[0];
-        let (channel, joined) = whereabouts.on_event(BootTime::default(), event)?;
+        let (channel, update) = states.on_event(BootTime::default(), event)?;
         assert_eq!(channel, CHANNEL);
-        Some(joined.location)
+        Some(update.location)
     }
 
     #[test]
-    fn a_line_break_in_any_value_ends_the_station() {
+    fn a_line_break_in_any_value_makes_the_application_unrecoverable() {
         for (number, extension, data) in [
             ("1\nContext: outside\nExten: 900", "10", "9"),
             ("1\r\ncontext: outside", "10", "9"),
@@ -302,18 +302,18 @@ mod tests {
             ("1", "10", "9\r\nUnknown: header"),
             ("1", "10", "9\r\nAppData: 8"),
         ] {
-            let mut whereabouts = ChannelStates::default();
-            let plain = location(&mut whereabouts, &newexten("1", "10", "9"));
+            let mut states = ChannelStates::default();
+            let plain = location(&mut states, &newexten("1", "10", "9"));
             assert!(
                 matches!(plain, Some(ChannelLocation::InApplication(_, application)) if &*application.next_step == "in,10,3")
             );
             let text = newexten(number, extension, data);
             assert_eq!(
-                location(&mut whereabouts, &text),
+                location(&mut states, &text),
                 Some(ChannelLocation::InDialplan),
                 "{text}"
             );
-            assert_eq!(whereabouts.take_ambiguous(), 1);
+            assert_eq!(states.take_ambiguous(), 1);
         }
     }
 
@@ -340,10 +340,10 @@ mod tests {
                 "Event: CoreShowChannel\r\n{}Application: Dial\r\nApplicationData: x\r\nDuration: 00:00:01\r\nBridgeId: b\r\n\r\n",
                 snapshot(number, "10")
             ));
-            let joined = ChannelStates::default()
+            let update = ChannelStates::default()
                 .on_listed(CHANNEL, &rows[0])
                 .unwrap();
-            (joined.linkedid, joined.location)
+            (update.linkedid, update.location)
         };
         assert_eq!(listed("1"), ("1.1".into(), ChannelLocation::Unknown));
         assert_eq!(

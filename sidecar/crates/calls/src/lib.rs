@@ -79,11 +79,11 @@ pub struct HandoverNotice {
 /// What call tracking follows, and where it reports.
 pub struct Inputs {
     /// This node's role.
-    pub active_rx: watch::Receiver<RoleState>,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// Opens streams to the peers.
-    pub channel: Dialer,
+    pub dialer: Dialer,
     /// Incoming replication streams.
     pub incoming: mpsc::Receiver<Incoming>,
     /// This node's seat.
@@ -166,10 +166,10 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     let mut batch_senders = Vec::new();
     for seat in inputs.seats {
         let (batch_tx, batch_rx) = mpsc::channel(1);
-        let (channel, active_rx, events) =
-            (inputs.channel.clone(), active_rx.clone(), events.clone());
+        let (dialer, active_rx, events) =
+            (inputs.dialer.clone(), active_rx.clone(), events.clone());
         tokio::spawn(replication_stream::run_sender(
-            channel,
+            dialer,
             seat,
             inputs.recovers,
             active_rx,
@@ -212,7 +212,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         handover: None,
     };
     inputs.asterisk.mark_changed();
-    inputs.active_rx.mark_changed();
+    inputs.role.mark_changed();
     loop {
         if call_task.batching.take_paused() {
             // The peers get all changes of the pause at once, in one batch. First the other tasks pass on what Asterisk has sent.
@@ -229,8 +229,8 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 Some(event) => call_task.on_event(event),
                 None => return,
             },
-            changed = inputs.active_rx.changed() => {
-                let active_rx = *inputs.active_rx.borrow_and_update();
+            changed = inputs.role.changed() => {
+                let active_rx = *inputs.role.borrow_and_update();
                 call_task.on_role_change(active_rx);
                 if changed.is_err() { return }
             }
@@ -292,8 +292,8 @@ impl Drop for AsteriskConnection {
 }
 
 impl CallTask {
-    fn on_role_change(&mut self, active_rx: RoleState) {
-        let (is_active, epoch) = (active_rx.is_active, active_rx.epoch);
+    fn on_role_change(&mut self, role: RoleState) {
+        let (is_active, epoch) = (role.is_active, role.epoch);
         let was_active = *self.is_active.borrow();
         if is_active && !was_active {
             self.tracker.set_local_ips(capture::local_ips());
@@ -332,7 +332,10 @@ impl CallTask {
         }
         let process_number = process.number;
         let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
-        let (configured, active_rx) = (Arc::clone(&process.configured), self.is_active.subscribe());
+        let (configured, active_rx) = (
+            Arc::clone(&process.built_config),
+            self.is_active.subscribe(),
+        );
         let (requests, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let recovers = self.recovers;
         let client_task = tokio::spawn(async move {
@@ -349,7 +352,7 @@ impl CallTask {
         });
         let events = self.events.clone();
         let resolver = tokio::spawn(async move {
-            if let Some(server) = capture::resolve_server(&process.configured.snapshot).await {
+            if let Some(server) = capture::resolve_server(&process.built_config.snapshot).await {
                 let _ = events
                     .send(Event::ServerResolved(process_number, server))
                     .await;

@@ -41,7 +41,7 @@ impl CallMetrics {
             subscriptions: register(
                 metrics_registry,
                 "subscriptions",
-                "Subscriptions of phones to lamps, mailboxes and the like that this node knows",
+                "Subscriptions of phones (BLF, MWI and others) that this node knows",
             ),
             ringing: register(
                 metrics_registry,

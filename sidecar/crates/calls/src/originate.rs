@@ -248,7 +248,7 @@ pub fn is_accepted(response: Result<Response, AmiError>) -> Result<bool, AmiErro
         Err(AmiError::Refused { .. }) => Ok(false),
         // Nothing was sent, and the connection is intact. A phone's Contact can exceed an AMI line.
         Err(AmiError::Protocol { source }) => {
-            tracing::warn!(error = %source, "an action for a call is not sent to Asterisk");
+            tracing::warn!(error = %source, "cannot send an AMI action for a call");
             Ok(false)
         }
         Err(error) => Err(error),

@@ -25,7 +25,7 @@ const DELAY_WITHOUT_RECOVERY: Duration = Duration::from_millis(25);
 
 /// Replicates to the peer while this node is active.
 pub async fn run_sender(
-    channel: Dialer,
+    dialer: Dialer,
     seat: usize,
     recovers: bool,
     mut is_active: watch::Receiver<bool>,
@@ -39,7 +39,7 @@ pub async fn run_sender(
         DELAY_WITHOUT_RECOVERY
     };
     while wait_until_active(&mut is_active, delay).await {
-        match open(&channel, seat).await {
+        match open(&dialer, seat).await {
             Ok((stream, known_legs)) => {
                 backoff = Backoff::default();
                 while batches.try_recv().is_ok() {}
@@ -88,8 +88,8 @@ pub async fn run_receiver(incoming: mpsc::Receiver<Incoming>, events: mpsc::Send
 }
 
 /// Opens the stream, and reads the legs that the peer already knows.
-async fn open(channel: &Dialer, seat: usize) -> Result<(PeerStream, Vec<Batch>), PeerStreamError> {
-    let mut stream = channel.open(seat, Service::Calls).await?;
+async fn open(dialer: &Dialer, seat: usize) -> Result<(PeerStream, Vec<Batch>), PeerStreamError> {
+    let mut stream = dialer.open(seat, Service::Calls).await?;
     let greeting = timeout(IO_TIMEOUT, read_greeting(&mut stream)).await;
     let known_legs = greeting.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))?;
     Ok((stream, known_legs))

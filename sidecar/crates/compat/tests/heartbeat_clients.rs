@@ -145,7 +145,7 @@ fn a_program_sees_nodes_links_and_their_changes_at_once() {
     // The view shows a silent node after warntime (400 ms); clients are notified after deadtime (800 ms).
     assert!(
         (350..1000).contains(&took.as_millis()),
-        "the death was told after {took:?}"
+        "the death was reported after {took:?}"
     );
     client.send_command("quit").unwrap();
     client.expect("signoff HA_OK").unwrap();
@@ -260,7 +260,7 @@ fn casual_clients_cannot_send_and_names_are_held_once() {
 fn without_rules_other_users_are_only_casual_clients() {
     let nodes = Nodes::start();
     let other = (65534, 65534);
-    assert!(is_logged_in(&nodes, "-", other), "who only looks");
+    assert!(is_logged_in(&nodes, "-", other), "a casual client");
     assert!(!is_logged_in(&nodes, "phones", other));
     assert!(is_logged_in(&nodes, "phones", (0, 0)));
 }
@@ -312,7 +312,7 @@ fn filters_and_signals_do_what_they_say() {
     assert_eq!(
         client.expect("node").unwrap(),
         "node office-0 active",
-        "a beat that tells nothing new"
+        "a heartbeat without a change"
     );
     client.send_command("filter 3").unwrap();
     client.expect("filter HA_OK").unwrap();

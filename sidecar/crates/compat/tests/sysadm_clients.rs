@@ -56,7 +56,7 @@ fn connection() -> (Client, ServerEnd) {
 impl Client {
     async fn next(&mut self) -> String {
         let text = timeout(TIMEOUT, self.from_server.recv()).await;
-        text.expect("a text in time").expect("an open door")
+        text.expect("a text in time").expect("an open connection")
     }
 
     /// Sends a request, and waits for what comes under its id; the client takes texts in any order.

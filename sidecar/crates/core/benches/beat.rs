@@ -15,28 +15,28 @@ use pbx_model::node_harness::NodeHarness;
 const BATCHES: usize = 500;
 const BEATS_PER_BATCH: u32 = 1_000;
 
-fn beat(rig: &mut NodeHarness) {
-    rig.now.0 += 100_000_000;
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    black_box(&rig.effects);
+fn beat(harness: &mut NodeHarness) {
+    harness.now.0 += 100_000_000;
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    black_box(&harness.effects);
 }
 
 fn main() {
-    let mut rig = NodeHarness::hot_standby(3);
+    let mut harness = NodeHarness::hot_standby(3);
     let mut criterion = Criterion::default().configure_from_args();
-    criterion.bench_function("core.beat", |bencher| bencher.iter(|| beat(&mut rig)));
+    criterion.bench_function("core.beat", |bencher| bencher.iter(|| beat(&mut harness)));
     criterion.final_summary();
-    print_json(&mut rig);
+    print_json(&mut harness);
 }
 
 /// Each figure is the mean of a batch: a single beat is shorter than reading the clock.
-fn print_json(rig: &mut NodeHarness) {
+fn print_json(harness: &mut NodeHarness) {
     let mut nanoseconds = [0.0; BATCHES];
     let counted = measure(|| {
         for batch in &mut nanoseconds {
             let start = Instant::now();
             for _ in 0..BEATS_PER_BATCH {
-                beat(rig);
+                beat(harness);
             }
             *batch = start.elapsed().as_nanos() as f64 / f64::from(BEATS_PER_BATCH);
         }

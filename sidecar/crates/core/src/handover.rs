@@ -115,7 +115,7 @@ impl Node {
         let bid = self.bid.take().expect("only a bid is handed over");
         let epoch = self.highest_epoch.next_of(successor);
         let peer = *self.peer(successor);
-        let occupant = peer.occupant.expect("an heir was heard");
+        let occupant = peer.occupant.expect("a successor has sent a message");
         self.grant_vote(now, successor, occupant, peer.incarnation, epoch);
         let next_send_at = now;
         self.successor = Some(Successor {
@@ -175,7 +175,10 @@ impl Node {
             from: Some(seat),
             since: now,
         };
-        let bid = self.bid.as_mut().expect("a stop for the bid's sake");
+        let bid = self
+            .bid
+            .as_mut()
+            .expect("a stop that keeps the bid has one");
         bid.has_served = true;
         let from = Some(seat);
         bid.origin = Origin {
@@ -204,7 +207,7 @@ impl Node {
         }
         let timing = self.settings.timing;
         let peer = *self.peer(successor.seat);
-        let grant = self.grant.as_mut().expect("an heir holds the vote");
+        let grant = self.grant.as_mut().expect("the successor holds the vote");
         let is_same_incarnation = peer.incarnation == grant.incarnation;
         if !is_same_incarnation || !peer.is_seen_within(now, timing.max_silence()) {
             return self.forget_successor(now, successor);

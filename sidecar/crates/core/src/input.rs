@@ -105,5 +105,6 @@ pub enum Command {
     /// The EndpointSlice carries a newer epoch (I2): raise the bid above it.
     SeenEpoch(Epoch),
     /// The Lease's seat map differs from this node's: read the Lease.
-    LookAtSeats,
+    #[serde(rename = "LookAtSeats")]
+    ReadSeatMap,
 }

@@ -41,14 +41,14 @@ impl Node {
         if self.has_departed() {
             assert!(
                 self.bid.is_none() && self.grant.is_none(),
-                "R13: who has left votes no more"
+                "R13: a departed node does not vote"
             );
         }
         if let Some(successor) = &self.successor {
-            let vote = self.grant.expect("R5: the heir has the vote");
+            let vote = self.grant.expect("R5: the successor has the vote");
             assert!(
                 vote.candidate == successor.seat,
-                "R5: the vote is the heir's"
+                "R5: the vote is the successor's"
             );
         }
     }
@@ -61,7 +61,7 @@ impl Node {
         if self.bid.is_none() {
             assert!(
                 self.asterisk.is_stopping(),
-                "R4: what no bid stands behind is stopping"
+                "R4: an armed Asterisk without a bid is stopping"
             );
         } else if !self.asterisk.is_inherited()
             && !self.asterisk.is_stopping()

@@ -88,7 +88,7 @@ impl Node {
         if !self.is_serving() || !self.covers_deadline(remaining_authority) {
             return;
         }
-        let epoch = self.bid.expect("who serves has a bid").epoch;
+        let epoch = self.bid.expect("a serving node has a bid").epoch;
         self.send(now, leave.from, epoch, Body::Dismiss, effects);
     }
 

@@ -225,7 +225,7 @@ impl Node {
             Command::Leave => self.on_leave_command(now, effects),
             Command::TrafficFailed { epoch } => self.on_traffic_failed(now, epoch, effects),
             Command::SeenEpoch(epoch) => self.on_epoch_in_api(now, epoch, effects),
-            Command::LookAtSeats => self.on_seat_map_differs(),
+            Command::ReadSeatMap => self.on_seat_map_differs(),
         }
     }
 

@@ -172,7 +172,7 @@ fn inputs() {
         Command::Leave,
         Command::TrafficFailed { epoch: EPOCH },
         Command::SeenEpoch(EPOCH),
-        Command::LookAtSeats,
+        Command::ReadSeatMap,
     ];
     let mut inputs = vec![Input::Tick, Input::Condition(CONDITION)];
     inputs.extend(bodies.map(message).map(Input::Message));

@@ -17,13 +17,13 @@ fn counter_counts() {
 
 #[test]
 fn a_standby_grants_beats_without_allocating() {
-    let mut rig = NodeHarness::hot_standby(3);
+    let mut harness = NodeHarness::hot_standby(3);
     let allocated = allocations_of(|| {
         for _ in 0..BEATS {
-            rig.now.0 += 100_000_000;
-            rig.receive(1, Epoch(5), Body::Beat { is_active: true });
+            harness.now.0 += 100_000_000;
+            harness.receive(1, Epoch(5), Body::Beat { is_active: true });
             assert_eq!(
-                rig.sent().filter(|sent| sent.to == Seat(1)).count(),
+                harness.sent().filter(|sent| sent.to == Seat(1)).count(),
                 1,
                 "the ack"
             );
@@ -34,21 +34,21 @@ fn a_standby_grants_beats_without_allocating() {
 
 #[test]
 fn an_active_beats_counts_acks_and_moves_its_deadline_without_allocating() {
-    let mut rig = NodeHarness::active();
-    let epoch = rig.view().epoch.expect("serves");
+    let mut harness = NodeHarness::active();
+    let epoch = harness.view().epoch.expect("serves");
     let allocated = allocations_of(|| {
         for _ in 0..BEATS {
-            rig.now.0 += 100_000_000;
-            rig.input(Input::Tick);
-            let beat_sent_at = rig.now;
+            harness.now.0 += 100_000_000;
+            harness.input(Input::Tick);
+            let beat_sent_at = harness.now;
             for peer in [1, 2] {
-                rig.receive(peer, epoch, Body::Ack { beat_sent_at });
-                if let Some(deadline) = rig.armed() {
-                    rig.input(Input::Guard(GuardEvent::Armed { deadline }));
+                harness.receive(peer, epoch, Body::Ack { beat_sent_at });
+                if let Some(deadline) = harness.armed() {
+                    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
                 }
             }
         }
     });
     assert_eq!(allocated, 0);
-    assert_eq!(rig.view().epoch, Some(epoch), "it served all the time");
+    assert_eq!(harness.view().epoch, Some(epoch), "it served all the time");
 }

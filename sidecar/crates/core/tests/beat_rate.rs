@@ -7,17 +7,17 @@ use pbx_model::node_harness::NodeHarness;
 
 /// The active of three nodes, with the default keepalive of 100 ms.
 struct ActiveNode {
-    rig: NodeHarness,
+    harness: NodeHarness,
     epoch: Epoch,
     beats: Vec<BootTime>,
 }
 
 impl ActiveNode {
     fn new() -> Self {
-        let rig = NodeHarness::active();
-        let epoch = rig.view().epoch.expect("an active has one");
+        let harness = NodeHarness::active();
+        let epoch = harness.view().epoch.expect("an active has one");
         let mut active = Self {
-            rig,
+            harness,
             epoch,
             beats: Vec::new(),
         };
@@ -27,21 +27,21 @@ impl ActiveNode {
 
     /// Milliseconds from the beat before to the next one.
     fn next_beat(&mut self) -> u128 {
-        self.rig.effects.clear();
-        while !self.rig.sent_to(1).iter().any(is_beat) {
-            self.rig.advance_ms(1);
+        self.harness.effects.clear();
+        while !self.harness.sent_to(1).iter().any(is_beat) {
+            self.harness.advance_ms(1);
         }
         let before = self.beats.last().copied();
-        self.beats.push(self.rig.now);
-        before.map_or(0, |before| self.rig.now.since(before).as_millis())
+        self.beats.push(self.harness.now);
+        before.map_or(0, |before| self.harness.now.since(before).as_millis())
     }
 
     /// The newest beat is acknowledged, so much later.
     fn acknowledge(&mut self, seats: &[u8], after_ms: u64) {
         let beat_sent_at = *self.beats.last().expect("a beat has left");
-        self.rig.advance_ms(after_ms);
+        self.harness.advance_ms(after_ms);
         for seat in seats {
-            self.rig
+            self.harness
                 .receive(*seat, self.epoch, Body::Ack { beat_sent_at });
         }
     }
@@ -95,7 +95,7 @@ fn ack_of_an_older_beat_does_not_postpone_the_next() {
         let body = Body::Ack {
             beat_sent_at: older,
         };
-        active.rig.receive(seat, active.epoch, body);
+        active.harness.receive(seat, active.epoch, body);
     }
     assert_eq!(active.next_beat(), 100);
 }
@@ -105,54 +105,54 @@ fn ack_of_an_older_beat_does_not_postpone_the_next() {
 fn late_timer_is_not_mistaken_for_a_postponed_beat() {
     let mut active = ActiveNode::new();
     for _ in 0..6 {
-        active.rig.effects.clear();
-        let before = active.rig.now;
-        while !active.rig.sent_to(1).iter().any(is_beat) {
-            active.rig.now = active.rig.now.after(Duration::from_millis(7));
-            active.rig.input(Input::Tick);
+        active.harness.effects.clear();
+        let before = active.harness.now;
+        while !active.harness.sent_to(1).iter().any(is_beat) {
+            active.harness.now = active.harness.now.after(Duration::from_millis(7));
+            active.harness.input(Input::Tick);
         }
-        assert_eq!(active.rig.now.since(before), Duration::from_millis(105));
+        assert_eq!(active.harness.now.since(before), Duration::from_millis(105));
     }
 }
 
 /// Milliseconds until the next message to `seat`, which is a hello.
-fn next_hello(rig: &mut NodeHarness, seat: u8) -> u128 {
-    rig.effects.clear();
-    let before = rig.now;
-    while rig.sent_to(seat).is_empty() {
-        rig.advance_ms(1);
+fn next_hello(harness: &mut NodeHarness, seat: u8) -> u128 {
+    harness.effects.clear();
+    let before = harness.now;
+    while harness.sent_to(seat).is_empty() {
+        harness.advance_ms(1);
     }
-    assert_eq!(rig.sent_to(seat), [Body::Hello]);
-    rig.now.since(before).as_millis()
+    assert_eq!(harness.sent_to(seat), [Body::Hello]);
+    harness.now.since(before).as_millis()
 }
 
 #[test]
 fn standby_sends_its_hello_together_with_an_ack() {
-    let mut rig = NodeHarness::hot_standby(3);
-    rig.advance_ms(330);
+    let mut harness = NodeHarness::hot_standby(3);
+    harness.advance_ms(330);
     for _ in 0..4 {
-        rig.effects.clear();
-        rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-        assert_eq!(rig.sent_to(2), [Body::Hello]);
-        rig.effects.clear();
-        rig.advance_ms(330);
-        assert_eq!(rig.sent_to(2), [], "the next beat is due now");
+        harness.effects.clear();
+        harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+        assert_eq!(harness.sent_to(2), [Body::Hello]);
+        harness.effects.clear();
+        harness.advance_ms(330);
+        assert_eq!(harness.sent_to(2), [], "the next beat is due now");
     }
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    let gaps = [(); 3].map(|()| next_hello(&mut rig, 2));
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    let gaps = [(); 3].map(|()| next_hello(&mut harness, 2));
     assert_eq!(gaps, [380, 150, 150], "no beat comes any more");
 }
 
 #[test]
 fn full_rate_beats_do_not_each_trigger_a_hello() {
-    let mut rig = NodeHarness::hot_standby(3);
+    let mut harness = NodeHarness::hot_standby(3);
     let mut hellos = 0;
     for _ in 0..12 {
-        rig.effects.clear();
-        rig.advance_ms(100);
-        hellos += rig.sent_to(2).len();
-        rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-        hellos += rig.sent_to(2).len();
+        harness.effects.clear();
+        harness.advance_ms(100);
+        hellos += harness.sent_to(2).len();
+        harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+        hellos += harness.sent_to(2).len();
     }
     assert_eq!(hellos, 4);
 }

@@ -27,56 +27,57 @@ fn r12_promotion_is_unplanned_if_the_successor_may_have_served() {
         (SuccessorOutcome::EndsLater, Cause::NodeSilent),
         (SuccessorOutcome::Unseen, Cause::NodeSilent),
     ] {
-        let (mut rig, handed_over) = handed_over();
+        let (mut harness, handed_over) = handed_over();
         let later = Epoch(handed_over.0 + 5);
         match outcome {
-            SuccessorOutcome::Declines => rig.receive(1, handed_over, Body::Release),
+            SuccessorOutcome::Declines => harness.receive(1, handed_over, Body::Release),
             SuccessorOutcome::DeclinesLate => {
                 let because = Refusal::Committed;
-                rig.receive(2, later, Body::Nack { because });
-                rig.receive(1, handed_over, Body::Release);
+                harness.receive(2, later, Body::Nack { because });
+                harness.receive(1, handed_over, Body::Release);
             }
-            SuccessorOutcome::EndsLater => rig.receive(1, later, Body::Release),
+            SuccessorOutcome::EndsLater => harness.receive(1, later, Body::Release),
             SuccessorOutcome::Unseen => {
-                rig.now = rig.now.after(Duration::from_secs(1));
-                rig.input(Input::Tick);
+                harness.now = harness.now.after(Duration::from_secs(1));
+                harness.input(Input::Tick);
             }
         }
-        assert_eq!(next_promotion_cause(&mut rig), expected, "{outcome:?}");
+        assert_eq!(next_promotion_cause(&mut harness), expected, "{outcome:?}");
     }
 }
 
 /// An active that has handed over, and the epoch it gave.
 fn handed_over() -> (NodeHarness, Epoch) {
-    let mut rig = NodeHarness::active();
+    let mut harness = NodeHarness::active();
     let (to, cause) = (None, Cause::Switchover);
-    rig.input(Input::Command(Command::Switchover { to, cause }));
-    rig.input(Input::Guard(GuardEvent::Stopped));
-    let mut to_successor = rig.sent().filter(|sent| sent.to == Seat(1));
+    harness.input(Input::Command(Command::Switchover { to, cause }));
+    harness.input(Input::Guard(GuardEvent::Stopped));
+    let mut to_successor = harness.sent().filter(|sent| sent.to == Seat(1));
     let handed_over = to_successor.next().expect("a handover").epoch;
     drop(to_successor);
-    (rig, handed_over)
+    (harness, handed_over)
 }
 
 /// The cause that is reported for the node's next promotion.
-fn next_promotion_cause(rig: &mut NodeHarness) -> Cause {
-    rig.become_ready();
+fn next_promotion_cause(harness: &mut NodeHarness) -> Cause {
+    harness.become_ready();
     for _ in 0..200 {
-        if rig.view().epoch.is_none() {
-            rig.advance_ms(1);
+        if harness.view().epoch.is_none() {
+            harness.advance_ms(1);
         }
     }
-    let epoch = rig.view().epoch.expect("it bids again");
-    let beat_sent_at = rig.now;
-    rig.receive(1, epoch, Body::Ack { beat_sent_at });
-    rig.receive(2, epoch, Body::Ack { beat_sent_at });
+    let epoch = harness.view().epoch.expect("it bids again");
+    let beat_sent_at = harness.now;
+    harness.receive(1, epoch, Body::Ack { beat_sent_at });
+    harness.receive(2, epoch, Body::Ack { beat_sent_at });
     let deadline = beat_sent_at.after(Duration::from_millis(700));
-    rig.input(Input::Guard(GuardEvent::Armed { deadline }));
+    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
     let cause = |notice: &Notice| match notice {
         Notice::Promoted { cause, .. } => Some(*cause),
         _ => None,
     };
-    rig.notices()
+    harness
+        .notices()
         .iter()
         .find_map(cause)
         .expect("it is promoted")
@@ -86,15 +87,15 @@ fn next_promotion_cause(rig: &mut NodeHarness) -> Cause {
 #[test]
 fn r6_pod_deletion_is_the_cause_until_another_node_has_bid() {
     for (other_bid, expected) in [(false, Cause::PodDeleted), (true, Cause::QuorumLost)] {
-        let mut rig = NodeHarness::hot_standby(3);
+        let mut harness = NodeHarness::hot_standby(3);
         let epoch = Epoch(5);
-        rig.receive(1, epoch, Body::Beat { is_active: true });
-        rig.receive(1, epoch, Body::Leave);
+        harness.receive(1, epoch, Body::Beat { is_active: true });
+        harness.receive(1, epoch, Body::Leave);
         if other_bid {
             let because = Refusal::Committed;
-            rig.receive(2, Epoch(8), Body::Nack { because });
+            harness.receive(2, Epoch(8), Body::Nack { because });
         }
-        rig.receive(1, epoch, Body::Release);
-        assert_eq!(next_promotion_cause(&mut rig), expected);
+        harness.receive(1, epoch, Body::Release);
+        assert_eq!(next_promotion_cause(&mut harness), expected);
     }
 }

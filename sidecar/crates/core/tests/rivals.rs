@@ -8,107 +8,114 @@ use pbx_model::node_harness::{NodeHarness, seats};
 use pbx_model::world::faults::Fault;
 use pbx_model::world::{MS, SECOND, World};
 
-fn own_epoch(rig: &NodeHarness) -> Epoch {
-    rig.view().epoch.expect("it bids")
+fn own_epoch(harness: &NodeHarness) -> Epoch {
+    harness.view().epoch.expect("it bids")
 }
 
 #[test]
 fn r15_active_stops_on_a_beat_of_an_active_with_a_higher_epoch() {
-    let mut rig = NodeHarness::active();
-    let epoch = own_epoch(&rig);
-    rig.advance_ms(5);
-    rig.receive(1, epoch.next_of(Seat(1)), Body::Beat { is_active: true });
-    assert_eq!(rig.effects[0], Effect::Stop);
-    assert_eq!(rig.view().role, Role::Stopping);
-    assert!(!rig.sent_to(2).contains(&Body::Release), "R4: not yet");
-    rig.input(Input::Guard(GuardEvent::Stopped));
-    assert_eq!(rig.sent_to(1), vec![Body::Release]);
+    let mut harness = NodeHarness::active();
+    let epoch = own_epoch(&harness);
+    harness.advance_ms(5);
+    harness.receive(1, epoch.next_of(Seat(1)), Body::Beat { is_active: true });
+    assert_eq!(harness.effects[0], Effect::Stop);
+    assert_eq!(harness.view().role, Role::Stopping);
+    assert!(!harness.sent_to(2).contains(&Body::Release), "R4: not yet");
+    harness.input(Input::Guard(GuardEvent::Stopped));
+    assert_eq!(harness.sent_to(1), vec![Body::Release]);
     let cause = Cause::Contention;
-    assert_eq!(rig.notices(), vec![Notice::Demoted { epoch, cause }]);
-    rig.advance_ms(1);
-    rig.receive(1, epoch.next_of(Seat(1)), Body::Beat { is_active: true });
-    assert!(rig.view().peers[1].is_granted, "its vote is the rival's");
+    assert_eq!(harness.notices(), vec![Notice::Demoted { epoch, cause }]);
+    harness.advance_ms(1);
+    harness.receive(1, epoch.next_of(Seat(1)), Body::Beat { is_active: true });
+    assert!(
+        harness.view().peers[1].is_granted,
+        "its vote is the rival's"
+    );
 }
 
 #[test]
 fn r15_rival_with_a_lower_epoch_only_gets_a_nack() {
-    let mut rig = NodeHarness::active();
-    let epoch = own_epoch(&rig);
-    rig.advance_ms(5);
-    rig.receive(1, Epoch(0), Body::Beat { is_active: true });
-    assert_eq!(rig.view().role, Role::Active);
-    assert_eq!(rig.view().epoch, Some(epoch));
+    let mut harness = NodeHarness::active();
+    let epoch = own_epoch(&harness);
+    harness.advance_ms(5);
+    harness.receive(1, Epoch(0), Body::Beat { is_active: true });
+    assert_eq!(harness.view().role, Role::Active);
+    assert_eq!(harness.view().epoch, Some(epoch));
     let because = Refusal::Serving;
-    assert_eq!(rig.sent_to(1), vec![Body::Nack { because }]);
+    assert_eq!(harness.sent_to(1), vec![Body::Nack { because }]);
 }
 
 #[test]
 fn r15_votes_granted_elsewhere_stop_counting_before_they_expire() {
-    let mut rig = NodeHarness::active();
-    let epoch = own_epoch(&rig);
-    rig.advance_ms(5);
+    let mut harness = NodeHarness::active();
+    let epoch = own_epoch(&harness);
+    harness.advance_ms(5);
     let because = Refusal::Committed;
-    rig.receive(1, epoch.next_of(Seat(1)), Body::Nack { because });
-    assert_eq!(rig.view().role, Role::Active, "seat 2 is enough");
-    assert_eq!(rig.view().epoch, Some(epoch), "a higher one helps nobody");
-    rig.receive(2, epoch.next_of(Seat(1)), Body::Beat { is_active: false });
-    assert_eq!(rig.view().role, Role::Stopping);
+    harness.receive(1, epoch.next_of(Seat(1)), Body::Nack { because });
+    assert_eq!(harness.view().role, Role::Active, "seat 2 is enough");
+    assert_eq!(
+        harness.view().epoch,
+        Some(epoch),
+        "a higher one helps nobody"
+    );
+    harness.receive(2, epoch.next_of(Seat(1)), Body::Beat { is_active: false });
+    assert_eq!(harness.view().role, Role::Stopping);
 }
 
 #[test]
 fn r15_reordered_older_message_does_not_void_a_vote() {
-    let mut rig = NodeHarness::active();
-    let epoch = own_epoch(&rig);
-    let mut late = rig.message(1, epoch.next_of(Seat(1)), Body::Beat { is_active: false });
-    rig.advance_ms(5);
-    let beat_sent_at = rig.now;
-    rig.receive(1, epoch, Body::Ack { beat_sent_at });
-    let authority = rig.view().authority_until;
+    let mut harness = NodeHarness::active();
+    let epoch = own_epoch(&harness);
+    let mut late = harness.message(1, epoch.next_of(Seat(1)), Body::Beat { is_active: false });
+    harness.advance_ms(5);
+    let beat_sent_at = harness.now;
+    harness.receive(1, epoch, Body::Ack { beat_sent_at });
+    let authority = harness.view().authority_until;
     late.sent_at = late.sent_at.before(std::time::Duration::from_millis(1));
-    rig.input(Input::Message(late));
-    assert_eq!(rig.view().authority_until, authority);
+    harness.input(Input::Message(late));
+    assert_eq!(harness.view().authority_until, authority);
 }
 
 #[test]
 fn r15_claim_delayed_beyond_deadtime_is_ignored() {
-    let mut rig = NodeHarness::active();
-    let higher = own_epoch(&rig).next_of(Seat(1));
-    rig.receive(1, Epoch(0), Body::Hello);
+    let mut harness = NodeHarness::active();
+    let higher = own_epoch(&harness).next_of(Seat(1));
+    harness.receive(1, Epoch(0), Body::Hello);
     let deadtime = std::time::Duration::from_millis(800);
-    let mut late = rig.message(1, higher, Body::Beat { is_active: true });
+    let mut late = harness.message(1, higher, Body::Beat { is_active: true });
     late.sent_at = late.sent_at.after(std::time::Duration::from_millis(1));
     for _ in 0..=deadtime.as_millis() / 100 {
-        rig.advance_ms(100);
-        let beat_sent_at = rig.now;
-        rig.receive(2, own_epoch(&rig), Body::Ack { beat_sent_at });
+        harness.advance_ms(100);
+        let beat_sent_at = harness.now;
+        harness.receive(2, own_epoch(&harness), Body::Ack { beat_sent_at });
     }
-    rig.input(Input::Message(late));
-    assert_eq!(rig.view().role, Role::Active);
+    harness.input(Input::Message(late));
+    assert_eq!(harness.view().role, Role::Active);
     // The next message has the usual delay.
     late.sent_at = late.sent_at.after(std::time::Duration::from_millis(5));
-    rig.advance_ms(5);
-    rig.input(Input::Message(late));
-    assert_eq!(rig.view().role, Role::Stopping);
+    harness.advance_ms(5);
+    harness.input(Input::Message(late));
+    assert_eq!(harness.view().role, Role::Stopping);
 }
 
 #[test]
 fn r15_claim_of_a_new_incarnation_counts_from_its_second_message() {
-    let mut rig = NodeHarness::active();
-    let higher = own_epoch(&rig).next_of(Seat(1));
-    let mut beat = rig.message(1, higher, Body::Beat { is_active: true });
+    let mut harness = NodeHarness::active();
+    let higher = own_epoch(&harness).next_of(Seat(1));
+    let mut beat = harness.message(1, higher, Body::Beat { is_active: true });
     beat.incarnation = Incarnation(beat.incarnation.0 + 1);
-    rig.input(Input::Message(beat));
-    assert_eq!(rig.view().role, Role::Active);
-    rig.advance_ms(5);
-    beat.sent_at = rig.now;
-    rig.input(Input::Message(beat));
-    assert_eq!(rig.view().role, Role::Stopping);
+    harness.input(Input::Message(beat));
+    assert_eq!(harness.view().role, Role::Active);
+    harness.advance_ms(5);
+    beat.sent_at = harness.now;
+    harness.input(Input::Message(beat));
+    assert_eq!(harness.view().role, Role::Stopping);
 }
 
 #[test]
 fn r15_active_stops_when_another_node_holds_the_lease() {
-    let mut rig = NodeHarness::bidding(2);
-    rig.advance_ms(30);
+    let mut harness = NodeHarness::bidding(2);
+    harness.advance_ms(30);
     let lease = |version: u64, holder: Holder, epoch: Epoch| LeaseView {
         uid: 1,
         version,
@@ -124,20 +131,24 @@ fn r15_active_stops_when_another_node_holds_the_lease() {
         occupant: Occupant(seat.into()),
         incarnation,
     };
-    rig.answer(ApiAnswer::Lease(lease(7, Holder::Nobody, Epoch(0))));
-    let own = node(0, rig.view().incarnation);
-    rig.answer(ApiAnswer::Lease(lease(8, own, own_epoch(&rig))));
-    let deadline = rig.armed().expect("it has a quorum");
-    rig.input(Input::Guard(GuardEvent::Armed { deadline }));
-    assert_eq!(rig.view().role, Role::Active);
-    rig.advance_ms(300);
-    rig.answer(ApiAnswer::Lease(lease(
+    harness.answer(ApiAnswer::Lease(lease(7, Holder::Nobody, Epoch(0))));
+    let own = node(0, harness.view().incarnation);
+    harness.answer(ApiAnswer::Lease(lease(8, own, own_epoch(&harness))));
+    let deadline = harness.armed().expect("it has a quorum");
+    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
+    assert_eq!(harness.view().role, Role::Active);
+    harness.advance_ms(300);
+    harness.answer(ApiAnswer::Lease(lease(
         9,
         node(1, Incarnation(1)),
         Epoch(9),
     )));
-    assert_eq!(rig.view().role, Role::Stopping);
-    assert_eq!(rig.view().epoch, Some(Epoch(5)), "it claims nothing more");
+    assert_eq!(harness.view().role, Role::Stopping);
+    assert_eq!(
+        harness.view().epoch,
+        Some(Epoch(5)),
+        "it claims nothing more"
+    );
 }
 
 /// How long two nodes serve after a paused machine resumes.

@@ -55,11 +55,11 @@ fn r1_a_candidate_counts_less_than_a_voter_keeps_and_a_newcomer_waits_longer() {
 
 #[test]
 fn r2_votes_count_from_the_send_time_of_the_beat() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    let sent_at = rig.now;
-    rig.advance_ms(50);
-    rig.receive(
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    let sent_at = harness.now;
+    harness.advance_ms(50);
+    harness.receive(
         1,
         epoch,
         Body::Ack {
@@ -67,30 +67,30 @@ fn r2_votes_count_from_the_send_time_of_the_beat() {
         },
     );
     let expected = sent_at.after(Timing::default().counted_grant());
-    assert_eq!(rig.view().authority_until, expected);
+    assert_eq!(harness.view().authority_until, expected);
 }
 
 #[test]
 fn r2_a_quorum_confirms_from_the_send_time_of_what_it_answers() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    assert_eq!(rig.view().confirmed.by_nodes_at, BootTime::default());
-    let beat_sent_at = rig.now;
-    rig.advance_ms(50);
-    rig.receive(1, epoch, Body::Ack { beat_sent_at });
-    let confirmed = rig.view().confirmed;
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    assert_eq!(harness.view().confirmed.by_nodes_at, BootTime::default());
+    let beat_sent_at = harness.now;
+    harness.advance_ms(50);
+    harness.receive(1, epoch, Body::Ack { beat_sent_at });
+    let confirmed = harness.view().confirmed;
     assert_eq!(confirmed.by_nodes_at, beat_sent_at);
     let later = beat_sent_at.after(Duration::from_millis(1));
     assert!(confirmed.is_since(beat_sent_at, None) && !confirmed.is_since(later, None));
     // Three nodes have no witness.
-    assert!(!confirmed.is_since(later, Some(rig.now)));
+    assert!(!confirmed.is_since(later, Some(harness.now)));
 }
 
 #[test]
 fn r9_a_lone_node_is_confirmed_by_a_new_read_of_the_lease_alone() {
-    let mut rig = NodeHarness::bidding(2);
-    rig.advance_ms(500);
-    let (confirmed, now) = (rig.view().confirmed, rig.now);
+    let mut harness = NodeHarness::bidding(2);
+    harness.advance_ms(500);
+    let (confirmed, now) = (harness.view().confirmed, harness.now);
     assert!(!confirmed.is_since(now, None));
     assert!(!confirmed.is_since(now, Some(now.before(Duration::from_millis(1)))));
     assert!(confirmed.is_since(now, Some(now)));
@@ -98,105 +98,106 @@ fn r9_a_lone_node_is_confirmed_by_a_new_read_of_the_lease_alone() {
 
 #[test]
 fn r2_an_echo_from_the_future_counts_nothing() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    let future = rig.now.after(Duration::from_millis(1));
-    rig.receive(
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    let future = harness.now.after(Duration::from_millis(1));
+    harness.receive(
         1,
         epoch,
         Body::Ack {
             beat_sent_at: future,
         },
     );
-    assert_eq!(rig.view().authority_until, BootTime(0));
+    assert_eq!(harness.view().authority_until, BootTime(0));
 }
 
 #[test]
 fn r3_the_deadline_is_the_authority_less_the_kill_and_serving_waits_for_its_confirmation() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    let sent_at = rig.now;
-    rig.receive(
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    let sent_at = harness.now;
+    harness.receive(
         1,
         epoch,
         Body::Ack {
             beat_sent_at: sent_at,
         },
     );
-    let deadline = rig.armed().unwrap();
+    let deadline = harness.armed().unwrap();
     assert_eq!(
         deadline,
-        rig.view()
+        harness
+            .view()
             .authority_until
             .before(Timing::default().kill_margin)
     );
-    assert_eq!(rig.view().role, Role::Bidding);
-    rig.input(Input::Guard(GuardEvent::Armed { deadline }));
-    assert_eq!(rig.view().role, Role::Active);
+    assert_eq!(harness.view().role, Role::Bidding);
+    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
+    assert_eq!(harness.view().role, Role::Active);
 }
 
 #[test]
 fn r3_a_confirmation_that_comes_too_late_promotes_nobody() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    let sent_at = rig.now;
-    rig.receive(
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    let sent_at = harness.now;
+    harness.receive(
         1,
         epoch,
         Body::Ack {
             beat_sent_at: sent_at,
         },
     );
-    let deadline = rig.armed().unwrap();
-    rig.advance_ms(720);
-    rig.input(Input::Guard(GuardEvent::Armed { deadline }));
-    assert_ne!(rig.view().role, Role::Active);
+    let deadline = harness.armed().unwrap();
+    harness.advance_ms(720);
+    harness.input(Input::Guard(GuardEvent::Armed { deadline }));
+    assert_ne!(harness.view().role, Role::Active);
 }
 
 #[test]
 fn r4_nothing_is_given_up_before_the_stop_is_confirmed() {
-    let mut rig = NodeHarness::active();
-    rig.input(switchover());
-    assert_eq!(rig.effects, vec![Effect::Stop]);
-    assert_eq!(rig.view().role, Role::Stopping);
-    rig.effects.clear();
-    rig.advance_ms(100);
+    let mut harness = NodeHarness::active();
+    harness.input(switchover());
+    assert_eq!(harness.effects, vec![Effect::Stop]);
+    assert_eq!(harness.view().role, Role::Stopping);
+    harness.effects.clear();
+    harness.advance_ms(100);
     let gives_up = |body: &Body| matches!(body, Body::Handover { .. } | Body::Release);
-    assert!(!rig.sent().any(|sent| gives_up(&sent.body)));
-    rig.input(Input::Guard(GuardEvent::Stopped));
-    assert!(matches!(rig.sent_to(1)[..], [Body::Handover { .. }]));
-    assert_eq!(rig.sent_to(2), vec![Body::Release]);
+    assert!(!harness.sent().any(|sent| gives_up(&sent.body)));
+    harness.input(Input::Guard(GuardEvent::Stopped));
+    assert!(matches!(harness.sent_to(1)[..], [Body::Handover { .. }]));
+    assert_eq!(harness.sent_to(2), vec![Body::Release]);
 }
 
 #[test]
 fn r4_the_passed_deadline_of_the_kernel_confirms_a_stop_that_the_guard_does_not() {
-    let mut rig = NodeHarness::active();
-    let deadline = rig.view().deadline.unwrap();
-    rig.input(switchover());
+    let mut harness = NodeHarness::active();
+    let deadline = harness.view().deadline.unwrap();
+    harness.input(switchover());
     let killed_by = deadline.after(Timing::default().kill_margin);
-    rig.advance_ms((killed_by.since(rig.now).as_millis()) as u64);
-    assert_eq!(rig.view().role, Role::Stopping);
-    rig.advance_ms(1);
-    assert_ne!(rig.view().role, Role::Stopping);
+    harness.advance_ms((killed_by.since(harness.now).as_millis()) as u64);
+    assert_eq!(harness.view().role, Role::Stopping);
+    harness.advance_ms(1);
+    assert_ne!(harness.view().role, Role::Stopping);
 }
 
 #[test]
 fn r4_a_sidecar_without_its_record_stops_what_it_finds_armed() {
     let deadline = Some(BootTime(1_000_500_000_000));
-    let rig = NodeHarness::started(2, None, FoundAtStart::Running { deadline });
-    assert_eq!(rig.effects, vec![Effect::Stop]);
+    let harness = NodeHarness::started(2, None, FoundAtStart::Running { deadline });
+    assert_eq!(harness.effects, vec![Effect::Stop]);
 }
 
 #[test]
 fn r5_a_handover_is_above_all_epochs_and_echoes_the_successors_last_stamp() {
-    let mut rig = NodeHarness::active();
-    let served = rig.view().epoch.unwrap();
-    rig.advance_ms(3);
-    rig.receive(1, Epoch(0), Body::Hello);
-    let received_at = rig.now;
-    rig.advance_ms(2);
-    rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
-    let sent = rig.sent().find(|sent| sent.to == Seat(1)).unwrap();
+    let mut harness = NodeHarness::active();
+    let served = harness.view().epoch.unwrap();
+    harness.advance_ms(3);
+    harness.receive(1, Epoch(0), Body::Hello);
+    let received_at = harness.now;
+    harness.advance_ms(2);
+    harness.input(Input::Guard(GuardEvent::Exited { at: harness.now }));
+    let sent = harness.sent().find(|sent| sent.to == Seat(1)).unwrap();
     assert!(sent.epoch > served);
     assert!(
         matches!(sent.body, Body::Handover { echo, cause: Cause::AsteriskExited, .. } if echo == received_at)
@@ -205,11 +206,11 @@ fn r5_a_handover_is_above_all_epochs_and_echoes_the_successors_last_stamp() {
 
 #[test]
 fn r5_a_successor_counts_the_vote_from_its_own_echoed_stamp() {
-    let mut rig = NodeHarness::hot_standby(3);
+    let mut harness = NodeHarness::hot_standby(3);
     let (cause, detected_after_us) = (Cause::Switchover, 0);
-    let echo = rig.now;
-    rig.advance_ms(5);
-    rig.receive(
+    let echo = harness.now;
+    harness.advance_ms(5);
+    harness.receive(
         1,
         Epoch(9),
         Body::Handover {
@@ -218,88 +219,88 @@ fn r5_a_successor_counts_the_vote_from_its_own_echoed_stamp() {
             detected_after_us,
         },
     );
-    assert_eq!(rig.view().epoch, Some(Epoch(9)));
+    assert_eq!(harness.view().epoch, Some(Epoch(9)));
     assert_eq!(
-        rig.view().authority_until,
+        harness.view().authority_until,
         echo.after(Timing::default().counted_grant())
     );
-    assert!(rig.armed().is_some());
+    assert!(harness.armed().is_some());
 }
 
 #[test]
 fn r6_an_ack_of_another_epoch_counts_nothing() {
-    let mut rig = NodeHarness::bidding(3);
-    let epoch = rig.view().epoch.unwrap();
-    let sent_at = rig.now;
-    rig.receive(
+    let mut harness = NodeHarness::bidding(3);
+    let epoch = harness.view().epoch.unwrap();
+    let sent_at = harness.now;
+    harness.receive(
         1,
         epoch.next_of(Seat(1)),
         Body::Ack {
             beat_sent_at: sent_at,
         },
     );
-    assert_eq!(rig.view().authority_until, BootTime(0));
+    assert_eq!(harness.view().authority_until, BootTime(0));
 }
 
 #[test]
 fn r6_release_frees_only_the_grant_of_the_same_incarnation() {
-    let mut rig = NodeHarness::standby(3);
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    assert!(rig.view().peers[1].is_granted);
-    let mut release = rig.message(1, Epoch(5), Body::Release);
+    let mut harness = NodeHarness::standby(3);
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    assert!(harness.view().peers[1].is_granted);
+    let mut release = harness.message(1, Epoch(5), Body::Release);
     release.incarnation = Incarnation(2);
-    rig.input(Input::Message(release));
+    harness.input(Input::Message(release));
     assert!(
-        rig.view().peers[1].is_granted,
+        harness.view().peers[1].is_granted,
         "another incarnation's release"
     );
-    rig.receive(2, Epoch(5), Body::Release);
-    assert!(rig.view().peers[1].is_granted, "another node's release");
+    harness.receive(2, Epoch(5), Body::Release);
+    assert!(harness.view().peers[1].is_granted, "another node's release");
 }
 
 #[test]
 fn r6_a_live_grant_is_not_given_up_for_a_higher_epoch() {
-    let mut rig = NodeHarness::standby(3);
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    rig.receive(2, Epoch(8), Body::Beat { is_active: true });
-    assert_eq!(rig.sent_to(2), vec![refusal(Refusal::Committed)]);
-    rig.advance_ms(801);
-    rig.receive(2, Epoch(8), Body::Beat { is_active: true });
-    assert!(rig.view().peers[2].is_granted || rig.view().epoch.is_some());
+    let mut harness = NodeHarness::standby(3);
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    harness.receive(2, Epoch(8), Body::Beat { is_active: true });
+    assert_eq!(harness.sent_to(2), vec![refusal(Refusal::Committed)]);
+    harness.advance_ms(801);
+    harness.receive(2, Epoch(8), Body::Beat { is_active: true });
+    assert!(harness.view().peers[2].is_granted || harness.view().epoch.is_some());
 }
 
 #[test]
 fn r7_quarantined_node_neither_grants_nor_answers() {
-    let mut rig = NodeHarness::started(3, None, FoundAtStart::Nothing);
-    rig.advance_ms(1);
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    assert_eq!(rig.sent().count(), 0);
-    assert_eq!(rig.view().role, Role::Quarantined);
+    let mut harness = NodeHarness::started(3, None, FoundAtStart::Nothing);
+    harness.advance_ms(1);
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    assert_eq!(harness.sent().count(), 0);
+    assert_eq!(harness.view().role, Role::Quarantined);
 }
 
 #[test]
 fn r7_the_record_is_written_before_the_grant_leaves() {
-    let mut rig = NodeHarness::standby(3);
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    let Effect::Record(written) = rig.effects[0] else {
-        panic!("{:?}", rig.effects)
+    let mut harness = NodeHarness::standby(3);
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    let Effect::Record(written) = harness.effects[0] else {
+        panic!("{:?}", harness.effects)
     };
     assert_eq!(written.grant.map(|grant| grant.3), Some(Epoch(5)));
-    assert!(matches!(rig.effects[1], Effect::Send(_)));
+    assert!(matches!(harness.effects[1], Effect::Send(_)));
 }
 
 #[test]
 fn r7_a_resumed_grant_keeps_its_vote_for_a_whole_deadtime() {
     let grant = Some((Seat(1), Occupant(1), Incarnation(1), Epoch(5)));
     let found = record(3);
-    let mut rig = NodeHarness::started(
+    let mut harness = NodeHarness::started(
         3,
         Some(pbx_core::Record { grant, ..found }),
         FoundAtStart::Nothing,
     );
-    rig.advance_ms(799);
-    rig.receive(2, Epoch(9), Body::Beat { is_active: true });
-    assert_eq!(rig.sent_to(2), vec![refusal(Refusal::Committed)]);
+    harness.advance_ms(799);
+    harness.receive(2, Epoch(9), Body::Beat { is_active: true });
+    assert_eq!(harness.sent_to(2), vec![refusal(Refusal::Committed)]);
 }
 
 #[test]
@@ -322,22 +323,22 @@ fn r8_the_witness_is_freed_only_when_the_deadline_rests_on_the_nodes() {
 
 #[test]
 fn r9_foreign_hold_is_observed_for_longer_than_it_counts() {
-    let mut rig = NodeHarness::bidding(2);
+    let mut harness = NodeHarness::bidding(2);
     let hold = Duration::from_millis(800);
     let answer = ApiAnswer::Lease(lease(7, peer_holds(), hold));
     let mut writes_after = None;
-    let started = rig.now;
+    let started = harness.now;
     for _ in 0..1_000 {
-        rig.effects.clear();
-        rig.advance_ms(1);
-        let open = rig.effects.iter().find_map(|effect| match effect {
+        harness.effects.clear();
+        harness.advance_ms(1);
+        let open = harness.effects.iter().find_map(|effect| match effect {
             Effect::Call { id, call } => Some((*id, *call)),
             _ => None,
         });
         match open {
-            Some((id, ApiCall::Read)) => rig.input(Input::Api { call: id, answer }),
+            Some((id, ApiCall::Read)) => harness.input(Input::Api { call: id, answer }),
             Some((_, ApiCall::Write(_))) => {
-                writes_after = Some(rig.now.since(started));
+                writes_after = Some(harness.now.since(started));
                 break;
             }
             None => {}
@@ -352,111 +353,117 @@ fn r9_foreign_hold_is_observed_for_longer_than_it_counts() {
 
 #[test]
 fn r10_a_refusal_raises_the_own_epoch_and_keeps_the_votes() {
-    let mut rig = NodeHarness::active();
-    let authority = rig.view().authority_until;
-    rig.receive(1, Epoch(40), refusal(Refusal::EpochTooLow));
-    assert_eq!(rig.view().epoch, Some(Epoch(45)));
-    assert_eq!(rig.view().authority_until, authority);
+    let mut harness = NodeHarness::active();
+    let authority = harness.view().authority_until;
+    harness.receive(1, Epoch(40), refusal(Refusal::EpochTooLow));
+    assert_eq!(harness.view().epoch, Some(Epoch(45)));
+    assert_eq!(harness.view().authority_until, authority);
     assert_eq!(
-        rig.notices(),
+        harness.notices(),
         vec![Notice::EpochRaised { epoch: Epoch(45) }]
     );
-    assert_eq!(rig.view().role, Role::Active);
+    assert_eq!(harness.view().role, Role::Active);
 }
 
 #[test]
 fn r11_a_candidate_yields_to_an_active_but_not_to_a_lesser_candidate() {
-    let mut rig = NodeHarness::bidding(3);
-    rig.receive(1, Epoch(6), Body::Beat { is_active: false });
-    assert!(rig.view().epoch.is_some(), "seat 1 is the lesser candidate");
-    rig.receive(1, Epoch(6), Body::Beat { is_active: true });
-    assert_eq!(rig.view().epoch, None);
-    assert!(rig.view().peers[1].is_granted);
+    let mut harness = NodeHarness::bidding(3);
+    harness.receive(1, Epoch(6), Body::Beat { is_active: false });
+    assert!(
+        harness.view().epoch.is_some(),
+        "seat 1 is the lesser candidate"
+    );
+    harness.receive(1, Epoch(6), Body::Beat { is_active: true });
+    assert_eq!(harness.view().epoch, None);
+    assert!(harness.view().peers[1].is_granted);
 }
 
 #[test]
 fn r12_an_unready_successor_declines_with_a_release() {
-    let mut rig = NodeHarness::standby(3);
+    let mut harness = NodeHarness::standby(3);
     let body = Body::Handover {
-        echo: rig.now,
+        echo: harness.now,
         cause: Cause::Switchover,
         detected_after_us: 0,
     };
-    rig.receive(1, Epoch(9), body);
-    assert_eq!(rig.sent_to(1), vec![Body::Release]);
-    assert_eq!(rig.view().epoch, None);
+    harness.receive(1, Epoch(9), body);
+    assert_eq!(harness.sent_to(1), vec![Body::Release]);
+    assert_eq!(harness.view().epoch, None);
 }
 
 #[test]
 fn r12_a_silent_peer_is_no_successor_and_asterisk_starts_again_in_place() {
-    let mut rig = NodeHarness::active();
-    rig.advance_ms(685);
-    rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
+    let mut harness = NodeHarness::active();
+    harness.advance_ms(685);
+    harness.input(Input::Guard(GuardEvent::Exited { at: harness.now }));
     let is_restart = |effect: &Effect| matches!(effect, Effect::RestartInPlace { .. });
-    assert!(rig.effects.iter().any(is_restart));
+    assert!(harness.effects.iter().any(is_restart));
     let reason = Suppression::NoSuccessor;
     assert!(
-        matches!(rig.notices()[..], [Notice::RestartedInPlace { reason: reported, .. }] if reported == reason)
+        matches!(harness.notices()[..], [Notice::RestartedInPlace { reason: reported, .. }] if reported == reason)
     );
-    assert_eq!(rig.view().role, Role::Active);
+    assert_eq!(harness.view().role, Role::Active);
 }
 
 /// Relaxed beats are 330 ms apart: an answer that takes 200 ms is late, and no silence.
 #[test]
 fn r12_late_ack_at_the_relaxed_beat_rate_keeps_the_successor_eligible() {
-    let mut rig = NodeHarness::active();
-    rig.advance_ms(500);
-    rig.input(Input::Guard(GuardEvent::Exited { at: rig.now }));
+    let mut harness = NodeHarness::active();
+    harness.advance_ms(500);
+    harness.input(Input::Guard(GuardEvent::Exited { at: harness.now }));
     let is_handover = |body: &Body| matches!(body, Body::Handover { .. });
-    assert!(rig.sent_to(1).iter().any(is_handover));
-    assert_eq!(rig.view().epoch, None);
+    assert!(harness.sent_to(1).iter().any(is_handover));
+    assert_eq!(harness.view().epoch, None);
 }
 
 #[test]
 fn r12_a_handover_received_while_serving_is_never_declined() {
-    let mut rig = NodeHarness::active();
-    let epoch = rig.view().epoch.unwrap();
-    rig.input(Input::Condition(Condition::default()));
+    let mut harness = NodeHarness::active();
+    let epoch = harness.view().epoch.unwrap();
+    harness.input(Input::Condition(Condition::default()));
     let body = Body::Handover {
-        echo: rig.now,
+        echo: harness.now,
         cause: Cause::Switchover,
         detected_after_us: 0,
     };
-    rig.receive(1, epoch, body);
+    harness.receive(1, epoch, body);
     assert!(
-        rig.sent_to(1).is_empty(),
+        harness.sent_to(1).is_empty(),
         "a release would free a vote that counts"
     );
 }
 
 #[test]
 fn r14_one_call_at_a_time_and_a_late_answer_is_discarded() {
-    let mut rig = NodeHarness::bidding(2);
-    let open = rig.call.unwrap();
-    rig.effects.clear();
-    rig.advance_ms(130);
+    let mut harness = NodeHarness::bidding(2);
+    let open = harness.call.unwrap();
+    harness.effects.clear();
+    harness.advance_ms(130);
     assert!(
-        rig.calls().is_empty(),
+        harness.calls().is_empty(),
         "no second call before the first has ended"
     );
-    rig.advance_ms(40);
-    assert_ne!(rig.call, Some(open), "given up, and asked again");
+    harness.advance_ms(40);
+    assert_ne!(harness.call, Some(open), "given up, and asked again");
     let late = ApiAnswer::Lease(lease(7, Holder::Nobody, Duration::from_millis(800)));
-    rig.input(Input::Api {
+    harness.input(Input::Api {
         call: open,
         answer: late,
     });
-    assert!(rig.effects.is_empty(), "{:?}", rig.effects);
+    assert!(harness.effects.is_empty(), "{:?}", harness.effects);
 }
 
 #[test]
 fn a_switchover_without_a_successor_is_refused_and_the_active_goes_on() {
-    let mut rig = NodeHarness::active();
-    rig.advance_ms(685);
-    rig.input(switchover());
+    let mut harness = NodeHarness::active();
+    harness.advance_ms(685);
+    harness.input(switchover());
     let reason = Suppression::NoSuccessor;
-    assert_eq!(rig.notices(), vec![Notice::SwitchoverRefused { reason }]);
-    assert_eq!(rig.view().role, Role::Active);
+    assert_eq!(
+        harness.notices(),
+        vec![Notice::SwitchoverRefused { reason }]
+    );
+    assert_eq!(harness.view().role, Role::Active);
 }
 
 #[test]
@@ -495,16 +502,16 @@ fn a_sidecar_that_comes_back_with_its_record_goes_on_serving() {
 /// Found by the simulator: the new incarnation was refused for ever, as the vote was renewed for the former one.
 #[test]
 fn r5_handover_is_abandoned_when_the_successor_changes_incarnation() {
-    let mut rig = NodeHarness::active();
-    rig.input(switchover());
-    rig.input(Input::Guard(GuardEvent::Stopped));
-    assert!(matches!(rig.sent_to(1)[0], Body::Handover { .. }));
-    let mut hello = rig.message(1, Epoch(0), Body::Hello);
+    let mut harness = NodeHarness::active();
+    harness.input(switchover());
+    harness.input(Input::Guard(GuardEvent::Stopped));
+    assert!(matches!(harness.sent_to(1)[0], Body::Handover { .. }));
+    let mut hello = harness.message(1, Epoch(0), Body::Hello);
     hello.incarnation = Incarnation(2);
-    rig.input(Input::Message(hello));
-    rig.effects.clear();
-    rig.advance_ms(200);
-    let sent = rig.sent_to(1);
+    harness.input(Input::Message(hello));
+    harness.effects.clear();
+    harness.advance_ms(200);
+    let sent = harness.sent_to(1);
     let is_handover = |body: &Body| matches!(body, Body::Handover { .. });
     assert!(!sent.iter().any(is_handover), "{sent:?}");
 }
@@ -512,15 +519,15 @@ fn r5_handover_is_abandoned_when_the_successor_changes_incarnation() {
 /// Found by the simulator: after a reboot with a wall clock that had gone back, no peer ever listened again.
 #[test]
 fn r13_incarnation_is_raised_above_a_former_one_after_quarantine_too() {
-    let mut rig = NodeHarness::active();
-    let epoch = rig.view().epoch.expect("serves");
-    let mut hello = rig.message(1, Epoch(0), Body::Hello);
+    let mut harness = NodeHarness::active();
+    let epoch = harness.view().epoch.expect("serves");
+    let mut hello = harness.message(1, Epoch(0), Body::Hello);
     hello.to_incarnation = Incarnation(5_000);
-    rig.input(Input::Message(hello));
-    assert_eq!(rig.view().incarnation, Incarnation(5_001));
-    assert_eq!(rig.view().role, Role::Active, "it keeps what it counts");
+    harness.input(Input::Message(hello));
+    assert_eq!(harness.view().incarnation, Incarnation(5_001));
+    assert_eq!(harness.view().role, Role::Active, "it keeps what it counts");
     assert!(
-        rig.view().epoch > Some(epoch),
+        harness.view().epoch > Some(epoch),
         "under an epoch of the new incarnation"
     );
 }

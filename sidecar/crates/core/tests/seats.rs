@@ -89,30 +89,33 @@ fn r13_a_pod_deleted_by_force_is_struck_and_its_seat_filled_though_it_goes_on() 
 
 #[test]
 fn r13_message_of_an_unknown_occupant_is_ignored_and_triggers_a_lease_read() {
-    let mut rig = NodeHarness::standby(2);
-    rig.answer(ApiAnswer::Lease(free_lease()));
-    let mut beat = rig.message(1, Epoch(5), Body::Beat { is_active: true });
+    let mut harness = NodeHarness::standby(2);
+    harness.answer(ApiAnswer::Lease(free_lease()));
+    let mut beat = harness.message(1, Epoch(5), Body::Beat { is_active: true });
     beat.occupant = Occupant(77);
-    rig.input(Input::Message(beat));
-    assert_eq!(rig.sent_to(1).len(), 0);
-    assert!(!rig.view().peers[1].is_granted);
-    assert_eq!(rig.calls(), vec![ApiCall::Read]);
+    harness.input(Input::Message(beat));
+    assert_eq!(harness.sent_to(1).len(), 0);
+    assert!(!harness.view().peers[1].is_granted);
+    assert_eq!(harness.calls(), vec![ApiCall::Read]);
 }
 
 #[test]
 fn r13_node_addressed_with_a_higher_incarnation_raises_its_own() {
-    let mut rig = NodeHarness::started(2, None, FoundAtStart::Nothing);
-    let mut hello = rig.message(1, Epoch(0), Body::Hello);
+    let mut harness = NodeHarness::started(2, None, FoundAtStart::Nothing);
+    let mut hello = harness.message(1, Epoch(0), Body::Hello);
     hello.to_incarnation = Incarnation(OWN_INCARNATION.0 + 50);
-    rig.input(Input::Message(hello));
-    assert_eq!(rig.view().incarnation, Incarnation(OWN_INCARNATION.0 + 51));
+    harness.input(Input::Message(hello));
+    assert_eq!(
+        harness.view().incarnation,
+        Incarnation(OWN_INCARNATION.0 + 51)
+    );
 }
 
 #[test]
 fn a_leaver_is_dismissed_as_soon_as_the_active_rests_on_other_votes() {
-    let mut rig = NodeHarness::active();
-    rig.receive(1, Epoch(0), Body::Leave);
-    assert_eq!(rig.sent_to(1), vec![Body::Dismiss], "seat 2 suffices");
+    let mut harness = NodeHarness::active();
+    harness.receive(1, Epoch(0), Body::Leave);
+    assert_eq!(harness.sent_to(1), vec![Body::Dismiss], "seat 2 suffices");
 }
 
 #[test]
@@ -129,7 +132,7 @@ fn with_every_other_seat_empty_the_witness_is_held_long_at_once() {
 }
 
 #[test]
-fn the_last_node_that_leaves_empties_its_seat_and_its_successor_serves() {
+fn the_last_node_that_leaves_empties_its_seat_and_its_replacement_serves() {
     let mut world = World::new(2, 3);
     world.run_for(40_000);
     let standby = 1 - world.active().unwrap();
@@ -153,38 +156,45 @@ fn lease_with(version: u64, seats: pbx_core::Seats) -> ApiAnswer {
 
 #[test]
 fn r13_message_from_an_unknown_seat_triggers_a_lease_read() {
-    let mut rig = NodeHarness::standby(2);
-    rig.answer(ApiAnswer::Lease(free_lease()));
-    let mut hello = rig.message(2, Epoch(0), Body::Hello);
+    let mut harness = NodeHarness::standby(2);
+    harness.answer(ApiAnswer::Lease(free_lease()));
+    let mut hello = harness.message(2, Epoch(0), Body::Hello);
     hello.occupant = Occupant(2);
-    rig.input(Input::Message(hello));
-    assert_eq!(rig.calls(), vec![ApiCall::Read]);
-    rig.answer(lease_with(8, seats(3)));
-    assert_eq!(rig.view().seats, Some(seats(3)));
-    rig.advance_ms(5);
-    rig.receive(2, Epoch(3), Body::Beat { is_active: true });
-    assert!(rig.view().peers[2].is_granted, "it votes for the newcomer");
+    harness.input(Input::Message(hello));
+    assert_eq!(harness.calls(), vec![ApiCall::Read]);
+    harness.answer(lease_with(8, seats(3)));
+    assert_eq!(harness.view().seats, Some(seats(3)));
+    harness.advance_ms(5);
+    harness.receive(2, Epoch(3), Body::Beat { is_active: true });
+    assert!(
+        harness.view().peers[2].is_granted,
+        "it votes for the newcomer"
+    );
 }
 
 #[test]
 fn r13_the_last_seat_is_given_up_when_it_is_empty_and_not_before() {
-    let mut rig = NodeHarness::standby(3);
-    rig.input(Input::Command(pbx_core::Command::LookAtSeats));
+    let mut harness = NodeHarness::standby(3);
+    harness.input(Input::Command(pbx_core::Command::ReadSeatMap));
     let mut early = seats(3);
     early.count = 2;
-    rig.answer(lease_with(8, early));
-    assert_eq!(rig.view().seats.unwrap().count, 3, "somebody sits there");
-    rig.input(Input::Command(pbx_core::Command::LookAtSeats));
-    rig.answer(lease_with(9, seats(2)));
-    assert_eq!(rig.view().seats, Some(seats(2)));
+    harness.answer(lease_with(8, early));
+    assert_eq!(
+        harness.view().seats.unwrap().count,
+        3,
+        "somebody sits there"
+    );
+    harness.input(Input::Command(pbx_core::Command::ReadSeatMap));
+    harness.answer(lease_with(9, seats(2)));
+    assert_eq!(harness.view().seats, Some(seats(2)));
 }
 
 #[test]
 fn r13_seat_count_with_a_different_quorum_is_not_adopted() {
-    let mut rig = NodeHarness::standby(2);
-    rig.answer(lease_with(7, seats(4)));
-    assert_eq!(rig.view().seats, Some(seats(2)));
-    assert!(rig.view().is_count_mismatched);
+    let mut harness = NodeHarness::standby(2);
+    harness.answer(lease_with(7, seats(4)));
+    assert_eq!(harness.view().seats, Some(seats(2)));
+    assert!(harness.view().is_count_mismatched);
 }
 
 /// Resizes a world without faults. Its notices and longest gap cover only the resizing.
@@ -289,19 +299,19 @@ fn r13_lease_recreated_during_scale_up_delays_the_new_voter() {
 
 #[test]
 fn i2_vacating_node_writes_its_highest_epoch_to_the_lease() {
-    let mut rig = NodeHarness::standby(3);
-    rig.receive(1, Epoch(5), Body::Beat { is_active: true });
-    rig.input(Input::Command(pbx_core::Command::Leave));
-    rig.receive(1, Epoch(5), Body::Dismiss);
+    let mut harness = NodeHarness::standby(3);
+    harness.receive(1, Epoch(5), Body::Beat { is_active: true });
+    harness.input(Input::Command(pbx_core::Command::Leave));
+    harness.receive(1, Epoch(5), Body::Dismiss);
     for _ in 0..40 {
-        rig.advance_ms(50);
-        match rig.calls().first() {
+        harness.advance_ms(50);
+        match harness.calls().first() {
             Some(ApiCall::Write(write)) => {
                 assert_eq!(write.content.seats.occupants[0], None, "its own seat");
                 assert_eq!(write.content.epoch, Epoch(5));
                 return;
             }
-            Some(ApiCall::Read) => rig.answer(lease_with(8, seats(3))),
+            Some(ApiCall::Read) => harness.answer(lease_with(8, seats(3))),
             None => {}
         }
     }

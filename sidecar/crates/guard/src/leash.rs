@@ -27,7 +27,7 @@ use crate::timer::KillTimer;
 #[derive(Debug, Error)]
 pub enum LeashError {
     /// The parent-death signal could not be set, so Asterisk would outlive the guard.
-    #[error("failed to tie the leash to the guard's life")]
+    #[error("failed to set the leash's parent-death signal")]
     Tie(#[source] io::Error),
     /// The timer that enforces deadlines could not be created.
     #[error("failed to create the kill timer")]

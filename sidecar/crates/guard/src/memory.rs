@@ -15,7 +15,7 @@ pub fn trim_heap() {
 
 /// Other allocators give back by themselves, or cannot.
 #[cfg(not(target_env = "gnu"))]
-pub fn give_back() {}
+pub fn trim_heap() {}
 
 /// Locks current and future pages of this process as they are touched, so that memory pressure cannot evict them. Untouched pages are not
 /// loaded. Child processes do not inherit the lock.

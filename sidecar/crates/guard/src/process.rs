@@ -315,11 +315,9 @@ impl AsteriskProcess {
                 self.exit_watch = self.asterisk.map(ExitWatch::new);
             }
             Report::SpawnFailed { errno } => self.finish(ExitKind::SpawnError(errno)),
-            Report::Armed {
-                effective_ns: standing_ns,
-            } => {
+            Report::Armed { effective_ns } => {
                 self.acks.received += 1;
-                self.armed.raise(standing_ns);
+                self.armed.raise(effective_ns);
             }
             Report::ArmRefused { .. } => self.acks.received += 1,
             Report::Exited { code } => self.finish(ExitKind::Code(code)),

@@ -13,7 +13,7 @@ use pbx_guard::protocol::{Command, Event, ExitKind, RunId};
 use rustix::process::{Pid, Signal};
 use support::{Guard, MS, Sidecar, TIMEOUT, kill, serialize_test};
 
-const PART: &str = "PBX_GUARD_TEST_PART=many_threads";
+const STAND_IN_ENV: &str = "PBX_GUARD_TEST_PART=many_threads";
 /// The stand-in's threads, its first two (of the test harness) included.
 const THREADS: usize = 10;
 const SHORT_THREAD_LIFETIME: Duration = Duration::from_millis(400);
@@ -105,7 +105,7 @@ fn armed_stand_in() -> (Guard, Sidecar, RunId, Pid) {
     let myself = std::env::current_exe().unwrap();
     let command = [
         "env",
-        PART,
+        STAND_IN_ENV,
         myself.to_str().unwrap(),
         "--ignored",
         "--exact",

@@ -296,7 +296,7 @@ mod tests {
             (100, HealthLevel::Failure)
         );
         assert_eq!(failed.status.sensors, ["Disk", "TaskProcessors"]);
-        assert!(!failed.is_hung, "sick is not hung");
+        assert!(!failed.is_hung, "unhealthy is not hung");
     }
 
     #[test]

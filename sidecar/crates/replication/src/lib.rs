@@ -66,7 +66,7 @@ pub struct Inputs {
 }
 
 /// Starts one task for each kind of data, on the current runtime. They run as long as the sidecar.
-pub fn start(inputs: Inputs, channel: &Dialer, routes: &mut Routes) -> Backups {
+pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
     let Inputs {
         settings,
         role,
@@ -77,7 +77,7 @@ pub fn start(inputs: Inputs, channel: &Dialer, routes: &mut Routes) -> Backups {
     } = inputs;
     let mut links = |service| PeerLinks {
         service,
-        channel: channel.clone(),
+        dialer: dialer.clone(),
         incoming: routes.subscribe(service),
         seats: settings.peer_seats.clone(),
     };
@@ -106,7 +106,7 @@ pub fn start(inputs: Inputs, channel: &Dialer, routes: &mut Routes) -> Backups {
         progress: ProgressReporter::new(&status, DataKind::Voicemail),
         folder: settings.asterisk.voicemail_folder(),
         seat: settings.seat,
-        active_rx: role.clone(),
+        role: role.clone(),
         asterisk: asterisk.clone(),
         links: links(Service::Voicemail),
         metrics: metrics.voicemail,
@@ -115,7 +115,7 @@ pub fn start(inputs: Inputs, channel: &Dialer, routes: &mut Routes) -> Backups {
         progress: ProgressReporter::new(&status, DataKind::Files),
         roots: files::roots(&settings.asterisk),
         seat: settings.seat,
-        active_rx: role.clone(),
+        role: role.clone(),
         asterisk: asterisk.clone(),
         links: links(Service::Files),
         metrics: metrics.files,

@@ -40,7 +40,7 @@ pub enum LinkEvent<P> {
 /// The connections to and from the peers.
 pub struct PeerLinks {
     pub service: Service,
-    pub channel: Dialer,
+    pub dialer: Dialer,
     /// Incoming replication streams.
     pub incoming: mpsc::Receiver<Incoming>,
     /// The other seats.
@@ -51,7 +51,7 @@ impl PeerLinks {
     /// One link per peer.
     pub fn links(&self) -> Vec<PeerLink> {
         let link = |seat: &usize| PeerLink {
-            channel: self.channel.clone(),
+            dialer: self.dialer.clone(),
             service: self.service,
             seat: *seat,
         };
@@ -117,7 +117,7 @@ impl<P: Serialize + DeserializeOwned + Send + 'static> Replicator<P> {
 
 /// The connection to one peer.
 pub struct PeerLink {
-    pub channel: Dialer,
+    pub dialer: Dialer,
     pub service: Service,
     pub seat: usize,
 }
@@ -165,7 +165,7 @@ async fn run_sender<P: Serialize, E: From<LinkEvent<P>>>(
 impl PeerLink {
     /// Returns once the peer has greeted.
     pub async fn open(&self) -> Result<PeerStream, PeerStreamError> {
-        let mut stream = self.channel.open(self.seat, self.service).await?;
+        let mut stream = self.dialer.open(self.seat, self.service).await?;
         let greeting = timeout(IO_TIMEOUT, read_message(&mut stream, 0)).await;
         match greeting.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))? {
             Some(_) => Ok(stream),
@@ -269,7 +269,7 @@ mod tests {
         let (events, event_rx) = mpsc::channel(8);
         let peer_links = PeerLinks {
             service: Service::Phones,
-            channel: Dialer::new(keys_rx, 0, addresses_rx),
+            dialer: Dialer::new(keys_rx, 0, addresses_rx),
             incoming: mpsc::channel(1).1,
             seats: vec![1],
         };

@@ -96,7 +96,7 @@ pub async fn jobs(State(shared): State<HttpState>) -> Response {
 
 /// `GET /v1/events`.
 pub async fn events(State(shared): State<HttpState>) -> Response {
-    let Ok(permit) = shared.listeners.clone().try_acquire_owned() else {
+    let Ok(permit) = shared.event_clients.clone().try_acquire_owned() else {
         let message = "too many event streams: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     };

@@ -34,7 +34,7 @@ use crate::metrics::Metrics;
 /// Report streams at a time: the operator's replicas and a few people.
 const MAX_STREAMS: usize = 32;
 /// Event streams and websockets at a time.
-const MAX_LISTENERS: usize = 2048;
+const MAX_EVENT_CLIENTS: usize = 2048;
 /// The body limit of an action request, which holds only a node name and a strategy.
 const MAX_ACTION_BODY_BYTES: usize = 16 << 10;
 
@@ -70,7 +70,7 @@ struct HttpState {
     backups: Backups,
     jobs: JobList,
     streams: Arc<Semaphore>,
-    listeners: Arc<Semaphore>,
+    event_clients: Arc<Semaphore>,
 }
 
 /// Everything that HTTP serves.
@@ -86,9 +86,12 @@ pub fn router(inputs: HttpInputs) -> Router {
         backups: inputs.backups,
         jobs,
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
-        listeners: Arc::new(Semaphore::new(MAX_LISTENERS)),
+        event_clients: Arc::new(Semaphore::new(MAX_EVENT_CLIENTS)),
     };
-    tokio::spawn(memory_trim::watch(shared.listeners.clone(), MAX_LISTENERS));
+    tokio::spawn(memory_trim::watch(
+        shared.event_clients.clone(),
+        MAX_EVENT_CLIENTS,
+    ));
     let router = Router::new()
         .route("/status", get(status::status))
         .route("/v1/status", get(status::status))
@@ -109,7 +112,11 @@ pub fn router(inputs: HttpInputs) -> Router {
         .route("/debug/flight", get(status::flight))
         .with_state(shared.clone());
     let router = match inputs.sysadm {
-        Some(sysadm) => router.merge(websocket::router(sysadm, shared.listeners, shared.metrics)),
+        Some(sysadm) => router.merge(websocket::router(
+            sysadm,
+            shared.event_clients,
+            shared.metrics,
+        )),
         None => router,
     };
     let router = match inputs.ami {

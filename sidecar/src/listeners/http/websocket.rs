@@ -52,9 +52,9 @@ async fn direct(
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
-    let is_guest = shared.is_guest(&headers);
+    let is_authenticated = shared.is_authenticated(&headers);
     upgrade(shared, up, move |sysadm, mut texts| async move {
-        sysadm.serve(&mut texts, is_guest).await
+        sysadm.serve(&mut texts, is_authenticated).await
     })
 }
 
@@ -63,9 +63,9 @@ async fn bridge(
     headers: HeaderMap,
     up: WebSocketUpgrade,
 ) -> Response {
-    let is_guest = shared.is_guest(&headers);
+    let is_authenticated = shared.is_authenticated(&headers);
     upgrade(shared, up, move |sysadm, mut texts| async move {
-        sysadm.serve_bridge(&mut texts, is_guest).await
+        sysadm.serve_bridge(&mut texts, is_authenticated).await
     })
 }
 
@@ -78,14 +78,16 @@ async fn original(
     let Ok(up) = up else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    let is_guest = shared.is_guest(&headers);
+    let is_authenticated = shared.is_authenticated(&headers);
     if is_for_bridge(&headers) {
         return upgrade(shared, up, |sysadm, texts| async move {
             sysadm.serve_bridge(&mut OriginalFormat(texts), false).await
         });
     }
     upgrade(shared, up, move |sysadm, texts| async move {
-        sysadm.serve(&mut OriginalFormat(texts), is_guest).await
+        sysadm
+            .serve(&mut OriginalFormat(texts), is_authenticated)
+            .await
     })
 }
 
@@ -101,7 +103,7 @@ fn is_for_bridge(headers: &HeaderMap) -> bool {
 }
 
 impl WebsocketState {
-    fn is_guest(&self, headers: &HeaderMap) -> bool {
+    fn is_authenticated(&self, headers: &HeaderMap) -> bool {
         let header = headers.get(header::AUTHORIZATION);
         self.sysadm
             .is_authenticated(header.map(HeaderValue::as_bytes))

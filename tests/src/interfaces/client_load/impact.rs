@@ -77,8 +77,8 @@ fn generate_job_events(hosts: &BareHosts) -> Result<()> {
     let address = SocketAddrV4::new(host.address, HTTP_PORT);
     for action in ["pause", "resume"] {
         let path = format!("/v1/actions/{action}");
-        let (status, said) = http::post(&host.path(), address, &path, Some(TOKEN), "")?;
-        ensure!(status == 202, "{action} got {status}: {said}");
+        let (status, output) = http::post(&host.path(), address, &path, Some(TOKEN), "")?;
+        ensure!(status == 202, "{action} got {status}: {output}");
     }
     Ok(())
 }

@@ -208,9 +208,9 @@ fn run(place: &Target, size: ClientCounts, is_over: &AtomicBool) -> Result<()> {
 
 async fn websocket(place: Target) -> Result<TcpStream> {
     let mut stream = TcpStream::connect(place.http).await.context("connect")?;
-    let mut said = raw::websocket_head(place.http);
-    said.extend(raw::subscription("crowd"));
-    stream.write_all(&said).await.context("subscribe")?;
+    let mut output = raw::websocket_head(place.http);
+    output.extend(raw::subscription("crowd"));
+    stream.write_all(&output).await.context("subscribe")?;
     read_to(&mut stream, b"\"crowd\"").await?;
     Ok(stream)
 }
@@ -269,25 +269,25 @@ async fn stalled_websocket(place: Target) -> Result<(TcpStream, Vec<u8>)> {
         .context("make its buffer small")?;
     let connected = socket.connect(place.http.into()).await;
     let mut stream = connected.context("connect")?;
-    let mut said = raw::websocket_head(place.http);
+    let mut output = raw::websocket_head(place.http);
     let asked = raw::subscription(&"x".repeat(LONG_ID));
     for _ in 0..REQUESTS_OF_STALLED {
-        said.extend_from_slice(&asked);
+        output.extend_from_slice(&asked);
     }
     // The write is expected to block before everything is sent.
-    timeout(STALLED, stream.write_all(&said)).await.ok();
+    timeout(STALLED, stream.write_all(&output)).await.ok();
     Ok((stream, asked))
 }
 
 async fn stalled_heartbeat(place: Target) -> Result<(UnixStream, Vec<u8>)> {
     let connected = UnixStream::connect(&place.heartbeat).await;
     let mut stream = connected.context("connect")?;
-    let mut said = raw::signon();
+    let mut output = raw::signon();
     let question = raw::request("nodestatus", "node=pbx-0\n");
     for _ in 0..QUESTIONS_OF_STALLED {
-        said.extend_from_slice(&question);
+        output.extend_from_slice(&question);
     }
-    timeout(STALLED, stream.write_all(&said)).await.ok();
+    timeout(STALLED, stream.write_all(&output)).await.ok();
     Ok((stream, question))
 }
 

@@ -241,8 +241,8 @@ fn ports(cluster: &ValidatedCluster) -> Vec<ContainerPort> {
         port("heartbeat", names::HEARTBEAT_PORT, "UDP"),
         port("peers", names::HEARTBEAT_PORT, "TCP"),
     ];
-    let doors = interfaces::ports(&cluster.doors);
-    ports.extend(doors.map(|(name, number)| port(name, number, "TCP")));
+    let interface_ports = interfaces::ports(&cluster.doors);
+    ports.extend(interface_ports.map(|(name, number)| port(name, number, "TCP")));
     ports
 }
 

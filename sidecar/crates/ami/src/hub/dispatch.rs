@@ -215,7 +215,7 @@ impl Hub {
             }
             Disposition::Translate(command) => {
                 let text = translated(&frame, command);
-                let frame = Frame::parse(&text).expect("the hub writes its own actions well");
+                let frame = Frame::parse(&text).expect("the hub's own actions are well-formed");
                 self.upstream
                     .send(&frame, Requester::Client(id), Stage::BareText);
                 count(&self.counters.actions);

@@ -365,7 +365,7 @@ impl Upstream {
             Some(missing) if missing.is_empty() => (None, false),
             Some(missing) => (
                 Some(format!(
-                    "the user {user} of manager.conf hears no events of {}: give it read = all",
+                    "the user {user} of manager.conf receives no events of {}: give it read = all",
                     missing.join(", ")
                 )),
                 missing.contains(&"system"),
@@ -401,7 +401,7 @@ impl Upstream {
     }
 
     fn send_hub_action(&mut self, own: HubAction, text: &str) {
-        let frame = Frame::parse(text.as_bytes()).expect("the hub writes its own actions well");
+        let frame = Frame::parse(text.as_bytes()).expect("the hub's own actions are well-formed");
         self.send(&frame, Requester::Hub(own), Stage::Response);
     }
 
@@ -556,7 +556,7 @@ impl Upstream {
                 return Err(format!("no login within {LOGIN_TIMEOUT:?}"));
             }
             _ if silence > SILENCE_TIMEOUT && !self.in_flight.is_empty() => {
-                return Err(format!("nothing heard for {SILENCE_TIMEOUT:?}"));
+                return Err(format!("nothing received for {SILENCE_TIMEOUT:?}"));
             }
             Phase::Booting => {
                 let is_due = |at: Instant| now.saturating_duration_since(at) > BOOT_TIMEOUT;

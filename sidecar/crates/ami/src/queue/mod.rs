@@ -120,12 +120,12 @@ impl Queue {
             replies: Vec::new(),
             submissions: hub.submissions,
         };
-        let ends = requests.downgrade();
+        let weak_requests = requests.downgrade();
         let mut notifications = hub.notifications;
         spawn("ami-queue", move || worker.run(inbox))?;
         spawn("ami-queue-ends", move || {
             while let Some(notifications) = notifications.blocking_recv() {
-                let Some(requests) = ends.upgrade() else {
+                let Some(requests) = weak_requests.upgrade() else {
                     return;
                 };
                 if requests.blocking_send(Request::Hub(notifications)).is_err() {

@@ -135,11 +135,11 @@ impl Ami {
         let (socket, decoder) = connect_and_read_banner(address).await?;
         let (requests, queue) = mpsc::channel(REQUESTS_LIMIT);
         let (booted, fully_booted) = watch::channel(false);
-        let listener = EventSinks {
+        let sinks = EventSinks {
             fully_booted: booted,
             subscription,
         };
-        tokio::spawn(connection::serve(socket, decoder, queue, listener));
+        tokio::spawn(connection::serve(socket, decoder, queue, sinks));
         let ami = Self {
             requests,
             fully_booted,

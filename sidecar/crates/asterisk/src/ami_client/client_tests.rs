@@ -145,7 +145,7 @@ async fn timeout_and_disconnect_are_distinct_errors() {
 }
 
 #[tokio::test]
-async fn a_refused_login_and_a_refused_action_carry_asterisks_words() {
+async fn refused_login_carries_asterisks_message() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let refuse = async {

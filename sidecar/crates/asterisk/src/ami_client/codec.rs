@@ -135,7 +135,7 @@ pub fn read_messages(text: &str) -> Vec<Message> {
     let mut decoder = Decoder::default();
     decoder.push(b"Asterisk Call Manager/11.0.0\r\n");
     decoder.push(text.as_bytes());
-    std::iter::from_fn(|| decoder.next_message().expect("AMI's own words")).collect()
+    std::iter::from_fn(|| decoder.next_message().expect("the text is valid AMI")).collect()
 }
 
 /// Decodes a byte stream into messages.

@@ -255,15 +255,15 @@ fn option_resets(tree: &Tree, settings: &OverrideSettings) -> String {
 fn is_in_directories_section(tree: &Tree, file: &str, line: usize) -> bool {
     tree.locations
         .iter()
-        .filter(|placement| &*placement.file == file && placement.line == line)
-        .any(|placement| {
-            let section = placement.section.map(|section| &tree.sections[section]);
+        .filter(|location| &*location.file == file && location.line == line)
+        .any(|location| {
+            let section = location.section.map(|section| &tree.sections[section]);
             let is_read = |section: &Section| {
                 !section.is_template && section.name.eq_ignore_ascii_case("directories")
             };
             section.is_some_and(is_read)
                 && !matches!(
-                    placement.kind,
+                    location.kind,
                     LineKind::Include {
                         opens_sections: true
                     }
@@ -494,7 +494,7 @@ mod tests {
         }
         let files = overlaid(&[("http.conf", "[general]\nenabled=no\n")]).unwrap();
         let enabled = last(&files, "http.conf", "general", "enabled");
-        assert_eq!(enabled.as_deref(), Some("no"), "without such a door");
+        assert_eq!(enabled.as_deref(), Some("no"), "without the WebRTC proxy");
     }
 
     #[test]
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_ours_but_the_users_other_places_and_options_stay() {
+    fn own_directories_are_set_and_the_users_other_settings_stay() {
         let debian = "[directories]\nastetcdir => /etc/asterisk\nastagidir => /srv/agi\nastrundir => /var/run/x\n\n[options]\nverbose = 3\n";
         let files = overlaid(&[("asterisk.conf", debian)]).unwrap();
         for (name, value) in [
@@ -548,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_that_we_need_are_added_only_where_the_user_names_them_not() {
+    fn needed_modules_are_added_unless_the_user_names_them() {
         let files = overlaid(&[(
             "modules.conf",
             "[modules]\nautoload=no\nload = res_pjsip.so\nnoload => chan_pjsip.so\n",

@@ -57,7 +57,7 @@ fn needs_restart_for(
     new: &Files,
     config_dir: &Path,
 ) -> Result<Option<RestartReason>, ConfigError> {
-    let start = |what: &str, can_wait| {
+    let restart = |what: &str, can_wait| {
         Some(RestartReason {
             what: what.to_owned(),
             can_wait,
@@ -67,18 +67,18 @@ fn needs_restart_for(
         .iter()
         .find(|file| old.get(**file) != new.get(**file))
     {
-        return Ok(start(file, false));
+        return Ok(restart(file, false));
     }
     let (before, now) = (startup_only_sections(old)?, startup_only_sections(new)?);
     if before != now {
-        return Ok(start("the transports of pjsip.conf", false));
+        return Ok(restart("the transports of pjsip.conf", false));
     }
     let is_removed = |file: &&String| sample_filter::is_optional(file) && !new.contains_key(*file);
     if let Some(file) = old.keys().find(is_removed) {
-        return Ok(start(&format!("the removal of {file}"), true));
+        return Ok(restart(&format!("the removal of {file}"), true));
     }
     if func_odbc_declines(old) && !func_odbc_declines(new) {
-        return Ok(start("func_odbc.conf", true));
+        return Ok(restart("func_odbc.conf", true));
     }
     let mut keys = now.iter().flat_map(|(_, variables)| keys(variables));
     let is_renewed = keys.any(|path| {
@@ -87,7 +87,7 @@ fn needs_restart_for(
         old.get(name) != new.get(name)
     });
     Ok(is_renewed
-        .then(|| start("a certificate of pjsip.conf", true))
+        .then(|| restart("a certificate of pjsip.conf", true))
         .flatten())
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     fn between(old: &[(&str, &str)], new: &[(&str, &str)]) -> Option<String> {
-        restart_between(old, new).map(|start| start.what)
+        restart_between(old, new).map(|restart| restart.what)
     }
 
     fn restart_between(old: &[(&str, &str)], new: &[(&str, &str)]) -> Option<RestartReason> {
@@ -137,8 +137,8 @@ mod tests {
         let tls = "[tls]\ntype=transport\nprotocol=tls\ncert_file=/run/config/keys/a.pem\npriv_key_file=/etc/ssl/a.key\n";
         let with = |certificate| [("pjsip.conf", tls), ("keys/a.pem", certificate)];
         assert_eq!(restart_between(&with("old"), &with("old")), None);
-        let start = restart_between(&with("old"), &with("new")).unwrap();
-        assert!(start.can_wait, "{start:?}");
+        let restart = restart_between(&with("old"), &with("new")).unwrap();
+        assert!(restart.can_wait, "{restart:?}");
         // A certificate that no transport uses needs no restart.
         let other = [("pjsip.conf", PJSIP), ("keys/a.pem", "new")];
         assert_eq!(restart_between(&[("pjsip.conf", PJSIP)], &other), None);

@@ -113,11 +113,11 @@ fn close_listener(files: &mut Files, file: &str, module: &str) {
         files.remove(file);
         return;
     }
-    let of_samples = tree.locations.iter().filter(|placement| {
-        let section = placement.section.map(|index| &tree.sections[index]);
-        &*placement.file == file && section.is_some_and(is_sample)
+    let of_samples = tree.locations.iter().filter(|location| {
+        let section = location.section.map(|index| &tree.sections[index]);
+        &*location.file == file && section.is_some_and(is_sample)
     });
-    let lines: Vec<usize> = of_samples.map(|placement| placement.line).collect();
+    let lines: Vec<usize> = of_samples.map(|location| location.line).collect();
     blank(files, file, |line, statement| {
         lines.contains(&line) && !matches!(statement, Statement::Include { .. })
     });

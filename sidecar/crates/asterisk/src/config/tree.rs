@@ -52,13 +52,13 @@ impl Section {
                 .variables
                 .push((name.clone(), parser::strip(value).into()));
         };
-        let (old, whole) = (old.clone(), format!("{old}{value}"));
+        let (old, joined) = (old.clone(), format!("{old}{value}"));
         // Asterisk replaces the first variable with this name and value, ignoring case.
         let is_replaced = |(found, held): &&mut (Text, Text)| {
             found.eq_ignore_ascii_case(name) && (old.is_empty() || held.eq_ignore_ascii_case(&old))
         };
         if let Some(replaced) = self.variables.iter_mut().find(is_replaced) {
-            *replaced = (name.clone(), parser::strip(&whole).into());
+            *replaced = (name.clone(), parser::strip(&joined).into());
         }
     }
 

@@ -121,7 +121,7 @@ pub enum Step {
 pub struct Tracker {
     role: RoleState,
     store: LegStore,
-    mirror: DialogTracker,
+    dialogs: DialogTracker,
     teardowns: TeardownSchedule,
     recovery: Recovery,
     transfers: DelayedRefers,
@@ -152,7 +152,7 @@ impl Tracker {
     /// `vips` are the addresses that phones know. If there are none, lost calls are ended and never taken over.
     pub fn new(vips: Vec<IpAddr>) -> Self {
         Self {
-            mirror: DialogTracker::new(!vips.is_empty()),
+            dialogs: DialogTracker::new(!vips.is_empty()),
             recovery: Recovery::new(vips, true),
             ..Self::default()
         }
@@ -339,7 +339,7 @@ impl Tracker {
     fn on_captured(&mut self, now: BootTime, captured: &CapturedMessage) {
         let is_active = self.role.is_active;
         let ended = self
-            .mirror
+            .dialogs
             .on_message(now, &mut self.store, captured, is_active);
         if ended.is_some_and(|leg| leg.is_lost && leg.is_answered()) {
             self.steps

@@ -62,7 +62,7 @@ impl Session {
         match self.requests.push(byte) {
             Ok(None) => None,
             Ok(Some(request)) => Some(self.on_request(request, view, now)),
-            Err(flood) => Some(self.close(flood)),
+            Err(exceeded) => Some(self.close(exceeded)),
         }
     }
 
@@ -115,8 +115,8 @@ impl Session {
         self.answer(ERROR, &text)
     }
 
-    fn close(&self, flood: LimitExceeded) -> Outcome {
-        let text = format!("reason: BadRequest\nmessage: {flood}\n");
+    fn close(&self, exceeded: LimitExceeded) -> Outcome {
+        let text = format!("reason: BadRequest\nmessage: {exceeded}\n");
         Outcome::Close(self.answer(ERROR, &text))
     }
 

@@ -22,18 +22,18 @@ async fn relayed_request_and_response() {
     let incoming = routes.subscribe(Service::SysAdm);
     let listeners = Listeners::new(keys.clone(), 1, routes, |_| {});
     tokio::spawn(async move { listeners.serve(listener).await });
-    let channel = Dialer::new(keys, 0, addresses);
+    let dialer = Dialer::new(keys, 0, addresses);
 
-    let doorway = ApiContext {
+    let context = ApiContext {
         view: watch::channel(Arc::new(fixtures::two_nodes())).1,
         requests: mpsc::channel(1).0,
         jobs: broadcast::channel(1).0,
-        dialer: channel.clone(),
+        dialer: dialer.clone(),
     };
-    let (hub, _events) = Hub::follow(doorway.clone(), Vec::new());
-    tokio::spawn(Sysadm::new(doorway, hub, Token::load_and_watch(None).0).serve_peers(incoming));
+    let (hub, _events) = Hub::follow(context.clone(), Vec::new());
+    tokio::spawn(Sysadm::new(context, hub, Token::load_and_watch(None).0).serve_peers(incoming));
     let request = br#"{"namespace":"events","name":"subscribe","id":"1","args":["dispatcher"]}"#;
-    let mut stream = channel.open(1, Service::SysAdm).await.unwrap();
+    let mut stream = dialer.open(1, Service::SysAdm).await.unwrap();
     write_message(&mut stream, request).await.unwrap();
     let response = read_message(&mut stream, 1024).await.unwrap().unwrap();
     assert_encodes(

@@ -277,7 +277,7 @@ struct PeerTransport {
 impl PeerTransport {
     fn new(stream: PeerStream) -> Self {
         let (mut reader, writer) = tokio::io::split(stream);
-        let (sender, transport) = mpsc::channel(RELAY_QUEUE);
+        let (sender, incoming) = mpsc::channel(RELAY_QUEUE);
         let reading = tokio::spawn(async move {
             while let Ok(Some(bytes)) = read_message(&mut reader, MAX_RELAYED_BYTES).await {
                 let Ok(text) = String::from_utf8(bytes) else {
@@ -289,7 +289,7 @@ impl PeerTransport {
             }
         });
         Self {
-            incoming: transport,
+            incoming,
             writer,
             reader: reading.abort_handle(),
         }

@@ -234,7 +234,11 @@ impl Guard {
         }
         let termination = Termination::begin(boot_now_ns(), self.options.grace);
         self.termination = Some(termination);
-        log(Level::Info, "told to terminate, Asterisk goes on", &[]);
+        log(
+            Level::Info,
+            "termination signal received, Asterisk keeps running",
+            &[],
+        );
         self.emit(termination.into());
     }
 
@@ -251,11 +255,9 @@ impl Guard {
                 }
             }
             // The launch's own deadline is announced after Started.
-            Report::Armed {
-                effective_ns: standing_ns,
-            } if is_started => {
+            Report::Armed { effective_ns } if is_started => {
                 if process.is_answer_awaited() {
-                    self.report_armed(run, standing_ns);
+                    self.report_armed(run, effective_ns);
                 }
                 // Done last, so that a promotion does not wait while a hundred threads are listed.
                 if let Some(process) = &mut self.process {

@@ -62,7 +62,7 @@ impl ProbeState {
         let command = [("Command", "core show taskprocessors")];
         let response = self.send_action(context, "Command", &command).await;
         evaluate_response(response, |response| {
-            let rows = responses::parsed(response.message.all("Output"))?;
+            let rows = responses::task_processors(response.message.all("Output"))?;
             let reading = evaluate_processors(&rows, &self.processed);
             let processed = rows.into_iter().map(|row| (row.name, row.processed));
             self.processed = processed.collect();
@@ -147,10 +147,10 @@ impl ProbeState {
         let process = context
             .asterisk
             .as_ref()
-            .expect("asked of a running Asterisk");
+            .expect("AMI sensors are read only while Asterisk runs");
         let mut ami = match self.ami.take() {
             Some((number, ami)) if number == process.number => ami,
-            _ => process.configured.connect_sensor().await?,
+            _ => process.built_config.connect_sensor().await?,
         };
         let response = ami.action(action, headers).await;
         if response

@@ -115,7 +115,7 @@ impl Scenario {
         for seat in 0..self.nodes {
             let mut pod = Pod::new(Seat(seat), Occupant(1_000 + u128::from(seat)));
             pod.record = Some(record(&pod, seats));
-            pod.process = Process::Slack;
+            pod.process = Process::Unarmed;
             state.pods.push(HashedPod::new(pod));
             self.start(&mut state, usize::from(seat), true);
         }

@@ -49,9 +49,9 @@ pub enum Action {
 /// At most one pod serves.
 pub const ONE_SERVES: &str = "at most one serves";
 /// No node breaks an invariant of its own.
-pub const INVARIANTS_HOLD: &str = "no node breaks";
+pub const INVARIANTS_HOLD: &str = "no node violates an invariant";
 /// An active that learns that it is outranked stops at once (R15).
-pub const OUTRANKED_STOPS: &str = "who is outranked stops";
+pub const OUTRANKED_STOPS: &str = "an outranked active stops";
 /// Guards against a vacuous check: the role moves in some run.
 pub const FAILS_OVER: &str = "another serves";
 
@@ -99,7 +99,7 @@ pub fn explore(
                 .iter()
                 .map(|action| format!("{action:?}"))
                 .collect();
-            Some(format!("not so: {name}\n  {}", actions.join("\n  ")))
+            Some(format!("violated: {name}\n  {}", actions.join("\n  ")))
         });
     Exploration {
         states: checker.state_count(),

@@ -50,7 +50,7 @@ pub enum Order {
 /// Asterisk under its leash.
 ///
 /// ```text
-///  Dead ── boot ──► Slack ── arm ──► Armed ── deadline ──► Dying ── kill_margin ──► Dead
+///  Dead ─ boot ─► Unarmed ── arm ──► Armed ── deadline ──► Dying ── kill_margin ──► Dead
 ///    └────────── restart ──────────────┘                          (still serves)
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,7 +58,7 @@ pub enum Process {
     /// Does not run.
     Dead,
     /// Runs unarmed, as on a standby.
-    Slack,
+    Unarmed,
     /// Serves; the kernel's timer is set.
     Armed(BootTime),
     /// The timer has fired at this deadline; Asterisk may still answer for the time that a kill takes.
@@ -75,7 +75,7 @@ impl Process {
     pub fn deadline(self) -> Option<BootTime> {
         match self {
             Self::Armed(deadline) | Self::Dying(deadline) => Some(deadline),
-            Self::Dead | Self::Slack => None,
+            Self::Dead | Self::Unarmed => None,
         }
     }
 }

@@ -96,7 +96,7 @@ impl Scenario {
     pub(super) fn boot(&self, state: &mut State, index: usize) {
         state.change(index, |pod| {
             if pod.process == Process::Dead {
-                pod.process = Process::Slack;
+                pod.process = Process::Unarmed;
             }
         });
         self.send_condition(state, index, true);
@@ -140,7 +140,7 @@ impl Scenario {
     }
 
     pub(super) fn read_seat_map(&self, state: &mut State, index: usize) {
-        self.input(state, index, Input::Command(Command::LookAtSeats));
+        self.input(state, index, Input::Command(Command::ReadSeatMap));
     }
 
     /// R13: the number is raised over a free Lease, and lowered when the last seat is empty.

@@ -192,14 +192,14 @@ impl World {
             return self.guard_reaps(pod, run);
         }
         let p = &self.pods[pod];
-        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
+        let (at, requested) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
         self.report_withheld_deadline(pod);
         self.send_guard_event(
             pod,
             GuardEvent::Dying {
                 run: RunId(run),
                 at_ns: at.0,
-                requested: asked,
+                requested,
             },
         );
         let gone_at = self.now + self.random.between(MS, MAX_REAP_TIME);
@@ -212,7 +212,7 @@ impl World {
         if !p.asterisk.is_held || p.asterisk.run != run {
             return;
         }
-        let (at, asked) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
+        let (at, requested) = (p.clock.local(self.now), p.asterisk.is_stop_requested);
         self.report_withheld_deadline(pod);
         self.pods[pod].asterisk.is_held = false;
         self.send_guard_event(
@@ -221,7 +221,7 @@ impl World {
                 run: RunId(run),
                 status: ExitKind::Signal(SIGKILL),
                 at_ns: at.0,
-                requested: asked,
+                requested,
             },
         );
     }

@@ -461,8 +461,8 @@ impl World {
             Event::GuardEventArrives {
                 pod,
                 connection,
-                event: said,
-            } => self.on_guard_event(pod, connection, said),
+                event,
+            } => self.on_guard_event(pod, connection, event),
             Event::Reconnected { pod, connection } => self.reconnected(pod, connection),
             Event::KernelKills { pod, timer } => self.kernel_kills(pod, timer),
             Event::StartStandby { pod, run } => self.start_standby(pod, run),

@@ -170,7 +170,7 @@ impl World {
         let is_recreated = lease.content.holder == Holder::Created;
         let differs = |seats: Seats| is_recreated || seats != lease.content.seats;
         if is_due && seats.is_some_and(differs) {
-            self.input(pod, Input::Command(Command::LookAtSeats));
+            self.input(pod, Input::Command(Command::ReadSeatMap));
         }
     }
 

@@ -172,92 +172,92 @@ mod tests {
     }
 
     /// Beats every 100 ms, each answered over a path of `round_trip`.
-    fn measure(meter: &mut LinkStats, begin: u64, beats: u64, round_trip: impl Fn(u64) -> u64) {
+    fn measure(stats: &mut LinkStats, begin: u64, beats: u64, round_trip: impl Fn(u64) -> u64) {
         for beat in 0..beats {
             let probe = Probe {
                 echo: at(begin + beat * 100),
                 held_us: 7_000,
             };
             let now = at(begin + beat * 100 + 7 + round_trip(beat));
-            meter.on_datagram(now);
-            meter.on_probe(now, BootTime(beat + 1), probe, LIMIT);
+            stats.on_datagram(now);
+            stats.on_probe(now, BootTime(beat + 1), probe, LIMIT);
         }
     }
 
     #[test]
     fn a_round_trip_is_the_echo_less_what_it_was_held() {
-        let mut meter = LinkStats::default();
-        measure(&mut meter, 0, 50, |_| 20);
-        let round_trip = meter.round_trip().unwrap();
+        let mut stats = LinkStats::default();
+        measure(&mut stats, 0, 50, |_| 20);
+        let round_trip = stats.round_trip().unwrap();
         assert!(round_trip.time.abs_diff(ms(20)) < ms(1), "{round_trip:?}");
         assert!(round_trip.jitter < ms(1), "{round_trip:?}");
     }
 
     #[test]
     fn jitter_is_the_mean_distance() {
-        let mut meter = LinkStats::default();
+        let mut stats = LinkStats::default();
         measure(
-            &mut meter,
+            &mut stats,
             0,
             200,
             |beat| if beat % 2 == 0 { 10 } else { 50 },
         );
-        let round_trip = meter.round_trip().unwrap();
+        let round_trip = stats.round_trip().unwrap();
         assert!(round_trip.jitter.abs_diff(ms(20)) < ms(8), "{round_trip:?}");
         assert!(round_trip.bound() > ms(80), "{round_trip:?}");
     }
 
     #[test]
     fn the_probe_echoes_the_last_stamp_and_its_age() {
-        let mut meter = LinkStats::default();
-        assert_eq!(meter.probe(at(0)), Probe::default());
-        meter.on_probe(at(0), BootTime(5), Probe::default(), LIMIT);
-        let probe = meter.probe(at(30));
+        let mut stats = LinkStats::default();
+        assert_eq!(stats.probe(at(0)), Probe::default());
+        stats.on_probe(at(0), BootTime(5), Probe::default(), LIMIT);
+        let probe = stats.probe(at(30));
         assert_eq!((probe.echo, probe.held_us), (BootTime(5), 30_000));
-        assert_eq!(meter.round_trip(), None);
+        assert_eq!(stats.round_trip(), None);
     }
 
     #[test]
     fn an_echo_of_another_boot_measures_nothing() {
-        let mut meter = LinkStats::default();
+        let mut stats = LinkStats::default();
         let now = at(0).after(SECOND * 60);
         for echo in [now.after(SECOND), now.before(SECOND * 40)] {
-            meter.on_probe(now, BootTime(5), Probe { echo, held_us: 0 }, LIMIT);
+            stats.on_probe(now, BootTime(5), Probe { echo, held_us: 0 }, LIMIT);
         }
-        assert_eq!(meter.round_trip(), None);
+        assert_eq!(stats.round_trip(), None);
     }
 
     #[test]
     fn a_link_is_slow_after_five_seconds_and_fast_after_thirty() {
-        let mut meter = LinkStats::default();
-        measure(&mut meter, 0, 45, |_| 350);
-        assert!(!meter.is_slow());
-        measure(&mut meter, 4_500, 20, |_| 350);
-        assert!(meter.is_slow());
-        measure(&mut meter, 6_500, 280, |_| 5);
-        assert!(meter.is_slow());
-        measure(&mut meter, 34_500, 60, |_| 5);
-        assert!(!meter.is_slow());
+        let mut stats = LinkStats::default();
+        measure(&mut stats, 0, 45, |_| 350);
+        assert!(!stats.is_slow());
+        measure(&mut stats, 4_500, 20, |_| 350);
+        assert!(stats.is_slow());
+        measure(&mut stats, 6_500, 280, |_| 5);
+        assert!(stats.is_slow());
+        measure(&mut stats, 34_500, 60, |_| 5);
+        assert!(!stats.is_slow());
     }
 
     #[test]
     fn a_single_stall_makes_no_link_slow() {
-        let mut meter = LinkStats::default();
+        let mut stats = LinkStats::default();
         measure(
-            &mut meter,
+            &mut stats,
             0,
             300,
             |beat| if beat == 100 { 2_000 } else { 1 },
         );
-        assert!(!meter.is_slow());
+        assert!(!stats.is_slow());
     }
 
     #[test]
     fn a_link_is_up_until_it_is_silent() {
-        let mut meter = LinkStats::default();
-        assert!(!meter.is_up(at(0), ms(400)));
-        meter.on_datagram(at(0));
-        assert!(meter.is_up(at(399), ms(400)) && !meter.is_up(at(400), ms(400)));
+        let mut stats = LinkStats::default();
+        assert!(!stats.is_up(at(0), ms(400)));
+        stats.on_datagram(at(0));
+        assert!(stats.is_up(at(399), ms(400)) && !stats.is_up(at(400), ms(400)));
     }
 
     #[test]

@@ -103,7 +103,7 @@ pub struct Network {
     nodes: u8,
     /// When an undecryptable datagram last came from each peer's address.
     undecryptable_at: [Option<BootTime>; MAX_NODES],
-    meters: [[LinkStats; MAX_LINKS]; MAX_NODES],
+    link_stats: [[LinkStats; MAX_LINKS]; MAX_NODES],
     metrics: HeartbeatMetrics,
     /// Digest of this node's ledger, sent with every beat.
     ledger_digest: Arc<AtomicU64>,
@@ -155,7 +155,7 @@ impl Network {
             incarnation: Incarnation::default(),
             nodes: settings.nodes,
             undecryptable_at: Default::default(),
-            meters: [[LinkStats::default(); MAX_LINKS]; MAX_NODES],
+            link_stats: [[LinkStats::default(); MAX_LINKS]; MAX_NODES],
             metrics,
             ledger_digest,
             own_seat: settings.seat,
@@ -225,14 +225,14 @@ impl Network {
     pub fn send(&mut self, now: BootTime, message: &Message) {
         self.incarnation = message.incarnation;
         let digest = self.ledger_digest.load(Ordering::Relaxed);
-        self.send_to(message.to, |meter, out| {
-            codec::encode_core(message, digest, meter.probe(now), out);
+        self.send_to(message.to, |stats, out| {
+            codec::encode_core(message, digest, stats.probe(now), out);
         });
     }
 
     /// The datagrams of a message that has to take the detour as well, one for each key in use; usually none.
     pub fn seal_for_detour(&mut self, now: BootTime, message: &Message) -> Vec<Vec<u8>> {
-        let measured = self.meters[usize::from(message.to.0)][0].round_trip();
+        let measured = self.link_stats[usize::from(message.to.0)][0].round_trip();
         let round_trip = measured.map_or(Duration::ZERO, |measured| measured.time);
         if !self
             .detour
@@ -290,8 +290,10 @@ impl Network {
     pub fn key_view(&self, now: BootTime) -> KeyView {
         let mut differs = [false; MAX_NODES];
         for (seat, at) in self.undecryptable_at.iter().enumerate() {
-            let meters = &self.meters[seat];
-            let is_silent = meters.iter().all(|meter| !meter.is_up(now, self.silence));
+            let link_stats = &self.link_stats[seat];
+            let is_silent = link_stats
+                .iter()
+                .all(|stats| !stats.is_up(now, self.silence));
             differs[seat] = is_silent && at.is_some_and(|at| now.since(at) < KEY_MISMATCH_WINDOW);
         }
         KeyView {
@@ -319,11 +321,11 @@ impl Network {
     /// The state of all links.
     pub fn views(&self, now: BootTime) -> LinkViews {
         let mut views = LinkViews::default();
-        for (seat, (views, meters)) in views.iter_mut().zip(&self.meters).enumerate() {
-            for (link, (view, meter)) in views.iter_mut().zip(meters).enumerate() {
-                view.is_up = meter.is_up(now, self.silence);
+        for (seat, (views, link_stats)) in views.iter_mut().zip(&self.link_stats).enumerate() {
+            for (link, (view, stats)) in views.iter_mut().zip(link_stats).enumerate() {
+                view.is_up = stats.is_up(now, self.silence);
                 // A silent link is reported as down, not as slow.
-                view.is_slow = view.is_up && meter.is_slow();
+                view.is_slow = view.is_up && stats.is_slow();
                 let seat = Seat(seat as u8);
                 let gauges = if view.is_up {
                     self.metrics.link(seat, link)
@@ -354,9 +356,9 @@ impl Network {
                 let Some(address) = link.peer_addresses.address(seat) else {
                     continue;
                 };
-                let meter = &self.meters[usize::from(seat.0)][number];
+                let stats = &self.link_stats[usize::from(seat.0)][number];
                 self.sealer
-                    .seal(number, key, &mut self.datagram, |out| write(meter, out));
+                    .seal(number, key, &mut self.datagram, |out| write(stats, out));
                 let outcome = link.socket.get_ref().send_to(&self.datagram, address);
                 // A full socket buffer loses a datagram, as the network may.
                 if outcome.is_ok() {
@@ -396,15 +398,15 @@ impl Network {
             return;
         }
         link.peer_addresses.set(opened.seat, arrival.from);
-        let meter = &mut self.meters[usize::from(opened.seat.0)][opened.link];
-        meter.on_datagram(now);
+        let stats = &mut self.link_stats[usize::from(opened.seat.0)][opened.link];
+        stats.on_datagram(now);
         let Payload::Core { message, probe, .. } = &opened.payload else {
             return;
         };
-        let was_slow = meter.is_slow();
-        meter.on_probe(now, message.sent_at, *probe, self.max_round_trip);
-        let meter = *meter;
-        self.report_link(opened.seat, opened.link, was_slow, &meter, *probe);
+        let was_slow = stats.is_slow();
+        stats.on_probe(now, message.sent_at, *probe, self.max_round_trip);
+        let stats = *stats;
+        self.report_link(opened.seat, opened.link, was_slow, &stats, *probe);
     }
 
     fn report_link(
@@ -412,18 +414,18 @@ impl Network {
         seat: Seat,
         link: usize,
         was_slow: bool,
-        meter: &LinkStats,
+        stats: &LinkStats,
         probe: Probe,
     ) {
         let Some(gauges) = self.metrics.link(seat, link) else {
             return;
         };
-        let Some(round_trip) = meter.round_trip().filter(|_| probe.echo.0 > 0) else {
+        let Some(round_trip) = stats.round_trip().filter(|_| probe.echo.0 > 0) else {
             return;
         };
         gauges.round_trip.set(round_trip.time.as_secs_f64());
         gauges.jitter.set(round_trip.jitter.as_secs_f64());
-        if meter.is_slow() && !was_slow {
+        if stats.is_slow() && !was_slow {
             tracing::warn!(
                 link = gauges.name,
                 round_trip = ?round_trip.time,
@@ -431,7 +433,7 @@ impl Network {
                 limit = ?self.max_round_trip,
                 "a link is too slow for warntime and deadtime: raise them, or repair the path"
             );
-        } else if was_slow && !meter.is_slow() {
+        } else if was_slow && !stats.is_slow() {
             tracing::info!(link = gauges.name, round_trip = ?round_trip.time, "a link is fast enough again");
         }
     }

@@ -90,7 +90,7 @@ impl Sealer {
         write: impl FnOnce(&mut Vec<u8>),
     ) {
         let key = self.keys.iter_mut().find(|known| known.id == key);
-        let key = key.expect("what the key ring names was set");
+        let key = key.expect("the sealer has every key of the keyring");
         assert!(
             link < MAX_LINKS && key.sealed & 1 << link == 0,
             "a nonce is used once"

@@ -42,11 +42,11 @@ fn key(byte: u8) -> StreamKey {
     StreamKey::new([byte; 32])
 }
 
-fn channel(node: &Node, byte: u8) -> Dialer {
-    channel_with(node, vec![key(byte)]).0
+fn dialer(node: &Node, byte: u8) -> Dialer {
+    dialer_with(node, vec![key(byte)]).0
 }
 
-fn channel_with(node: &Node, keys: Vec<StreamKey>) -> (Dialer, watch::Sender<Vec<StreamKey>>) {
+fn dialer_with(node: &Node, keys: Vec<StreamKey>) -> (Dialer, watch::Sender<Vec<StreamKey>>) {
     let (_, addresses) = watch::channel(vec![vec![], vec![node.address]]);
     let (keys, keys_rx) = watch::channel(keys);
     (Dialer::new(keys_rx, 0, addresses), keys)
@@ -55,7 +55,7 @@ fn channel_with(node: &Node, keys: Vec<StreamKey>) -> (Dialer, watch::Sender<Vec
 #[tokio::test]
 async fn bytes_arrive_in_order_in_both_directions() {
     let mut node = node().await;
-    let mut here = channel(&node, 7).open(1, Service::Ami).await.unwrap();
+    let mut here = dialer(&node, 7).open(1, Service::Ami).await.unwrap();
     let Incoming {
         seat,
         stream: mut there,
@@ -80,7 +80,7 @@ async fn bytes_arrive_in_order_in_both_directions() {
 #[tokio::test]
 async fn messages_keep_their_boundaries_and_size_limit() {
     let mut node = node().await;
-    let mut here = channel(&node, 7).open(1, Service::Ami).await.unwrap();
+    let mut here = dialer(&node, 7).open(1, Service::Ami).await.unwrap();
     let mut there = node.incoming.recv().await.unwrap().stream;
     write_message(&mut here, b"one").await.unwrap();
     write_message(&mut here, b"").await.unwrap();
@@ -94,7 +94,7 @@ async fn messages_keep_their_boundaries_and_size_limit() {
 #[tokio::test]
 async fn a_cut_connection_is_an_error() {
     let mut node = node().await;
-    let here = channel(&node, 7).open(1, Service::Ami).await.unwrap();
+    let here = dialer(&node, 7).open(1, Service::Ami).await.unwrap();
     let mut there = node.incoming.recv().await.unwrap().stream;
     drop(here);
     let mut found = Vec::new();
@@ -105,7 +105,7 @@ async fn a_cut_connection_is_an_error() {
 #[tokio::test]
 async fn streams_survive_a_key_rotation_until_their_key_is_retired() {
     let mut node = node().await;
-    let (dialler, _keys) = channel_with(&node, vec![key(8), key(7)]);
+    let (dialler, _keys) = dialer_with(&node, vec![key(8), key(7)]);
     let mut old = dialler.open(1, Service::Ami).await.unwrap();
     let mut old_there = node.incoming.recv().await.unwrap().stream;
     node.keys.send_replace(vec![key(8), key(7)]);
@@ -121,20 +121,20 @@ async fn streams_survive_a_key_rotation_until_their_key_is_retired() {
     write_message(&mut new, b"two").await.unwrap();
     let received = read_message(&mut new_there, 9).await.unwrap();
     assert_eq!(received.as_deref(), Some(&b"two"[..]));
-    assert!(channel(&node, 7).open(1, Service::Ami).await.is_err());
+    assert!(dialer(&node, 7).open(1, Service::Ami).await.is_err());
 }
 
 #[tokio::test]
 async fn unauthenticated_clients_are_refused_and_block_no_peer() {
     let mut node = node().await;
-    assert!(channel(&node, 8).open(1, Service::Ami).await.is_err());
-    assert!(channel(&node, 7).open(1, Service::Heartbeat).await.is_ok());
+    assert!(dialer(&node, 8).open(1, Service::Ami).await.is_err());
+    assert!(dialer(&node, 7).open(1, Service::Heartbeat).await.is_ok());
     // Many connections that send nothing.
     let mut idle_connections = Vec::new();
     for _ in 0..200 {
         idle_connections.push(TcpStream::connect(node.address).await.unwrap());
     }
-    let open = channel(&node, 7);
+    let open = dialer(&node, 7);
     let opened = tokio::time::timeout(Duration::from_millis(900), open.open(1, Service::Ami));
     assert!(opened.await.unwrap().is_ok());
     assert!(node.incoming.recv().await.is_some());

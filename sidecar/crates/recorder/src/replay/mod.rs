@@ -24,7 +24,7 @@ use print::TimeRange;
 pub struct ReplayArgs {
     /// A file *.pbxflight, or the body of /debug/flight.
     file: PathBuf,
-    /// Tell from this moment on, UTC: 04:50:12.3 (of the day the flight was taken) or 2026-01-02T04:50:12Z.
+    /// Print from this moment on, UTC: 04:50:12.3 (of the day the flight was taken) or 2026-01-02T04:50:12Z.
     #[arg(long)]
     from: Option<String>,
     /// Tell up to this moment.

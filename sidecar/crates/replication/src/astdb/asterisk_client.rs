@@ -154,7 +154,7 @@ impl AsteriskClient<'_> {
         if !std::mem::replace(&mut self.has_logged_error, true) {
             tracing::warn!(
                 error = %chain(error),
-                "AstDB is not copied for now: retrying every second"
+                "cannot replicate AstDB: retrying every second"
             );
         }
     }

@@ -145,7 +145,7 @@ impl ReplicationTask {
         let Some(process) = process else { return };
         let (requests, request_rx) = mpsc::channel(1);
         let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
-        let configured = Arc::clone(&process.configured);
+        let configured = Arc::clone(&process.built_config);
         let client_task = tokio::spawn(async move {
             asterisk_client::serve(&configured, request_rx, asterisk_event).await;
         });

@@ -288,7 +288,10 @@ fn former_active_catches_up_with_successor() {
     world.boot(0);
     world.assert_converged();
     assert_eq!(world.database(0).all(), [("/CF/1", "8")].into());
-    assert!(world.database(0).kept.is_empty(), "the heir knew all of it");
+    assert!(
+        world.database(0).kept.is_empty(),
+        "the successor knew all of it"
+    );
 }
 
 #[test]
@@ -378,7 +381,7 @@ fn a_write_that_failed_is_tried_again() {
     let Some(Step::Write(changes)) = replica.next_step(now) else {
         panic!("there is something to write");
     };
-    assert_eq!(changes.len(), 1, "what is the node's own stays out");
+    assert_eq!(changes.len(), 1, "node-local keys are not replicated");
     replica.on_done(now, false);
     assert_eq!(replica.next_step(now), None);
     assert!(

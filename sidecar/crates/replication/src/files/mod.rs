@@ -80,7 +80,7 @@ pub struct Inputs {
     /// This node's seat.
     pub seat: usize,
     /// This node's role.
-    pub active_rx: watch_channel::Receiver<RoleState>,
+    pub role: watch_channel::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch_channel::Receiver<Option<AsteriskProcess>>,
     pub links: PeerLinks,
@@ -132,10 +132,10 @@ pub async fn run(mut inputs: Inputs) {
         metrics: inputs.metrics.clone(),
         is_old_release: false,
     });
-    tokio::spawn(publish_role(inputs.active_rx.clone(), is_active));
+    tokio::spawn(publish_role(inputs.role.clone(), is_active));
     let (mut scan_at, mut events_at) = (now(), None);
     let mut role_state = RoleState::default();
-    inputs.active_rx.mark_changed();
+    inputs.role.mark_changed();
     loop {
         let lag = PeerLag::longest(&peer_lag);
         inputs.metrics.lag.set(lag.as_secs_f64());
@@ -149,8 +149,8 @@ pub async fn run(mut inputs: Inputs) {
             .flatten()
             .fold((scan_at, Due::FullScan), Ord::min);
         tokio::select! {
-            changed = inputs.active_rx.changed() => {
-                let before = std::mem::replace(&mut role_state, *inputs.active_rx.borrow_and_update());
+            changed = inputs.role.changed() => {
+                let before = std::mem::replace(&mut role_state, *inputs.role.borrow_and_update());
                 let is_serving = role_state.is_active;
                 // Another node may have served in between.
                 if before.is_active != is_serving || is_serving && before.epoch != role_state.epoch {
@@ -199,12 +199,12 @@ pub async fn run(mut inputs: Inputs) {
 
 /// Publishes the role without waiting for the disk thread, so that a demoted node stops sending at once.
 async fn publish_role(
-    mut active_rx: watch_channel::Receiver<RoleState>,
+    mut role: watch_channel::Receiver<RoleState>,
     is_active: watch_channel::Sender<bool>,
 ) {
-    active_rx.mark_changed();
-    while active_rx.changed().await.is_ok() {
-        let is_serving = active_rx.borrow_and_update().is_active;
+    role.mark_changed();
+    while role.changed().await.is_ok() {
+        let is_serving = role.borrow_and_update().is_active;
         is_active.send_if_modified(|before| std::mem::replace(before, is_serving) != is_serving);
     }
 }

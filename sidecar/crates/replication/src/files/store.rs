@@ -76,7 +76,7 @@ pub(super) type Files = BTreeSet<(RawPath, RawPath)>;
 pub struct Store {
     pub(super) roots: Vec<Root>,
     pub(super) index: FileIndex,
-    watch: Option<Inotify>,
+    inotify: Option<Inotify>,
     /// Files that are open for writing.
     writing: Files,
     /// When the current role began.
@@ -97,7 +97,7 @@ impl Store {
         Self {
             roots,
             index: FileIndex::default(),
-            watch,
+            inotify: watch,
             writing: Files::new(),
             role_since: Instant::now(),
             truncated: Files::new(),
@@ -124,7 +124,7 @@ impl Store {
                 tracing::warn!(error = %chain(&error), "cannot create a replicated folder: correct asterisk.copiedFolders, or create it");
             }
         }
-        if let Some(watch) = &mut self.watch {
+        if let Some(watch) = &mut self.inotify {
             watch.clear();
         }
     }
@@ -146,7 +146,7 @@ impl Store {
 
     /// Processes inotify events; returns whether a full scan is needed.
     pub fn process_inotify_events(&mut self) -> bool {
-        let Some(watch) = &mut self.watch else {
+        let Some(watch) = &mut self.inotify else {
             return true;
         };
         let events = watch.drain();
@@ -177,13 +177,13 @@ impl Store {
             if self.should_log_error() {
                 tracing::error!(
                     most = MAX_FILES,
-                    "there are too many files: the folders whose names come last are copied, the others not. Move old recordings elsewhere"
+                    "too many files: only the folders whose names sort last are replicated. Move old recordings elsewhere"
                 );
             }
         } else if is_complete {
             self.index.end_scan();
         }
-        self.watch.as_ref().is_some_and(Inotify::is_complete)
+        self.inotify.as_ref().is_some_and(Inotify::is_complete)
     }
 
     /// Scans a folder recursively, in reverse order; returns whether that succeeded.
@@ -218,7 +218,7 @@ impl Store {
             metadata => identity(&metadata.map_err(io_error_at(path))?),
         };
         if self.index.is_active()
-            && let Some(watch) = &mut self.watch
+            && let Some(watch) = &mut self.inotify
         {
             watch.add(path, folder);
         }

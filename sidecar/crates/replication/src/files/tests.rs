@@ -289,7 +289,7 @@ async fn files_changes_and_deletions_go_over_the_stream() {
     let lag = PeerLag::default();
     let sender = FileSender {
         link: PeerLink {
-            channel: Dialer::new(keys, 0, addresses),
+            dialer: Dialer::new(keys, 0, addresses),
             service: Service::Files,
             seat: 1,
         },

@@ -154,7 +154,7 @@ impl ReplicationTask {
         let Some(process) = process else {
             return self.replica.on_asterisk(now(), None);
         };
-        let ari = match process.configured.ari() {
+        let ari = match process.built_config.ari() {
             Ok(ari) => ari,
             Err(reason) => {
                 if self.disabled_reason.as_ref() != Some(&reason) {
@@ -167,7 +167,7 @@ impl ReplicationTask {
         };
         self.disabled_reason = None;
         let unqualified_aors = process
-            .configured
+            .built_config
             .snapshot
             .contacts
             .unqualified_aors
@@ -176,7 +176,7 @@ impl ReplicationTask {
         let (requests, request_rx) = mpsc::channel(1);
         let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
         let (configured, active_rx) = (
-            Arc::clone(&process.configured),
+            Arc::clone(&process.built_config),
             self.replicator.subscribe_active(),
         );
         let client_task = tokio::spawn(async move {

@@ -61,7 +61,7 @@ pub fn why_inaccessible(root: &Path) -> Option<&'static str> {
 pub fn count(root: &Path) -> Result<MessageCounts, StoreError> {
     let mut counts = MessageCounts::default();
     for name in mailboxes(root)? {
-        for group in message_groups(&result(&root.join(&name))?) {
+        for group in message_groups(&listed(&root.join(&name))?) {
             if is_too_long(group) {
                 counts.too_long += 1;
             } else {
@@ -91,7 +91,7 @@ fn save_mailbox<E: From<StoreError>>(
     let folder = root.join(name);
     let (mut saved, mut numbers) = (BTreeSet::new(), BTreeMap::new());
     for _ in 0..MAX_RESCANS {
-        let scanned = result(&folder)?;
+        let scanned = listed(&folder)?;
         let mut found_new = false;
         for group in message_groups(&scanned) {
             // A message without a text file is being recorded or removed.
@@ -132,14 +132,14 @@ fn save_mailbox<E: From<StoreError>>(
 }
 
 /// The files of a mailbox; one that is not there has none. Locks are left alone.
-pub(super) fn result(mailbox: &Path) -> Result<Vec<ScannedFile>, StoreError> {
+pub(super) fn listed(mailbox: &Path) -> Result<Vec<ScannedFile>, StoreError> {
     match list_files(mailbox, UNIX_EPOCH) {
         Err(StoreError::Disk(DiskError::Io { source, .. }))
             if source.kind() == ErrorKind::NotFound =>
         {
             Ok(Vec::new())
         }
-        result => result,
+        listed => listed,
     }
 }
 

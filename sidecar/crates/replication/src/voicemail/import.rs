@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pbx_crds::error_chain::chain;
 use sha2::{Digest as _, Sha256};
 
-use super::export::{message_groups, parent, result, text_file};
+use super::export::{listed, message_groups, parent, text_file};
 use super::lock::FolderLock;
 use super::mailbox::{MAX_FILE_BYTES, is_mailbox_file};
 use super::store::{
@@ -121,7 +121,7 @@ impl Staging {
     ) -> Result<(), StoreError> {
         let staged_dir = self.store.root.join(RESTORE_DIR);
         for name in mailboxes(&staged_dir)? {
-            let staged = result(&staged_dir.join(&name))?;
+            let staged = listed(&staged_dir.join(&name))?;
             let mailbox = TargetMailbox::read(&self.store, &name);
             let mut mailbox = match mailbox {
                 Ok(mailbox) => mailbox,
@@ -176,7 +176,7 @@ impl<'a> TargetMailbox<'a> {
         store.create_dirs(name.as_ref())?;
         let folder = store.root.join(name);
         let (mut messages, mut others) = (BTreeSet::new(), BTreeMap::new());
-        for group in message_groups(&result(&folder)?) {
+        for group in message_groups(&listed(&folder)?) {
             match text_file(group) {
                 Some(text) => drop(messages.insert(message_id(&folder.join(&text.relative_path))?)),
                 None => drop(others.insert(stem(&group[0].relative_path), group.to_vec())),

@@ -66,7 +66,7 @@ pub struct Inputs {
     /// This node's seat.
     pub seat: usize,
     /// This node's role.
-    pub active_rx: watch::Receiver<RoleState>,
+    pub role: watch::Receiver<RoleState>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     pub links: PeerLinks,
@@ -105,11 +105,11 @@ pub async fn run(mut inputs: Inputs) {
     // A lock older than the machine's boot belongs to a dead Asterisk.
     let mut died_at = SystemTime::now() - Duration::from_nanos(now().0);
     let mut scan_at = now();
-    inputs.active_rx.mark_changed();
+    inputs.role.mark_changed();
     loop {
         tokio::select! {
-            changed = inputs.active_rx.changed() => {
-                let is_serving = inputs.active_rx.borrow_and_update().is_active;
+            changed = inputs.role.changed() => {
+                let is_serving = inputs.role.borrow_and_update().is_active;
                 if *is_active.borrow() != is_serving {
                     offer_tx.send_replace(Offer::default());
                     is_active.send_replace(is_serving);

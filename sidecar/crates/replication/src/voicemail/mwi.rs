@@ -61,7 +61,7 @@ async fn refresh(
 ) -> Result<(), AmiError> {
     let (_, ami) = match connection {
         Some(connection) => connection,
-        none => none.insert((process.number, process.configured.connect_sensor().await?)),
+        none => none.insert((process.number, process.built_config.connect_sensor().await?)),
     };
     let headers = match request {
         MwiRefresh::Mailbox(mailbox) => match mailbox.context_and_number() {

@@ -286,7 +286,7 @@ async fn a_message_and_its_deletion_go_over_the_stream() {
     let (_active_tx, active_rx) = watch::channel(true);
     let sender = MailboxSender {
         link: PeerLink {
-            channel: Dialer::new(keys, 0, addresses),
+            dialer: Dialer::new(keys, 0, addresses),
             service: Service::Voicemail,
             seat: 1,
         },

@@ -131,9 +131,9 @@ impl FenceMonitor {
     fn load_arp_rules(&self) -> Result<(), FenceError> {
         match nftables::load(&self.arp_rules) {
             // The kernel's error for an unsupported table family.
-            Err(FenceError::Load { stderr: said }) if said.contains("not supported") => {
+            Err(FenceError::Load { stderr: output }) if output.contains("not supported") => {
                 tracing::warn!(
-                    said,
+                    said = output,
                     "this kernel fences no ARP on other links than the floating address's own (CONFIG_NF_TABLES_ARP): \
                      on a host with several, sysctl -w net.ipv4.conf.all.arp_ignore=1"
                 );

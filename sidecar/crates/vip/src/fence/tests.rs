@@ -161,7 +161,7 @@ impl TestNetwork {
     fn wait_repaired(&self, times: u32) {
         let started_at = Instant::now();
         while !self.has_repaired(times) {
-            assert!(started_at.elapsed() < TIMEOUT, "not mended");
+            assert!(started_at.elapsed() < TIMEOUT, "not repaired");
             std::thread::sleep(Duration::from_millis(1));
         }
     }

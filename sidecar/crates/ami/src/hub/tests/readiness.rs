@@ -15,7 +15,7 @@ fn a_user_that_cannot_receive_fully_booted_is_reported() {
     for (answer, problem) in [
         (
             "Response: Success\r\nActionID: {id}\r\nOutput:          read perm: call,reporting\r\n\r\n",
-            "hears no events of system, log,",
+            "receives no events of system, log,",
         ),
         (
             "Response: Error\r\nActionID: {id}\r\nMessage: Permission denied\r\n\r\n",

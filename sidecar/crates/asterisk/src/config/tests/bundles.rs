@@ -4,7 +4,7 @@ use super::super::sources;
 use super::*;
 
 /// A compressed bundle in the first released format, with the files of [`Fixture`].
-const FIRST_FORMAT: &[u8] = include_bytes!("parcel-1");
+const FIRST_FORMAT: &[u8] = include_bytes!("bundle-1");
 
 fn unpacked(bundle: &[u8]) -> (tempfile::TempDir, Result<Snapshot, ConfigError>) {
     let out = tempfile::tempdir().unwrap();

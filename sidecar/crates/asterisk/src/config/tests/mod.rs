@@ -191,7 +191,7 @@ fn a_large_configuration_is_built_within_the_memory_of_the_sidecar() {
 }
 
 #[test]
-fn a_build_that_was_interrupted_is_no_hindrance() {
+fn leftovers_of_an_interrupted_build_are_removed() {
     let fixture = Fixture::new();
     let snapshot = fixture.build();
     fs::rename(

@@ -24,7 +24,7 @@ fn build_error(fixture: &Fixture) -> ConfigError {
 }
 
 #[test]
-fn a_template_of_directories_is_none() {
+fn directories_template_has_no_effect() {
     let sample = "[directories](!)\nastetcdir => /etc/asterisk\nastmoddir => /nonexistent/modules\n\n[options]\nverbose = 3\n";
     let fixture = with("asterisk.conf", sample);
     let snapshot = fixture.build();
@@ -74,7 +74,7 @@ fn options_that_end_asterisk_or_hide_it_from_its_guard_are_undone() {
 }
 
 #[test]
-fn a_type_of_another_case_is_none_to_asterisk_and_takes_nothing_else_along() {
+fn type_value_is_case_sensitive_but_its_name_is_not() {
     let pjsip = "[udp]\ntype=transport\n[trunk]\ntype=Registration\nserver_uri=sip:a\n[other]\nType = registration\nserver_uri=sip:b\n";
     let fixture = with("pjsip.conf", pjsip);
     let snapshot = fixture.build();
@@ -177,7 +177,7 @@ fn a_byte_order_mark_and_windows_line_ends_change_nothing() {
 }
 
 #[test]
-fn files_that_a_database_takes_the_place_of_are_seen() {
+fn files_mapped_to_a_database_are_detected() {
     let moved = |line: &str| with("extconfig.conf", format!("[settings]\n{line}\n"));
     for (line, name) in [
         ("pjsip.conf => odbc,asterisk,ast_config", "pjsip.conf"),
@@ -238,7 +238,7 @@ fn files_below_etc_asterisk_are_those_of_the_user() {
 }
 
 #[test]
-fn folders_of_the_image_are_included_and_those_of_nobody_are_explained() {
+fn image_folders_are_included_and_missing_folders_get_a_hint() {
     let fixture = with(
         "http.conf",
         "[general]\nenabled=yes\n#include http.d/*.conf\n",

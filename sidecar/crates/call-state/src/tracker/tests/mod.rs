@@ -220,7 +220,7 @@ fn a_demoted_node_sends_no_more_byes_and_the_next_successor_does() {
     let steps = steps(&mut third, at(121));
     assert_eq!(byes(&steps).len(), 2);
     let is_counted = steps.iter().any(|step| matches!(step, Step::Lost(_)));
-    assert!(!is_counted, "the first heir has counted it");
+    assert!(!is_counted, "the first successor has counted it");
 }
 
 #[test]
@@ -509,9 +509,9 @@ fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
 }
 
 /// The same for Alice alone, in an application.
-fn promoted_in(station: crate::application::Application) -> (Tracker, Vec<Step>) {
+fn promoted_in(application: crate::application::Application) -> (Tracker, Vec<Step>) {
     let mut leg = legs_of_call().remove(0);
-    leg.application = Some(Box::new(station));
+    leg.application = Some(Box::new(application));
     promoted_with(vec![leg])
 }
 
@@ -552,21 +552,21 @@ const RELAY: &str = "192.0.2.50:15061";
 const SDP: &str = "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nm=audio 6000 RTP/AVP 0\r\n";
 
 /// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns the re-INVITE that the phone received.
-fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_strings: &str, id: &str) -> String {
-    respond_to_reinvite(successor, phone, dial_strings, id, "200 OK")
+fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_string: &str, id: &str) -> String {
+    respond_to_reinvite(successor, phone, dial_string, id, "200 OK")
 }
 
 fn respond_to_reinvite(
     successor: &mut Tracker,
     phone: &str,
-    dial_strings: &str,
+    dial_string: &str,
     id: &str,
     status: &str,
 ) -> String {
-    let token = dial_strings
+    let token = dial_string
         .split("sip:")
         .nth(2)
-        .or(dial_strings.split("sip:").last());
+        .or(dial_string.split("sip:").last());
     let token = token.unwrap().split('%').next().unwrap();
     let invite = format!(
         "INVITE sip:x SIP/2.0\r\nVia: SIP/2.0/UDP {PBX};rport;branch=z9hG4bKb{id}\r\nRoute: <sip:{token}@{RELAY};lr>\r\n\

@@ -13,8 +13,11 @@ const WAITING: Member = Member {
 };
 
 fn conference(data: &str, member: Option<Member>) -> Application {
-    let station = Application::from_dialplan_step("ConfBridge", data, ("in", "5", 1)).unwrap();
-    Application { member, ..station }
+    let application = Application::from_dialplan_step("ConfBridge", data, ("in", "5", 1)).unwrap();
+    Application {
+        member,
+        ..application
+    }
 }
 
 #[test]
@@ -28,14 +31,14 @@ fn muted_member_rejoins_muted_with_the_same_profile() {
         ("room,b,guest", WAITING, "room,b,guest", &[]),
     ] {
         let (_, steps) = promoted_in(conference(data, Some(member)));
-        let recovery::Destination::Application(station) = &redial(&steps).destination else {
+        let recovery::Destination::Application(application) = &redial(&steps).destination else {
             panic!("{steps:?}")
         };
-        let set = station
+        let set = application
             .variables
             .iter()
             .map(|(name, value)| (&**name, &**value));
-        assert_eq!(&*station.data, new_data);
+        assert_eq!(&*application.data, new_data);
         assert_eq!(set.collect::<Vec<_>>(), variables);
     }
 }
@@ -60,9 +63,9 @@ fn mute_is_kept_whether_it_comes_before_or_after_the_answer() {
         if !is_early {
             call(&mut active, "1");
         }
-        let station = Box::new(conference("room", None));
+        let application = Box::new(conference("room", None));
         for way in [
-            ChannelLocation::InApplication("alice".into(), station),
+            ChannelLocation::InApplication("alice".into(), application),
             ChannelLocation::Member(MUTED),
             ChannelLocation::MultiParty,
         ] {
@@ -79,7 +82,7 @@ fn mute_is_kept_whether_it_comes_before_or_after_the_answer() {
         if is_early {
             call(&mut active, "1");
         }
-        let station = active.greeting()[0].legs[0].application.clone();
-        assert_eq!(station.unwrap().member, Some(MUTED));
+        let application = active.greeting()[0].legs[0].application.clone();
+        assert_eq!(application.unwrap().member, Some(MUTED));
     }
 }

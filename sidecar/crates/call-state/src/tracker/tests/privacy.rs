@@ -62,11 +62,14 @@ fn single_caller_is_withheld_unless_known_to_be_allowed() {
         (Some("prohib_passed_screen"), true),
         (None, true),
     ] {
-        let mut station = Application::from_dialplan_step("Queue", "help", ("in", "5", 1)).unwrap();
-        station.variables.push(("CALLERID(num)".into(), "1".into()));
+        let mut application =
+            Application::from_dialplan_step("Queue", "help", ("in", "5", 1)).unwrap();
+        application
+            .variables
+            .push(("CALLERID(num)".into(), "1".into()));
         let variable = presentation.map(|value| (PRESENTATION.into(), value.into()));
-        station.variables.extend(variable);
-        let (_, steps) = promoted_in(station);
+        application.variables.extend(variable);
+        let (_, steps) = promoted_in(application);
         assert_eq!(redial(&steps).withheld[0], is_withheld, "{presentation:?}");
     }
 }
