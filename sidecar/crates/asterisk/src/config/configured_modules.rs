@@ -4,7 +4,7 @@
 //! (`.requires` in Asterisk's source). If the user supplies a modules.conf, nothing is turned on.
 
 use super::parser::{self, Line, Statement};
-use super::sources::Sources;
+use super::sources::{Files, Sources};
 
 const MODULES: &str = "modules.conf";
 
@@ -114,6 +114,31 @@ pub(super) fn enable_configured(sources: &mut Sources) {
         }
     }
     sources.files.insert(MODULES.to_owned(), changed);
+}
+
+/// The added or removed file that explains all differences between the two modules.conf, if there is one.
+pub(super) fn file_behind_change(old: &Files, new: &Files) -> Option<&'static str> {
+    let changed = MODULES_BY_FILE
+        .iter()
+        .filter(|(file, _)| old.get(*file) != new.get(*file));
+    let is_theirs = |module: &str| {
+        let mut patterns = changed.clone().flat_map(|(_, modules)| *modules);
+        patterns.any(|name| matches_pattern(name, module))
+    };
+    let other_statements = |files: &Files| {
+        let lines = parser::parse(files.get(MODULES)?).into_iter();
+        let others = lines.filter(|line| {
+            line.statement != Statement::Empty && !noloaded(line).is_some_and(is_theirs)
+        });
+        Some(others.map(|line| line.statement).collect::<Vec<_>>())
+    };
+    let is_explained =
+        old.get(MODULES) != new.get(MODULES) && other_statements(old) == other_statements(new);
+    changed
+        .clone()
+        .next()
+        .filter(|_| is_explained)
+        .map(|(file, _)| *file)
 }
 
 fn noloaded(line: &Line) -> Option<&str> {

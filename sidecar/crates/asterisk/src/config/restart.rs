@@ -16,6 +16,7 @@
 use std::path::Path;
 
 use super::affected_modules::func_odbc_declines;
+use super::configured_modules::file_behind_change;
 use super::error::ConfigError;
 use super::parser::Text;
 use super::sample_filter;
@@ -63,15 +64,19 @@ fn needs_restart_for(
             can_wait,
         })
     };
-    if let Some(file) = STARTUP_ONLY_FILES
-        .iter()
-        .find(|file| old.get(**file) != new.get(**file))
-    {
+    let module_file = file_behind_change(old, new);
+    let is_edited = |file: &&str| {
+        old.get(*file) != new.get(*file) && (*file != "modules.conf" || module_file.is_none())
+    };
+    if let Some(file) = STARTUP_ONLY_FILES.into_iter().find(is_edited) {
         return Ok(restart(file, false));
     }
     let (before, now) = (startup_only_sections(old)?, startup_only_sections(new)?);
     if before != now {
         return Ok(restart("the transports of pjsip.conf", false));
+    }
+    if let Some(file) = module_file {
+        return Ok(restart(&format!("the module of {file}"), true));
     }
     let is_removed = |file: &&String| sample_filter::is_optional(file) && !new.contains_key(*file);
     if let Some(file) = old.keys().find(is_removed) {
@@ -149,6 +154,32 @@ mod tests {
         let iax = [("iax.conf", "[general]\n")];
         assert_eq!(restart_between(&[], &iax), None);
         assert!(restart_between(&iax, &[]).unwrap().can_wait);
+    }
+
+    #[test]
+    fn a_file_that_turns_its_module_on_or_off_needs_a_restart_that_can_wait() {
+        let off = [(
+            "modules.conf",
+            "[modules]\nnoload = cdr_custom.so\nnoload = app_a.so\n",
+        )];
+        let on = |modules| {
+            [
+                ("modules.conf", modules),
+                ("cdr_custom.conf", "[mappings]\n"),
+            ]
+        };
+        let only_its_own = on("[modules]\n\nnoload = app_a.so\n");
+        for restart in [
+            restart_between(&off, &only_its_own),
+            restart_between(&only_its_own, &off),
+        ] {
+            let restart = restart.unwrap();
+            assert!(
+                restart.can_wait && restart.what.contains("cdr_custom.conf"),
+                "{restart:?}"
+            );
+        }
+        assert!(!restart_between(&off, &on("[modules]\n")).unwrap().can_wait);
     }
 
     #[test]
