@@ -95,7 +95,10 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let mut sources = sources::read(&inputs.defaults_dir, &inputs.user_dirs)?;
     path_rewrite::rewrite_paths(&mut sources, &config_dir);
-    sample_filter::remove(&mut sources);
+    let samples = sample_filter::remove(&mut sources);
+    if !samples.is_empty() {
+        tracing::info!(files = ?samples, "Asterisk's samples are left out of these defaults: supply a file of your own to use one");
+    }
     configured_modules::enable_configured(&mut sources);
     affected_modules::keep_func_odbc_loadable(&mut sources.files);
     let run_user = run_user(&sources.files)?;

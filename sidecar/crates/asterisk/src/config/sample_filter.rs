@@ -61,8 +61,22 @@ const DIALPLANS: [(&str, &str, &[&str]); 3] = [
     ),
 ];
 
-/// Removes the samples from the files that the user did not supply.
-pub(super) fn remove(sources: &mut Sources) {
+/// Removes the samples from the files that the user did not supply, and returns the names of the files that lost any.
+pub(super) fn remove(sources: &mut Sources) -> Vec<&'static str> {
+    let names = LISTENERS.map(|(file, _)| file).into_iter();
+    let names = names
+        .chain(DIALPLANS.map(|(file, ..)| file))
+        .chain(["voicemail.conf"]);
+    let size = |sources: &Sources, file: &str| sources.files.get(file).map(Vec::len);
+    let before: Vec<_> = names.map(|file| (file, size(sources, file))).collect();
+    remove_samples(sources);
+    let changed = before
+        .into_iter()
+        .filter(|(file, old)| *old != size(sources, file));
+    changed.map(|(file, _)| file).collect()
+}
+
+fn remove_samples(sources: &mut Sources) {
     let Sources {
         files,
         user_files: of_user,
@@ -109,7 +123,16 @@ fn close_listener(files: &mut Files, file: &str, module: &str) {
         (is_account(section) && !is_sample(section)) || section.values("register").next().is_some()
     });
     let has_includes = tree.lines.len() > 1;
-    if !has_accounts && !has_includes && !is_requested(files, file, module) {
+    // The other protocols' samples set their address themselves.
+    let has_address = file == "iax.conf"
+        && tree.sections.iter().any(|section| {
+            section
+                .values("bindport")
+                .chain(section.values("bindaddr"))
+                .next()
+                .is_some()
+        });
+    if !has_accounts && !has_includes && !has_address && !is_requested(files, file, module) {
         files.remove(file);
         return;
     }
@@ -206,8 +229,11 @@ mod tests {
             sources.files.insert((*name).into(), (*text).into());
             sources.user_files.insert((*name).into());
         }
-        remove(&mut sources);
+        let reported = remove(&mut sources);
         let left = sources.files.remove(file);
+        let is_unchanged =
+            left.as_deref() == Some(text.as_bytes()) || sources.user_files.contains(file);
+        assert_eq!(reported.contains(&file), !is_unchanged, "{reported:?}");
         left.map(|text| String::from_utf8(text).unwrap())
     }
 
@@ -244,6 +270,7 @@ mod tests {
             "[branch]\ntype=friend\nsecret=x\n",
             "[general](+)\nregister => a:b@192.0.2.1\n",
             "#include branch.conf\n",
+            "[general](+)\nbindport = 4570\n",
         ] {
             let left = left_of("iax.conf", &format!("{IAX}{own}"), &[("branch.conf", "")]);
             assert_eq!(left.unwrap(), format!("{WITHOUT_GUEST}{own}"));
