@@ -90,7 +90,7 @@ impl MetricsReporter {
             recovered = loss.recovered,
             lost = ended,
             epoch = loss.epoch,
-            "Asterisk died with calls in progress: those not recovered are being ended"
+            "the previous Asterisk had calls: any that are not recovered are ended"
         );
         self.metrics.lost.inc_by(ended.into());
         self.metrics.recovered.inc_by(loss.recovered.into());
