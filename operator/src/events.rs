@@ -93,6 +93,10 @@ impl Publisher {
         for _ in 0..TRIES {
             match timeout(CALL_TIMEOUT, self.write(event)).await {
                 Ok(Ok(())) => return,
+                Ok(Err(error)) if is_final(&error) => {
+                    tracing::warn!(reason = event.reason, error = %chain(&error), "event dropped: the API server refuses it");
+                    return;
+                }
                 Ok(Err(error)) => {
                     tracing::debug!(error = %chain(&error), "event not yet published");
                 }
@@ -101,27 +105,36 @@ impl Publisher {
             sleep(pause).await;
             pause *= 2;
         }
-        tracing::warn!(reason = ?event.reason, "event dropped: the API server did not take it");
+        tracing::warn!(
+            reason = event.reason,
+            "event dropped: the API server did not take it"
+        );
     }
 
     async fn write(&self, event: &Event) -> kube::Result<()> {
         let namespace = event.namespace().unwrap_or_default();
         let api = Api::<Event>::namespaced(self.client.clone(), &namespace);
-        if event.count == Some(1) {
-            return match api.create(&PostParams::default(), event).await {
-                // An earlier attempt succeeded, but its response was lost.
-                Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
-                other => other.map(drop),
-            };
+        if event.count != Some(1) {
+            let change = json!({"count": event.count, "lastTimestamp": event.last_timestamp});
+            let (name, change) = (event.name_any(), Patch::Merge(change));
+            match api.patch(&name, &PatchParams::default(), &change).await {
+                // The first Event was deleted or dropped.
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                other => return other.map(drop),
+            }
         }
-        let change = json!({"count": event.count, "lastTimestamp": event.last_timestamp});
-        let (name, params, change) = (
-            event.name_any(),
-            PatchParams::default(),
-            Patch::Merge(change),
-        );
-        api.patch(&name, &params, &change).await.map(drop)
+        match api.create(&PostParams::default(), event).await {
+            // An earlier attempt succeeded, but its response was lost.
+            Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+            other => other.map(drop),
+        }
     }
+}
+
+/// Whether the API server would refuse the Event again, as it does in a namespace that is being deleted (403) or gone (404). All clusters share
+/// the queue, so retries would delay their Events by half a minute for each such Event.
+fn is_final(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 422))
 }
 
 fn event(
@@ -185,6 +198,19 @@ fn aggregate(published: &mut VecDeque<Event>, event: Event, now: Timestamp) -> E
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn event_in_a_deleted_namespace_is_not_retried_and_one_during_an_outage_is() {
+        let refusal = |code| {
+            let status = kube::core::Status {
+                code,
+                ..Default::default()
+            };
+            kube::Error::Api(Box::new(status))
+        };
+        assert!([403, 404].map(refusal).iter().all(is_final));
+        assert!(![401, 429, 500, 503].map(refusal).iter().any(is_final));
+    }
 
     #[test]
     fn a_repeated_event_is_counted_and_moves_the_last_time() {
