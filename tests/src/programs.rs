@@ -46,7 +46,7 @@ pub fn build_dynamic_into(target: &Path) -> Result<()> {
 
 fn prebuilt(part: &str) -> Result<PathBuf> {
     let remedy = format!(
-        "tests build no programs: run this one by `cargo xtask test TOPIC [FILTER]`, \
+        "tests build no programs: run this one by `cargo xtask test --filter NAME`, \
          or set {VARIABLE} to a folder with pbx-sidecar, pbx-guard and pbx-ami"
     );
     let base = std::env::var_os(VARIABLE).with_context(|| remedy.clone())?;

@@ -45,7 +45,8 @@ pub(crate) struct Arguments {
     /// Only the unit and end-to-end tests of this topic, without lints
     #[arg(value_parser = topics::parser())]
     topic: Option<&'static Topic>,
-    /// Only the tests whose path contains this
+    /// Only the tests whose path contains this, without lints
+    #[arg(long)]
     filter: Option<String>,
     /// Also the long and large tests and further variants; without a topic, a minute of each fuzzer too
     #[arg(long)]
@@ -77,10 +78,14 @@ impl Arguments {
     fn has(&self, stage: Stage) -> bool {
         match stage {
             _ if !self.only.is_empty() => self.only.contains(&stage),
-            Stage::Lints => self.topic.is_none(),
-            Stage::Fuzz => self.topic.is_none() && self.all,
+            Stage::Lints => !self.is_narrowed(),
+            Stage::Fuzz => !self.is_narrowed() && self.all,
             Stage::Unit | Stage::Hosts | Stage::Kubernetes => true,
         }
+    }
+
+    fn is_narrowed(&self) -> bool {
+        self.topic.is_some() || self.filter.is_some()
     }
 
     /// Narrows a filterset to the topic, the filter and the tier.
@@ -154,7 +159,7 @@ impl Run<'_> {
         } else {
             self.skip(&as_root, "they need root")?;
         }
-        if self.arguments.topic.is_none() {
+        if !self.arguments.is_narrowed() {
             let doc = [&["test", "--doc"], &WORKSPACE[..]].concat();
             run_cargo("Doctests", "10 s", &doc, self.logs, self.tally);
         }
