@@ -23,7 +23,7 @@ const SUITE: &str = "forky";
 const PREFIX: &str = "asterisk-forky-";
 /// Raised when [`TRIMMED`] or the image's settings change.
 const IMAGE_REVISION: u32 = 6;
-/// The modules that a SIP telephone system needs; the same file as the Dockerfile puts there.
+/// The modules that a SIP PBX needs; the Dockerfile installs the same file.
 const MODULES: &[u8] = include_bytes!("../../docker/asterisk-modules.conf");
 /// The XML documentation that Asterisk reads at every start, and the stylesheet that trims it for the image.
 const DOCUMENTATION: &str = "usr/share/asterisk/documentation/core-en_US.xml";

@@ -103,7 +103,7 @@ impl BrowserPhone {
         })
     }
 
-    /// The next step called `name`; those before it are passed over, and printed.
+    /// Waits for the next step called `name`; earlier steps are printed and skipped.
     pub fn wait_for(&self, name: &str, timeout: Duration) -> Result<Value> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -117,7 +117,7 @@ impl BrowserPhone {
         }
     }
 
-    /// Waits until the phone has lost its server, registered again and hears its call again. Returns the number that it shows.
+    /// Waits until the phone has lost its server, registered again and receives audio again. Returns the number that it shows.
     pub fn wait_recovered(&self, timeout: Duration) -> Result<serde_json::Value> {
         self.wait_for("disconnected", timeout)?;
         self.wait_for("registered", timeout)?;

@@ -1,5 +1,5 @@
-//! One answered call, held without a word: begun by INVITE, ended by BYE. Whether the BYE is answered with 200 tells whether the call
-//! was still there (an Asterisk that lost it answers 481). Without [`RtpEndpoint`] nothing but the dialogue is tested.
+//! One answered call, from INVITE to BYE. The response to the BYE shows whether the call still existed: 200 if so, 481 from an
+//! Asterisk that lost it. Without [`RtpEndpoint`] the call has no audio, and only the dialog is tested.
 
 use std::fmt::Write;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
@@ -38,7 +38,7 @@ pub struct Call {
     caller: Caller,
 }
 
-/// What a caller says about itself, as it stands in the headers.
+/// A caller's identity in the SIP headers.
 #[derive(Debug)]
 pub struct Caller {
     /// The display name in From.
@@ -139,7 +139,7 @@ impl Call {
             socket,
             target,
             client,
-            // The names that pbx-ha gives its own OPTIONS begin with `pbxha`: their copies are passed over.
+            // The IDs of pbx-ha's own OPTIONS begin with `pbxha`, and such messages are ignored in the capture.
             id: format!("call-{}", Moment::now().0),
             to: format!("<{uri}>"),
             callee: uri,
@@ -173,7 +173,7 @@ impl Call {
         session(self.client, port)
     }
 
-    /// Ends the call; fails when it was not there any more.
+    /// Hangs up; fails if the call was already gone.
     pub fn hang_up(self) -> Result<()> {
         let (status, _) = self.ask("BYE", "")?;
         ensure!(
@@ -268,7 +268,7 @@ impl Call {
         sent.context("agree to what the other side asks").map(drop)
     }
 
-    /// Sends a request, again every half second, until a final answer is there.
+    /// Sends a request, and retransmits it every half second until a final response arrives.
     fn ask(&self, method: &str, body: &str) -> Result<(u16, String)> {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
         let request = self.request(method, number, body);
@@ -344,7 +344,7 @@ impl Call {
     }
 }
 
-/// The status of a call that is not answered, as a caller from `client` gets it.
+/// The SIP status that a caller on `client` gets for a call that is not answered.
 pub fn refused_status(
     namespace: &Path,
     client: Ipv4Addr,
@@ -371,7 +371,7 @@ pub(crate) fn session(client: SocketAddr, port: u16) -> String {
     )
 }
 
-/// The status of a final answer to our `method`.
+/// The status of a final response to our `method`.
 fn final_status(message: &str, id: &str, method: &str) -> Option<u16> {
     let status: u16 = message.strip_prefix("SIP/2.0 ")?.get(..3)?.parse().ok()?;
     let is_ours = header(message, "Call-ID") == Some(id)

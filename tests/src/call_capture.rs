@@ -82,7 +82,7 @@ impl CallCapture {
 }
 
 impl CapturedPackets {
-    /// The longest time without sound, from the first packet until `end`.
+    /// The longest audio gap, from the first packet until `end`.
     pub fn longest_audio_gap(&self, end: SystemTime) -> Option<Duration> {
         let next = self.rtp.iter().skip(1).chain([&end]);
         let pauses = self.rtp.iter().zip(next);

@@ -13,9 +13,9 @@ use crate::netns::Host;
 use crate::phone::Phone;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
-/// After this a call that has not come back never will.
+/// A call that is not recovered within this time counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(8);
-/// Long enough to hear whether the sound is back.
+/// Long enough to detect whether audio has resumed.
 const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
 /// The first phone's number, and its port.
 const FIRST: u16 = 6000;
@@ -93,7 +93,7 @@ impl Conversation<'_> {
         Some(pauses.0?.max(pauses.1?))
     }
 
-    /// Whether both hear each other, now or a moment later.
+    /// Whether both sides receive audio, now or a moment later.
     pub fn has_two_way_audio(&self) -> bool {
         let has_two_way_audio = || {
             Ok(self

@@ -21,7 +21,7 @@ const PREBUILT: [&str; 4] = [
 const PREBUILT_ENTRY: &str = "kube-prebuilt-1.34.3";
 /// If this variable is set, Kubernetes is compiled even when `micromamba` is installed.
 const COMPILE_VARIABLE: &str = "PBXHA_COMPILE_KUBERNETES";
-/// Stands in for the compiled binary, whose first argument names the part.
+/// Stands in for the compiled binary, whose first argument names the component.
 const DISPATCHER: &str = "#!/bin/sh\npart=$1\nshift\nexec \"${0%/*}/$part\" \"$@\"\n";
 /// The Kubernetes that is compiled.
 const KUBERNETES_VERSION: &str = "1.35.4";
@@ -29,7 +29,7 @@ const COREDNS_VERSION: &str = "1.15.0";
 /// Raised when `pause.c` changes.
 const PAUSE_REVISION: u32 = 1;
 
-/// The one binary that is etcd, every part of Kubernetes, and kubectl: the first argument says
+/// The one binary that is etcd, every Kubernetes component, and kubectl: the first argument says
 /// which.
 pub fn kubernetes() -> Result<PathBuf> {
     if let Some(folder) = prebuilt()? {
@@ -194,7 +194,7 @@ fn kubernetes_go_mod(upstream: &str) -> Result<String> {
     ))
 }
 
-/// Without these the parts call themselves v0.0.0, and clients refuse them as too old.
+/// Without these the components report v0.0.0, and clients refuse them as too old.
 fn kubernetes_version_flags() -> String {
     let minor = KUBERNETES_VERSION
         .split('.')

@@ -1,7 +1,7 @@
 //! Fixtures built from real components: a multi-node local Kubernetes without Docker, Debian's Asterisk, images built without a
-//! registry, and network namespaces. On top of them are a normal pbx-ha installation ([`test_cluster`]), fault scenarios ([`scenario`]),
-//! and clients and observers ([`call`], [`probe`], [`watcher`], [`sidecar_log`]). Used by the tests and by `cargo xtask`.
-//! Everything here blocks; an async test calls it through `spawn_blocking`.
+//! registry, and network namespaces. On top of them are pbx-ha on hosts ([`bare_hosts`]) and on Kubernetes ([`test_cluster`]), fault scenarios ([`scenario`]),
+//! and clients and observers ([`call`], [`probe`], [`watcher`], [`sidecar_log`]). Used by the test binaries `hosts` and `kubernetes`, the benchmarks and xtask.
+//! Tests build and install nothing: see [`programs`] and [`prerequisites`]. Everything here blocks; an async test calls it through `spawn_blocking`.
 
 pub mod ami;
 pub mod asterisk_chroot;

@@ -24,7 +24,7 @@ const TAG: &str = ";tag=phone";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The phone. It falls silent when it is dropped.
+/// The phone. It stops responding when dropped.
 #[derive(Debug)]
 pub struct Phone {
     name: String,

@@ -1,4 +1,4 @@
-//! Installs what the end-to-end tests need of others, before the first of them runs: no test then waits for a download, or shares
+//! Installs the third-party software that the end-to-end tests need, before the first of them runs: no test then waits for a download, or shares
 //! the processors with an installation.
 
 use anyhow::Result;

@@ -1,4 +1,4 @@
-//! How answered calls come through the death of their Asterisk, or a planned move, on bare hosts: each phone's own view.
+//! Measures, from each phone's view, how answered calls survive an Asterisk crash or a switchover on bare hosts.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -26,9 +26,9 @@ use crate::sipp::Callee;
 use crate::softphone::Softphone;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
-/// After this a call that has not come back never will.
+/// A call that is not recovered within this time counts as lost.
 const LOST_AFTER: Duration = Duration::from_secs(8);
-/// An Asterisk that is taken for hung loses the role by then.
+/// Time for an Asterisk that is considered hung to lose the role.
 const SETTLED: Duration = Duration::from_secs(3);
 /// A call must be on every peer this long after its answer.
 const REPLICATED: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ pub struct SingleCallOutcome {
     pub pause: Duration,
 }
 
-/// A softphone of other makers.
+/// A third-party softphone.
 #[derive(Clone, Copy, Debug)]
 pub enum SoftphoneKind {
     /// baresip.
@@ -149,7 +149,7 @@ impl Recovery {
         Ok(Self { hosts, phone })
     }
 
-    /// One call with sound; the active's Asterisk is killed.
+    /// One call with audio; the active's Asterisk is killed.
     pub fn one(&self) -> Result<SingleCallOutcome> {
         let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (path, address) = self.caller();
@@ -178,7 +178,7 @@ impl Recovery {
         Ok(SingleCallOutcome { back, pause })
     }
 
-    /// Like `one`, from a softphone to `SIPp`, which sends the sound back.
+    /// Like `one`, from a softphone to `SIPp`, which echoes the audio.
     pub fn one_from(&self, make: SoftphoneKind) -> Result<SingleCallOutcome> {
         let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let [echo, caller] = [0, 1].map(|client| self.hosts.host(self.hosts.count() + client));
@@ -276,7 +276,7 @@ impl Recovery {
         })
     }
 
-    /// The time that an Asterisk needs to dial both legs of `count` calls without the relay. Like an heir, it has had no call before.
+    /// The time that an Asterisk needs to dial both legs of `count` calls without the relay. Like a successor, it has had no call before.
     pub fn dial_directly(&self, count: u32) -> Result<Duration> {
         let used = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         self.hosts.kill_asterisk(used)?;
@@ -318,7 +318,7 @@ impl Recovery {
         Ok(promoted_at.ms_since(killed_at))
     }
 
-    /// [`PAIRS`] calls with sound; the role leaves the active.
+    /// [`PAIRS`] calls with audio; the role leaves the active.
     pub fn crowd(&self, end: FailoverTrigger) -> Result<ConversationsOutcome> {
         let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let people = self.people(PAIRS)?;
@@ -341,7 +341,7 @@ impl Recovery {
         })
     }
 
-    /// Twenty calls with sound; the active's Asterisk is killed, and its heir's 250 ms later. Returns the number of calls cut.
+    /// Twenty calls with audio; the active's Asterisk is killed, and its successor's 250 ms later. Returns the number of calls cut.
     pub fn twice(&self) -> Result<usize> {
         let hosts = &self.hosts;
         let active = hosts.wait_healthy(WAIT_TIMEOUT)?;
@@ -401,7 +401,7 @@ impl Recovery {
         })
     }
 
-    /// One call; the active's machine loses its power. Returns the time until both phones have agreed to go on.
+    /// One call; the active's machine loses power. Returns the time until both phones have accepted the re-INVITE.
     pub fn power_off(&mut self) -> Result<Duration> {
         let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
         let (path, address) = self.caller();
@@ -421,7 +421,7 @@ impl Recovery {
         Ok(back)
     }
 
-    /// Twenty calls with sound; the active's Asterisk is killed 24 times.
+    /// Twenty calls with audio; the active's Asterisk is killed 24 times.
     pub fn repeated_failovers(&self) -> Result<Leftovers> {
         let hosts = &self.hosts;
         let memory = || {

@@ -27,7 +27,7 @@ pub struct CoreNotice {
     pub text: String,
 }
 
-/// Every notice at or after `since` of the sidecars of all pods called `name-0`, `name-1`, ... in `namespace`, earlier lives
+/// Every notice at or after `since` of the sidecars of all pods called `name-0`, `name-1`, ... in `namespace`, earlier incarnations
 /// included as far as their logs are kept; sorted by time.
 pub fn notices_since(
     cluster: &Cluster,

@@ -20,7 +20,7 @@ pub fn record(spool: &Path, numbers: Range<usize>) -> Result<Vec<String>> {
     names.map(|name| write_sound(spool, name)).collect()
 }
 
-/// Writes the messages with these numbers, spread over fifty mailboxes; returns the paths of their sounds below the spool.
+/// Writes the messages with these numbers, spread over fifty mailboxes; returns the paths of their audio files below the spool.
 pub fn leave_messages(spool: &Path, numbers: Range<usize>) -> Result<Vec<String>> {
     let leave = |number: usize| {
         let name = format!(

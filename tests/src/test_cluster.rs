@@ -18,11 +18,11 @@ use crate::probe::{INTERVAL, Probe, ProbeSettings};
 use crate::progress::{Step, output_of};
 use crate::watcher::{View, Watcher};
 
-/// The namespace of the telephone system.
+/// The namespace of the PBX.
 pub const NAMESPACE: &str = "pbx";
 /// The namespace of the operator.
 pub const OPERATOR_NAMESPACE: &str = "pbx-ha-system";
-/// Name of the telephone system.
+/// Name of the PBX.
 pub const NAME: &str = "office";
 /// Name of the Helm release.
 pub const RELEASE: &str = "pbx-ha";
@@ -39,7 +39,7 @@ const PROBE_LIMIT: Duration = Duration::from_mins(5);
 const IMAGES_ANNOTATION: &str = "pbxha.dev/local-images";
 const RESTRICTED: &str = "pod-security.kubernetes.io/enforce=restricted";
 
-/// The telephone system `office`, and a client that watches it.
+/// The PBX `office`, and a client that watches it.
 #[derive(Debug)]
 pub struct TestCluster {
     /// The cluster that runs the PBX.
@@ -84,7 +84,7 @@ pub fn load(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
 
 /// Installs the chart, or upgrades it; `images` are on the nodes. Returns when the operator is ready.
 ///
-/// Telephone systems made from other images are taken away first, since a node does not notice that an image changed under its name.
+/// A PBX that runs other images is removed first, since a node does not notice that an image changed under its name.
 pub fn install(cluster: &Cluster, images: &ProjectImages) -> Result<()> {
     for namespace in [NAMESPACE, OPERATOR_NAMESPACE] {
         create_namespace(cluster, namespace)?;
@@ -172,7 +172,7 @@ pub fn remove_namespace(cluster: &Cluster, namespace: &str) -> Result<()> {
         .map(drop)
 }
 
-/// Applies `examples/office.yaml`, a ConfigMap and the telephone system, and returns at once.
+/// Applies `examples/office.yaml`, a ConfigMap and the PBX, and returns at once.
 pub fn apply(cluster: &Cluster) -> Result<()> {
     let example = repository().join("examples/office.yaml");
     let mut apply = cluster.kubectl_command();
@@ -184,7 +184,7 @@ pub fn apply(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-/// Takes the telephone system away and waits until its pods are gone.
+/// Deletes the PBX and waits until its pods are gone.
 pub fn remove(cluster: &Cluster) -> Result<()> {
     let own = ["--namespace", NAMESPACE, "--ignore-not-found"];
     if cluster
@@ -242,13 +242,13 @@ fn is_on_one_machine(view: &View) -> bool {
 }
 
 impl TestCluster {
-    /// Watches the telephone system, which need not exist yet.
+    /// Watches the PBX, which need not exist yet.
     pub fn watch(cluster: Cluster) -> Result<Self> {
         let watcher = Watcher::start(&cluster, NAMESPACE, NAME)?;
         Ok(Self { cluster, watcher })
     }
 
-    /// The PBX that [`ready`] has installed, healthy and as the example describes it, whatever an earlier test has left behind.
+    /// The PBX that [`ready_on`] has installed, healthy and as the example describes it, whatever an earlier test has left behind.
     pub fn attach() -> Result<Self> {
         let remedy = "tests install nothing: run this one by `cargo xtask test TOPIC [FILTER]`";
         let cluster = Cluster::attach().context(remedy)?;
@@ -328,7 +328,7 @@ impl TestCluster {
         shown.join("\n")
     }
 
-    /// Merges `patch` (JSON) into an object of the telephone system.
+    /// Merges `patch` (JSON) into an object of the PBX.
     pub fn patch(&self, kind: &str, name: &str, patch: &str) -> Result<()> {
         let of = ["patch", kind, name, "--namespace", NAMESPACE];
         let change = [&of[..], &["--type=merge", "--patch", patch]].concat();

@@ -76,7 +76,7 @@ pub(crate) enum BuildProfile {
     Release,
 }
 
-/// Carries out one command.
+/// Runs one command.
 pub(crate) fn run(command: Command) -> Result<()> {
     match command {
         Command::Up { nodes } => up(nodes),

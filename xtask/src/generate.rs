@@ -26,7 +26,7 @@ fn crd_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/pbx-ha/templates/crds/pbxclusters.yaml")
 }
 
-/// The CRD as a template of the chart: kept when the chart is removed, since removing it would remove every telephone system.
+/// The CRD as a template of the chart: kept when the chart is removed, since removing it would delete every `PbxCluster`.
 fn crd_template() -> anyhow::Result<String> {
     let yaml = serde_yaml::to_string(&PbxCluster::crd())?;
     let metadata = "metadata:\n  name: pbxclusters.pbxha.dev\n";

@@ -1,4 +1,4 @@
-//! `cargo xtask bench calls`: what two people who talk notice of the death of their Asterisk, and of a planned move.
+//! `cargo xtask bench calls`: what the two parties of a call notice of an Asterisk crash, and of a switchover.
 
 use std::time::Duration;
 
@@ -241,7 +241,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let groups = chosen(&GROUPS, &arguments.only, |group| group.0)?;
     let mut measured = Measured::default();
     for (name, runs, measure) in groups {
-        // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has often died young.
+        // New hosts, since a sidecar waits up to 30 s before it restarts an Asterisk that has crashed repeatedly soon after starting.
         let mut recovery = Recovery::start(HOSTS, Profile::measured(arguments.release))?;
         measured.repeat(&FIGURES, &format!("calls.{name}."), runs(arguments), || {
             measure(&mut recovery)
@@ -346,7 +346,7 @@ fn thousand(recovery: &mut Recovery) -> Result<Values> {
     ])
 }
 
-/// The calls that were lost, and the milliseconds until half and until all of the others went on.
+/// The number of lost calls, and the milliseconds until half and until all of the others were recovered.
 fn many(recovery: &Recovery, calls: usize) -> Result<[f64; 3]> {
     let many = recovery.many(calls)?;
     let mut back = many.back;

@@ -59,7 +59,7 @@ impl Subject {
     }
 }
 
-/// Carries out one command.
+/// Runs one command.
 pub(crate) fn run(command: Command) -> Result<()> {
     match command {
         Command::Ami(arguments) => ami::run(&arguments),

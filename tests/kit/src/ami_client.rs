@@ -74,7 +74,7 @@ impl Client {
         &self.stream
     }
 
-    /// Sends an action, and gives its response with all the entries of its list; events between them are left out.
+    /// Sends an action and returns its response with all entries of its list, skipping unrelated events.
     pub fn request(&mut self, action: &str, headers: &[(&str, &str)]) -> Result<String> {
         self.write(action_text(action, headers).as_bytes())?;
         let mut answer = String::new();

@@ -73,24 +73,24 @@ impl Host {
         Ok(())
     }
 
-    /// Takes namespace and link away, as far as they exist.
+    /// Removes the namespace and the link, if they exist.
     pub fn remove(&self) {
         // Either may already be gone. Delete the link explicitly, since a process may keep the namespace alive.
         ip(&["link", "del", &self.outer_link]).ok();
         ip(&["netns", "del", &self.namespace]).ok();
     }
 
-    /// Pulls the cable: from now on every packet in either direction is lost.
+    /// Cuts the link: all packets in either direction are lost.
     pub fn cut(&self) -> Result<()> {
         ip(&["link", "set", &self.outer_link, "down"])
     }
 
-    /// Plugs the cable in again.
+    /// Restores the link.
     pub fn heal(&self) -> Result<()> {
         ip(&["link", "set", &self.outer_link, "up"])
     }
 
-    /// The switch's port passes nothing any more; the cable stays plugged in, and the host notices nothing.
+    /// Blocks the switch port. The carrier stays up, so the host notices nothing.
     pub fn silence(&self) -> Result<()> {
         self.set_port(PORT_DISABLED)
     }
@@ -118,12 +118,12 @@ impl Host {
         state.is_ok_and(|state| state.trim() == "up")
     }
 
-    /// The file that stands for the namespace.
+    /// The path of the namespace file.
     pub fn path(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.namespace)
     }
 
-    /// Gives these commands to the host's nftables.
+    /// Runs nftables commands on the host.
     pub fn nft(&self, commands: &str) -> Result<()> {
         output_of(self.command("nft").arg(commands)).map(drop)
     }
@@ -206,7 +206,7 @@ pub struct Lan {
 
 impl Lan {
     /// Makes `count` hosts with the addresses `network`.1 and following, for instance 198.18.64.1.
-    /// `name` (at most 8 bytes) must be the test's own, since links and namespaces carry it.
+    /// `name` (at most 8 bytes) must be unique to the test, since links and namespaces are named after it.
     pub fn create(name: &str, network: Ipv4Addr, count: u8) -> Result<Self> {
         let bridge = format!("{name}-br");
         let name_lock = lock_name(name)?;
@@ -298,7 +298,7 @@ impl Drop for Lan {
     }
 }
 
-/// Waits until no other process uses `name`, whose hosts would otherwise be swept away as left-overs.
+/// Waits until no other process uses `name`, whose hosts would otherwise be removed as leftovers.
 fn lock_name(name: &str) -> Result<File> {
     let folder = Path::new("/run/lock/pbxha");
     std::fs::create_dir_all(folder).context("create the folder of locks (as root)")?;

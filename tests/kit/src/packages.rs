@@ -1,5 +1,5 @@
 //! The machine's own prerequisites: Debian packages, installed when missing, and a Go that can
-//! build Kubernetes. Leaves out what is built or fetched into the cache (`tools`, `kube_build`).
+//! build Kubernetes. Leaves out what is built or fetched into the cache (`tools`, and `kube_build` in `pbx-tests`).
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -131,7 +131,7 @@ pub const FAKETIME: PackageSet = PackageSet {
 
 const MIN_GO_VERSION: (u32, u32) = (1, 25);
 
-/// Installs what is missing of `sets`, in one run of apt; does nothing when all is there.
+/// Installs the missing packages of `sets`, if any, in one run of apt.
 pub fn ensure(sets: &[PackageSet]) -> Result<()> {
     // apt holds one lock for the machine, and fails when it is taken.
     let _lock = lock(&cache_dir()?.join(".apt.lock"))?;
@@ -150,7 +150,7 @@ pub fn ensure(sets: &[PackageSet]) -> Result<()> {
     install(&missing, &purposes.join(", "))
 }
 
-/// Checks that a Go is there that can build Kubernetes.
+/// Checks that the installed Go can build Kubernetes.
 pub fn ensure_go() -> Result<()> {
     let remedy = "Kubernetes and CoreDNS are built from their Go modules: install Go 1.25 or later \
                   (https://go.dev/dl) and put it first in PATH";

@@ -49,7 +49,7 @@ impl Process {
     }
 }
 
-/// Waits until `condition` holds, looking every few milliseconds; the error names `what`.
+/// Polls until `condition` holds; the error names `what`.
 pub fn wait_until(
     what: &str,
     timeout: Duration,

@@ -33,7 +33,7 @@ pub struct Step {
 }
 
 impl Step {
-    /// Announces a step. `typical_duration` says how long it takes as a rule, such as "6 to 11 minutes".
+    /// Announces a step. `typical_duration` is a text such as "6 to 11 minutes".
     pub fn begin(title: impl Into<String>, typical_duration: &str) -> Self {
         let title = title.into();
         let spinner = std::io::stderr()

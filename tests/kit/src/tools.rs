@@ -2,7 +2,7 @@
 //! two command line tools that come ready-made: kubectl and helm.
 //!
 //! An entry is keyed by its version, built in a scratch folder beside it and renamed into place,
-//! so it is whole or absent; a file lock lets two processes that need the same build it once.
+//! so it is complete or absent; a file lock keeps two processes from building the same entry.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -74,7 +74,7 @@ pub fn cached_at_any_version(
     )
 }
 
-/// kubectl 1.35, for people and for tests of what they do with it.
+/// kubectl 1.35, for users and for tests of their commands.
 pub fn kubectl() -> Result<PathBuf> {
     Ok(kubectl_and_helm()?.join("kubectl"))
 }

@@ -1,4 +1,4 @@
-//! Subjects the hub to the misbehaviour with which the seed's thirty desktops hit Asterisk in 2004, and worse, while well-behaved
+//! Subjects the hub to misbehaving clients (aborted actions, connection resets, partial lines, unread responses) while well-behaved
 //! clients keep working.
 
 use std::io::{Read, Write};
@@ -81,7 +81,7 @@ fn run(clients: usize, time: Duration) -> Result<AbuseOutcome> {
     })
 }
 
-/// Sends the kinds of actions that the seed lists, one at a time. Each response must carry the action's `ActionID`.
+/// Sends typical actions of a desktop client, one at a time. Each response must carry the action's `ActionID`.
 fn work(is_over: &AtomicBool) -> Result<(usize, usize)> {
     let mut client = Client::connect(HUB)?;
     let (mut asked, mut unanswered) = (0, 0);

@@ -103,12 +103,12 @@ impl AmiHubFixture {
         Ok(stand)
     }
 
-    /// Runs `work` in the stand's network namespace.
+    /// Runs `work` in the fixture's network namespace.
     pub fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         run_in(&self.lan.hosts()[0].path(), work)
     }
 
-    /// A command that will run in the stand's network namespace.
+    /// A command that will run in the fixture's network namespace.
     pub fn command(&self, program: &str) -> Command {
         self.lan.hosts()[0].command(program)
     }

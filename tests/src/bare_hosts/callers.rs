@@ -10,12 +10,12 @@ use crate::call::Call;
 use crate::cluster::wait_until;
 use crate::phone::Phone;
 
-/// For modules.conf: Debian has three modules for voicemail, which take each other's place.
+/// For modules.conf: Debian has three voicemail modules, which conflict with each other.
 pub const ONE_VOICEMAIL: &str =
     "[modules]\nautoload=yes\nnoload=app_voicemail_imap.so\nnoload=app_voicemail_odbc.so\n";
 /// For voicemail.conf: the mailbox.
 pub const MAILBOX: &str = "[general]\nformat=wav\n[default]\n100 => 1234,Anna\n";
-/// Its new messages, below the folder of voicemail.
+/// The mailbox's new messages, relative to the voicemail folder.
 pub const INBOX: &str = "default/100/INBOX";
 /// For Asterisk's console: writes 10,000 keys at once. A dialplan would flood Asterisk with events for that.
 pub const TEN_THOUSAND_KEYS: &str = "database query \"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i<10000) \
@@ -47,7 +47,7 @@ impl BareHosts {
         Phone::start(&place.path(), place.address, "100")
     }
 
-    /// One call to an extension of a host, ended as soon as it is taken.
+    /// Calls an extension on a host, and hangs up as soon as the call is answered.
     pub fn dial(&self, index: usize, extension: &str) -> Result<()> {
         let caller = self.host(self.count() + 1);
         Call::begin(&caller.path(), caller.address, self.sip(index), extension)?.hang_up()

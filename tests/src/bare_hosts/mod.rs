@@ -43,7 +43,7 @@ pub const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 65, 200);
 /// The floating IPv6 address.
 pub const VIP6: &str = "fd00:65::200";
 const SECOND_NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 66, 0);
-/// A standby's readiness reaches the active with its next beat, 100 ms later at most.
+/// A standby's readiness reaches the active with its next heartbeat, 100 ms later at most.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// systemd's stop timeout, after which it kills a service.
@@ -78,7 +78,7 @@ pub struct BareSettings {
     pub standby: StandbyMode,
     /// How calls are handled when their Asterisk dies.
     pub calls: CallsSpec,
-    /// Whether WebRTC phones have a door, with a certificate ([`BareHosts::certificate`]).
+    /// Whether the WebRTC listener is enabled, with a certificate ([`BareHosts::certificate`]).
     pub has_webrtc: bool,
     /// Whether each host has an AMI hub, which receives every event of the active.
     pub has_ami_hub: bool,
@@ -141,7 +141,7 @@ pub struct BareHosts {
 }
 
 impl BareHosts {
-    /// Starts `count` hosts without a floating address; returns at once. `name` (at most 8 bytes) must be the test's own.
+    /// Starts `count` hosts without a floating address; returns at once. `name` (at most 8 bytes) must be unique to the test.
     pub fn start(name: &str, count: u8) -> Result<Self> {
         Self::start_with(BareSettings::plain(name, count))
     }
@@ -218,12 +218,12 @@ impl BareHosts {
         &self.lan
     }
 
-    /// The TLS certificate that all hosts share. Exists only if the WebRTC door is enabled.
+    /// The TLS certificate that all hosts share. Exists only if the WebRTC listener is enabled.
     pub fn certificate(&self) -> PathBuf {
         certificate::files_in(&self.folder).certificate
     }
 
-    /// The socket of a host's HAAst door.
+    /// A host's HAAst socket.
     pub fn haast_socket(&self, index: usize) -> PathBuf {
         self.home(index).join(HAAST_SOCKET)
     }
@@ -242,7 +242,7 @@ impl BareHosts {
         (0..self.count()).filter(is_active).collect()
     }
 
-    /// Waits until one host is active and all others could take over, as the active knows too; returns the active one.
+    /// Waits until one host is active and sees all others as ready to take over; returns the active host.
     pub fn wait_healthy(&self, timeout: Duration) -> Result<usize> {
         let mut healthy_since = None;
         wait_until("one active and ready standbys", timeout, || {
@@ -398,7 +398,7 @@ impl BareHosts {
         self.processes(index)
     }
 
-    /// The host's second cable.
+    /// The host's second link.
     pub fn cable(&self, index: usize) -> &Cable {
         &self.lan.cables()[index]
     }

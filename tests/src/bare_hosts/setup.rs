@@ -29,7 +29,7 @@ const AMI_PORT: u16 = 5038;
 const AMI_USERS: &str = "- {name: desk, secret: s3cret, read: all, write: all}\n";
 /// An optional test-supplied file that pjsip.conf includes.
 const PHONES_FILE: &str = "phones.conf";
-/// The part of ARI that the WebRTC door also exposes from Asterisk's HTTP server.
+/// The part of ARI that the WebRTC listener also exposes from Asterisk's HTTP server.
 pub const ARI_PATH: &str = "/ari/asterisk";
 const KEY: [u8; 32] = [0x5a; 32];
 /// HAAst's socket in a host's home.
@@ -38,7 +38,7 @@ pub(super) const HAAST_SOCKET: &str = "haast.sock";
 pub(super) const SMALL_DISK: &str = "disk";
 /// Debian's libfaketime, at the same path on the machine and in a host's root file system.
 const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
-/// The token that every host's doors require.
+/// The token that every host's interfaces require.
 pub const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 impl BareHosts {
@@ -272,7 +272,7 @@ fn static_ipv6(index: usize) -> String {
     format!("fd00:65::{}", index + 1)
 }
 
-/// Enables all doors that need only a token.
+/// Enables all interfaces that need only a token.
 fn interfaces_config(home: &Path, has_ami_hub: bool) -> DoorsConfig {
     DoorsConfig {
         token_file: Some(home.join("token")),
@@ -296,7 +296,7 @@ fn interfaces_config(home: &Path, has_ami_hub: bool) -> DoorsConfig {
     }
 }
 
-/// Adds the WebRTC door, using the certificate in `folder`.
+/// Adds the WebRTC listener, using the certificate in `folder`.
 fn with_webrtc(interfaces_config: DoorsConfig, folder: &Path) -> DoorsConfig {
     let SelfSigned { certificate, key } = certificate::files_in(folder);
     let at = |port| Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));

@@ -140,7 +140,7 @@ impl BareHosts {
         value.with_context(|| format!("there is no metric {name}"))
     }
 
-    /// Asks a host for an action over HTTP; fails unless a job is begun.
+    /// Requests an action over HTTP; fails unless the host starts a job.
     pub fn post_action(&self, index: usize, action: &str, details: &str) -> Result<()> {
         let host = self.host(index);
         let (address, path) = (

@@ -1,5 +1,5 @@
 //! The control plane, in the machine's own network namespace: etcd, API server, controllers,
-//! scheduler. Starting and stopping the API server apart makes API outages.
+//! scheduler. The API server can be stopped and started separately, to simulate API outages.
 
 use std::path::Path;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) fn stop_controllers(layout: &Layout) -> Result<()> {
     process::kill(&layout.log(), SCHEDULER)
 }
 
-/// Waits until the API server `name` is ready, as `is_ready` tells; fails early when it died.
+/// Waits until `is_ready` holds for the API server `name`; fails early if the server has died.
 pub(super) fn wait_for_api(layout: &Layout, name: &str, is_ready: impl Fn() -> bool) -> Result<()> {
     process::wait_until("the API server", API_TIMEOUT, || {
         let log = layout.log().join(format!("{name}.log"));

@@ -74,7 +74,7 @@ pub fn freeze_by(freezer: Freezer, processes: &[Process]) -> Result<Frozen> {
     Ok(frozen)
 }
 
-/// Stops `processes` by SIGSTOP, one after the other; returns when all stand still.
+/// Sends SIGSTOP to `processes`, one after the other; returns once all are stopped.
 pub fn stop(processes: &[Process]) -> Result<Stopped> {
     ensure!(!processes.is_empty(), "there is no process to stop");
     let mut stopped = Stopped {

@@ -252,7 +252,7 @@ fn wait_until_usable(cluster: &Cluster) -> Result<()> {
         .map(drop)
 }
 
-/// Does `work` for all nodes at once.
+/// Runs `work` for all nodes in parallel.
 fn on_each(nodes: &[NodeId], work: impl Fn(NodeId) -> Result<()> + Sync) -> Result<()> {
     let work = &work;
     thread::scope(|scope| {

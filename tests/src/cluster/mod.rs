@@ -3,7 +3,7 @@
 //! All state is in files below one folder, so any process can attach to a running cluster; what is
 //! started outlives its starter, and `down` leaves nothing behind.
 //!
-//! Absent on purpose: a way out. No image is pulled, no name is resolved outside, and the nodes
+//! Deliberately absent: outside connectivity. No image is pulled, no external name is resolved, and the nodes
 //! reach only each other and the control plane.
 
 use std::fs;
@@ -267,7 +267,7 @@ impl Cluster {
         Ok(image)
     }
 
-    /// The file that stands for a node's network namespace; see [`crate::netns::run_in`].
+    /// The path of a node's network namespace; see [`crate::netns::run_in`].
     pub fn netns_of_node(&self, node: NodeId) -> PathBuf {
         node.host().path()
     }

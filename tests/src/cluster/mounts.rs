@@ -1,4 +1,4 @@
-//! Taking away the mounts that containerd, kubelet and containers leave below a folder.
+//! Removes the mounts that containerd, kubelet and containers leave below a folder.
 
 use std::fs;
 use std::path::{Path, PathBuf};

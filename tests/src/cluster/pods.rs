@@ -130,7 +130,7 @@ impl RunningPod {
         Ok(connections.collect())
     }
 
-    /// The file that stands for the pod's network namespace.
+    /// The path of the pod's network namespace.
     pub fn network_namespace(&self) -> PathBuf {
         format!("/proc/{}/ns/net", self.sandbox_pid).into()
     }

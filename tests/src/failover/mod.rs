@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`probe_log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures), [`impairment`]
 //! (delay and reordering without netem), then the systems: [`pbx_ha`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`no_ha`] (a
-//! control that cannot fail over).
+//! control that cannot fail over). [`responder`] is the other systems' service, `simple_hosts` has their hosts, and [`cost`] measures idle resource use.
 //!
 //! Kubernetes is measured separately, by `cargo xtask bench e2e`.
 

@@ -1,8 +1,8 @@
 //! Injects faults while phones send requests, and measures the outage, whether two nodes served, and whether the status stayed accurate. `cargo xtask bench
 //! faults` tabulates the results.
 //!
-//! [`on_hosts`] does them to bare hosts, [`on_cluster`] to the pods of a Kubernetes; [`status_accuracy`] says whether a status was true. What each
-//! fault is, is for the caller to tell.
+//! [`on_hosts`] injects them into bare hosts, [`on_cluster`] into pods on Kubernetes; [`status_accuracy`] checks the reported status. The caller
+//! defines the faults.
 
 use serde::{Deserialize, Serialize};
 

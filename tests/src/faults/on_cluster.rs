@@ -1,4 +1,4 @@
-//! A fault of the telephone system on the local Kubernetes, while a client asks its Service. The status is the `PbxCluster`'s, as a
+//! Injects a fault into the PBX on the local Kubernetes while a client probes its Service. The status is the `PbxCluster`'s, as a
 //! watching client sees it.
 
 use std::net::Ipv4Addr;
@@ -21,14 +21,14 @@ use crate::watcher::{Change, ObservedChange, View};
 /// Number of answers from the traffic's target node that end a run, on both a new and a reused client port.
 const ANSWERS_AFTER: usize = 250;
 const ANSWERED_WITHIN: Duration = Duration::from_secs(30);
-/// A machine boots, and its pods after it.
+/// Time for a machine to boot and start its pods.
 const COMPLETE_WITHIN: Duration = Duration::from_mins(2);
-/// The conditions that tell of trouble.
+/// The conditions that report problems.
 const REPORTING_CONDITIONS: [&str; 2] = ["Available", "Redundant"];
 /// kube-proxy syncs once a second, so it has applied the last recovery within this time.
 const KUBE_PROXY_IDLE: Duration = Duration::from_millis(1500);
 
-/// The telephone system, and its pods as they were when the fault began.
+/// The PBX, and its pods as they were when the fault began.
 #[derive(Debug)]
 pub struct FaultContext<'a> {
     /// The system under test.
@@ -42,7 +42,7 @@ pub struct FaultContext<'a> {
 /// How to inject and heal a fault.
 #[derive(Clone, Copy, Debug)]
 pub struct Steps {
-    /// Whether it takes the active's machine away: the operator, which has one pod, is moved off it before.
+    /// Whether the fault takes down the active's machine. If so, the operator's only pod is moved off it first.
     pub takes_machine: bool,
     /// Injects the fault.
     pub inject: fn(&FaultContext) -> Result<()>,
@@ -91,7 +91,7 @@ fn wait_complete(office: &TestCluster) -> Result<View> {
     watcher.wait_until(what, COMPLETE_WITHIN, is_complete)
 }
 
-/// Whether the status tells that something is wrong.
+/// Whether the status reports a problem.
 fn is_troubled(status: &PbxClusterStatus) -> bool {
     let ready = status
         .ready
@@ -100,7 +100,7 @@ fn is_troubled(status: &PbxClusterStatus) -> bool {
     !is_healthy(status) || ready.is_none_or(|(now, wanted)| now != wanted)
 }
 
-/// Whether a standby could take over, and the status names a way through the network that is blocked all the same.
+/// Whether the status reports a blocked network path although a standby could take over.
 fn has_remark(status: &PbxClusterStatus) -> bool {
     let mut conditions = status.conditions.iter();
     let redundant = conditions.find(|one| one.type_ == "Redundant");
@@ -115,7 +115,7 @@ fn run_steps(scene: &FaultContext, steps: &Steps) -> Result<bool> {
     }
     let status = scene.test_cluster.watcher.view().status;
     let is_reported = is_troubled(&status) || has_remark(&status);
-    // After a failure too: the next fault needs a whole system.
+    // Heal even after a failure: the next fault needs a healthy system.
     let healed = (steps.heal)(scene);
     inflicted.context("inflict the fault")?;
     healed.context("end the fault")?;
@@ -174,7 +174,7 @@ fn serving_in(status: &PbxClusterStatus) -> Option<Ipv4Addr> {
     node.address.as_ref()?.parse().ok()
 }
 
-/// Moves of the role since the fault began; what was wrong, and why the role moved.
+/// The role changes since the fault began, and the reported problems and causes.
 fn moves_and_causes<'a>(
     before: &View,
     statuses: impl Iterator<Item = &'a PbxClusterStatus>,

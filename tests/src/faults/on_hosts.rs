@@ -58,7 +58,7 @@ pub struct Steps {
     pub heal: fn(&mut FaultContext) -> Result<()>,
 }
 
-/// Starts hosts, set up as a fault needs them. `name`: at most 8 bytes, and the caller's own.
+/// Starts hosts with the settings that a fault needs. `name` (at most 8 bytes) must be unique to the caller.
 pub fn start(
     name: &str,
     prepare: Option<fn(&mut BareSettings)>,
@@ -114,7 +114,7 @@ fn run_steps(
         std::thread::sleep(steps.lasts);
     }
     let is_reported = watch.reports_problem();
-    // After a failure too: the next fault needs whole hosts.
+    // Heal even after a failure: the next fault needs healthy hosts.
     let healed = (steps.heal)(&mut scene);
     inflicted.context("inflict the fault")?;
     healed.context("end the fault")?;
@@ -149,7 +149,7 @@ fn judge(
     }
 }
 
-/// Moves of the role since the fault began, by the histories of all hosts; what was wrong, and why the role moved.
+/// The role changes since the fault began, from the histories of all hosts, and the reported problems and causes.
 fn moves_and_causes(looks: &[StatusSample], begun_at: Moment) -> (usize, Vec<String>) {
     let known = looks.iter().rfind(|look| look.at < begun_at);
     let epoch = known.map_or(0, StatusSample::epoch);
@@ -207,7 +207,7 @@ impl StatusSample {
     }
 }
 
-/// Asks every host for its status all the time, on the host itself, so that no cut keeps it from answering.
+/// Polls every host's status continuously, from the host itself, so that a cut link does not block the request.
 struct StatusWatch {
     namespaces: Vec<PathBuf>,
     is_over: Arc<AtomicBool>,

@@ -8,7 +8,7 @@ const HEARD_MS: f64 = 200.0;
 /// The claimed or actual active from a moment on; `None` if no node serves.
 type ActiveSince<T> = (Moment, Option<T>);
 
-/// The longest time for which `claims` said something else than `answers` show, until `end`, in milliseconds. Both are sorted, and a
+/// The longest time for which `claims` disagreed with `answers`, until `end`, in milliseconds. Both are sorted, and a
 /// claim holds until the next; what was claimed before the first answer is not judged.
 pub fn longest_mismatch_ms<T: Copy + PartialEq>(
     claims: &[ActiveSince<T>],
@@ -79,7 +79,7 @@ mod tests {
         Moment(1_000_000_000 + ms * 1_000_000)
     }
 
-    /// Answers of `who` every 10 ms.
+    /// One answer every 10 ms in each of the given intervals.
     fn answers(of: &[(u64, u64, char)]) -> Vec<(Moment, char)> {
         let each = of.iter().flat_map(|(from, to, who)| {
             let times = (*from..*to).step_by(10);

@@ -145,7 +145,7 @@ impl Image {
     }
 }
 
-/// Builds an image into the file `archive`, which appears whole or not at all.
+/// Builds an image and writes it to `archive` atomically.
 pub fn build_image(spec: &ImageSpec, archive: &Path) -> Result<Image> {
     let layer_path = with_suffix(archive, "layer");
     let partial = with_suffix(archive, "partial");

@@ -128,7 +128,7 @@ pub fn build_dynamic_programs() -> Result<PathBuf> {
     Ok(target_folder()?.join("debug"))
 }
 
-/// Like `build_project_images`, of programs that are compiled already.
+/// Like `build_project_images`, from programs that are already compiled.
 pub fn images_of(programs: &Path) -> Result<ProjectImages> {
     let archives = target_folder()?.join("images");
     std::fs::create_dir_all(&archives).with_context(|| format!("create {}", archives.display()))?;

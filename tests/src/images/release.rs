@@ -32,7 +32,7 @@ impl Release {
         }
     }
 
-    /// The programs that something runs of this release.
+    /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
             Self::Previous => &["pbx-sidecar", "pbx-guard"],

@@ -1,4 +1,4 @@
-//! Runs the door tests to find which kinds of unmodified clients work through a failover.
+//! Runs the interface tests to find which kinds of unmodified clients work through a failover.
 
 use anyhow::{Context, Result};
 

@@ -18,7 +18,7 @@ use crate::clock::Moment;
 use crate::netns::run_in;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a listener checks whether it should stop.
+/// How often a client checks whether it should stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The bytes received, with the arrival time of each read.
@@ -52,7 +52,7 @@ pub struct EventClient {
     thread: Option<JoinHandle<()>>,
 }
 
-/// An offset into a listener's received bytes.
+/// An offset into a client's received bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark(usize);
 
@@ -147,7 +147,7 @@ fn connect(hosts: &BareHosts, index: usize, address: SocketAddrV4) -> Result<Tcp
     Ok(stream)
 }
 
-/// Records the stream until it ends or the listener is dropped.
+/// Records the stream until it ends or the client is dropped.
 fn listen(stream: &mut impl Read, received: &Mutex<Received>, is_wanted: &AtomicBool) {
     // A client on a machine of its own would not wait for a processor.
     use_short_time_slices();

@@ -1,6 +1,6 @@
 //! Benchmarks of the client interfaces: three bare hosts with all of them enabled, and clients that timestamp with the boot clock.
 //!
-//! Reading order: this file (the hosts), [`event_client`] (event clients), [`switchover_latency`] (time until each door reports a role change),
+//! Reading order: this file (the hosts), [`raw`] (client messages), [`event_client`], [`switchover_latency`] (time until each interface reports a role change),
 //! [`node_death`] (time until Heartbeat clients learn of a crash, under pbx-ha and the real heartbeat), [`client_load`] (many clients at
 //! once), [`round_trips`] (request latency), [`client_coverage`] (which unmodified clients work).
 

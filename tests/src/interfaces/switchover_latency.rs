@@ -17,11 +17,11 @@ use crate::clock::Moment;
 use crate::http;
 use crate::netns::run_in;
 
-/// The interval for doors that must be polled.
+/// The interval for interfaces that must be polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// The doors, in the order of the times that [`SwitchoverObserver::once`] returns.
+/// The interfaces, in the order of the times that [`SwitchoverObserver::once`] returns.
 pub const INTERFACES: [(&str, &str); 6] = [
     ("http", "server-sent event `cluster`, on the new active"),
     ("http_third", "the same, on the third node"),
@@ -43,7 +43,7 @@ pub const INTERFACES: [(&str, &str); 6] = [
     ),
 ];
 
-/// Listeners at all hosts.
+/// Event clients on all hosts.
 #[derive(Debug)]
 pub struct SwitchoverObserver {
     events: Vec<EventClient>,
@@ -52,7 +52,7 @@ pub struct SwitchoverObserver {
 }
 
 impl SwitchoverObserver {
-    /// Connects the listeners.
+    /// Connects the clients.
     pub fn new(hosts: &BareHosts) -> Result<Self> {
         let at_all = |connect: fn(&BareHosts, usize) -> Result<EventClient>| {
             (0..hosts.count())

@@ -42,7 +42,7 @@ pub fn provide(office: &TestCluster) -> Result<Value> {
     }))
 }
 
-/// A patch that removes the fields returned by `provide`.
+/// A patch that removes the fields returned by [`provide`].
 pub fn removal_patch() -> Value {
     json!({ "containers": null, "volumes": null, "volumeMounts": null })
 }

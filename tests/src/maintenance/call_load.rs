@@ -46,7 +46,7 @@ pub struct CallLoadOutcome {
 }
 
 impl CallLoad {
-    /// Returns when `calls` are up, for `hold` each, and new ones are being placed.
+    /// Returns once `calls` calls are up, each lasting `hold`, and new ones are being placed.
     pub fn begin(parties: &Parties, calls: u32, hold: Duration) -> Result<Self> {
         let callee = Callee::start(&parties.namespace, parties.client)?;
         let plan = CallPlan {

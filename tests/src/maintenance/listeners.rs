@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::progress::output_of;
 
-/// What listens where the user's files ask for SIP alone: that, and AMI and ARI for the sidecar.
+/// The expected listeners when the user's files configure only SIP: SIP itself, and AMI and ARI for the sidecar.
 pub const SIP_ONLY: [&str; 3] = [
     "tcp 127.0.0.1:15038",
     "tcp 127.0.0.1:15088",

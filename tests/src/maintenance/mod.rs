@@ -151,7 +151,7 @@ pub fn drain_with_vip(hosts: &BareHosts, calls: u32) -> Result<(CallLoadOutcome,
     Ok((carried, took))
 }
 
-/// Changes the dialplan on all hosts under `calls` calls, to one that ends with `mark`; returns how many of them were lost, and the time until the active had it.
+/// Changes the dialplan on all hosts under `calls` calls, to one that ends with `mark`. Returns the calls lost, and the time until the active loaded it.
 pub fn reload(hosts: &BareHosts, calls: usize, mark: &str) -> Result<(usize, Duration)> {
     let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
     let before = hosts.report(active)?;

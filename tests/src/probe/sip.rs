@@ -1,4 +1,4 @@
-//! The two SIP messages of the prober: an OPTIONS that it sends and the 200 that comes back, told from others by the Call-ID.
+//! The probe's two SIP messages: the OPTIONS that it sends, and the 200 that it matches by Call-ID.
 //! No SIP stack: nothing else of an answer matters here.
 
 use std::net::SocketAddr;

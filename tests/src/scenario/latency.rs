@@ -18,7 +18,7 @@ use crate::test_cluster::TestCluster;
 /// The latency breakdown of a failover.
 #[derive(Clone, Debug)]
 pub struct LatencyBreakdown {
-    /// Each part's name and milliseconds, in the order in which they happen; each begins where the one before ends.
+    /// Each phase's name and milliseconds, in order; each begins where the one before ends.
     pub terms: Vec<(&'static str, f64)>,
     /// From the cause to the first answer of the new node, as the client saw it.
     pub total_ms: f64,

@@ -12,7 +12,7 @@ use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
 use crate::watcher::View;
 
 const SILENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node is Ready some seconds after its start; then a pod is made, and its seat emptied by the operator.
+/// A node is Ready some seconds after its start; then a pod is created, and the operator frees its seat.
 const RETURN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Powers the active's node off; once the standby serves, the node is powered on again and its pod comes back.

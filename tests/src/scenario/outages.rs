@@ -21,19 +21,19 @@ use crate::watcher::View;
 const SLICE_TIMEOUT: Duration = Duration::from_secs(30);
 const ALONE_TIMEOUT: Duration = Duration::from_mins(1);
 const APPLIED_TIMEOUT: Duration = Duration::from_secs(15);
-/// A watch whose connection is dead is begun again within half a minute.
+/// A watch with a dead connection is restarted within half a minute.
 const HEARD_AGAIN: Duration = Duration::from_secs(30);
 /// Answers and echoes, in the example's dialplan.
 const CALLED: &str = "100";
 /// Delay from the start of the outage to the kill, so that nothing relies on earlier API responses.
 const BEFORE_KILL: Duration = Duration::from_secs(20);
-/// A sidecar that is cut off from the API silently knows it by then: it asks every five seconds, and waits for one.
+/// Time for a sidecar to detect that it is silently cut off from the API: it probes every five seconds, with a one-second timeout.
 const CUT_NOTICED: Duration = Duration::from_secs(8);
-/// After a kill, until a restart in place is over for certain.
+/// Time from a kill until a restart in place has certainly finished.
 const AFTER_KILL: Duration = Duration::from_secs(4);
 
-/// Takes the operator away, kills the active's Asterisk, and brings the operator back once the traffic has moved: the status is
-/// complete then, the counts exact. `status_ms` of the move contains the operator's absence.
+/// Stops the operator, kills the active's Asterisk, and restarts the operator once the traffic has moved. The status must then be
+/// complete and the counts exact. The returned `status_ms` includes the operator's downtime.
 pub fn operator_down(office: &TestCluster) -> Result<RoleChange> {
     office.wait_healthy()?;
     let steps = Steps {
@@ -62,8 +62,8 @@ fn scale_operator(office: &TestCluster, replicas: u8) -> Result<()> {
     let replicas = format!("--replicas={replicas}");
     let scale = ["scale", "deployment", "--all", &replicas];
     office.cluster.kubectl(&[&scale[..], &own].concat())?;
-    // After an outage of the API server each of Kubernetes' own controllers takes up to half a minute to look again, and it takes three
-    // of them and a kubelet to make a pod.
+    // After an API server outage each of Kubernetes' own controllers takes up to half a minute to resume watching, and creating a pod takes three
+    // of them and a kubelet.
     let seen = ["rollout", "status", "deployment", "--timeout=180s"];
     office.cluster.kubectl(&[&seen[..], &own].concat())?;
     if replicas == "--replicas=0" {
@@ -124,7 +124,7 @@ pub fn api_cut_from_active(office: &TestCluster) -> Result<RoleChange> {
             repair: &|office| office.cluster.heal_api(node),
         },
     );
-    // After a failure too.
+    // Clean up even after a failure.
     office.cluster.heal_api(node)?;
     found
 }
@@ -135,9 +135,9 @@ fn cut_and_kill(office: &TestCluster, node: NodeId) -> Result<Moment> {
     signal_asterisk(office)
 }
 
-/// Lets the sidecars' connections to the API server die without a word, and changes what their watches would tell of: the EndpointSlice names
-/// the standby again, as a write from before the last failover would, `paused` is set, and a switchover is asked for. Returns how long the
-/// slice was wrong, and how long nobody heeded the resource.
+/// Silently drops the sidecars' connections to the API server, and changes the objects that they watch: the EndpointSlice names
+/// the standby again, as a write from before the last failover would, `paused` is set, and a switchover is requested. Returns how long the
+/// slice was wrong, and how long the change of the resource was ignored.
 pub fn watches_die_silently(office: &TestCluster) -> Result<(Duration, Duration)> {
     let before = office.wait_healthy()?;
     let active = office.active_pod()?;
@@ -146,7 +146,7 @@ pub fn watches_die_silently(office: &TestCluster) -> Result<(Duration, Duration)
         office.cluster.cut_connections(pod)?;
     }
     let heeded = wait_applied(office, &before);
-    // After a failure too.
+    // Clean up even after a failure.
     for pod in [&active, &standby] {
         office.cluster.heal_api(pod.node)?;
     }
@@ -203,7 +203,7 @@ fn standby_address(view: &View) -> Result<String> {
     address.context("the status has no address of the standby")
 }
 
-/// A time without the API, in which the active's Asterisk is killed.
+/// An API outage during which the active's Asterisk is killed.
 struct Outage<'a> {
     begin: &'a dyn Fn() -> Result<()>,
     end: &'a dyn Fn() -> Result<()>,
@@ -211,14 +211,14 @@ struct Outage<'a> {
     after_kill: Duration,
 }
 
-/// Sees to it that the active's Asterisk is restarted once in that outage, that the role stays, and that nobody else answers. Returns
+/// Checks that the active's Asterisk is restarted once in that outage, that the role stays, and that no other node answers. Returns
 /// the longest time without an answer, in milliseconds.
 fn restarted_in_place(office: &TestCluster, outage: &Outage) -> Result<f64> {
     let before = office.wait_healthy()?;
     let restarts = restarts_of_active(&before)?;
     let probe = office.probe(office.service()?)?;
     let killed = kill_during(office, outage);
-    // After a failure too.
+    // Clean up even after a failure.
     (outage.end)()?;
     let log = probe.finish()?;
     let killed_at = killed?;
@@ -252,13 +252,13 @@ fn kill_during(office: &TestCluster, outage: &Outage) -> Result<Moment> {
     Ok(killed_at)
 }
 
-/// Takes the standby's pod away, waits until the active counts on the witness for long, and stops the API server for `length`: the
-/// active goes on with the same Asterisk and the same call. Returns the longest time without an answer of the pod, in milliseconds.
+/// Removes the standby's pod, waits until the active has the long hold of the witness, and stops the API server for `length`: the
+/// active continues with the same Asterisk and the same call. Returns the longest time without an answer of the pod, in milliseconds.
 pub fn api_blip_alone(office: &TestCluster, length: Duration) -> Result<f64> {
     let before = office.wait_healthy()?;
     cordon_all(office, true)?;
     let gap = blip(office, &before, length);
-    // After a failure too.
+    // Clean up even after a failure.
     office.cluster.start_apiserver()?;
     cordon_all(office, false)?;
     office.wait_healthy()?;
@@ -322,7 +322,7 @@ fn changes_are_applied(office: &TestCluster) -> Result<()> {
     office.wait_healthy().map(drop)
 }
 
-/// How often a container of the operator was started again, by pod.
+/// The restart count of the operator's container, by pod.
 fn ends_of_operator(office: &TestCluster) -> Result<String> {
     let of = ["get", "pods", "--namespace", OPERATOR_NAMESPACE];
     let counts = "jsonpath={range .items[*]}{.metadata.name} {.status.containerStatuses[*].restartCount};{end}";
@@ -331,7 +331,7 @@ fn ends_of_operator(office: &TestCluster) -> Result<String> {
         .kubectl(&[&of[..], &["--output", counts]].concat())
 }
 
-/// A pod that waits is placed on the first machine that takes some again, so the active's is the last.
+/// A pending pod is scheduled on the first machine that is uncordoned, so the active's machine comes last.
 fn cordon_all(office: &TestCluster, is_cordoned: bool) -> Result<()> {
     let verb = if is_cordoned { "cordon" } else { "uncordon" };
     let of = ["get", "pod", &office.active()?, "--namespace", NAMESPACE];

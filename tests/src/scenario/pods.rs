@@ -1,4 +1,4 @@
-//! Planned ends of the active's pod: deleted, rolled by the operator, its node drained.
+//! Planned terminations of the active's pod: a deletion, a rollout by the operator, a drain of its node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -111,7 +111,7 @@ pub fn delete_all(office: &TestCluster) -> Result<()> {
     gone
 }
 
-/// UIDs of all pods of the telephone system that run.
+/// The UIDs of the PBX's running pods.
 pub fn pod_uids(office: &TestCluster) -> BTreeSet<String> {
     let pods = office.cluster.running_pods().into_iter();
     pods.filter(|pod| {
@@ -121,7 +121,7 @@ pub fn pod_uids(office: &TestCluster) -> BTreeSet<String> {
     .collect()
 }
 
-/// Waits until none of `old` runs and as many pods run as the telephone system has nodes.
+/// Waits until none of `old` runs and the PBX has a running pod for each of its nodes.
 pub fn wait_pods_replaced(office: &TestCluster, old: &BTreeSet<String>) -> Result<()> {
     wait_pods_replaced_within(office, old, REPLACED_TIMEOUT)
 }

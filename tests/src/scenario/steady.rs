@@ -17,7 +17,7 @@ pub const SETTLED: Duration = Duration::from_secs(75);
 /// Measurements of an idle period.
 #[derive(Clone, Debug)]
 pub struct Steady {
-    /// Writes by operator and sidecars, and to the telephone system's objects by anyone, the operator's leader election apart.
+    /// Writes by the operator and sidecars, and by anyone to the PBX's objects, except the operator's leader election.
     pub writes: Vec<String>,
     /// Memory of each sidecar at the end, in MiB.
     pub sidecar_mib: Vec<f64>,

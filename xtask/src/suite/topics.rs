@@ -35,7 +35,7 @@ fn named(name: &str) -> Option<&'static Topic> {
     TOPICS.iter().find(|topic| topic.name == name)
 }
 
-/// Reads a topic from the command line; a wrong name is answered with all of them.
+/// Parses a topic from the command line; the error for an unknown name lists the valid ones.
 pub(super) fn parser() -> impl TypedValueParser<Value = &'static Topic> {
     PossibleValuesParser::new(TOPICS.iter().map(|topic| topic.name))
         .map(|name| named(&name).expect("clap allows only these names"))

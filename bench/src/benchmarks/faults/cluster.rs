@@ -1,4 +1,4 @@
-//! Faults of a telephone system on the local Kubernetes, in mode Pod: phones ask the Service.
+//! Faults of a PBX on the local Kubernetes, in mode Pod: phones send requests to the Service.
 
 use std::time::Duration;
 
@@ -17,17 +17,17 @@ use super::plan::{self, Fault, Goal, NO_FAILOVER, USUAL};
 
 const BRIEF_FAULT: Duration = Duration::from_secs(3);
 const LONG_FAULT: Duration = Duration::from_secs(12);
-/// An outage of the API server is known to every node by then.
+/// Time for every node to detect an outage of the API server.
 const KNOWN: Duration = Duration::from_secs(8);
-/// The active has written the long hold into the witness Lease by then.
+/// Time for the active to write the long hold into the witness Lease.
 const ALONE: Duration = Duration::from_secs(20);
-/// The status says by then that the operator cannot reach a node.
+/// Time for the status to report that the operator cannot reach a node.
 const UNREACHED: Duration = Duration::from_secs(18);
-/// A kube-proxy that lost the API server looks for it again after up to a minute (`client-go`), and follows no move before.
+/// A kube-proxy that lost the API server takes up to a minute to reconnect (`client-go`), and follows no role change until then.
 const PROXIES_BACK: Duration = Duration::from_mins(1);
-/// Nobody may take a new Lease before the longest hold of the deleted one has ended: a node that is lost until then costs the service, too.
+/// No node may take a new Lease before the deleted one's longest hold has ended, so losing a node in that time interrupts the service.
 const LONG_HOLD: Duration = Duration::from_secs(17);
-/// A lone active's longest hold of the Lease, and finding it dead.
+/// A lone active's longest hold of the Lease, plus the time to detect its death.
 const LONG_HOLD_MS: f64 = 17_000.0;
 
 pub(super) const FAULTS: [Fault; 16] = [
@@ -324,7 +324,7 @@ fn delete_lease(scene: &FaultContext) -> Result<()> {
 
 fn lose_standby(scene: &FaultContext) -> Result<()> {
     let standby = standby(scene)?;
-    // Else the status would stand still, too.
+    // Otherwise the status would stop updating too.
     keep_operator_off(scene.test_cluster, standby.node)?;
     scene.test_cluster.cluster.crash(standby.node)?;
     delete_pod(scene, &standby.name, &[])

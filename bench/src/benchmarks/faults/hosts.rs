@@ -17,18 +17,18 @@ use super::plan::{self, Fault, Goal, NO_FAILOVER, USUAL};
 
 const BRIEF_FAULT: Duration = Duration::from_secs(3);
 const LONG_FAULT: Duration = Duration::from_secs(12);
-/// As long as a host without its address takes to get it again.
+/// Time for a host to regain its address.
 const READDRESSED: Duration = Duration::from_secs(8);
 /// Several tries, because it is random which host's ARP reply arrives first.
 const TRIES: usize = 8;
 const ANSWERED: Duration = Duration::from_millis(300);
-/// A standby's link that nobody told the sidecar of, and its end on the switch.
+/// A standby's link that is not in the sidecar's configuration, and its end on the switch.
 const SECOND_LINK: &str = "eth2";
 const SECOND_PORT: &str = "faults-2nd";
 const RETURNED: Duration = Duration::from_mins(1);
 /// The hosts are off for [`LONG_FAULT`]; then a host's votes from before may last for 5 s, and Asterisk boots.
 const BOOTED_MS: f64 = 25_000.0;
-/// A boot on a busy machine, and finding out that nothing better can be done.
+/// Time to boot on a busy machine and to find that no better option exists.
 const BOOT_MS: f64 = 4000.0;
 const FILLER: &str = "filler";
 

@@ -78,7 +78,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     });
     let earlier = earlier(&arguments.with)?;
     let profile = Profile::measured(arguments.release);
-    // Compiling is no part of the limit.
+    // Build time does not count against the limit.
     build_programs(profile)?;
     let mut course = BenchmarkRun {
         rows: Vec::new(),
@@ -91,7 +91,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     report(arguments, &merge_with_earlier(course.rows, earlier))
 }
 
-/// Every row that there is, in the order of the table.
+/// All rows, in the order of the table.
 fn all() -> impl Iterator<Item = &'static Fault> {
     hosts::FAULTS.iter().chain(&cluster::FAULTS)
 }

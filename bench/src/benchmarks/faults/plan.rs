@@ -13,7 +13,7 @@ pub(super) struct Fault {
     pub(super) name: &'static str,
     /// The fault's description in the table.
     pub(super) what: &'static str,
-    /// How it is inflicted and ended, and on what.
+    /// How and where it is injected and healed.
     pub(super) steps: Steps,
     /// The goal, in addition to never having two actives.
     pub(super) goal: Goal,
@@ -22,9 +22,9 @@ pub(super) struct Fault {
 /// The fault's steps, by environment.
 #[derive(Clone, Copy)]
 pub(super) enum Steps {
-    /// To three bare hosts with a floating address.
+    /// On three bare hosts with a floating address.
     Hosts(on_hosts::Steps),
-    /// To the pods of a telephone system on the local Kubernetes: with two nodes, and with three.
+    /// On the pods of a PBX on the local Kubernetes: with two nodes, and with three.
     Cluster(on_cluster::Steps),
 }
 
@@ -35,13 +35,13 @@ pub(super) struct Goal {
     pub(super) most_ms: f64,
     /// How long the status may name a node other than the one that answers.
     pub(super) most_untrue_ms: f64,
-    /// How many moves of the role there may be.
+    /// The maximum number of role changes.
     pub(super) most_moves: usize,
     /// Whether the status must report a problem during the fault.
     pub(super) is_reported: bool,
 }
 
-/// Most faults cost a move, and no more time than finding a dead node takes.
+/// Most faults cost one role change, and no more time than detecting a dead node takes.
 pub(super) const USUAL: Goal = Goal {
     most_ms: USUAL_MS,
     most_untrue_ms: USUAL_MS + FOLLOWS_MS,
@@ -49,7 +49,7 @@ pub(super) const USUAL: Goal = Goal {
     is_reported: false,
 };
 
-/// Nothing may move, and nobody is to notice more than a lost packet or two.
+/// The role must stay, and clients may lose only a packet or two.
 pub(super) const NO_FAILOVER: Goal = Goal {
     most_ms: 250.0,
     most_moves: 0,

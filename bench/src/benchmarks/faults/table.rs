@@ -41,7 +41,7 @@ impl Row {
         }
     }
 
-    /// Adds a run that ended well, and judges it.
+    /// Adds a completed run and checks it against the goal.
     pub(super) fn record(&mut self, seen: FaultOutcome, goal: &Goal) {
         for missed in misses(&seen, goal) {
             if !self.missed.contains(&missed) {

@@ -1,4 +1,4 @@
-//! `cargo xtask bench doors`: client latency at the doors, the effect of many clients on a node, and a comparison with Linux-HA heartbeat.
+//! `cargo xtask bench doors`: client latency of the interfaces, the effect of many clients on a node, and a comparison with Linux-HA heartbeat.
 
 use std::time::{Duration, Instant};
 

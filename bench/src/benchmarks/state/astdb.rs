@@ -36,7 +36,7 @@ pub(super) fn under_writes() -> Result<Values> {
     ])
 }
 
-/// Seconds from the newest write that a host's Asterisk has until `at`.
+/// The age at `at`, in seconds, of the newest write that a host's Asterisk has.
 fn age(hosts: &BareHosts, index: usize, at: SystemTime) -> Result<f64> {
     let output = hosts.console(index, "database get T last")?;
     let written: f64 = output

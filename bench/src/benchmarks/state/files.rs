@@ -26,7 +26,7 @@ const RSYNC: PackageSet = PackageSet {
 pub(super) fn changed() -> Result<Values> {
     packages::ensure(&[RSYNC])?;
     let (mut hosts, _) = start(0)?;
-    // The hosts boot with the same gibibyte: to copy it at the limited rate would take minutes.
+    // The hosts boot with the same gibibyte: replicating it at the limited rate would take minutes.
     let beside = hosts.folder(0).with_file_name("rsync").join("");
     let mut all = [record(&beside, 0..512)?, leave_messages(&beside, 0..512)?].concat();
     for index in 0..hosts.count() {

@@ -14,7 +14,7 @@ use super::{WAIT_TIMEOUT, astdb, registrations};
 use crate::benchmarks::measured::Values;
 
 pub(super) const NUMBERS: Range<u32> = 1000..2000;
-/// A phone is dialled only while its state is right, as by a queue. 611 writes two keys every 20 ms, one of them the time.
+/// As in a queue, a phone is dialled only if its device state allows it. 611 writes two keys every 20 ms, one of them the time.
 const DIALPLAN: &str = "[default]
 exten => _1X.,hint,PJSIP/${EXTEN}
 exten => _1X.,1,ExecIf($[${DEVICE_STATE(PJSIP/${EXTEN})} = NOT_INUSE]?Dial(PJSIP/${EXTEN},5))
@@ -28,7 +28,7 @@ exten => 611,1,Answer()
 ";
 const KILLS: usize = 7;
 
-/// Three hosts with a thousand endpoints, which are asked by OPTIONS every `qualify` seconds; and the active one.
+/// Starts three hosts with a thousand endpoints, which get an OPTIONS every `qualify` seconds. Also returns the active host.
 pub(super) fn start(qualify: u32) -> Result<(BareHosts, usize)> {
     let mut phones = format!(
         "[line](!)\ntype=endpoint\ncontext=default\nallow=!all,ulaw\n[place](!)\ntype=aor\nmax_contacts=10\nqualify_frequency={qualify}\n"

@@ -1,4 +1,4 @@
-//! `cargo xtask bench state`: how soon and how completely the active's data is on the other nodes.
+//! `cargo xtask bench state`: how quickly and how completely the active's data is replicated.
 
 use std::time::Duration;
 

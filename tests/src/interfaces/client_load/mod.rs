@@ -48,7 +48,7 @@ pub struct ClientCounts {
     pub stalled_websockets: usize,
     /// Heartbeat clients that send many requests and never read.
     pub stalled_heartbeats: usize,
-    /// Clients that repeatedly connect, get a response and disconnect; half at each door.
+    /// Clients that repeatedly connect, get a response and disconnect; half on each interface.
     pub reconnecting: usize,
 }
 

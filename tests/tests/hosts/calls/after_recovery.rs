@@ -14,10 +14,10 @@ use rustix::process::Signal;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Both phones of a call have come back by then, or none does.
+/// Time for both phones of a call to be recovered, if they ever are.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(8);
 const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\n";
-/// Any sound will do.
+/// Any audio will do.
 const MUSIC: &str = "[default]\nmode=files\ndirectory=/usr/share/asterisk/sounds/en\n";
 const SESSION_TIMERS: &str = "timers=always\ntimers_sess_expires=90\n";
 const PHONES: [&str; 3] = ["100", "101", "102"];
@@ -276,7 +276,7 @@ fn sip_info_dtmf_passes_after_recovery() {
     let active = fixture.hosts.actives()[0];
     fixture.hosts.kill_asterisk(active).unwrap();
     call.wait_reinvite(RECOVERY_TIMEOUT).unwrap();
-    // A key that is pressed before the other phone is back reaches nobody.
+    // A DTMF digit that is sent before the other phone is recovered is lost.
     fixture.hosts.wait_recovered(active, 1).unwrap();
     let mark = bob.mark().unwrap();
     call.send_dtmf('7').unwrap();
@@ -332,11 +332,11 @@ fn recovered_call_survives_sidecar_restart() {
 mod slow {
     use super::*;
 
-    /// Its long wait also serves to see the end of the 20 seconds in which the fence holds back 481.
+    /// The long wait also covers the end of the 20 seconds in which the fence holds back 481.
     #[test]
     fn session_timers_survive_recovery_with_either_refresher() {
         const REFRESH: Duration = Duration::from_secs(40);
-        /// Beyond three refreshes, and beyond two lists of Asterisk's channels.
+        /// Longer than three session refreshes, and than two scans of Asterisk's channels.
         const LONG: Duration = Duration::from_secs(150);
         let fixture = Fixture::start("timers", SESSION_TIMERS);
         let [_, bob, _] = &fixture.phones;

@@ -70,7 +70,7 @@ fn call(hosts: &BareHosts, extension: &str) -> Call {
     call
 }
 
-/// Kills the active's Asterisk and returns the heir. The phones answer in reverse order.
+/// Kills the active's Asterisk and returns the successor. The phones answer in reverse order.
 fn fail_over(hosts: &BareHosts, calls: &mut [Call]) -> usize {
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(active).unwrap();
@@ -119,7 +119,7 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     for (_, id) in &mut before {
         id.push_str("-pbxha");
     }
-    // The standbys learn of a caller's place a moment after the call itself.
+    // The standbys learn a caller's queue position a moment after the call itself.
     std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {
         active = fail_over(&hosts, &mut calls);

@@ -1,4 +1,4 @@
-//! Phones whose Asterisk dies in the middle of a call, on real parts without Kubernetes.
+//! Phones whose Asterisk dies in the middle of a call, on real components without Kubernetes.
 
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,10 @@ const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// 601 sets the BLF hint 700 to INUSE.
 const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 700,hint,Custom:lamp\n\
                         exten => 601,1,Set(DEVICE_STATE(Custom:lamp)=INUSE)\n same => n,Answer()\n same => n,Wait(9)\n";
-/// Long enough to hear whether the sound is back.
+/// Long enough to detect whether audio has resumed.
 const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
 const REPLICATION_DELAY: Duration = Duration::from_secs(2);
-/// Named, so that the sidecar looks its address up.
+/// Given by name, so that the sidecar has to resolve its address.
 const CAPTURE_SERVER: &str = "[general]\nenabled=yes\ncapture_address=localhost:9060\n";
 /// For the endpoint 101: the password that the softphone has.
 const PASSWORD: &str = "auth=101\n[101]\ntype=auth\nusername=101\npassword=none";
@@ -206,7 +206,7 @@ mod timing {
         kill_and_expect_bye(&hosts, successor, call, &phone);
     }
 
-    /// The role leaves the active, and the call goes on; returns the heir.
+    /// The role leaves the active, and the call continues; returns the successor.
     fn fail_over_with_call(
         hosts: &BareHosts,
         active: usize,

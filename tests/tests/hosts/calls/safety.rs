@@ -140,7 +140,7 @@ fn members_stay_muted_by_profile_menu_cli_and_admin() {
     let mut calls = ["30", "30", "31", "32", "33", "34"].map(|extension| call(&hosts, extension));
     wait_flags(&hosts, active, "room", &["", "", "E", "m"]);
     wait_flags(&hosts, active, "lecture", &["A", "E"]);
-    // The admin's key must come after the scans that the joins have caused.
+    // The admin's DTMF digit must come after the scans that the joins have caused.
     std::thread::sleep(REPLICATION);
     let (_, channel) = members(&hosts, active, "room").remove(0);
     hosts

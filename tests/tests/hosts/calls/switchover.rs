@@ -1,4 +1,4 @@
-//! People who talk while their Asterisk is replaced on purpose: on hosts without Kubernetes, with the strategy Move.
+//! Calls in progress during a switchover with the strategy Move, on hosts without Kubernetes.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
@@ -42,7 +42,7 @@ fn start(name: &str, strategy: SwitchoverStrategy) -> BareHosts {
     .unwrap()
 }
 
-/// Asks the floating address from one client, and from another one that reaches all hosts.
+/// Probes the floating address from one client, and from another one that reaches all hosts.
 fn start_vip_probe(hosts: &BareHosts) -> VipProbe {
     let (client, observer) = (hosts.host(5), hosts.host(6));
     reach_all(observer, VIP).unwrap();
@@ -140,7 +140,7 @@ fn two_nodes_never_answer_during_switchover() {
 mod timing {
     use super::*;
 
-    /// Asterisk names a channel by the second and a counter, so both Asterisks come to the same names here.
+    /// Asterisk names a channel by the second and a counter, so both Asterisks generate the same names here.
     #[test]
     fn calls_started_just_before_switchover_survive_with_unique_channel_ids() {
         let hosts = start("plYoung", SwitchoverStrategy::Move);

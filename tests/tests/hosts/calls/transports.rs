@@ -1,4 +1,4 @@
-//! Calls over TCP, TLS and IPv6, and calls of trunks, outlive their Asterisk; and each part of a call has its record. WebRTC is in `interfaces/webrtc.rs`.
+//! Calls over TCP, TLS, IPv6 and trunks outlive their Asterisk, and each segment of a call has its CDR. WebRTC is in `interfaces/webrtc.rs`.
 
 use std::fmt::Display;
 use std::fs;

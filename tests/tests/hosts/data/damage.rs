@@ -1,4 +1,4 @@
-//! Damaged or excessive data on bare hosts: the kind of data concerned is reported, the others go on, and nothing is deleted.
+//! Damaged or excessive data on bare hosts: the affected kind of data is reported, the others keep replicating, and nothing is deleted.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -52,7 +52,7 @@ fn corrupt_database(hosts: &BareHosts, index: usize) {
     .unwrap();
 }
 
-/// Waits until exactly these copies of a standby are `Behind`.
+/// Waits until exactly these kinds of a standby's replicated data are `Behind`.
 fn wait_behind(hosts: &BareHosts, standby: usize, names: &str) {
     let mut copies = Vec::new();
     let waited = wait_until("the standby's report", WAIT_TIMEOUT, || {
@@ -139,7 +139,7 @@ mod extended {
             active = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
             assert_eq!(active, successor);
             hosts.dial(successor, "500").unwrap();
-            // The registration ends at the same moment, measured by the heir's own clock.
+            // The registration expires at the same moment, measured by the successor's own clock.
             let output = hosts.console(successor, "database show registrar").unwrap();
             let (_, after) = output.split_once("\"expiration_time\":\"").unwrap();
             let expires_at: i64 = after.split('"').next().unwrap().parse().unwrap();
@@ -181,7 +181,7 @@ mod extended {
         assert_eq!(hosts.actives(), [active]);
     }
 
-    /// Both faults share the half minute after which a copy counts as behind.
+    /// Both faults share the half minute after which replication counts as behind.
     #[test]
     fn full_disk_and_corrupt_astdb_on_standbys_are_reported_without_data_loss() {
         let hosts = BareHosts::start_with(BareSettings {
@@ -222,7 +222,7 @@ mod extended {
             || Ok(keys(&hosts, full) == 20_000),
         )
         .unwrap();
-        // A new stream spares the two minutes until the files are tried again.
+        // A new stream avoids the two-minute wait until the files are retried.
         hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
         wait_until("the files", WAIT_TIMEOUT, || {
             Ok(differing(&source, &spool(&hosts, full), &files) == 0)

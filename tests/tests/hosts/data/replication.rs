@@ -20,11 +20,11 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const IMMEDIATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Seconds between two OPTIONS to a phone.
 const QUALIFY: u64 = 2;
-/// As a queue does, it calls only a phone whose state is right.
+/// Like a queue, it calls a phone only if its device state allows it.
 const DIALPLAN: &str = "[default]\nexten => 500,1,GotoIf($[${DEVICE_STATE(PJSIP/100)} = NOT_INUSE]?free)\n same => n,Hangup(21)\n same => n(free),Dial(PJSIP/100,5)\n";
 /// Time for a key to reach every node.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
-/// 601 saves a call forward, a device state and a queue member, and 602 answers where they are; 603 takes them back, and 604 answers where that is known.
+/// 601 saves a call forward, a device state and a queue member, and 602 answers if they exist; 603 removes them, and 604 answers if they are gone.
 const ASTDB_DIALPLAN: &str = "\
 exten => 601,1,Set(DB(CF/100)= 200\\;)
  same => n,Set(DEVICE_STATE(Custom:lamp)=INUSE)
@@ -80,7 +80,7 @@ fn wait_registrations(hosts: &BareHosts, count: u32, limit: Duration) {
     hosts.wait_metrics(&lines, limit).unwrap();
 }
 
-/// Kills the active's Asterisk; returns the heir, once a call through it has arrived.
+/// Kills the active's Asterisk; returns the successor, once a call through it has arrived.
 fn fail_over(hosts: &BareHosts, active: usize, phone: &Phone) -> usize {
     let before = phone.calls();
     let killed_at = Instant::now();
@@ -209,7 +209,7 @@ fn voicemail_settings(name: &str) -> BareSettings {
     }
 }
 
-/// Each message's text, if its sound is there too.
+/// Each message's text, if its audio file exists too.
 fn messages(folder: &Path) -> Vec<String> {
     let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let paths = files.map(|file| file.path());
@@ -327,7 +327,7 @@ fn recording_settings(name: &str) -> BareSettings {
     }
 }
 
-/// All files below a folder of a host's /var, but the sidecar's own.
+/// All files below a folder of a host's /var, except the sidecar's own.
 fn files(hosts: &BareHosts, index: usize, folder: &str) -> Vec<(String, Vec<u8>)> {
     let var = hosts.voicemail(index);
     let root = var.ancestors().nth(3).unwrap().join(folder);

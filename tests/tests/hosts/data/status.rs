@@ -1,4 +1,4 @@
-//! A standby's reports on its copies of the active's data, on bare hosts.
+//! A standby's replication status, on bare hosts.
 
 use std::fs;
 use std::time::Duration;
@@ -36,7 +36,7 @@ fn rejoining_node_has_all_recordings_before_it_is_ready() {
 fn standby_that_cannot_store_recordings_reports_it_and_is_not_elected() {
     let hosts = BareHosts::start_with(settings("behind")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    // Of two equal standbys this one would be the heir.
+    // Of two equal standbys this one would be the successor.
     let standby = usize::from(active == 0);
     let monitor = spool(&hosts, standby).join("monitor");
     fs::create_dir_all(&monitor).unwrap();

@@ -419,7 +419,7 @@ mod timing {
         /// A few time slices of the scheduler.
         const NOISE_MS: f64 = 10.0;
         let hosts = BareHosts::start("crowd", 3).unwrap();
-        // The least of some runs: a busy machine only ever adds time, and a crowd that holds a failover up does so each time.
+        // Take the minimum of several runs: a busy machine only ever adds time, and a crowd that delays a failover does so each time.
         let fastest_ms = || {
             let runs = (0..3).map(|_| failover_ms(&hosts).unwrap());
             runs.fold(f64::INFINITY, f64::min)

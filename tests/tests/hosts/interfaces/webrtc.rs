@@ -1,5 +1,5 @@
 //! A WebRTC phone in a real browser, on the configuration of `examples/webrtc.yaml`: it registers over wss, calls, hears itself, and
-//! registers again and goes on with its call where the role has moved. On servers with a floating address.
+//! after a role change registers again and continues its call. On servers with a floating address.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn webrtc_call_survives_switchover_and_failover() {
     assert_eq!(phone.wait_recovered(STEP_TIMEOUT).unwrap(), "600");
 }
 
-/// The files of Asterisk that the example brings, and ARI with a user.
+/// The example's Asterisk configuration, plus ARI with a user.
 fn files() -> Vec<(String, String)> {
     let parts = Deserializer::from_str(EXAMPLE).map(|part| Value::deserialize(part).unwrap());
     let [files, cluster]: [Value; 2] = parts.collect::<Vec<_>>().try_into().unwrap();

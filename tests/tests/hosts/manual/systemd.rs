@@ -79,7 +79,7 @@ impl Server {
             folder,
             host: host.clone(),
         };
-        // The folder tells the server's root from this machine's, which its first process has for a moment.
+        // The folder distinguishes the server's root from this machine's, which its first process has for a moment.
         wait_until("systemd", WAIT_TIMEOUT, || {
             Ok(server
                 .run("test -d /examples/systemd && systemctl is-system-running")

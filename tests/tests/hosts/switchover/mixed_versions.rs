@@ -98,7 +98,7 @@ fn switch_over(hosts: &BareHosts, to: usize) {
     wait_until("the role to move", TIMEOUT, || Ok(hosts.actives() == [to])).unwrap();
 }
 
-/// Waits until `to` has what was saved on `from` in this round, and says so.
+/// Waits until `to` has the data saved on `from` in this round, and reports that.
 fn wait_replicated(hosts: &BareHosts, round: usize, from: usize, to: usize) {
     let counts = [
         "pbxha_phones",

@@ -38,7 +38,7 @@ fn is_forwarded(office: &TestCluster, pod: &str) -> bool {
     output.is_ok_and(|output| output.contains("Value: 200"))
 }
 
-/// Many long messages, which take longer to copy than a new pod takes to be trusted.
+/// Many long messages, which take longer to replicate than a new pod takes to be trusted.
 fn leave_messages(office: &TestCluster) {
     let spool = folder_of(office, &office.active().unwrap(), SPOOL).unwrap();
     for number in 0..LONG_MESSAGES {
@@ -88,7 +88,7 @@ fn volumes_enabled_while_serving_keep_data_when_all_pods_are_lost() {
     let spool = folder_of(office, &active, SPOOL).unwrap();
     write_file(&spool, MESSAGE, "[message]\n").unwrap();
     for pod in PODS {
-        // The rest of the spool is copied nowhere.
+        // The rest of the spool is not replicated.
         write_file(&folder_of(office, pod, SPOOL).unwrap(), OWN_FILE, pod).unwrap();
     }
     wait_until(
@@ -174,7 +174,7 @@ mod extended {
             .unwrap();
         println!("{:?}", view.status.conditions);
         assert_eq!(view.status.active, Some(active.clone()));
-        // Without it the pod is made as before, and the active never went.
+        // Without storage the pod is created as before, and the active was never replaced.
         set_storage(office, &json!(null)).unwrap();
         let healthy = office.watcher.wait_until(
             "a healthy cluster",

@@ -43,7 +43,7 @@ spec:
 const AMI_USERS: &str =
     "--from-literal=users.yaml=[{name: desk, secret: s3cret, read: all, write: all}]";
 
-/// A telephone system with its interfaces enabled; gone with its namespace when this is dropped.
+/// A PBX with its interfaces enabled; deleted with its namespace on drop.
 struct PbxFixture<'a> {
     cluster: &'a Cluster,
     watcher: Watcher,

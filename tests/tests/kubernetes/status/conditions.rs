@@ -18,11 +18,11 @@ use crate::support::test_cluster;
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const GOOD_CONFIG: &str =
     r#"{"pjsip.conf": "[udp]\ntype=transport\nprotocol=udp\nbind=0.0.0.0:5060\n"}"#;
-/// Asterisk ends when a required module cannot be loaded.
+/// Asterisk exits when a required module cannot be loaded.
 const CRASHING_CONFIG: &str =
     r#"{"modules.conf": "[modules]\nautoload=no\nrequire=res_no_such.so\n"}"#;
 
-/// A telephone system of a test's own, taken away when the test ends.
+/// A test's own PBX, deleted when the test ends.
 struct PbxFixture<'a> {
     cluster: &'a Cluster,
     name: &'static str,
