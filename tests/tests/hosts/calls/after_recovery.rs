@@ -304,31 +304,6 @@ fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
     false
 }
 
-#[test]
-fn recovered_call_survives_sidecar_restart() {
-    let fixture = Fixture::start("again", "");
-    let [alice, bob, _] = &fixture.phones;
-    establish_call(alice, bob, "101");
-    let successor = fixture.fail_over(1);
-    fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    fixture
-        .hosts
-        .sidecar(successor)
-        .unwrap()
-        .signal(Signal::KILL)
-        .unwrap();
-    // The relay is down, so the phone retransmits its request.
-    alice.ask("hold").unwrap();
-    alice.wait_audio(false).unwrap();
-    bob.wait_audio(true).unwrap();
-    assert_eq!(fixture.hosts.actives(), [successor]);
-    alice.ask("resume").unwrap();
-    wait_two_way_audio([alice, bob]);
-    fixture.fail_over(1);
-    wait_two_way_audio([alice, bob]);
-    fixture.end_call(bob, alice);
-}
-
 mod slow {
     use super::*;
 
@@ -390,6 +365,31 @@ mod timing {
             .kill_asterisk(fixture.hosts.actives()[0])
             .unwrap();
         call.wait_reinvite(IMMEDIATE_TIMEOUT).unwrap();
+    }
+
+    #[test]
+    fn recovered_call_survives_sidecar_restart() {
+        let fixture = Fixture::start("again", "");
+        let [alice, bob, _] = &fixture.phones;
+        establish_call(alice, bob, "101");
+        let successor = fixture.fail_over(1);
+        fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        fixture
+            .hosts
+            .sidecar(successor)
+            .unwrap()
+            .signal(Signal::KILL)
+            .unwrap();
+        // The relay is down, so the phone retransmits its request.
+        alice.ask("hold").unwrap();
+        alice.wait_audio(false).unwrap();
+        bob.wait_audio(true).unwrap();
+        assert_eq!(fixture.hosts.actives(), [successor]);
+        alice.ask("resume").unwrap();
+        wait_two_way_audio([alice, bob]);
+        fixture.fail_over(1);
+        wait_two_way_audio([alice, bob]);
+        fixture.end_call(bob, alice);
     }
 }
 
@@ -467,27 +467,31 @@ mod extended {
         fixture.end_call(bob, alice);
     }
 
-    #[test]
-    fn restarted_sidecar_restores_recovered_call_without_peers() {
-        let fixture = Fixture::start("alone", "");
-        let ([alice, bob, _], hosts) = (&fixture.phones, &fixture.hosts);
-        establish_call(alice, bob, "101");
-        let successor = fixture.fail_over(1);
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        // Votes still pass, over UDP.
-        let no_streams = "add table ip cut; add chain ip cut out { type filter hook output priority 0; }; add rule ip cut out tcp dport 6940 drop";
-        hosts.host(successor).nft(no_streams).unwrap();
-        hosts
-            .sidecar(successor)
-            .unwrap()
-            .signal(Signal::KILL)
-            .unwrap();
-        alice.ask("hold").unwrap();
-        alice.wait_audio(false).unwrap();
-        alice.ask("resume").unwrap();
-        wait_two_way_audio([alice, bob]);
-        alice.ask("hangup").unwrap();
-        bob.wait_calls(0).unwrap();
-        assert_eq!(hosts.actives(), [successor]);
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn restarted_sidecar_restores_recovered_call_without_peers() {
+            let fixture = Fixture::start("alone", "");
+            let ([alice, bob, _], hosts) = (&fixture.phones, &fixture.hosts);
+            establish_call(alice, bob, "101");
+            let successor = fixture.fail_over(1);
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            // Votes still pass, over UDP.
+            let no_streams = "add table ip cut; add chain ip cut out { type filter hook output priority 0; }; add rule ip cut out tcp dport 6940 drop";
+            hosts.host(successor).nft(no_streams).unwrap();
+            hosts
+                .sidecar(successor)
+                .unwrap()
+                .signal(Signal::KILL)
+                .unwrap();
+            alice.ask("hold").unwrap();
+            alice.wait_audio(false).unwrap();
+            alice.ask("resume").unwrap();
+            wait_two_way_audio([alice, bob]);
+            alice.ask("hangup").unwrap();
+            bob.wait_calls(0).unwrap();
+            assert_eq!(hosts.actives(), [successor]);
+        }
     }
 }

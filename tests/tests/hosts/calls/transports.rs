@@ -129,28 +129,6 @@ fn wait_csv_lines(hosts: &BareHosts, index: usize, folder: &str, count: usize) -
 }
 
 #[test]
-fn tcp_call_survives_two_failovers_and_sidecar_restart() {
-    let hosts = hosts("tcp", true, "transport=tcp\nrewrite_contact=yes\n");
-    let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
-    alice
-        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
-        .unwrap();
-    fail_over(&hosts);
-    hold_and_resume(&bob);
-    let successor = fail_over(&hosts);
-    active_with_call(&hosts);
-    hosts
-        .sidecar(successor)
-        .unwrap()
-        .signal(Signal::KILL)
-        .unwrap();
-    assert_eq!(active_with_call(&hosts), successor);
-    hold_and_resume(&alice);
-    bob.ask("hangup").unwrap();
-    alice.wait_calls(0).unwrap();
-}
-
-#[test]
 fn lost_tcp_call_gets_bye_and_cold_standby_writes_its_cdr() {
     let hosts = hosts_with("tcplost", false, "", StandbyMode::Cold);
     let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
@@ -306,5 +284,32 @@ fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
             Ok(channels.starts_with("0 active channels"))
         })
         .unwrap();
+    }
+}
+
+/// The active keeps its role only if its sidecar is back within deadtime.
+mod timing {
+    use super::*;
+
+    #[test]
+    fn tcp_call_survives_two_failovers_and_sidecar_restart() {
+        let hosts = hosts("tcp", true, "transport=tcp\nrewrite_contact=yes\n");
+        let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
+        alice
+            .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+            .unwrap();
+        fail_over(&hosts);
+        hold_and_resume(&bob);
+        let successor = fail_over(&hosts);
+        active_with_call(&hosts);
+        hosts
+            .sidecar(successor)
+            .unwrap()
+            .signal(Signal::KILL)
+            .unwrap();
+        assert_eq!(active_with_call(&hosts), successor);
+        hold_and_resume(&alice);
+        bob.ask("hangup").unwrap();
+        alice.wait_calls(0).unwrap();
     }
 }
