@@ -22,7 +22,7 @@ enum Command {
     Simulate(simulate::Arguments),
     /// Soak three real hosts under CPU load: no fault is injected, so no failover may occur (needs root)
     Soak(soak::Arguments),
-    /// Give the codecs of the doors random and mutated bytes
+    /// Give the protocol parsers random and mutated bytes
     Fuzz(fuzz::Arguments),
     /// Run a benchmark
     #[command(subcommand)]

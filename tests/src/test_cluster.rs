@@ -250,7 +250,7 @@ impl TestCluster {
 
     /// The PBX that [`ready_on`] has installed, healthy and as the example describes it, whatever an earlier test has left behind.
     pub fn attach() -> Result<Self> {
-        let remedy = "tests install nothing: run this one by `cargo xtask test TOPIC [FILTER]`";
+        let remedy = "tests install nothing: run this one by `cargo xtask test --filter NAME`";
         let cluster = Cluster::attach().context(remedy)?;
         cluster.repair()?;
         made_from(&cluster).context(remedy)?;

@@ -24,18 +24,18 @@ mod state;
 pub(crate) enum Command {
     /// The AMI hub against Asterisk's own manager, on a real Asterisk (needs root; up to 10 minutes)
     Ami(ami::Arguments),
-    /// Answered calls that outlive their Asterisk, on bare hosts, with sound (needs root; 10 minutes)
+    /// Answered calls that outlive their Asterisk, on bare hosts, with audio (needs root; 10 minutes)
     Calls(calls::Arguments),
     /// Registrations, keys, voicemail and recordings on their way to the standbys, on bare hosts (needs root and 5 GB of disk; 15 minutes)
     State(state::Arguments),
-    /// The doors on bare hosts: event delay, crash detection, client load and round trips, compared with heartbeat (needs root and
+    /// The clients' interfaces on bare hosts: event delay, crash detection, client load and round trips, compared with heartbeat (needs root and
     /// heartbeat; 20 minutes)
     Doors(interfaces::Arguments),
     /// Failovers of the whole system on the local cluster, from the cause to the first answer (needs root; up to 30 minutes)
     E2e(e2e::Arguments),
     /// An Asterisk that hangs, drains, reloads and is upgraded, on bare hosts and on the local cluster (needs root; ends within 30 minutes)
     Asterisk(asterisk::Arguments),
-    /// Every fault of the page of failure modes, on bare hosts (needs root; ends within 40 minutes, compiled)
+    /// Every fault of the page of failure modes, on bare hosts and on the local cluster (needs root; ends within 40 minutes, compiled)
     Faults(faults::Arguments),
     /// Where the time of a failover goes, by the flight recorders, on the local cluster (needs root; a few minutes)
     Latency(latency::Arguments),

@@ -61,7 +61,7 @@ pub fn measure() -> Result<Coverage> {
     let output = command
         .args(names)
         .output()
-        .context("run the tests of the doors")?;
+        .context("run the tests of the interfaces")?;
     Ok(worked(&String::from_utf8_lossy(&output.stdout)))
 }
 
