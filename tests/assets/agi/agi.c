@@ -1,9 +1,13 @@
 /* An AGI server beside Asterisk: each call asks for a sound by its path, and hears it. Says what Asterisk answered. */
 #include <arpa/inet.h>
+#include <signal.h>
 #include <stdio.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 int main(void) {
+  /* PID 1 ignores a signal without a handler, and its pod would then use up the whole grace period. */
+  signal(SIGTERM, _exit);
   struct sockaddr_in place = {.sin_family = AF_INET, .sin_port = htons(4573)};
   place.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
   int server = socket(AF_INET, SOCK_STREAM, 0), on = 1;

@@ -16,7 +16,7 @@ use crate::tools::cached;
 
 const IMAGE: &str = "localhost/pbx-ha/agi:1";
 /// Increment whenever the AGI server changes.
-const REVISION: u32 = 1;
+const REVISION: u32 = 2;
 const SOUNDS: &str = "office-sounds";
 /// 0.6 s of µ-law silence. `SILENCE` is the Base64 of three samples.
 const SAMPLES: usize = 4800;
