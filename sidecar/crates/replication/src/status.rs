@@ -70,6 +70,9 @@ pub struct ReplicationStatus {
     is_active: bool,
     /// Since when another node has served, as far as this one knows.
     standby_since: Option<BootTime>,
+    is_quarantined: bool,
+    /// A node learns of the active from the first beat after its quarantine, and waits for that until this moment.
+    first_beat_deadline: Option<BootTime>,
 }
 
 impl ReplicationStatus {
@@ -95,12 +98,22 @@ impl ReplicationStatus {
             || matches!(replica.progress, Progress::NotReplicated(_))
     }
 
+    /// Takes whether this node is in quarantine. Call it before [`Self::on_role`].
+    pub fn on_quarantine(&mut self, now: BootTime, is_quarantined: bool) {
+        if std::mem::replace(&mut self.is_quarantined, is_quarantined) && !is_quarantined {
+            self.first_beat_deadline = Some(now.after(STREAM_OPEN_TIMEOUT));
+        }
+    }
+
     /// Takes this node's role, and whether any node is active.
     pub fn on_role(&mut self, now: BootTime, is_active: bool, has_active: bool) {
         if std::mem::replace(&mut self.is_active, is_active) {
             for replica in &mut self.replicas {
                 replica.complete_at = Some(now);
             }
+        }
+        if has_active {
+            self.first_beat_deadline = None;
         }
         let is_standby = has_active && !is_active;
         self.standby_since = is_standby.then(|| self.standby_since.unwrap_or(now));
@@ -139,7 +152,7 @@ impl ReplicationStatus {
     /// Whether this node is new or was away, and its data is on the way. Data that cannot come does not keep it from being ready.
     pub fn is_catching_up(&self, now: BootTime) -> bool {
         let Some(since) = self.standby_since else {
-            return false;
+            return self.is_quarantined || self.first_beat_deadline.is_some_and(|at| now < at);
         };
         self.replicas.iter().any(|replica| match replica.progress {
             Progress::Receiving => replica.complete_at.is_none(),
@@ -152,7 +165,9 @@ impl ReplicationStatus {
 
     /// When a level may change by time alone. A complete replica cannot be too old sooner than `MAX_LAG` from now.
     pub fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
-        let since = self.standby_since?;
+        let Some(since) = self.standby_since else {
+            return self.first_beat_deadline.filter(|at| *at > now);
+        };
         let complete_times = self
             .replicas
             .iter()
@@ -291,6 +306,19 @@ mod tests {
             );
             replication.on_progress(at(begun + 902), DataKind::Files, Progress::Disconnected);
         }
+    }
+
+    #[test]
+    fn node_is_not_ready_between_its_quarantine_and_the_first_beat() {
+        let mut replication = ReplicationStatus::default();
+        replication.on_quarantine(at(0), true);
+        replication.on_quarantine(at(10), false);
+        replication.on_role(at(10), false, false);
+        assert!(replication.is_catching_up(at(14)));
+        assert_eq!(replication.next_deadline(at(14)), Some(at(15)));
+        assert!(!replication.is_catching_up(at(15)), "no node is active");
+        replication.on_role(at(11), true, true);
+        assert!(!replication.is_catching_up(at(11)), "it is active itself");
     }
 
     #[test]
