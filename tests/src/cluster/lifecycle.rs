@@ -160,8 +160,14 @@ fn start(cluster: &Cluster, images: &[Image]) -> Result<()> {
             .join()
             .map_err(|_| anyhow!("starting the nodes panicked"))?
     })?;
+    // One at a time: every kubelet removes and binds /var/lib/kubelet/device-plugins/kubelet.sock, whatever its root folder, and exits if
+    // another binds in between.
     for node in nodes {
         node::start_agents(layout, *node, kube)?;
+        let name = format!("node/{node}");
+        process::wait_until(&format!("{node} to register"), USABLE_TIMEOUT, || {
+            Ok(cluster.kubectl(&["get", &name]).is_ok())
+        })?;
     }
     wait_until_usable(cluster)?;
     write(
