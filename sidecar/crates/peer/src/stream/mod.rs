@@ -60,11 +60,15 @@ pub enum Service {
     Voicemail,
     /// The dialler's recordings and other files, and every change to them.
     Files,
+    /// Versions and contents of AstDB, voicemail and files.
+    Data,
+    /// Items of the dialler's trash, which the active restores.
+    Restore,
 }
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -76,9 +80,11 @@ impl Service {
         Self::Calls,
         Self::Voicemail,
         Self::Files,
+        Self::Data,
+        Self::Restore,
     ];
     /// No service has a higher byte.
-    pub(super) const HIGHEST: u8 = 11;
+    pub(super) const HIGHEST: u8 = 13;
 
     /// The byte that a stream begins with.
     pub fn byte(self) -> u8 {
@@ -94,6 +100,8 @@ impl Service {
             Self::Calls => 9,
             Self::Voicemail => 10,
             Self::Files => 11,
+            Self::Data => 12,
+            Self::Restore => 13,
         }
     }
 
