@@ -9,10 +9,9 @@ use pbx_support::clock::coalescing_timer::timeout;
 use pbx_support::clock::now;
 use tokio::sync::mpsc;
 
-use super::families::{RuntimeState, runtime_state};
 use super::queries::{self, EPOCH_KEY, QueryResult, Write};
-use super::queue_members::{self, Action};
 use super::replica::{Change, Step};
+use super::runtime_state::actions;
 
 /// A page takes some milliseconds.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -120,7 +119,8 @@ impl AsteriskClient<'_> {
 
     async fn write(&mut self, changes: &[Change]) -> Result<(), StepError> {
         for change in changes {
-            for action in actions(change) {
+            let (before, value) = (change.before.as_deref(), change.value.as_deref());
+            for action in actions(&change.key, before, value) {
                 let headers = action.headers.iter();
                 let headers: Vec<_> = headers.map(|(name, value)| (*name, &**value)).collect();
                 match self.writer().await?.action(action.name, &headers).await {
@@ -157,27 +157,5 @@ impl AsteriskClient<'_> {
                 "cannot replicate AstDB: retrying every second"
             );
         }
-    }
-}
-
-/// The AMI actions that a running Asterisk needs in addition to the database write.
-fn actions(change: &Change) -> Vec<Action> {
-    let value = change.value.as_deref();
-    match runtime_state(&change.key) {
-        Some(RuntimeState::QueueMembers(queue)) => {
-            let before = change.before.as_deref().unwrap_or_default();
-            queue_members::changes(queue, before, value.unwrap_or_default())
-        }
-        Some(RuntimeState::Variable(function, name)) => {
-            let set = |value: &str| Action {
-                name: "Setvar",
-                headers: vec![
-                    ("Variable", format!("{function}{name})")),
-                    ("Value", value.to_owned()),
-                ],
-            };
-            value.map(set).into_iter().collect()
-        }
-        None => Vec::new(),
     }
 }

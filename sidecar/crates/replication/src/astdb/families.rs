@@ -2,8 +2,6 @@
 //!
 //! A key is replicated unless an Asterisk module keeps node-specific state in it, or it is replicated another way.
 
-use super::queue_members::QUEUE_MEMBERS;
-
 /// The sidecar's own family.
 pub const SIDECAR_FAMILY: &str = "/pbx-ha/";
 /// Prefix of keys that were set aside.
@@ -23,8 +21,6 @@ const NODE_LOCAL_PREFIXES: [&str; 9] = [
     "/MediaCache/",
     "/STIR_SHAKEN/",
 ];
-const DEVICE_STATES: &str = "/CustomDevstate/";
-const PRESENCE_STATES: &str = "/CustomPresence/";
 
 /// Hex length of a SHA-1. Cached media files have such keys in addition to `MediaCache`.
 const HASH_LENGTH: usize = 40;
@@ -44,25 +40,6 @@ fn is_media_cache(key: &str) -> bool {
     family.is_some_and(|family| {
         family.len() == HASH_LENGTH && family.bytes().all(|byte| byte.is_ascii_hexdigit())
     })
-}
-
-/// State that Asterisk loads only at startup, so a change also needs an AMI action.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RuntimeState<'a> {
-    /// Dynamic members of this queue.
-    QueueMembers(&'a str),
-    /// A variable to set.
-    Variable(&'static str, &'a str),
-}
-
-/// How to apply the key to a running Asterisk; `None` if Asterisk reads it on demand.
-pub fn runtime_state(key: &str) -> Option<RuntimeState<'_>> {
-    let state =
-        |family, function| Some(RuntimeState::Variable(function, key.strip_prefix(family)?));
-    key.strip_prefix(QUEUE_MEMBERS)
-        .map(RuntimeState::QueueMembers)
-        .or_else(|| state(DEVICE_STATES, "DEVICE_STATE(Custom:"))
-        .or_else(|| state(PRESENCE_STATES, "PRESENCE_STATE(CustomPresence:"))
 }
 
 #[cfg(test)]
@@ -94,18 +71,5 @@ mod tests {
         ] {
             assert!(!is_replicated(key), "{key}");
         }
-    }
-
-    #[test]
-    fn device_states_and_queue_members_need_an_ami_action() {
-        assert_eq!(runtime_state("/CF/100"), None);
-        assert_eq!(
-            runtime_state("/Queue/PersistentMembers/sales"),
-            Some(RuntimeState::QueueMembers("sales"))
-        );
-        assert_eq!(
-            runtime_state("/CustomDevstate/lamp"),
-            Some(RuntimeState::Variable("DEVICE_STATE(Custom:", "lamp"))
-        );
     }
 }

@@ -16,6 +16,7 @@ mod families;
 mod queries;
 mod queue_members;
 mod replica;
+mod runtime_state;
 #[cfg(test)]
 mod sample_tests;
 

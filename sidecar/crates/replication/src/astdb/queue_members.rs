@@ -4,15 +4,7 @@
 //! `app_queue` writes the value anew with each member that comes, goes or pauses, and reads it when it starts:
 //! `interface;penalty;paused;name;state interface;reason of the pause;wrap-up time`, members joined by `|`.
 
-/// Key prefix, followed by the queue's name.
-pub const QUEUE_MEMBERS: &str = "/Queue/PersistentMembers/";
-
-/// An action of AMI.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Action {
-    pub name: &'static str,
-    pub headers: Vec<(&'static str, String)>,
-}
+use super::runtime_state::Action;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Member<'a> {
