@@ -11,6 +11,8 @@ mod files;
 mod link;
 pub mod metrics;
 mod registrations;
+#[allow(dead_code, unused_imports, reason = "the engine follows")]
+mod rules;
 pub mod status;
 mod task_queue;
 mod transfer;

@@ -1,0 +1,67 @@
+//! Which of two states of an item stays. The active and its peer each decide alone, and come to the same result.
+
+use super::item::{Item, Value};
+use super::version::Position;
+
+/// What a node does with a peer's item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    Ignore,
+    /// The peer's state follows this node's.
+    Replace,
+    /// The peer's state was made without knowing this node's, which is set aside.
+    ReplaceAndKeep,
+}
+
+/// The two nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Sides<'a> {
+    pub own_position: &'a Position,
+    pub peer_position: &'a Position,
+    /// This node serves; otherwise the peer does.
+    pub is_active: bool,
+}
+
+pub fn decide<V: Value>(own: Option<&Item<V>>, peer: &Item<V>, sides: Sides<'_>) -> Decision {
+    let is_known = sides.own_position.covers(&peer.version);
+    let Some(own) = own.filter(|own| own.has_version()) else {
+        return match own {
+            // It was deleted, and its tombstone has been dropped.
+            _ if is_known => Decision::Ignore,
+            Some(own) if !(peer.is_deleted && own.value.resembles(&peer.value)) => {
+                Decision::ReplaceAndKeep
+            }
+            _ => Decision::Replace,
+        };
+    };
+    if own.version.descends_from(&peer.version) {
+        // A tombstone that was inferred from a position has the version of the item that it ends.
+        let ends_own = peer.is_deleted && !own.is_deleted && own.version == peer.version;
+        return replace_if(ends_own);
+    }
+    if peer.version.descends_from(&own.version) {
+        return Decision::Replace;
+    }
+    if own.value.is_message() && own.is_deleted != peer.is_deleted {
+        return replace_if(peer.is_deleted);
+    }
+    // A node that knows both versions has the result of an earlier decision.
+    let peer_wins = match (is_known, sides.peer_position.covers(&own.version)) {
+        (true, false) => false,
+        (false, true) => true,
+        _ => !sides.is_active,
+    };
+    if peer_wins {
+        Decision::ReplaceAndKeep
+    } else {
+        Decision::Ignore
+    }
+}
+
+fn replace_if(replaces: bool) -> Decision {
+    if replaces {
+        Decision::Replace
+    } else {
+        Decision::Ignore
+    }
+}

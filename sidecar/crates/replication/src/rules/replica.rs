@@ -1,0 +1,359 @@
+//! One kind of data on one node: its index, and the exchange of items with the peers.
+//!
+//! All nodes send each other their summaries. Items travel only between the active and each other node, in both directions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use super::backlog::Obstacle;
+use super::cursor::Cursor;
+use super::index::{Index, Origin};
+use super::item::{Key, Value};
+use super::message::{Batch, Message, StoreState, Subscription, Summary};
+use super::version::Position;
+
+#[derive(Debug, Default)]
+struct Peer {
+    /// Its last summary, while its stream is open.
+    summary: Option<Summary>,
+    /// This node's subscription to its items.
+    subscription: Option<Subscription>,
+    /// The subscription has had its last batch.
+    is_caught_up: bool,
+    /// The difference of the digests for which a full listing was last asked.
+    compared: Option<u64>,
+    /// The summary that it was last sent on the present stream.
+    sent: Option<Summary>,
+    /// Serves its subscription.
+    cursor: Option<Cursor>,
+}
+
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Debug)]
+pub struct Replica<V> {
+    pub index: Index<V>,
+    peers: BTreeMap<usize, Peer>,
+    holds_data: bool,
+    active_epoch: Option<u64>,
+    /// This node serves, or the Asterisk that served here still runs.
+    is_writing: bool,
+    /// The data has been compared with the index since the start.
+    is_loaded: bool,
+    /// This node knew no versions when it was promoted.
+    is_base: bool,
+    /// Changes that peers are known to have.
+    heard: Position,
+    last_subscription: (u64, u64),
+}
+
+impl<V: Value> Replica<V> {
+    /// `instance` is a fresh random number.
+    pub fn new(index: Index<V>, seats: &[usize], holds_data: bool, instance: u64) -> Self {
+        Self {
+            index,
+            peers: seats.iter().map(|seat| (*seat, Peer::default())).collect(),
+            holds_data,
+            active_epoch: None,
+            is_writing: false,
+            is_loaded: !holds_data,
+            is_base: false,
+            heard: Position::default(),
+            last_subscription: (instance, 0),
+        }
+    }
+
+    /// Takes the epoch in which this node serves, if it does, and whether its Asterisk may still write. `timeline` is a fresh random number.
+    pub fn on_role(&mut self, active_epoch: Option<u64>, is_writing: bool, timeline: u64) {
+        if self.index.is_active() != active_epoch.is_some() {
+            self.index.set_active(active_epoch.is_some(), timeline);
+            self.is_base = self.index.header.position.is_empty();
+            for peer in self.peers.values_mut() {
+                peer.compared = None;
+            }
+        }
+        self.active_epoch = active_epoch;
+        self.is_writing = is_writing || active_epoch.is_some();
+        self.update();
+    }
+
+    pub fn is_writing(&self) -> bool {
+        self.is_writing
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    pub fn holds_data(&self) -> bool {
+        self.holds_data
+    }
+
+    /// What explains the differences that a scan finds now.
+    pub fn origin(&self) -> Origin {
+        match (self.index.header.is_writing, self.is_writing) {
+            (true, _) => Origin::Service,
+            // What was removed before the promotion is no deletion.
+            (false, true) => Origin::Unwatched,
+            (false, false) => Origin::Damage,
+        }
+    }
+
+    /// Whether the role has changed, and the data must be scanned before that counts.
+    pub fn needs_scan(&self) -> bool {
+        self.holds_data && (!self.is_loaded || self.index.header.is_writing != self.is_writing)
+    }
+
+    /// A scan has ended. `is_complete`: the index has all that was written before the last [`Self::on_role`]. Otherwise the data cannot be read for now.
+    pub fn on_scanned(&mut self, is_complete: bool) {
+        self.is_loaded = true;
+        if is_complete {
+            self.index.header.is_writing = self.is_writing;
+        }
+        self.update();
+    }
+
+    /// The data is changed by a release without versions. With `trusts_disk` that has happened already, and pending items go too.
+    pub fn forget_versions(&mut self, trusts_disk: bool) {
+        self.index.forget_versions(trusts_disk);
+        self.is_base = true;
+        for peer in self.peers.values_mut() {
+            (peer.subscription, peer.cursor) = (None, None);
+        }
+    }
+
+    /// This node's stream to a peer has opened.
+    pub fn on_opened(&mut self, seat: usize) {
+        if let Some(peer) = self.peers.get_mut(&seat) {
+            (peer.sent, peer.cursor) = (None, None);
+        }
+    }
+
+    /// A peer's stream to this node has ended.
+    pub fn on_stream_ended(&mut self, seat: usize) {
+        if let Some(peer) = self.peers.get_mut(&seat) {
+            peer.summary = None;
+        }
+        self.update();
+    }
+
+    pub fn on_message(&mut self, seat: usize, Message { summary, batch }: Message<V>) {
+        let Some(peer) = self.peers.get_mut(&seat) else {
+            return;
+        };
+        let subscription = peer.subscription.as_ref().map(|own| own.id);
+        let batch = batch.filter(|batch| Some(batch.subscription) == subscription);
+        if let Some(batch) = &batch {
+            peer.is_caught_up = batch.is_last;
+        }
+        let fetched = |summary: &Summary| summary.store.fetched;
+        if peer.summary.as_ref().map(fetched) != Some(fetched(&summary)) {
+            self.index.backlog.retry(Obstacle::Unavailable);
+        }
+        self.heard.merge(&summary.position);
+        if let Some(batch) = batch {
+            merge_batch(&mut self.index, batch, &summary);
+        }
+        peer.summary = Some(summary);
+        self.update();
+    }
+
+    /// Draws the conclusions from any input.
+    fn update(&mut self) {
+        let sources = self.sources();
+        let (position, digest) = (&self.index.header.position, self.index.digest());
+        let mut has_new_source = false;
+        for (seat, peer) in &mut self.peers {
+            let Some(summary) = peer.summary.as_ref().filter(|_| sources.contains(seat)) else {
+                (peer.subscription, peer.is_caught_up) = (None, false);
+                continue;
+            };
+            let difference = summary.digest ^ digest;
+            let differs = peer.is_caught_up && summary.position == *position && difference != 0;
+            let compares = differs && peer.compared.replace(difference) != Some(difference);
+            if peer.subscription.is_none() || compares {
+                has_new_source = true;
+                self.last_subscription.1 += 1;
+                peer.is_caught_up = false;
+                peer.subscription = Some(Subscription {
+                    id: self.last_subscription,
+                    since: (!compares).then(|| position.clone()),
+                });
+            }
+        }
+        if has_new_source {
+            self.index.backlog.retry(Obstacle::Unavailable);
+        }
+        // With all nodes present, what none of them has is gone for good.
+        if self.unheard().next().is_none() {
+            let mut heard = Position::default();
+            self.data_peers()
+                .for_each(|(_, summary)| heard.merge(&summary.position));
+            self.heard = heard;
+        }
+        let follows_active = self
+            .active()
+            .is_some_and(|(seat, _)| self.peers[&seat].is_caught_up);
+        if self.is_loaded && (self.index.is_active() || follows_active) {
+            self.index.resolve_unversioned(self.is_base);
+        }
+        self.index.prune();
+    }
+
+    /// The next message for a peer whose stream is open and idle. `is_durable`: the index and the data are flushed.
+    pub fn next_message(
+        &mut self,
+        seat: usize,
+        is_durable: bool,
+        store: StoreState,
+    ) -> Option<Message<V>> {
+        let peer = self.peers.get_mut(&seat).filter(|_| self.is_loaded)?;
+        let wanted = peer
+            .summary
+            .as_ref()
+            .and_then(|summary| summary.subscription.as_ref());
+        if peer.cursor.as_ref().map(Cursor::subscription) != wanted.map(|wanted| wanted.id) {
+            peer.cursor = wanted.map(|wanted| Cursor::new(wanted, &self.index));
+        }
+        let batch = peer
+            .cursor
+            .as_mut()
+            .and_then(|cursor| cursor.next(&self.index));
+        let header = &self.index.header;
+        let position = if self.holds_data {
+            &header.position
+        } else {
+            &self.heard
+        };
+        let summary = Summary {
+            active_epoch: self.active_epoch,
+            holds_data: self.holds_data,
+            position: position.clone(),
+            pruned: header.pruned.clone(),
+            digest: self.index.digest(),
+            is_durable,
+            subscription: peer.subscription.clone(),
+            store,
+        };
+        if batch.is_none() && peer.sent.as_ref() == Some(&summary) {
+            return None;
+        }
+        peer.sent = Some(summary.clone());
+        Some(Message { summary, batch })
+    }
+
+    fn summaries(&self) -> impl Iterator<Item = (usize, &Summary)> {
+        let peers = self.peers.iter();
+        peers.filter_map(|(seat, peer)| Some((*seat, peer.summary.as_ref()?)))
+    }
+
+    /// The connected peers that hold data.
+    pub fn data_peers(&self) -> impl Iterator<Item = (usize, &Summary)> {
+        self.summaries().filter(|(_, summary)| summary.holds_data)
+    }
+
+    /// The peer that serves. The stream of a dead machine ends seconds after its successor's promotion.
+    pub fn active(&self) -> Option<(usize, &Summary)> {
+        let serving = self
+            .summaries()
+            .filter(|(_, summary)| summary.active_epoch.is_some());
+        let newest = serving.max_by_key(|(_, summary)| summary.active_epoch);
+        newest.filter(|_| !self.index.is_active())
+    }
+
+    /// The peers whose items this node takes, and which it asks for contents.
+    pub fn sources(&self) -> Vec<usize> {
+        let active = self.active().map(|(seat, _)| seat);
+        let is_source = |seat: &usize| self.index.is_active() || Some(*seat) == active;
+        let seats = self.data_peers().map(|(seat, _)| seat).filter(is_source);
+        seats
+            .filter(|_| self.holds_data && self.is_loaded)
+            .collect()
+    }
+
+    /// The peers whose position is not known.
+    pub fn unheard(&self) -> impl Iterator<Item = usize> {
+        let peers = self.peers.iter().filter(|(_, peer)| peer.summary.is_none());
+        peers.map(|(seat, _)| *seat)
+    }
+
+    /// The standbys that have all of this node's changes, and more.
+    pub fn ahead(&self) -> impl Iterator<Item = usize> {
+        let own = &self.index.header.position;
+        let is_ahead = move |summary: &Summary| {
+            summary.active_epoch.is_none()
+                && summary.position != *own
+                && summary.position.includes(own)
+        };
+        let ahead = self
+            .data_peers()
+            .filter(move |(_, summary)| is_ahead(summary));
+        ahead.map(|(seat, _)| seat)
+    }
+
+    /// Whether changes are known to exist that no connected node has.
+    pub fn misses_changes(&self) -> bool {
+        let mut reachable = self.index.header.position.clone();
+        self.data_peers()
+            .for_each(|(_, summary)| reachable.merge(&summary.position));
+        self.holds_data && !reachable.includes(&self.heard)
+    }
+
+    /// Whether this standby's index has all that the active's has.
+    pub fn is_level_with_active(&self) -> bool {
+        let own = &self.index.header.position;
+        self.active().is_some_and(|(seat, active)| {
+            let differs = *own == active.position && self.index.digest() != active.digest;
+            self.peers[&seat].is_caught_up && own.includes(&active.position) && !differs
+        })
+    }
+
+    /// Whether a peer has flushed all changes up to `position`; `None` if it is not connected or holds no data.
+    pub fn has_stored(&self, seat: usize, position: &Position) -> Option<bool> {
+        let (_, summary) = self.data_peers().find(|(other, _)| *other == seat)?;
+        Some(summary.is_durable && summary.position.includes(position))
+    }
+
+    /// On the active, gives up on contents that no node has, once all were asked: what the disk has takes their place. Items of which it has nothing are
+    /// deleted only with `deletes`, since their disks may come back.
+    pub fn give_up_unavailable(&mut self, deletes: bool) {
+        if !self.index.is_active() || self.unheard().next().is_some() {
+            return;
+        }
+        let keys = self.index.backlog.deferred(Obstacle::Unavailable);
+        for key in keys.cloned().collect::<Vec<Key>>() {
+            let stored = self
+                .index
+                .get(&key)
+                .and_then(|entry| entry.stored())
+                .cloned();
+            if stored.is_some() || deletes {
+                self.index.write(&key, stored);
+            }
+        }
+    }
+}
+
+fn merge_batch<V: Value>(index: &mut Index<V>, batch: Batch<V>, sender: &Summary) {
+    if let Some(range) = &batch.range {
+        let listed: BTreeSet<&Key> = batch.items.iter().map(|(key, _)| key).collect();
+        let from = range
+            .after
+            .as_deref()
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let own = index.range(from).map(|(key, _)| key);
+        let own = own.take_while(|key| range.last.as_ref().is_none_or(|last| *key <= last));
+        let absent: Vec<Key> = own.filter(|key| !listed.contains(key)).cloned().collect();
+        for key in absent {
+            index.merge_absence(&key, &sender.position);
+        }
+    }
+    for (key, item) in batch.items {
+        if item.has_version() {
+            index.merge(&key, item, &sender.position);
+        }
+    }
+    if batch.is_last {
+        index.header.position.merge(&sender.position);
+        index.header.pruned.merge(&sender.pruned);
+    }
+}
