@@ -116,12 +116,10 @@ impl ValidatedConfig {
         }
     }
 
-    /// The seats of the other nodes in the file.
-    pub fn peer_seats(&self) -> Vec<usize> {
+    /// The seats that other nodes have or may get. On Kubernetes nodes are added while this one runs, and its file does not name them.
+    pub fn possible_peer_seats(&self) -> impl Iterator<Item = usize> + use<> {
         let own = usize::from(self.settings.seat.0);
-        (0..self.file.nodes.len())
-            .filter(|seat| *seat != own)
-            .collect()
+        (0..self.names.len()).filter(move |seat| *seat != own)
     }
 
     /// The ports of the EndpointSlice, as they were when this pod was made.

@@ -57,6 +57,7 @@ use pbx_crds::switchover::LiveSettings;
 use pbx_health::Reading;
 use pbx_peer::heartbeat::key_files;
 use pbx_recorder::entry::Mark;
+use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::now;
 use pbx_support::metrics::count_reason;
@@ -166,6 +167,8 @@ pub struct Channels {
     pub report: watch::Sender<Arc<Report>>,
     /// How current this node's replicated data is; the network thread reports its progress.
     pub replication: watch::Sender<ReplicationStatus>,
+    /// Asks replication to bring a peer up to date.
+    pub sync_requests: mpsc::Sender<SyncRequest>,
     /// Calls lost with the previous active.
     pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.

@@ -52,8 +52,7 @@ impl Controller {
         let view = *self.channels.view.borrow();
         let role_state = RoleState::from(&view);
         self.channels.replication.send_if_modified(|replication| {
-            replication.on_quarantine(now(), view.role == Role::Quarantined);
-            replication.on_role(now(), role_state.is_active, role_state.has_active);
+            replication.on_role(now(), view.role, role_state.has_active);
             // This loop is the only receiver.
             false
         });

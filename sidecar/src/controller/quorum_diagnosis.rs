@@ -110,13 +110,15 @@ pub fn node_count(config: &ValidatedConfig, view: &CoreView) -> usize {
     usize::from(count)
 }
 
-/// The seats of the other nodes.
+/// The seats of the other nodes that there are now.
 pub fn peer_seats(
     config: &ValidatedConfig,
     view: &CoreView,
 ) -> impl Iterator<Item = usize> + use<> {
-    let own = usize::from(config.settings.seat.0);
-    (0..node_count(config, view)).filter(move |seat| *seat != own)
+    let count = node_count(config, view);
+    config
+        .possible_peer_seats()
+        .filter(move |seat| *seat < count)
 }
 
 #[cfg(test)]

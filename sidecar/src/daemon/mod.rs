@@ -11,7 +11,7 @@ use std::time::Duration;
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_core::{
     ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
-    Node, Notice, Seat, Start, View,
+    Node, Notice, Role, Seat, Start, View,
 };
 use pbx_driver::{Driver, GuardNote, Order, found_at_start};
 use pbx_guard::protocol::Event;
@@ -36,9 +36,11 @@ use crate::state_store::record::RecordStore;
 
 mod guard_link;
 mod view;
+mod writing;
 
 use self::view::core_view;
 pub use self::view::{CoreView, view_before_start};
+use self::writing::Writing;
 
 /// How long beyond deadtime a starting sidecar waits for an unresponsive guard. By then the kernel has killed any Asterisk that served
 /// under an older deadline, even if the guard is frozen.
@@ -121,6 +123,8 @@ pub struct Channels {
     pub view: watch::Sender<CoreView>,
     /// The role alone, for replication and call tracking.
     pub role: watch::Sender<RoleState>,
+    /// Whether an Asterisk that has served here can still write, for replication.
+    pub is_writing: watch::Sender<bool>,
     /// Dumps of the flight recorder, to be written.
     pub snapshots: mpsc::Sender<RingDump>,
     /// The keys of the streams between the nodes, the newest first.
@@ -141,6 +145,7 @@ pub struct Daemon {
     metrics: Metrics,
     recorder: Recorder,
     silence: Duration,
+    writing: Writing,
     work: PendingWork,
     /// Set when the switchover requested in this step is to drain Asterisk instead of killing it.
     drain_until: Option<BootTime>,
@@ -213,10 +218,12 @@ impl Daemon {
             metrics,
             recorder,
             silence: settings.timing.max_silence(),
+            writing: Writing::default(),
             work,
             drain_until: None,
         };
         if let Some(event) = initial_state {
+            daemon.writing.on_event(&event);
             daemon
                 .driver
                 .on_event(now(), event, &mut daemon.work.orders);
@@ -235,10 +242,12 @@ impl Daemon {
                 Wakeup::Datagram(arrival) => self.on_datagram(now, arrival, &mut buffer),
                 Wakeup::Guard(LinkEvent::Event(event)) => {
                     self.mark_event(now, &event);
+                    self.writing.on_event(&event);
                     self.driver.on_event(now, event, &mut self.work.orders);
                 }
                 Wakeup::Guard(LinkEvent::Lost) => {
                     self.driver.on_disconnected();
+                    self.writing.on_guard_lost();
                     self.send_to_controller(FromCore::GuardLost);
                 }
                 Wakeup::Request(request) => self.on_request(request),
@@ -466,7 +475,14 @@ impl Daemon {
         if let Some(seats) = view.seats {
             self.network.set_nodes(seats.count);
         }
+        self.writing
+            .on_role(matches!(view.role, Role::Active | Role::Stopping));
+        // First, so that whoever acts on the view or the role finds it up to date.
+        let is_writing = self.writing.is_writing();
+        let replace = |published: &mut bool| std::mem::replace(published, is_writing) != is_writing;
+        self.channels.is_writing.send_if_modified(replace);
         let view = CoreView {
+            is_writing,
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
             ..core_view(view, now, self.silence, links)

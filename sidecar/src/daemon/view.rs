@@ -8,6 +8,7 @@ use pbx_peer::heartbeat::network::{Addresses, KeyView};
 use pbx_support::role::RoleState;
 
 /// The core's state: published when it changes, not with every beat.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoreView {
     /// The core has started: before it, nothing here means anything.
@@ -18,6 +19,8 @@ pub struct CoreView {
     pub epoch: u64,
     /// The active, if known.
     pub active: Option<Seat>,
+    /// An Asterisk that has served here can still write.
+    pub is_writing: bool,
     /// Whether it counts on the witness.
     pub holds_witness: bool,
     /// It serves without a quorum (`onQuorumLoss: Continue`).
@@ -58,6 +61,7 @@ pub fn view_before_start() -> CoreView {
         role: Role::Quarantined,
         epoch: 0,
         active: None,
+        is_writing: false,
         holds_witness: false,
         is_without_quorum: false,
         is_peer_up: [false; pbx_core::MAX_NODES],
@@ -83,6 +87,7 @@ pub(super) fn core_view(
         role: view.role,
         epoch: view.epoch.unwrap_or(view.highest_epoch).0,
         active: view.active.map(|(seat, _)| seat),
+        is_writing: false,
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,
         is_peer_up: view.peers.map(|peer| {

@@ -56,7 +56,7 @@ impl PeerStreams {
         &mut self,
         own: &watch::Receiver<Arc<Report>>,
     ) -> mpsc::Receiver<reports::SeatReport> {
-        for seat in self.config.peer_seats() {
+        for seat in self.config.possible_peer_seats() {
             tokio::spawn(reports::send_reports(
                 self.dialer.clone(),
                 seat,

@@ -47,12 +47,14 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (snapshots_tx, snapshots) = mpsc::channel(FLIGHT_SNAPSHOT_QUEUE);
     let (view_tx, view) = watch::channel(daemon::view_before_start());
     let (role_tx, role) = watch::channel(RoleState::default());
+    let (is_writing_tx, is_writing) = watch::channel(false);
     let (keys, stream_keys_rx) = watch::channel(stream_keys(&config.keys));
     let core_channels = daemon::Channels {
         inbox,
         outbox,
         view: view_tx,
         role: role_tx,
+        is_writing: is_writing_tx,
         snapshots: snapshots_tx,
         keys,
     };
@@ -75,8 +77,10 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (asterisk, asterisk_rx) = watch::channel(None);
     let (losses, losses_rx) = watch::channel(None);
     let (handover_tx, handover_rx) = mpsc::channel(1);
+    let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let channels = controller::Channels {
         replication: watch::Sender::default(),
+        sync_requests: sync_tx,
         call_losses: losses_rx,
         handover_notices: handover_tx,
         last_good: LastGood::new(in_use_tx, fetch_tx),
@@ -101,6 +105,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             next_job_id: next_job_id.clone(),
         },
         role,
+        is_writing,
+        sync_requests,
         asterisk: asterisk_rx,
         keys: stream_keys_rx,
         configurations: peer_streams::configuration::ConfigChannels {

@@ -1,10 +1,13 @@
 //! The thread `network`: streams between the nodes, replication, and the clients' listeners. Neither the core nor the controller waits for it (I5).
 
+use std::time::SystemTime;
+
 use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
 use pbx_call_state::tracker::CallLoss;
 use pbx_calls::HandoverNotice;
 use pbx_peer::stream::{Service, StreamKey};
+use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
@@ -17,6 +20,10 @@ use crate::peer_streams::{PeerStreams, configuration};
 pub struct NetworkInputs {
     pub listeners: listeners::ListenerInputs,
     pub role: watch::Receiver<RoleState>,
+    /// Whether an Asterisk that has served here can still write.
+    pub is_writing: watch::Receiver<bool>,
+    /// Requests to bring a peer up to date.
+    pub sync_requests: mpsc::Receiver<SyncRequest>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The keys of the streams between the nodes, the newest first.
@@ -34,9 +41,11 @@ pub struct NetworkInputs {
 pub fn spawn(inputs: NetworkInputs) -> anyhow::Result<()> {
     listeners::fd_limit::raise();
     let runtime = super::runtime()?;
+    // Now, before the controller starts an Asterisk that writes to it.
+    let astdb_written_at = astdb_written_at(&inputs.listeners.config);
     let network = move || {
         pbx_guard::schedule::use_short_time_slices();
-        runtime.block_on(run(inputs));
+        runtime.block_on(run(inputs, astdb_written_at));
     };
     std::thread::Builder::new()
         .name("network".into())
@@ -45,7 +54,7 @@ pub fn spawn(inputs: NetworkInputs) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run(mut inputs: NetworkInputs) {
+async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     // A restarted sidecar reports nothing before its core knows whether it still serves.
     if inputs.listeners.report.changed().await.is_err() {
         return;
@@ -61,6 +70,9 @@ async fn run(mut inputs: NetworkInputs) {
     let replication = pbx_replication::Inputs {
         settings: replication_settings(config),
         role: inputs.role.clone(),
+        is_writing: inputs.is_writing,
+        sync_requests: inputs.sync_requests,
+        astdb_written_at,
         asterisk: inputs.asterisk.clone(),
         configuration: inputs.configurations.in_use.clone(),
         status: inputs.replication,
@@ -75,7 +87,7 @@ async fn run(mut inputs: NetworkInputs) {
         incoming: streams.routes.subscribe(Service::Calls),
         own_seat: config.settings.seat.0.into(),
         record_dir: config.file.record_dir.clone(),
-        seats: config.peer_seats(),
+        seats: config.possible_peer_seats().collect(),
         vips: vips.map(|vip| vip.ip).collect(),
         pod: config
             .endpoint
@@ -99,8 +111,15 @@ fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {
         cluster: config.file.cluster.clone(),
         node: config.node.clone(),
         seat: config.settings.seat.0.into(),
-        peer_seats: config.peer_seats(),
+        peer_seats: config.possible_peer_seats().collect(),
         is_vote_only: config.file.vote_only,
         asterisk: config.file.asterisk.clone(),
+        record_dir: config.file.record_dir.clone(),
     }
+}
+
+fn astdb_written_at(config: &ValidatedConfig) -> Option<SystemTime> {
+    let root = config.file.asterisk.file_system();
+    let metadata = std::fs::metadata(root.join("var/lib/asterisk/astdb.sqlite3"));
+    metadata.ok()?.modified().ok()
 }

@@ -14,11 +14,14 @@ mod registrations;
 #[allow(dead_code, unused_imports, reason = "the engine follows")]
 mod rules;
 pub mod status;
+pub mod sync;
 mod task_queue;
 mod transfer;
 mod voicemail;
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::Snapshot;
@@ -26,12 +29,13 @@ use pbx_crds::cluster::StandbyMode;
 use pbx_crds::sidecar_config::AsteriskConfig;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
 use crate::link::PeerLinks;
 use crate::metrics::ReplicationMetrics;
-use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
+use crate::status::{DataKind, Findings, ProgressReporter, ReplicationStatus};
+pub use crate::sync::SyncRequest;
 use crate::task_queue::TaskQueue;
 
 /// This node, its peers, and where Asterisk keeps its data.
@@ -43,12 +47,14 @@ pub struct Settings {
     pub node: String,
     /// This node's seat.
     pub seat: usize,
-    /// The seats of the other nodes.
+    /// The seats that other nodes have or may get: a cluster on Kubernetes grows while its pods run, so there some may never be filled.
     pub peer_seats: Vec<usize>,
     /// This node runs no Asterisk.
     pub is_vote_only: bool,
     /// The section `asterisk` of the sidecar's file.
     pub asterisk: AsteriskConfig,
+    /// The folder of what outlives a restart of the sidecar, but no reboot.
+    pub record_dir: PathBuf,
 }
 
 /// What replication follows, and where it reports.
@@ -57,6 +63,13 @@ pub struct Inputs {
     pub settings: Settings,
     /// This node's role.
     pub role: watch::Receiver<RoleState>,
+    /// From this node's promotion until the Asterisk that served here has exited, a drain included; false before a restart in place, which a slow
+    /// reader may see only as a change from true to true. It is up to date whenever a [`SyncRequest`] arrives.
+    pub is_writing: watch::Receiver<bool>,
+    /// Requests to bring a peer up to date.
+    pub sync_requests: mpsc::Receiver<SyncRequest>,
+    /// When AstDB was last written before this sidecar started, if there is one.
+    pub astdb_written_at: Option<SystemTime>,
     /// The running Asterisk, once it is fully booted.
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// The configuration that Asterisk runs with, for backups.
@@ -72,6 +85,9 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
     let Inputs {
         settings,
         role,
+        is_writing: _,
+        sync_requests,
+        astdb_written_at,
         asterisk,
         configuration,
         status,
@@ -86,11 +102,24 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
     let (registrations, registration_jobs) = TaskQueue::new();
     let (astdb, astdb_jobs) = TaskQueue::new();
     let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
+    let (registration_syncs, registration_sync_rx) = mpsc::channel(sync::QUEUE_CAPACITY);
+    tokio::spawn(sync::fan_out(sync_requests, vec![registration_syncs]));
+    // These kinds have no versions to load or compare.
+    for kind in [DataKind::AstDb, DataKind::Voicemail, DataKind::Files] {
+        ProgressReporter::new(&status, kind).report_findings(Findings {
+            is_loaded: true,
+            ..Findings::default()
+        });
+    }
     tokio::spawn(registrations::run(registrations::Inputs {
         progress: ProgressReporter::new(&status, DataKind::Registrations),
         role: role.clone(),
         asterisk: asterisk.clone(),
         is_hot,
+        is_vote_only: settings.is_vote_only,
+        seat: settings.seat,
+        astdb_written_at,
+        sync_requests: registration_sync_rx,
         links: links(Service::Phones),
         jobs: registration_jobs,
         metrics: metrics.registrations,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pbx_core::BootTime;
+use pbx_core::{BootTime, Role};
 use pbx_crds::copies::{CopyLevel, CopyStatus};
 use pbx_support::clock::now;
 use tokio::sync::watch;
@@ -47,9 +47,40 @@ pub(crate) enum Progress {
     NotReplicated(String),
 }
 
+/// What this node knows of one kind of data, in every role.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Findings {
+    /// This node has read its own versions.
+    pub is_loaded: bool,
+    /// False on an empty or just upgraded node.
+    pub has_versions: bool,
+    /// Seats whose position is not known: off, or of 0.1.0. Not a connected server that only votes.
+    pub unheard: Vec<usize>,
+    /// Connected seats with data, not the active, that have changes which this node lacks while it has none that they lack.
+    pub ahead: Vec<usize>,
+    /// Each with a message that has the path and the remedy.
+    pub problems: Vec<(DataProblem, String)>,
+}
+
+/// Something about the data that a person should know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DataProblem {
+    /// Not copied: too large, unreadable, past a limit.
+    Skipped,
+    /// A conflicting or unversioned item was set aside.
+    KeptAside,
+    /// Items that no reachable node has.
+    Missing,
+    /// This node serves, and knows of newer data on an absent node.
+    MayBeOld,
+    /// A folder or database was found empty, replaced or rolled back.
+    Reset,
+}
+
 #[derive(Clone, Debug, Default)]
 struct Replica {
     progress: Progress,
+    findings: Findings,
     /// The last moment at which the replica was complete, while it is not. None: never, or the node has been away since.
     complete_at: Option<BootTime>,
 }
@@ -98,15 +129,20 @@ impl ReplicationStatus {
             || matches!(replica.progress, Progress::NotReplicated(_))
     }
 
-    /// Takes whether this node is in quarantine. Call it before [`Self::on_role`].
-    pub fn on_quarantine(&mut self, now: BootTime, is_quarantined: bool) {
-        if std::mem::replace(&mut self.is_quarantined, is_quarantined) && !is_quarantined {
-            self.first_beat_deadline = Some(now.after(STREAM_OPEN_TIMEOUT));
-        }
+    /// Returns whether they are new.
+    fn on_findings(&mut self, kind: DataKind, findings: Findings) -> bool {
+        let replica = &mut self.replicas[kind as usize];
+        let is_new = replica.findings != findings;
+        replica.findings = findings;
+        is_new
     }
 
     /// Takes this node's role, and whether any node is active.
-    pub fn on_role(&mut self, now: BootTime, is_active: bool, has_active: bool) {
+    pub fn on_role(&mut self, now: BootTime, role: Role, has_active: bool) {
+        let (is_active, is_quarantined) = (role == Role::Active, role == Role::Quarantined);
+        if std::mem::replace(&mut self.is_quarantined, is_quarantined) && !is_quarantined {
+            self.first_beat_deadline = Some(now.after(STREAM_OPEN_TIMEOUT));
+        }
         if std::mem::replace(&mut self.is_active, is_active) {
             for replica in &mut self.replicas {
                 replica.complete_at = Some(now);
@@ -201,6 +237,11 @@ impl ProgressReporter {
         self.replication
             .send_if_modified(|replication| replication.on_progress(now(), self.kind, progress));
     }
+
+    pub fn report_findings(&self, findings: Findings) {
+        self.replication
+            .send_if_modified(|replication| replication.on_findings(self.kind, findings));
+    }
 }
 
 /// The progress of data that comes as a list followed by changes, and goes into this node's Asterisk.
@@ -272,7 +313,7 @@ mod tests {
     /// A standby since second 0 that lacks nothing but files.
     fn standby() -> ReplicationStatus {
         let mut replication = ReplicationStatus::default();
-        replication.on_role(at(0), false, true);
+        replication.on_role(at(0), Role::Standby, true);
         for kind in [
             DataKind::Registrations,
             DataKind::AstDb,
@@ -311,13 +352,12 @@ mod tests {
     #[test]
     fn node_is_not_ready_between_its_quarantine_and_the_first_beat() {
         let mut replication = ReplicationStatus::default();
-        replication.on_quarantine(at(0), true);
-        replication.on_quarantine(at(10), false);
-        replication.on_role(at(10), false, false);
+        replication.on_role(at(0), Role::Quarantined, false);
+        replication.on_role(at(10), Role::Standby, false);
         assert!(replication.is_catching_up(at(14)));
         assert_eq!(replication.next_deadline(at(14)), Some(at(15)));
         assert!(!replication.is_catching_up(at(15)), "no node is active");
-        replication.on_role(at(11), true, true);
+        replication.on_role(at(11), Role::Active, true);
         assert!(!replication.is_catching_up(at(11)), "it is active itself");
     }
 
@@ -370,9 +410,9 @@ mod tests {
     #[test]
     fn demoted_node_is_current() {
         let mut replication = standby();
-        replication.on_role(at(1), true, true);
+        replication.on_role(at(1), Role::Active, true);
         assert_eq!(replication.status(at(900)), []);
-        replication.on_role(at(900), false, true);
+        replication.on_role(at(900), Role::Standby, true);
         assert_eq!(files(&replication, 901), (CopyLevel::Current, false));
     }
 }

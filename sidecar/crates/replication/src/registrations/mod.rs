@@ -20,7 +20,7 @@ mod sample_tests;
 mod service_clock;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_core::MAX_NODES;
@@ -38,6 +38,7 @@ use self::replica::Step;
 use crate::link::{LinkEvent, PeerLinks, Replicator};
 use crate::metrics::KeyValueMetrics;
 use crate::status::{ApplyState, Progress, ProgressReporter, SyncProgress};
+use crate::sync::SyncRequest;
 use crate::task_queue::Job;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
@@ -54,6 +55,12 @@ pub struct Inputs {
     pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
     /// This node runs an Asterisk as a standby too.
     pub is_hot: bool,
+    pub is_vote_only: bool,
+    /// This node's seat.
+    pub seat: usize,
+    /// When AstDB, which has the contacts, was last written before this sidecar started.
+    pub astdb_written_at: Option<SystemTime>,
+    pub sync_requests: mpsc::Receiver<SyncRequest>,
     pub links: PeerLinks,
     /// Requests to the replica from other tasks.
     pub jobs: mpsc::Receiver<Job<RegistrationReplica>>,
@@ -98,6 +105,7 @@ pub async fn run(mut inputs: Inputs) {
                 None => return,
             },
             Some(job) = inputs.jobs.recv() => job(&mut replication.replica),
+            Some(request) = inputs.sync_requests.recv() => drop(request.done.send(())),
             changed = inputs.role.changed() => {
                 let role = *inputs.role.borrow_and_update();
                 replication.on_role_change(role);
