@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::copied_folders;
+use crate::duration::ShortDuration;
 use crate::files::ConfigSource;
 use crate::pod_parts;
 use crate::storage::{self, StorageSpec};
@@ -90,6 +91,9 @@ pub struct AsteriskSpec {
         )
     )]
     pub copied_folders: Vec<String>,
+    /// How long the standbys keep voicemail, files and AstDB keys that were deleted on the active. With 0s they delete at once. Default: 24h.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_retention: Option<ShortDuration>,
     /// Environment of the Asterisk container, such as TZ for its time zone. Asterisk's files read it with ENV(NAME).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), transform = pod_parts::brief)]

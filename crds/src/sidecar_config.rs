@@ -2,11 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::calls::CallsSpec;
 use crate::cluster::{FailoverSpec, PortSpec, StandbyMode, TrunkPolicy};
+use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 use crate::names;
 use crate::sidecar_doors::DoorsConfig;
@@ -159,6 +161,9 @@ pub struct AsteriskConfig {
     /// Further folders whose files every node has, as Asterisk names them; the same on all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copied_folders: Vec<PathBuf>,
+    /// How long this node keeps what was deleted on the active. Default: a day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trash_retention: Option<ShortDuration>,
 }
 
 impl AsteriskConfig {
@@ -168,6 +173,12 @@ impl AsteriskConfig {
         let is_usual = voicemail.ends_with("var/spool/asterisk/voicemail");
         let root = voicemail.ancestors().nth(4).filter(|_| is_usual);
         root.unwrap_or(Path::new("/")).to_owned()
+    }
+
+    /// How long deleted items stay in the trash.
+    pub fn trash_retention(&self) -> Duration {
+        self.trash_retention
+            .map_or(Duration::from_hours(24), ShortDuration::get)
     }
 
     /// Where voicemail is.

@@ -237,6 +237,7 @@ impl BareHosts {
                 voicemail_dir: (self.settings.release != Release::First)
                     .then(|| self.voicemail(index)),
                 copied_folders: Vec::new(),
+                trash_retention: None,
             },
             record_dir: home.join("record"),
             network: self.network(),

@@ -1956,6 +1956,12 @@ spec:
                       - whenUnsatisfiable
                       type: object
                     type: array
+                  trashRetention:
+                    description: 'How long the standbys keep voicemail, files and AstDB keys that were deleted on the active. With 0s they delete at once. Default: 24h.'
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
                   trunks:
                     default: ActiveOnly
                     description: |-

@@ -89,6 +89,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
             standby: cluster.standby,
             voicemail_dir: None,
             copied_folders: cluster.copied_folders.iter().map(Into::into).collect(),
+            trash_retention: cluster.trash_retention,
         },
         record_dir: "/run/pbx-ha/record".into(),
         network: cluster.vip_config.clone(),

@@ -17,6 +17,7 @@ use pbx_crds::cluster::{
     FailoverSpec, NetworkSpec, PbxClusterSpec, PullPolicy, ServiceSpec, StandbyMode, TrunkPolicy,
 };
 use pbx_crds::doors::DoorsSpec;
+use pbx_crds::duration::ShortDuration;
 use pbx_crds::files::ConfigSource;
 use pbx_crds::network::{NetworkMode, sidecar_network};
 use pbx_crds::sidecar_config::NetworkConfig;
@@ -58,6 +59,8 @@ pub struct ValidatedCluster {
     pub standby: StandbyMode,
     /// Further folders that are replicated to every node.
     pub copied_folders: Vec<String>,
+    /// How long the standbys keep deleted items.
+    pub trash_retention: Option<ShortDuration>,
     /// Resources of the Asterisk container.
     pub resources: Option<ResourceRequirements>,
     /// Overrides the sidecar's default resources.
@@ -212,6 +215,7 @@ pub fn validate(
         trunks: asterisk.trunks,
         standby: asterisk.standby,
         copied_folders: asterisk.copied_folders,
+        trash_retention: asterisk.trash_retention,
         resources: asterisk.resources,
         sidecar_resources: asterisk.sidecar_resources,
         seed_resources: asterisk.seed_resources,

@@ -17,6 +17,7 @@ pub mod status;
 pub mod sync;
 mod task_queue;
 mod transfer;
+pub mod trash;
 mod voicemail;
 
 use std::path::PathBuf;
@@ -37,6 +38,7 @@ use crate::metrics::ReplicationMetrics;
 use crate::status::{DataKind, Findings, ProgressReporter, ReplicationStatus};
 pub use crate::sync::SyncRequest;
 use crate::task_queue::TaskQueue;
+use crate::trash::Trash;
 
 /// This node, its peers, and where Asterisk keeps its data.
 #[derive(Clone, Debug)]
@@ -93,6 +95,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
         status,
         metrics,
     } = inputs;
+    let _trash = Trash::start(&settings, metrics.trash);
     let mut links = |service| PeerLinks {
         service,
         dialer: dialer.clone(),

@@ -5,6 +5,8 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use crate::trash::TrashMetrics;
+
 /// The metrics of all replication. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ReplicationMetrics {
@@ -12,6 +14,7 @@ pub struct ReplicationMetrics {
     pub(crate) astdb: KeyValueMetrics,
     pub(crate) voicemail: VoicemailMetrics,
     pub(crate) files: FilesMetrics,
+    pub(crate) trash: TrashMetrics,
 }
 
 impl ReplicationMetrics {
@@ -44,6 +47,7 @@ impl ReplicationMetrics {
             },
             voicemail: VoicemailMetrics::new(metrics_registry),
             files: FilesMetrics::new(metrics_registry),
+            trash: TrashMetrics::new(metrics_registry),
         }
     }
 }

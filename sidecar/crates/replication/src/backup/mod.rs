@@ -11,6 +11,7 @@
 
 mod archive_reader;
 mod format;
+pub(crate) mod placing;
 mod report;
 mod restore;
 mod revisions;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::export::{ExportedFile, MessageCounts, count, save, why_inaccessible};
+use super::folder::StoreError;
 use super::import::{ImportOutcome, Staging};
-use super::store::StoreError;
 
 const INBOX: &str = "default/100/INBOX";
 

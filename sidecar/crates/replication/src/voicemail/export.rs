@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File as DiskFile};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use rustix::fs::{Access, access};
 
+use super::folder::{
+    FileVersion, MAX_FILE_BYTES, ScannedFile, StoreError, list_files, mailboxes, store_error_at,
+};
 use super::lock::LOCK_FILE;
-use super::mailbox::MAX_FILE_BYTES;
-use super::store::{FileVersion, ScannedFile, StoreError, list_files, mailboxes, store_error_at};
-use crate::disk::{DiskError, RawPath, is_owned_by_other_user, open};
+use crate::disk::{RawPath, is_owned_by_other_user, open};
 
 /// Limit on rescans of a mailbox whose owner keeps deleting messages.
 const MAX_RESCANS: usize = 10;
@@ -61,7 +62,7 @@ pub fn why_inaccessible(root: &Path) -> Option<&'static str> {
 pub fn count(root: &Path) -> Result<MessageCounts, StoreError> {
     let mut counts = MessageCounts::default();
     for name in mailboxes(root)? {
-        for group in message_groups(&listed(&root.join(&name))?) {
+        for group in message_groups(&list_files(&root.join(&name))?) {
             if is_too_long(group) {
                 counts.too_long += 1;
             } else {
@@ -91,7 +92,7 @@ fn save_mailbox<E: From<StoreError>>(
     let folder = root.join(name);
     let (mut saved, mut numbers) = (BTreeSet::new(), BTreeMap::new());
     for _ in 0..MAX_RESCANS {
-        let scanned = listed(&folder)?;
+        let scanned = list_files(&folder)?;
         let mut found_new = false;
         for group in message_groups(&scanned) {
             // A message without a text file is being recorded or removed.
@@ -129,18 +130,6 @@ fn save_mailbox<E: From<StoreError>>(
         }
     }
     Ok(())
-}
-
-/// The files of a mailbox; one that is not there has none. Locks are left alone.
-pub(super) fn listed(mailbox: &Path) -> Result<Vec<ScannedFile>, StoreError> {
-    match list_files(mailbox, UNIX_EPOCH) {
-        Err(StoreError::Disk(DiskError::Io { source, .. }))
-            if source.kind() == ErrorKind::NotFound =>
-        {
-            Ok(Vec::new())
-        }
-        listed => listed,
-    }
 }
 
 /// The files of a message, or of a greeting in several formats, are beside each other.

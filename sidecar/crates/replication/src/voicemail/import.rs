@@ -14,14 +14,16 @@ use std::time::{Duration, UNIX_EPOCH};
 use pbx_crds::error_chain::chain;
 use sha2::{Digest as _, Sha256};
 
-use super::export::{listed, message_groups, parent, text_file};
-use super::lock::FolderLock;
-use super::mailbox::{MAX_FILE_BYTES, is_mailbox_file};
-use super::store::{
-    MAX_FILES, ScannedFile, Store, StoreError, digest, finish_digest, mailboxes, store_error_at,
+use super::export::{message_groups, parent, text_file};
+use super::folder::{
+    MAX_FILE_BYTES, MAX_FILES, ScannedFile, StoreError, list_files, mailboxes, store_error_at,
 };
-use crate::disk::{RawPath, open};
+use super::lock::FolderLock;
+use super::names::is_mailbox_file;
+use crate::disk::{self, RawPath, open};
 
+/// Left free on the disk, which Asterisk needs for more than voicemail.
+const RESERVED_BYTES: u64 = 100 << 20;
 /// The staging folder.
 const RESTORE_DIR: &str = "pbx-ha-restore";
 /// Asterisk's highest message number.
@@ -44,13 +46,13 @@ pub enum ImportOutcome {
 /// Staged files; removed on drop.
 #[derive(Debug)]
 pub struct Staging {
-    store: Store,
+    root: PathBuf,
     files: usize,
 }
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        if let Err(error) = clear(&self.store.root) {
+        if let Err(error) = clear(&self.root) {
             tracing::warn!(error = %chain(&error), "cannot remove the staged files of a restore: remove them manually");
         }
     }
@@ -69,8 +71,7 @@ impl Staging {
     /// `root` is the voicemail folder.
     pub fn begin(root: PathBuf) -> Result<Self, StoreError> {
         clear(&root)?;
-        let store = Store::new(root);
-        Ok(Self { store, files: 0 })
+        Ok(Self { root, files: 0 })
     }
 
     /// Stages a file from `read`; returns whether it belongs to a mailbox.
@@ -88,10 +89,10 @@ impl Staging {
             return Err(StoreError::LimitExceeded(path.to_owned()).into());
         }
         let relative = Path::new(RESTORE_DIR).join(path);
-        self.store
-            .create_dirs(relative.parent().unwrap_or(&relative))?;
-        self.store.check_free_space(bytes)?;
-        let staged_path = self.store.root.join(&relative);
+        disk::create_dirs(&self.root, relative.parent().unwrap_or(&relative))
+            .map_err(StoreError::from)?;
+        disk::check_free_space(&self.root, bytes, |_| RESERVED_BYTES).map_err(StoreError::from)?;
+        let staged_path = self.root.join(&relative);
         let failed = store_error_at(&staged_path);
         let mut handle = DiskFile::create(&staged_path).map_err(&failed)?;
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -107,7 +108,7 @@ impl Staging {
             .set_times(times)
             .and_then(|()| handle.set_permissions(Permissions::from_mode(0o640)));
         result
-            .and_then(|()| self.store.inherit_owner(&staged_path))
+            .and_then(|()| disk::inherit_owner(&self.root, &staged_path))
             .map_err(&failed)?;
         Ok(true)
     }
@@ -119,10 +120,10 @@ impl Staging {
         is_active: impl Fn() -> bool,
         mut report: impl FnMut(&Path, bool, ImportOutcome),
     ) -> Result<(), StoreError> {
-        let staged_dir = self.store.root.join(RESTORE_DIR);
+        let staged_dir = self.root.join(RESTORE_DIR);
         for name in mailboxes(&staged_dir)? {
-            let staged = listed(&staged_dir.join(&name))?;
-            let mailbox = TargetMailbox::read(&self.store, &name);
+            let staged = list_files(&staged_dir.join(&name))?;
+            let mailbox = TargetMailbox::read(&self.root, &name);
             let mut mailbox = match mailbox {
                 Ok(mailbox) => mailbox,
                 Err(error) => {
@@ -163,7 +164,7 @@ type Locked = Option<(FolderLock, u32)>;
 
 /// The mailbox that is added to.
 struct TargetMailbox<'a> {
-    store: &'a Store,
+    root: &'a Path,
     name: &'a RawPath,
     /// IDs of its messages.
     messages: BTreeSet<String>,
@@ -172,18 +173,18 @@ struct TargetMailbox<'a> {
 }
 
 impl<'a> TargetMailbox<'a> {
-    fn read(store: &'a Store, name: &'a RawPath) -> Result<Self, StoreError> {
-        store.create_dirs(name.as_ref())?;
-        let folder = store.root.join(name);
+    fn read(root: &'a Path, name: &'a RawPath) -> Result<Self, StoreError> {
+        disk::create_dirs(root, name.as_ref())?;
+        let folder = root.join(name);
         let (mut messages, mut others) = (BTreeSet::new(), BTreeMap::new());
-        for group in message_groups(&listed(&folder)?) {
+        for group in message_groups(&list_files(&folder)?) {
             match text_file(group) {
                 Some(text) => drop(messages.insert(message_id(&folder.join(&text.relative_path))?)),
                 None => drop(others.insert(stem(&group[0].relative_path), group.to_vec())),
             }
         }
         Ok(Self {
-            store,
+            root,
             name,
             messages,
             others,
@@ -221,8 +222,8 @@ impl<'a> TargetMailbox<'a> {
     ) -> Result<ImportOutcome, StoreError> {
         let relative = Path::new(self.name.as_ref()).join(parent(&group[0].relative_path));
         if lock.is_none() {
-            self.store.create_dirs(&relative)?;
-            let folder = self.store.root.join(&relative);
+            disk::create_dirs(&self.root, &relative)?;
+            let folder = self.root.join(&relative);
             let acquired = FolderLock::acquire(&folder).map_err(store_error_at(&folder))?;
             *lock = Some((acquired, next_number(&folder)?));
         }
@@ -238,7 +239,7 @@ impl<'a> TargetMailbox<'a> {
         let mut files: Vec<&RawPath> = group.iter().map(|file| &file.relative_path).collect();
         files.sort_by_key(|relative_path| relative_path.is_text());
         for relative_path in files {
-            let to = self.store.root.join(self.name);
+            let to = self.root.join(self.name);
             let to = to.join(relative_path.renumbered(*next));
             fs::rename(staged_dir.join(relative_path), &to).map_err(store_error_at(&to))?;
         }
@@ -253,7 +254,7 @@ impl<'a> TargetMailbox<'a> {
         group: &[ScannedFile],
         replaces: bool,
     ) -> Result<ImportOutcome, StoreError> {
-        let folder = self.store.root.join(self.name);
+        let folder = self.root.join(self.name);
         let known = self.others.get(&stem(&group[0].relative_path));
         if let Some(known) = known {
             if content_digests(&folder, known)? == content_digests(staged_dir, group)? {
@@ -271,22 +272,22 @@ impl<'a> TargetMailbox<'a> {
         }
         for file in group {
             let relative = Path::new(self.name.as_ref()).join(&file.relative_path);
-            self.store
-                .create_dirs(relative.parent().unwrap_or(&relative))?;
-            let to = self.store.root.join(relative);
+            disk::create_dirs(&self.root, relative.parent().unwrap_or(&relative))?;
+            let to = self.root.join(relative);
             fs::rename(staged_dir.join(&file.relative_path), &to).map_err(store_error_at(&to))?;
         }
         Ok(ImportOutcome::Restored)
     }
 }
 
-fn content_digests(
-    folder: &Path,
-    files: &[ScannedFile],
-) -> Result<BTreeSet<super::mailbox::Digest>, StoreError> {
-    let digests = files
-        .iter()
-        .map(|file| digest(&folder.join(&file.relative_path), file.state));
+fn content_digests(folder: &Path, files: &[ScannedFile]) -> Result<BTreeSet<[u8; 32]>, StoreError> {
+    let digests = files.iter().map(|file| {
+        let path = folder.join(&file.relative_path);
+        let mut hasher = Sha256::new();
+        let read = open(&path).and_then(|mut file| std::io::copy(&mut file, &mut hasher));
+        read.map_err(store_error_at(&path))?;
+        Ok(hasher.finalize().into())
+    });
     digests.collect()
 }
 
@@ -305,7 +306,7 @@ fn message_id(text: &Path) -> Result<String, StoreError> {
     let id = lines.find_map(|line| line.strip_prefix(b"msg_id="));
     let id = id.map(<[u8]>::trim_ascii).filter(|id| !id.is_empty());
     Ok(id.map_or_else(
-        || format!("{:x?}", finish_digest(Sha256::new_with_prefix(&bytes))),
+        || format!("{:x?}", Sha256::digest(&bytes)),
         |id| String::from_utf8_lossy(id).into_owned(),
     ))
 }

@@ -1,77 +1,14 @@
 //! The wire format of a mailbox: its files by name and digest. Pure.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{RawPath, is_reserved};
-
-/// A longer file is not replicated: an hour of audio has 58 MB as a WAV file.
-pub const MAX_FILE_BYTES: u64 = 256 << 20;
-
-/// The prefix of a message's file names.
-const MESSAGE_PREFIX: &[u8] = b"msg";
+use super::folder::MAX_FILE_BYTES;
+use crate::disk::RawPath;
 
 /// A SHA-256, as four numbers.
 pub type Digest = [u64; 4];
-
-/// Of a mailbox below the folder of voicemail (`default/100`), or of a file below its mailbox (`INBOX/msg0000.txt`).
-impl RawPath {
-    /// Whether the path has only normal components, as many as one of `counts`, and so cannot escape its folder.
-    fn has_depth(&self, counts: &[usize]) -> bool {
-        self.component_count()
-            .is_some_and(|depth| counts.contains(&depth))
-    }
-
-    /// Context and number of a mailbox, where they are text.
-    pub fn context_and_number(&self) -> Option<(&str, &str)> {
-        self.as_ref().to_str()?.split_once('/')
-    }
-
-    /// The text that belongs to a recording. Asterisk counts these.
-    pub fn is_text(&self) -> bool {
-        self.as_ref().extension() == Some(OsStr::new("txt"))
-    }
-
-    /// Whether a file is the text of a message.
-    pub fn is_message_text(&self) -> bool {
-        self.is_text() && self.is_message_file()
-    }
-
-    /// Whether a file is the text or the audio of a message.
-    pub fn is_message_file(&self) -> bool {
-        let name = self.as_ref().file_name().unwrap_or_default();
-        name.as_bytes().starts_with(MESSAGE_PREFIX)
-    }
-
-    /// The number of the message that a file belongs to.
-    pub fn number(&self) -> Option<u32> {
-        let (_, stem) = self.message_key();
-        let digits = std::str::from_utf8(stem.strip_prefix(MESSAGE_PREFIX)?).ok()?;
-        digits.parse().ok()
-    }
-
-    /// The same file of a message with another number.
-    #[must_use]
-    pub fn renumbered(&self, number: u32) -> Self {
-        let (folder, stem) = self.message_key();
-        let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
-        let mut renamed = format!("msg{number:04}").into_bytes();
-        renamed.extend(&name[stem.len()..]);
-        let folder = folder.unwrap_or(Path::new(""));
-        folder.join(OsStr::from_bytes(&renamed)).into()
-    }
-
-    /// A key that all files of one message share.
-    pub fn message_key(&self) -> (Option<&Path>, &[u8]) {
-        let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
-        let stem = name.split(|byte| *byte == b'.').next();
-        (self.as_ref().parent(), stem.unwrap_or_default())
-    }
-}
 
 /// A file of a mailbox.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,32 +70,6 @@ impl Mailbox {
     }
 }
 
-/// Whether a path below the folder of voicemail is that of a file that Asterisk keeps in a mailbox: `default/100/INBOX/msg0000.txt`.
-pub fn is_mailbox_file(path: &Path) -> bool {
-    RawPath::from(path.to_owned()).has_depth(&[3, 4])
-        && !path.iter().next().is_some_and(is_reserved)
-        && !path.iter().any(is_temporary)
-}
-
-/// A lock of Asterisk's: `.lock`, and `.lock-…` while it is taken.
-pub fn is_lock(name: &OsStr) -> bool {
-    name.as_bytes().starts_with(b".lock")
-}
-
-/// Whether a name is temporary or hidden. Messages are recorded in `tmp`, `unavail.tmp.wav` will be a greeting, and `msg0000-bak.wav` exists while its
-/// message is forwarded.
-pub fn is_temporary(name: &OsStr) -> bool {
-    let name = name.as_bytes();
-    let mut parts = name.split(|byte| *byte == b'.');
-    let stem = parts.next().unwrap_or_default();
-    stem.is_empty()
-        || name == b"tmp"
-        || name == b"lock"
-        || stem.ends_with(b"-bak")
-        || stem.ends_with(b"-prepend")
-        || parts.any(|part| part == b"tmp")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -197,58 +108,6 @@ mod tests {
                 "{name} {relative_path}"
             );
         }
-    }
-
-    #[test]
-    fn temporary_files_are_recognized() {
-        for name in [
-            "tmp",
-            "unavail.tmp.wav",
-            "msg0001-bak.txt",
-            ".nfs1",
-            ".lock",
-            "lock",
-            "a-prepend.gsm",
-        ] {
-            assert!(is_temporary(OsStr::new(name)), "{name}");
-        }
-        for name in [
-            "INBOX",
-            "msg0001.txt",
-            "unavail.wav",
-            "temp.wav",
-            "secret.conf",
-        ] {
-            assert!(!is_temporary(OsStr::new(name)), "{name}");
-        }
-    }
-
-    #[test]
-    fn mailbox_files_are_recognized() {
-        for path in ["default/100/INBOX/msg0000.txt", "default/100/unavail.wav"] {
-            assert!(is_mailbox_file(Path::new(path)), "{path}");
-        }
-        for path in [
-            "default/100",
-            "default/100/a/b/c",
-            "default/../100/a",
-            "/default/100/a",
-            "pbx-ha-kept/100/a",
-            "default/100/tmp/a",
-            "default/100/INBOX/.lock",
-            "",
-        ] {
-            assert!(!is_mailbox_file(Path::new(path)), "{path}");
-        }
-    }
-
-    #[test]
-    fn a_message_gets_another_number() {
-        let relative_path: RawPath = "INBOX/msg0007.wav".into();
-        assert_eq!(relative_path.number(), Some(7));
-        assert_eq!(relative_path.renumbered(12), "INBOX/msg0012.wav".into());
-        assert_eq!(RawPath::from("unavail.wav").number(), None);
-        assert_eq!(RawPath::from("msg.txt").number(), None);
     }
 
     #[test]

@@ -12,10 +12,12 @@ mod apply;
 #[cfg(test)]
 mod archive_tests;
 pub mod export;
+pub mod folder;
 pub mod import;
 mod lock;
 mod mailbox;
 mod mwi;
+pub mod names;
 mod plan;
 mod receiver;
 #[cfg(test)]
@@ -35,12 +37,12 @@ use pbx_support::clock::now;
 use pbx_support::role::{RoleState, SCAN_DELAY};
 use tokio::sync::{mpsc, watch};
 
+pub use self::folder::StoreError;
 use self::mwi::MwiRefresh;
 pub use self::mwi::refresh_all_mwi;
 use self::receiver::MailboxReceiver;
 use self::sender::{MailboxSender, Offer};
 use self::store::Store;
-pub use self::store::StoreError;
 use crate::disk::DiskThread;
 use crate::link::PeerLinks;
 use crate::metrics::VoicemailMetrics;

@@ -5,65 +5,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::fs::{self, DirEntry, Metadata};
+use std::fs::{self, DirEntry};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use pbx_crds::error_chain::chain;
 use sha2::{Digest as _, Sha256};
-use thiserror::Error;
 
-use super::mailbox::{Digest, MAX_FILE_BYTES, Mailbox, MailboxFile, is_lock, is_temporary};
+use super::folder::{FileVersion, MAX_FILE_BYTES, MAX_FILES};
+pub(super) use super::folder::{StoreError, store_error_at};
+use super::mailbox::{Digest, Mailbox, MailboxFile};
+use super::names::{is_lock, is_temporary};
 use super::tombstones::Tombstones;
-use crate::disk::{DiskError, RawPath, io_error_at, is_reserved, modified_ns, open};
+use crate::disk::{RawPath, is_reserved, open};
 
-/// Limit on scanned files: 15 MiB of the sidecar's memory.
-pub(super) const MAX_FILES: usize = 50_000;
 /// Read limit per scan, so that a new message does not wait for all old ones.
 const MAX_READ_BYTES_PER_SCAN: u64 = 32 << 20;
 /// No Asterisk holds a lock for so long; it gives up after five seconds itself.
 const STALE_LOCK_AGE: Duration = Duration::from_mins(1);
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Why a store operation failed.
-#[derive(Debug, Error)]
-pub enum StoreError {
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The file changed during the operation.
-    #[error("{} was changed while it was read", .0.display())]
-    Changed(PathBuf),
-    /// The peer sent invalid data.
-    #[error("a peer sent a mailbox with invalid paths: run the same version on all nodes")]
-    InvalidPath,
-    /// This node is active, so its files must not be replaced.
-    #[error("this node serves by now")]
-    IsActive,
-    /// Only the serving node's mailboxes are added to.
-    #[error("this node serves no more: restore the archive again at the node that does")]
-    NotActive,
-    /// An archive exceeds the limit on file size or count.
-    #[error(
-        "{} is too much: a file may have {} MiB, and an archive {MAX_FILES} files of voicemail",
-        .0.display(), MAX_FILE_BYTES >> 20
-    )]
-    LimitExceeded(PathBuf),
-}
-
 /// All mailboxes published for replication.
 pub type Mailboxes = BTreeMap<RawPath, Arc<Mailbox>>;
-
-/// The metadata that identifies a version of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FileVersion {
-    inode: u64,
-    pub(super) bytes: u64,
-    pub(super) modified_ns: u64,
-    mode: u32,
-}
 
 /// A file that was seen.
 #[derive(Clone, Debug)]
@@ -353,17 +318,6 @@ impl Store {
     }
 }
 
-impl FileVersion {
-    pub(super) fn of(metadata: &Metadata) -> Self {
-        Self {
-            inode: metadata.ino(),
-            bytes: metadata.len(),
-            modified_ns: modified_ns(metadata),
-            mode: metadata.mode() & 0o777,
-        }
-    }
-}
-
 /// Names of all mailboxes, in order: the folders in the folders of contexts.
 pub(super) fn mailboxes(root: &Path) -> Result<Vec<RawPath>, StoreError> {
     let mut names = Vec::new();
@@ -479,10 +433,4 @@ pub(super) fn finish_digest(hasher: Sha256) -> Digest {
         u64::from_be_bytes(bytes.expect("it has 32 bytes"))
     };
     std::array::from_fn(number)
-}
-
-/// Adds the path to an I/O error.
-pub(super) fn store_error_at(path: &Path) -> impl Fn(io::Error) -> StoreError + use<> {
-    let failed = io_error_at(path);
-    move |source| failed(source).into()
 }

@@ -1,0 +1,189 @@
+//! Tests of the trash on a real folder.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, symlink};
+
+use jiff::SignedDuration;
+use tempfile::TempDir;
+
+use super::batch::{Batch, BatchName};
+use super::*;
+
+const INBOX: &str = "/var/spool/asterisk/voicemail/default/100/INBOX";
+const MONITOR: &str = "/var/spool/asterisk/monitor";
+
+struct Node {
+    file_system: TempDir,
+    trash: Trash,
+}
+
+fn at(seconds: i64) -> Timestamp {
+    "2026-12-01T08:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_secs(seconds)
+}
+
+impl Node {
+    fn new() -> Self {
+        let file_system = tempfile::tempdir().unwrap();
+        let trash = Trash::in_folder(file_system.path());
+        Self { file_system, trash }
+    }
+
+    fn restart(&mut self, retention: Duration) {
+        self.trash = Trash::new(self.file_system.path(), retention, TrashMetrics::default());
+    }
+
+    fn path(&self, seen_as: &str) -> PathBuf {
+        self.file_system.path().join(&seen_as[1..])
+    }
+
+    fn write(&self, seen_as: &str, text: &str) -> (PathBuf, PathBuf) {
+        let path = self.path(seen_as);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        (path, seen_as.into())
+    }
+
+    fn discard(&self, files: &[(PathBuf, PathBuf)], now: Timestamp) {
+        self.trash.store().discard_files(files, now).unwrap();
+        let is_there = |(path, _): &(PathBuf, PathBuf)| path.symlink_metadata().is_ok();
+        assert!(!files.iter().any(is_there));
+    }
+
+    fn discard_recording(&self, name: &str, text: &str, now: Timestamp) {
+        self.discard(&[self.write(&format!("{MONITOR}/{name}"), text)], now);
+    }
+
+    /// `name=content` of each file and key, the oldest first.
+    fn contents(&self) -> Vec<String> {
+        let entries = fs::read_dir(self.path(FOLDER)).into_iter().flatten();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
+        paths.sort_by_key(|path| BatchName::parse(path.file_name().unwrap().to_str().unwrap()));
+        let mut contents = Vec::new();
+        for path in paths {
+            let batch = Batch::read(&path).unwrap();
+            for (name, _) in batch.files {
+                let text = fs::read_to_string(path.join(&name)).unwrap_or("a link".into());
+                contents.push(format!("{}={text}", name.display()));
+            }
+            let keys = batch.keys.iter();
+            contents.extend(keys.map(|key| format!("{}={}", key.key, key.value)));
+        }
+        contents
+    }
+}
+
+#[test]
+fn messages_of_one_name_and_one_second_are_all_kept() {
+    let node = Node::new();
+    for id in ["a", "b"] {
+        let files = ["txt", "wav"].map(|kind| node.write(&format!("{INBOX}/msg0000.{kind}"), id));
+        node.discard(&files, at(0));
+    }
+    assert_eq!(
+        node.contents(),
+        [
+            "msg0000.txt=a",
+            "msg0000.wav=a",
+            "msg0000.txt=b",
+            "msg0000.wav=b"
+        ]
+    );
+}
+
+#[test]
+fn links_are_kept_as_links_and_missing_files_are_no_error() {
+    let node = Node::new();
+    let (target, _) = node.write(&format!("{MONITOR}/a.wav"), "a");
+    let link = format!("{MONITOR}/link.wav");
+    symlink("a.wav", node.path(&link)).unwrap();
+    let link = [(node.path(&link), link.into())];
+    node.discard(&link, at(0));
+    node.discard(&link, at(0));
+    assert_eq!(node.contents(), ["link.wav=a link"]);
+    assert!(target.exists());
+}
+
+#[test]
+fn items_expire_also_after_a_restart() {
+    let mut node = Node::new();
+    node.discard_recording("a.wav", "a", at(0));
+    let keys = [("/CF/100".into(), "line\nbreak".into())];
+    node.trash.store().discard_keys(&keys, at(100));
+    node.restart(Duration::from_secs(200));
+    while node.trash.store().expire_oldest(at(199)) {}
+    assert_eq!(node.contents(), ["a.wav=a", "/CF/100=line\nbreak"]);
+    while node.trash.store().expire_oldest(at(200)) {}
+    assert_eq!(node.contents(), ["/CF/100=line\nbreak"]);
+}
+
+#[test]
+fn no_retention_deletes_at_once_and_empties_the_trash() {
+    let mut node = Node::new();
+    node.discard_recording("a.wav", "a", at(50));
+    node.restart(Duration::ZERO);
+    // The clock was set back.
+    node.trash.check(at(0));
+    node.discard_recording("b.wav", "b", at(0));
+    node.trash.discard_keys(&[("/CF/100".into(), "200".into())]);
+    assert_eq!(node.contents(), [""; 0]);
+}
+
+#[test]
+fn the_oldest_items_make_room() {
+    let node = Node::new();
+    for (second, name) in (0..).zip(["a", "b", "c", "d"]) {
+        node.discard_recording(name, "12345", at(second));
+    }
+    let disk = |free_bytes| DiskSpace {
+        bytes: 8 << 30,
+        free_bytes,
+        lacks_inodes: false,
+    };
+    node.trash.give_way(disk(1 << 30));
+    assert_eq!(node.contents().len(), 4);
+    node.trash.give_way(disk((1 << 30) - 6));
+    assert_eq!(node.contents(), ["c=12345", "d=12345"]);
+    assert!(node.trash.make_room(1));
+    assert_eq!(node.contents(), ["d=12345"]);
+    assert!(node.trash.make_room(1 << 40));
+    assert!(!node.trash.make_room(1));
+}
+
+#[test]
+fn too_many_keys_displace_no_file() {
+    let node = Node::new();
+    node.discard_recording("a.wav", "a", at(0));
+    let key = |number| (format!("/busy/{number}"), "x".repeat(8000));
+    let keys: Vec<_> = (0..2500).map(key).collect();
+    node.trash.store().discard_keys(&keys, at(1));
+    let contents = node.contents();
+    assert_eq!(contents.len(), 1 + 1500);
+    assert_eq!(contents[0], "a.wav=a");
+    assert!(contents[1].starts_with("/busy/1000="));
+}
+
+#[test]
+fn files_go_even_if_the_trash_cannot_take_them() {
+    let node = Node::new();
+    node.write(FOLDER, "a file in the place of the folder");
+    node.discard_recording("a.wav", "a", at(0));
+    let folder = [(node.path(MONITOR), MONITOR.into())];
+    assert!(node.trash.discard_files(&folder).is_err());
+}
+
+#[test]
+fn files_of_another_file_system_are_copied_within_a_limit() {
+    let (node, other) = (Node::new(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let device = |folder: &TempDir| folder.path().metadata().unwrap().dev();
+    assert_ne!(device(&other), device(&node.file_system));
+    let file = |name: &str| (other.path().join(name), Path::new(MONITOR).join(name));
+    let (small, large) = (file("small.wav"), file("large.wav"));
+    fs::write(&small.0, "a").unwrap();
+    fs::File::create(&large.0)
+        .unwrap()
+        .set_len(1 << 30)
+        .unwrap();
+    node.discard(&[large], at(0));
+    node.discard(&[small], at(0));
+    assert_eq!(node.contents(), ["small.wav=a"]);
+}
