@@ -322,8 +322,10 @@ impl Controller {
         self.asterisk.abort_trunks_task();
     }
 
+    /// Also makes sure that the active's `queue_log` is not paused.
     pub(super) fn register_trunks(&self) {
         if let Some((built_config, _)) = self.serving_asterisk() {
+            spawn_local(built_config.clone().resume_queue_log());
             spawn_local(built_config.register_trunks());
         }
     }

@@ -1,6 +1,6 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
-//! (`trunk_registration.rs`), applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`],
+//! (`trunk_registration.rs`), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`],
 //! [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
 
 pub mod ami_client;
@@ -10,6 +10,7 @@ pub mod config;
 pub mod config_watch;
 pub mod drain;
 pub mod faults;
+pub mod queue_log;
 pub mod raw_text;
 pub mod responses;
 pub mod rollout;

@@ -17,7 +17,7 @@
 //! numbers in Asterisk's messages stay correct.
 //!
 //! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`,
-//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `ari.rs` and `contacts.rs` (registrations of
+//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
@@ -38,6 +38,7 @@ mod invalid_files;
 mod overrides;
 mod parser;
 mod path_rewrite;
+mod queue_log;
 mod restart;
 mod run_user;
 mod sample_filter;
@@ -61,9 +62,12 @@ pub use error::ConfigError;
 pub use expected::{ExpectedObjects, expected_objects};
 pub use hep::{HEP_PORT, capture_server};
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_ENDPOINT};
+pub use queue_log::QueueLogSettings;
+pub(crate) use queue_log::pause_file;
 pub use restart::{RestartReason, needs_restart};
 use run_user::RunUser;
 pub use snapshot::{Snapshot, activate};
+pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;
 pub use transports::Transport;
 use tree::{OnUnresolved, Tree};
@@ -110,6 +114,7 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     };
     let mut warnings = overrides::overlay(&mut sources, &settings)?;
     warnings.extend(run_user.warning());
+    queue_log::overlay(&mut sources.files, &settings.config_dir)?;
     hep::overlay(&mut sources.files);
     let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
     let files = sources.files;

@@ -125,6 +125,11 @@ pub fn activate(snapshot: &Snapshot, is_active: bool) -> io::Result<()> {
     set_link(&snapshot.config_dir, &target)
 }
 
+/// Whether Asterisk reads a standby's copy through this link.
+pub(crate) fn is_linked_to_standby(config_dir: &Path) -> bool {
+    fs::read_link(config_dir).is_ok_and(|target| target.ends_with(STANDBY))
+}
+
 fn set_link(link: &Path, target: &Path) -> io::Result<()> {
     let next = link.with_extension("next");
     match fs::remove_file(&next) {
@@ -135,7 +140,7 @@ fn set_link(link: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// The link that Asterisk reads through, below `out_dir`.
-pub(super) fn config_dir_of(out_dir: &Path) -> PathBuf {
+pub(crate) fn config_dir_of(out_dir: &Path) -> PathBuf {
     out_dir.join(CURRENT)
 }
 

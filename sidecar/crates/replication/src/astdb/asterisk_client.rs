@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, SequentialAmi};
+use pbx_asterisk::queue_log::QueueLog;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::timeout;
 use pbx_support::clock::now;
@@ -34,6 +35,7 @@ pub async fn serve(
         configured,
         reader: None,
         writer: None,
+        queue_log: configured.queue_log(),
         has_logged_error: false,
     };
     while let Some(step) = steps.recv().await {
@@ -69,6 +71,7 @@ struct AsteriskClient<'a> {
     reader: Option<SequentialAmi>,
     /// The connection for bursts of commands.
     writer: Option<Ami>,
+    queue_log: QueueLog,
     /// The failure has been logged.
     has_logged_error: bool,
 }
@@ -123,6 +126,12 @@ impl AsteriskClient<'_> {
             for action in actions(&change.key, before, value) {
                 let headers = action.headers.iter();
                 let headers: Vec<_> = headers.map(|(name, value)| (*name, &**value)).collect();
+                self.writer().await?;
+                if let Some(ami) = &self.writer
+                    && action.name.starts_with("Queue")
+                {
+                    self.queue_log.pause(ami).await;
+                }
                 match self.writer().await?.action(action.name, &headers).await {
                     // For example a queue that this node's files lack. The key is in the database regardless.
                     Err(error @ (AmiError::Refused { .. } | AmiError::Protocol { .. })) => {
@@ -131,6 +140,9 @@ impl AsteriskClient<'_> {
                     answer => drop(answer?),
                 }
             }
+        }
+        if let Some(ami) = &self.writer {
+            self.queue_log.resume(ami).await;
         }
         let writes = changes.iter().map(|change| Write {
             key: &change.key,
