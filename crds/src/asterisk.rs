@@ -80,8 +80,8 @@ pub struct AsteriskSpec {
     /// folders end with their pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageSpec>,
-    /// Further folders that are copied to every node, with their subfolders, such as /var/lib/asterisk/agi-bin. Recordings (monitor, recording, dictate)
-    /// and sounds and music added at run time are always copied. Voicemail and AstDB are copied separately.
+    /// Further folders that are copied to every node, with their subfolders, such as /var/lib/asterisk/agi-bin. Recordings (monitor, recording, dictate),
+    /// faxes (fax), and sounds and music added at run time are always copied. Voicemail and AstDB are copied separately.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(
         length(max = 32),
@@ -94,6 +94,11 @@ pub struct AsteriskSpec {
     /// How long the standbys keep voicemail, files and AstDB keys that were deleted on the active. With 0s they delete at once. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,
+    /// For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for GET /v1/call-records.
+    /// With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: 400.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 36500))]
+    pub call_record_retention_days: Option<i32>,
     /// Environment of the Asterisk container, such as TZ for its time zone. Asterisk's files read it with ENV(NAME).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100), transform = pod_parts::brief)]

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use kube::core::{Message, Rule};
 
-/// Always: recordings of calls (MixMonitor, ARI, Dictate), and sounds, music and callers' names that are recorded or uploaded at run time, where
-/// Asterisk, Debian and FreePBX keep them.
-pub const ALWAYS: [&str; 7] = [
+/// Always: recordings of calls (MixMonitor, ARI, Dictate), faxes, and sounds, music and callers' names that are recorded or uploaded at run time, where
+/// Asterisk, Debian and FreePBX keep them; and the [`CALL_RECORDS`].
+pub const ALWAYS: [&str; 9] = [
     "/var/spool/asterisk/monitor",
     "/var/spool/asterisk/recording",
     "/var/spool/asterisk/dictate",
@@ -14,7 +14,14 @@ pub const ALWAYS: [&str; 7] = [
     "/var/lib/asterisk/sounds/en/custom",
     "/var/lib/asterisk/moh",
     "/var/lib/asterisk/priv-callerintros",
+    "/var/spool/asterisk/fax",
+    CALL_RECORDS,
 ];
+
+/// Where the sidecars collect the CDR, CEL and `queue_log` lines of all nodes.
+pub const CALL_RECORDS: &str = "/var/spool/asterisk/call-records";
+/// How long they are kept by default: a year, and a month to evaluate it.
+pub const CALL_RECORD_RETENTION_DAYS: u32 = 400;
 
 /// The folder of the mailboxes.
 pub const VOICEMAIL: &str = "/var/spool/asterisk/voicemail";

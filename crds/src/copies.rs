@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 /// The reason of a problem, and of Redundant being False: a standby's copy is too old.
 pub const COPY_BEHIND: &str = "CopyBehind";
 
+/// The reason of a problem: the sidecar cannot read Asterisk's files of call records, or store their records.
+pub const CALL_RECORDS_FAILED: &str = "CallRecordsFailed";
+
 /// A node's copy of one kind of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
-use pbx_crds::copies::{COPY_BEHIND, why_behind};
+use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
     CONFIG_IGNORED, CONFIG_NOT_KEPT, FAULT_FOLLOWS, HEARS_NOBODY, HEARTBEATS_BLOCKED,
     LINK_TOO_SLOW, Problem, SIDECAR_UNREACHABLE, SIP_MISSING, TRAFFIC_FAILED,
@@ -272,7 +272,13 @@ fn standby_problem(observed: &Observed, name: &str) -> Option<Problem> {
 }
 
 fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
-    let harmless_reasons = [LINK_TOO_SLOW, CONFIG_IGNORED, CONFIG_NOT_KEPT, COPY_BEHIND];
+    let harmless_reasons = [
+        LINK_TOO_SLOW,
+        CONFIG_IGNORED,
+        CONFIG_NOT_KEPT,
+        COPY_BEHIND,
+        CALL_RECORDS_FAILED,
+    ];
     node_problem(observed, name)
         .filter(|problem| !harmless_reasons.contains(&problem.reason.as_str()))
 }

@@ -7,7 +7,7 @@ use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Condition, Input, Role};
 use pbx_crds::cluster::StandbyMode;
-use pbx_crds::copies::{COPY_BEHIND, why_behind};
+use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::report::{Problem, Report};
 use pbx_support::metrics::Reason;
@@ -112,6 +112,16 @@ impl Controller {
             reason: COPY_BEHIND.into(),
             message,
         });
+        let call_records = self
+            .channels
+            .replication
+            .borrow()
+            .call_records_error
+            .clone();
+        let call_records = call_records.map(|error| Problem {
+            reason: CALL_RECORDS_FAILED.into(),
+            message: format!("new call records stay on this node: {error}"),
+        });
         let inputs = ReportInputs {
             view,
             replication: &replication,
@@ -143,6 +153,7 @@ impl Controller {
                 .or(self.asterisk_config.problem())
                 .or(self.drills.problem())
                 .or(behind.as_ref())
+                .or(call_records.as_ref())
                 .or(slow.as_ref())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref()),

@@ -21,6 +21,7 @@ use pbx_crds::report::Report;
 use pbx_peer::stream::Service;
 use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::backup::Backups;
+use pbx_replication::call_records::CallRecords;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use crate::config::ValidatedConfig;
@@ -52,7 +53,7 @@ pub struct ListenerInputs {
 pub fn start(
     inputs: &ListenerInputs,
     peer_reports: mpsc::Receiver<reports::SeatReport>,
-    backups: Backups,
+    stored_data: (Backups, CallRecords),
     streams: &mut PeerStreams,
 ) {
     let (view, view_task) = view::follow(
@@ -73,5 +74,5 @@ pub fn start(
     let from_peers = streams.routes.subscribe(Service::Action);
     tokio::spawn(dispatcher.clone().serve_peers(from_peers));
     tokio::spawn(dispatcher.serve(requests_rx));
-    open::open(inputs, &api, backups, &mut streams.routes);
+    open::open(inputs, &api, stored_data, &mut streams.routes);
 }

@@ -15,6 +15,7 @@ use pbx_crds::error_chain::chain;
 use pbx_crds::sidecar_doors::{DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, WebrtcDoor};
 use pbx_peer::stream::{Routes, Service};
 use pbx_replication::backup::Backups;
+use pbx_replication::call_records::CallRecords;
 use pbx_support::metrics::count_reason;
 use tokio::net::TcpListener;
 
@@ -22,7 +23,12 @@ use super::{ListenerInputs, ami_hub, heartbeat, http, webrtc};
 use crate::tcp_listener;
 
 /// Opens the listeners; those that also serve peers subscribe to `routes`.
-pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes: &mut Routes) {
+pub fn open(
+    inputs: &ListenerInputs,
+    api: &ApiContext,
+    stored_data: (Backups, CallRecords),
+    routes: &mut Routes,
+) {
     let doors = &inputs.config.file.doors;
     let (token, reread) = Token::load_and_watch(doors.token_file.clone());
     tokio::spawn(reread);
@@ -47,7 +53,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, backups: Backups, routes:
         open_webrtc(inputs, interface);
     }
     let ami = ami_hub::open(inputs, api, routes);
-    open_http(inputs, api, (token, backups), (sysadm, droonga, ami));
+    open_http(inputs, api, (token, stored_data), (sysadm, droonga, ami));
 }
 
 fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, interface: &HaastDoor) {
@@ -170,7 +176,7 @@ fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, interface: &DroongaDo
 fn open_http(
     inputs: &ListenerInputs,
     api: &ApiContext,
-    (token, backups): (Token, Backups),
+    (token, (backups, call_records)): (Token, (Backups, CallRecords)),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
 ) {
     let router = http::router(http::HttpInputs {
@@ -180,6 +186,7 @@ fn open_http(
         api: api.clone(),
         token,
         backups,
+        call_records,
         sysadm,
         droonga,
         ami,

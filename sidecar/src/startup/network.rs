@@ -78,7 +78,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         status: inputs.replication,
         metrics: metrics.replication.clone(),
     };
-    let backups = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
+    let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
     let vips = config.vip_plan.iter().flat_map(|plan| &plan.addresses);
     pbx_calls::start(pbx_calls::Inputs {
         role: inputs.role,
@@ -100,7 +100,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
     });
     streams.exchange_configurations(inputs.configurations);
     let peer_reports = streams.exchange_reports(report);
-    listeners::start(&inputs.listeners, peer_reports, backups, &mut streams);
+    listeners::start(&inputs.listeners, peer_reports, stored_data, &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.
     std::future::pending::<()>().await;

@@ -238,6 +238,7 @@ impl BareHosts {
                     .then(|| self.voicemail(index)),
                 copied_folders: Vec::new(),
                 trash_retention: None,
+                call_record_retention_days: None,
             },
             record_dir: home.join("record"),
             network: self.network(),

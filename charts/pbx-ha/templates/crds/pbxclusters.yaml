@@ -583,6 +583,15 @@ spec:
                             type: array
                         type: object
                     type: object
+                  callRecordRetentionDays:
+                    description: |-
+                      For how many days every node keeps the call records that Asterisk writes into files (CDR, CEL, the queue log), for GET /v1/call-records.
+                      With 0 none are collected, and those that were are deleted. A change replaces the pods one after the other. Default: 400.
+                    format: int32
+                    maximum: 36500.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   config:
                     description: Asterisk's configuration files.
                     properties:
@@ -1559,8 +1568,8 @@ spec:
                     x-kubernetes-list-type: map
                   copiedFolders:
                     description: |-
-                      Further folders that are copied to every node, with their subfolders, such as /var/lib/asterisk/agi-bin. Recordings (monitor, recording, dictate)
-                      and sounds and music added at run time are always copied. Voicemail and AstDB are copied separately.
+                      Further folders that are copied to every node, with their subfolders, such as /var/lib/asterisk/agi-bin. Recordings (monitor, recording, dictate),
+                      faxes (fax), and sounds and music added at run time are always copied. Voicemail and AstDB are copied separately.
                     items:
                       maxLength: 253
                       pattern: ^/var/(lib|spool)/asterisk(/[^/]+)+$

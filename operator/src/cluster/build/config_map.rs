@@ -90,6 +90,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
             voicemail_dir: None,
             copied_folders: cluster.copied_folders.iter().map(Into::into).collect(),
             trash_retention: cluster.trash_retention,
+            call_record_retention_days: cluster.call_record_retention_days,
         },
         record_dir: "/run/pbx-ha/record".into(),
         network: cluster.vip_config.clone(),

@@ -61,6 +61,8 @@ pub struct ValidatedCluster {
     pub copied_folders: Vec<String>,
     /// How long the standbys keep deleted items.
     pub trash_retention: Option<ShortDuration>,
+    /// How long call records are kept, if the user says.
+    pub call_record_retention_days: Option<u32>,
     /// Resources of the Asterisk container.
     pub resources: Option<ResourceRequirements>,
     /// Overrides the sidecar's default resources.
@@ -216,6 +218,7 @@ pub fn validate(
         standby: asterisk.standby,
         copied_folders: asterisk.copied_folders,
         trash_retention: asterisk.trash_retention,
+        call_record_retention_days: asterisk.call_record_retention_days.map(i32::unsigned_abs),
         resources: asterisk.resources,
         sidecar_resources: asterisk.sidecar_resources,
         seed_resources: asterisk.seed_resources,

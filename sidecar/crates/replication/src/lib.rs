@@ -2,10 +2,12 @@
 //!
 //! Keyed data (`registrations`, `astdb`) travels over a `link`, files (`voicemail`, `files`) by `transfer`, with their I/O in `disk`. [`status`] and
 //! [`metrics`] say how current a standby is. [`backup`] writes and restores archives of all four; it reaches the replicas through a `task_queue`.
+//! [`call_records`] turns Asterisk's logs of calls into replicated files.
 //! Not here: calls (`pbx-calls`), Asterisk's configuration.
 
 mod astdb;
 pub mod backup;
+pub mod call_records;
 mod disk;
 mod files;
 mod link;
@@ -33,6 +35,7 @@ use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
+use crate::call_records::CallRecords;
 use crate::link::PeerLinks;
 use crate::metrics::ReplicationMetrics;
 use crate::status::{DataKind, Findings, ProgressReporter, ReplicationStatus};
@@ -83,7 +86,7 @@ pub struct Inputs {
 }
 
 /// Starts one task for each kind of data, on the current runtime. They run as long as the sidecar.
-pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
+pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, CallRecords) {
     let Inputs {
         settings,
         role,
@@ -96,6 +99,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
         metrics,
     } = inputs;
     let _trash = Trash::start(&settings, metrics.trash);
+    let call_records = CallRecords::start(&settings, role.clone(), status.clone());
     let mut links = |service| PeerLinks {
         service,
         dialer: dialer.clone(),
@@ -155,12 +159,13 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> Backups {
         metrics: metrics.files,
     }));
     let revisions = Revisions::follow(configuration);
-    Backups::new(
+    let backups = Backups::new(
         Arc::new(settings),
         role,
         asterisk,
         astdb,
         registrations,
         revisions,
-    )
+    );
+    (backups, call_records)
 }

@@ -104,6 +104,8 @@ pub struct ReplicationStatus {
     is_quarantined: bool,
     /// A node learns of the active from the first beat after its quarantine, and waits for that until this moment.
     first_beat_deadline: Option<BootTime>,
+    /// Why this node's new call records are not collected.
+    pub call_records_error: Option<String>,
 }
 
 impl ReplicationStatus {

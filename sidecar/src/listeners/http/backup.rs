@@ -121,24 +121,24 @@ pub async fn configuration(
     }
 }
 
-fn error_response(shared: &HttpState, (status, problem): ErrorResponse) -> Response {
+pub(super) fn error_response(shared: &HttpState, (status, problem): ErrorResponse) -> Response {
     count_reason(&shared.metrics.actions, problem.reason);
     tracing::info!(
         reason = problem.reason,
         why = problem.message,
-        "backup or restore refused"
+        "a request for stored data was refused"
     );
     (status, Json(problem)).into_response()
 }
 
-fn authorize_encrypted(
+pub(super) fn authorize_encrypted(
     shared: &HttpState,
     headers: &HeaderMap,
     from: SocketAddr,
     OverTls(is_over_tls): OverTls,
 ) -> Result<(), ErrorResponse> {
     if !is_over_tls && !from.ip().to_canonical().is_loopback() {
-        let message = "an archive holds SIP passwords and voicemail: ask over TLS (doors.http.tlsPort; on servers doors.http.tlsListen), or from the node itself: \
+        let message = "archives and call records are confidential: ask over TLS (doors.http.tlsPort; on servers doors.http.tlsListen), or from the node itself: \
                        kubectl port-forward POD 8081, then 127.0.0.1:8081";
         return Err(refused(StatusCode::FORBIDDEN, "NotEncrypted", message));
     }
@@ -156,7 +156,7 @@ fn parse_folders(query: &str) -> Result<Vec<String>, ErrorResponse> {
     wanted.ok_or_else(|| bad_query(query, known))
 }
 
-fn bad_query(query: &str, known: &str) -> ErrorResponse {
+pub(super) fn bad_query(query: &str, known: &str) -> ErrorResponse {
     let message = format!("?{query} is not known here: {known}");
     refused(StatusCode::BAD_REQUEST, "BadQuery", message)
 }

@@ -1,11 +1,12 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`actions`] and [`backup`] (both need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
+//! [`events`] (for browsers), [`actions`], [`backup`] and [`call_records`] (these need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
 //! Nothing here can slow the core (I5): it sees `watch`es and atomics, and a slow reader misses intermediate states.
 
 mod actions;
 mod backup;
+mod call_records;
 mod events;
 mod memory_trim;
 mod server;
@@ -25,6 +26,7 @@ use pbx_crds::names::REPORT_STREAM_PATH;
 use pbx_crds::report::Report;
 use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::backup::Backups;
+use pbx_replication::call_records::CallRecords;
 use tokio::sync::{Semaphore, watch};
 
 use self::events::JobList;
@@ -52,6 +54,8 @@ pub struct HttpInputs {
     pub token: Token,
     /// Archives.
     pub backups: Backups,
+    /// CDR, CEL and `queue_log` of all nodes.
+    pub call_records: CallRecords,
     /// SysAdm's events, if they are served.
     pub sysadm: Option<Sysadm>,
     /// Droonga's system.status, if it is served.
@@ -68,6 +72,7 @@ struct HttpState {
     api: ApiContext,
     token: Token,
     backups: Backups,
+    call_records: CallRecords,
     jobs: JobList,
     streams: Arc<Semaphore>,
     event_clients: Arc<Semaphore>,
@@ -84,6 +89,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         api: inputs.api,
         token: inputs.token,
         backups: inputs.backups,
+        call_records: inputs.call_records,
         jobs,
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         event_clients: Arc::new(Semaphore::new(MAX_EVENT_CLIENTS)),
@@ -103,6 +109,7 @@ pub fn router(inputs: HttpInputs) -> Router {
             post(actions::post_action).layer(DefaultBodyLimit::max(MAX_ACTION_BODY_BYTES)),
         )
         .route("/v1/backup", get(backup::save))
+        .route("/v1/call-records/{*file}", get(call_records::read))
         .route("/v1/configurations", get(backup::configurations))
         .route("/v1/configurations/{hash}", get(backup::configuration))
         .route("/v1/restore", post(backup::restore))

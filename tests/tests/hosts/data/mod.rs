@@ -1,6 +1,7 @@
 //! Registrations, AstDB, voicemail and recordings outlive their node.
 
 mod backup;
+mod call_records;
 mod damage;
 mod replication;
 mod status;

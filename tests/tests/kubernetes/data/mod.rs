@@ -1,3 +1,4 @@
 //! Registrations, AstDB, voicemail and recordings outlive their node.
 
+mod call_records;
 mod volumes;

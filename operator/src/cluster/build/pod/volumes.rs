@@ -1,5 +1,7 @@
 //! Volumes and where they are mounted. Token, heartbeat key and the user's files reach the sidecar alone.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::{
     ConfigMapProjection, ConfigMapVolumeSource, DownwardAPIProjection, DownwardAPIVolumeFile,
     EmptyDirVolumeSource, KeyToPath, ObjectFieldSelector, ProjectedVolumeSource,
@@ -21,6 +23,8 @@ pub const LIB_VOLUME: &str = "asterisk-lib";
 pub const SPOOL_VOLUME: &str = "asterisk-spool";
 pub const SPOOL_DIR: &str = "/var/spool/asterisk";
 pub const LIB_DIR: &str = "/var/lib/asterisk";
+const LOG_VOLUME: &str = "asterisk-log";
+const LOG_DIR: &str = "/var/log/asterisk";
 const TOKEN_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const LAST_GOOD_VOLUME: &str = "last-good";
 /// For the record, the newest flight recordings (8 MiB while one is written), the journal of calls (10 MiB at most) and the queue of AMI actions.
@@ -41,7 +45,7 @@ pub fn all(cluster: &ValidatedCluster) -> Vec<Volume> {
         empty_dir("defaults"),
         in_memory("run-asterisk", 1),
         empty_dir(LIB_VOLUME),
-        empty_dir("asterisk-log"),
+        empty_dir(LOG_VOLUME),
         empty_dir(SPOOL_VOLUME),
         empty_dir("tmp"),
         sidecar_file(cluster),
@@ -84,7 +88,7 @@ pub fn asterisk_mounts() -> Vec<VolumeMount> {
         mount("config", "/run/pbx-ha/config"),
         mount("run-asterisk", "/run/asterisk"),
         mount(LIB_VOLUME, LIB_DIR),
-        mount("asterisk-log", "/var/log/asterisk"),
+        mount(LOG_VOLUME, LOG_DIR),
         mount(SPOOL_VOLUME, SPOOL_DIR),
         mount("tmp", "/tmp"),
         // Asterisk passes the output of `#exec` through a file in /var/tmp.
@@ -115,6 +119,11 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
         mounts.push(mount(LIB_VOLUME, LIB_DIR));
         mounts.extend(user_mounts_of_copied_folders(cluster));
     }
+    // Call records are collected wherever the sidecar has the spool; see also `storage.rs`.
+    if cluster.vip_config.is_none() || cluster.storage.is_some() {
+        mounts.push(mount(LOG_VOLUME, LOG_DIR));
+        mounts.extend(user_mounts_of_own_logs(cluster));
+    }
     mounts.extend(
         user_files::all(&cluster.files)
             .into_iter()
@@ -139,6 +148,20 @@ fn user_mounts_of_copied_folders(cluster: &ValidatedCluster) -> impl Iterator<It
             && copied.any(|folder| folder == mount.mount_path.trim_end_matches('/'))
     };
     cluster.volume_mounts.iter().filter(is_copied).cloned()
+}
+
+/// Volumes below the log folder that no other pod has. From a shared one every node would collect the same records.
+fn user_mounts_of_own_logs(cluster: &ValidatedCluster) -> impl Iterator<Item = VolumeMount> {
+    let is_own_log = |mount: &&VolumeMount| {
+        let mut volumes = cluster.volumes.iter();
+        Path::new(&mount.mount_path).starts_with(LOG_DIR)
+            && mount.sub_path_expr.is_none()
+            && volumes.any(|volume| {
+                volume.name == mount.name
+                    && (volume.empty_dir.is_some() || volume.ephemeral.is_some())
+            })
+    };
+    cluster.volume_mounts.iter().filter(is_own_log).cloned()
 }
 
 fn mount(name: &str, path: &str) -> VolumeMount {

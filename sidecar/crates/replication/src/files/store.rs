@@ -290,6 +290,9 @@ impl Store {
         path: &Path,
         state: FileVersion,
     ) -> Option<FileVersion> {
+        if crate::call_records::is_followed(&folder.as_ref().join(name)) {
+            return None;
+        }
         let known = self.index.state(folder, name);
         if !self.index.is_active() || known == Some(state) && self.writing.is_empty() {
             return Some(state);

@@ -1,0 +1,495 @@
+//! Copies new records from Asterisk's files into this node's segments, each once, and removes expired segments.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
+use super::position::{HEAD_BYTES, Position, TAIL_BYTES};
+use super::reader::list_numbered;
+use super::segment::{self, hour_of};
+use crate::disk::{self, DiskError, create_dirs, inherit_owner, io_error_at};
+
+/// The most that is copied at once.
+const ENTRY_BYTES: u64 = 256 << 10;
+/// A standby writes a segment anew each time that it grows.
+const SEGMENT_BYTES: u64 = 4 << 20;
+/// Left free on the spool's disk, as for voicemail.
+const RESERVED_BYTES: u64 = 100 << 20;
+/// Files of one kind whose positions are kept.
+const MAX_POSITIONS: usize = 64;
+/// How long a file is followed after it has lost its name: Asterisk writes to a rotated `queue_log` until its logger is reloaded.
+const UNLISTED_SECONDS: i64 = 60;
+
+/// What a node knows of its own files; never replicated. The entries of `segment` are newer than `positions`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Checkpoint {
+    /// In the order of their IDs.
+    positions: Vec<Position>,
+    /// The open segment.
+    segment: Option<PathBuf>,
+    /// `queue_log_name`; none until Asterisk had a configuration.
+    queue_log: Option<String>,
+}
+
+/// Device and inode.
+type FileId = (u64, u64);
+
+/// A file of Asterisk's that is being followed.
+#[derive(Debug)]
+struct Followed {
+    file: LogFile,
+    /// Kept for a file that Asterisk may write to, in case it is compressed or moved away before the next poll.
+    handle: Option<File>,
+    /// Its length and modification time when it was read to its end.
+    read_at: Option<(u64, u64)>,
+    listed_at: Timestamp,
+}
+
+#[derive(Debug)]
+pub struct Collector {
+    log_dir: PathBuf,
+    folder: PathBuf,
+    node: String,
+    retention_days: u32,
+    is_loaded: bool,
+    checkpoint: Checkpoint,
+    /// The hour and length of the open segment.
+    open: Option<(i64, u64)>,
+    followed: BTreeMap<FileId, Followed>,
+    /// The hour in which expired segments were last removed.
+    expired_in: Option<i64>,
+}
+
+impl Collector {
+    pub fn new(log_dir: PathBuf, folder: PathBuf, node: &str, retention_days: u32) -> Self {
+        Self {
+            log_dir,
+            folder,
+            node: node.replace('/', "-"),
+            retention_days,
+            is_loaded: false,
+            checkpoint: Checkpoint::default(),
+            open: None,
+            followed: BTreeMap::new(),
+            expired_in: None,
+        }
+    }
+
+    /// Copies a bounded amount of new records; returns whether more are waiting. An error with one file does not stop the others.
+    pub fn collect(&mut self, queue_log: Option<&str>, now: Timestamp) -> Result<bool, DiskError> {
+        if self.retention_days == 0 {
+            if let Some(name) = queue_log {
+                log_files::set_queue_log_name(name);
+            }
+            // Records of this time are not to be copied later either.
+            let _ = fs::remove_file(self.checkpoint_path());
+            return Ok(false);
+        }
+        if !self.is_loaded {
+            self.load(now)?;
+        }
+        if let Some(name) = queue_log
+            && self.checkpoint.queue_log.as_deref() != Some(name)
+        {
+            log_files::set_queue_log_name(name);
+            if self.checkpoint.queue_log.replace(name.into()).is_none() {
+                self.skip_existing(|kind| kind == QUEUE_LOG, now);
+            }
+            self.save(None)?;
+        }
+        if self.open.is_some_and(|(hour, _)| hour != hour_of(now)) {
+            self.close_segment();
+        }
+        let mut error = self.list(now);
+        for id in self.changed_files() {
+            let Some(mut followed) = self.followed.remove(&id) else {
+                continue;
+            };
+            let has_more = self.copy(&mut followed, now);
+            self.followed.insert(id, followed);
+            match has_more {
+                Ok(true) => return Ok(true),
+                Ok(false) => {}
+                Err(failure) => error = Some(failure),
+            }
+        }
+        error.map_or(Ok(false), Err)
+    }
+
+    /// Ends the open segment, after which it may be removed.
+    pub fn close_segment(&mut self) {
+        if self.open.take().is_some() {
+            // After an error the checkpoint still names the segment, which is as good.
+            let _ = self.save(None);
+        }
+    }
+
+    /// Removes the days that are older than the retention, once an hour.
+    pub fn remove_expired(&mut self, now: Timestamp) {
+        if self.expired_in.replace(hour_of(now)) == Some(hour_of(now)) {
+            return;
+        }
+        let days = list_numbered(&self.folder, segment::parse_day).unwrap_or_default();
+        let hours = i64::from(self.retention_days) * 24;
+        for (first_hour, path) in days {
+            if (hours == 0 || first_hour + 24 + hours <= hour_of(now))
+                && let Err(error) = fs::remove_dir_all(&path)
+            {
+                tracing::warn!(%error, folder = %path.display(), "cannot remove expired call records");
+            }
+        }
+    }
+
+    fn checkpoint_path(&self) -> PathBuf {
+        let name = format!("pbx-ha-positions-{}.v1", self.node);
+        self.folder.join(name)
+    }
+
+    fn load(&mut self, now: Timestamp) -> Result<(), DiskError> {
+        for folder in FOLDERS {
+            // Where this fails, Asterisk says so at its first record.
+            let _ = create_dirs(&self.log_dir, Path::new(folder));
+        }
+        let path = self.checkpoint_path();
+        if let Some(bytes) = read_if_present(&path)? {
+            let parsed = serde_json::from_slice(&bytes)
+                .map_err(|error| io::Error::other(format!("it is damaged, so remove it: {error}")));
+            self.checkpoint = parsed.map_err(io_error_at(&path))?;
+        } else {
+            self.skip_existing(|_| true, now);
+        }
+        if let Some(name) = &self.checkpoint.queue_log {
+            log_files::set_queue_log_name(name);
+        }
+        if let Some(segment) = &self.checkpoint.segment {
+            let bytes = read_if_present(&self.folder.join(segment))?;
+            for entry in segment::parse(&bytes.unwrap_or_default()).entries {
+                self.remember(entry.position);
+            }
+        }
+        self.save(None)?;
+        self.is_loaded = true;
+        Ok(())
+    }
+
+    /// Starts at the end of the files that are there already. Their records may be in the segments, if only the checkpoint was lost, or be
+    /// copies of another node's.
+    fn skip_existing(&mut self, is_wanted: impl Fn(&str) -> bool, now: Timestamp) {
+        let files = log_files::list(&self.log_dir, self.checkpoint.queue_log.as_deref());
+        let mut files: Vec<LogFile> = files.into_iter().flatten().collect();
+        files.retain(|file| is_wanted(&file.kind) && file.metadata.len() > 0);
+        files.sort_by_key(age);
+        for file in files {
+            let mut position = self.new_position(&file, now);
+            let moved = File::open(&file.path)
+                .and_then(|handle| move_to_end(&mut position, &handle, file.metadata.len()));
+            if moved.is_ok() {
+                self.remember(position);
+            }
+        }
+    }
+
+    /// Brings `followed` up to date; returns the last error.
+    fn list(&mut self, now: Timestamp) -> Option<DiskError> {
+        let mut error = None;
+        for file in log_files::list(&self.log_dir, self.checkpoint.queue_log.as_deref()) {
+            let Ok(file) = file.map_err(|failure| error = Some(failure)) else {
+                continue;
+            };
+            let id = file_id(&file.metadata);
+            let before = self.followed.remove(&id);
+            let (handle, read_at) = before.map_or((None, None), |old| (old.handle, old.read_at));
+            let followed = Followed {
+                handle: handle.filter(|_| !file.is_rotated),
+                file,
+                read_at,
+                listed_at: now,
+            };
+            self.followed.insert(id, followed);
+        }
+        self.followed.retain(|_, followed| {
+            if followed.listed_at == now {
+                return true;
+            }
+            let Some(Ok(metadata)) = followed.handle.as_ref().map(File::metadata) else {
+                return false;
+            };
+            followed.file.is_rotated = true;
+            followed.file.metadata = metadata;
+            now.as_second() - followed.listed_at.as_second() < UNLISTED_SECONDS
+                || followed.read_at != Some(version(&followed.file.metadata))
+        });
+        error
+    }
+
+    /// Oldest first.
+    fn changed_files(&self) -> Vec<FileId> {
+        let all = self.followed.iter();
+        let mut changed: Vec<_> = all
+            .filter(|(_, one)| one.read_at != Some(version(&one.file.metadata)))
+            .collect();
+        changed.sort_by_key(|(_, one)| age(&one.file));
+        changed.into_iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Copies the next records of a file; returns whether it has more.
+    fn copy(&mut self, followed: &mut Followed, now: Timestamp) -> Result<bool, DiskError> {
+        let file = &followed.file;
+        let handle = match followed
+            .handle
+            .take()
+            .map_or_else(|| reopen(file), |held| Ok(Some(held)))
+        {
+            Ok(Some(handle)) => handle,
+            // It was rotated since it was listed.
+            Ok(None) => return Ok(false),
+            Err(error) => return Err(io_error_at(&file.path)(error)),
+        };
+        let has_more = self.copy_entry(file, &handle, now);
+        followed.handle = Some(handle);
+        if matches!(has_more, Ok(false)) {
+            followed.read_at = Some(version(&file.metadata));
+        }
+        has_more
+    }
+
+    fn copy_entry(
+        &mut self,
+        file: &LogFile,
+        handle: &File,
+        now: Timestamp,
+    ) -> Result<bool, DiskError> {
+        let (length, at_file) = (file.metadata.len(), io_error_at(&file.path));
+        let head = read_range(handle, 0, HEAD_BYTES).map_err(&at_file)?;
+        let Some(mut position) = self.find_position(file, handle, &head, now)? else {
+            return Ok(false);
+        };
+        let (start, end) = (position.tail_offset(), position.offset + ENTRY_BYTES);
+        let bytes = read_range(handle, start, end.min(length)).map_err(&at_file)?;
+        let Some(unread) = position.unread(&bytes) else {
+            // It was truncated just now.
+            return Ok(false);
+        };
+        let complete = match unread.iter().rposition(|byte| *byte == b'\n') {
+            Some(last) => last + 1,
+            None if unread.len() as u64 == ENTRY_BYTES => unread.len(),
+            None => return Ok(false),
+        };
+        let before = &bytes[..bytes.len() - unread.len() + complete];
+        position.advance(start + before.len() as u64, &head, before);
+        position.time = written_at(file, now);
+        let lines = unread[..complete].split_inclusive(|byte| *byte == b'\n');
+        let records = lines.filter(|line| file.kind != QUEUE_LOG || !is_process_event(line));
+        let records: Vec<u8> = records.flatten().copied().collect();
+        if !records.is_empty() {
+            // A power cut must not leave Asterisk's file shorter than its position.
+            handle.sync_data().map_err(&at_file)?;
+            self.append(&position, &records, now)?;
+        }
+        self.remember(position);
+        Ok(end < length)
+    }
+
+    /// Where to go on in a file; none if it has nothing that is new.
+    fn find_position(
+        &mut self,
+        file: &LogFile,
+        handle: &File,
+        head: &[u8],
+        now: Timestamp,
+    ) -> Result<Option<Position>, DiskError> {
+        let at_file = io_error_at(&file.path);
+        let known = self.checkpoint.positions.iter().rev();
+        let known: Vec<&Position> = known.filter(|one| one.kind == file.kind).collect();
+        for position in known.iter().filter(|one| one.has_head(head)) {
+            let tail = read_range(handle, position.tail_offset(), position.offset);
+            if position.unread(&tail.map_err(&at_file)?).is_some() {
+                return Ok(Some((*position).clone()));
+            }
+        }
+        if file.is_rotated {
+            // The copy of `copytruncate` may be incomplete, or shorter than what was read of the original.
+            let is_copy = known.iter().any(|one| one.has_first_line(head));
+            let oldest = known.get(MAX_POSITIONS - 1);
+            if is_copy || oldest.is_some_and(|oldest| written_at(file, now) <= oldest.time) {
+                return Ok(None);
+            }
+        }
+        let is_same_start = |one: &&&Position| one.offset >= HEAD_BYTES && one.has_head(head);
+        let Some(edited) = known.iter().find(is_same_start) else {
+            return Ok(Some(self.new_position(file, now)));
+        };
+        tracing::warn!(file = %file.path.display(), "a file of call records was edited or restored: collecting from its present end");
+        let mut position = (*edited).clone();
+        move_to_end(&mut position, handle, file.metadata.len()).map_err(&at_file)?;
+        self.remember(position);
+        self.open = None;
+        self.save(None).map(|()| None)
+    }
+
+    fn new_position(&self, file: &LogFile, now: Timestamp) -> Position {
+        let last = self.checkpoint.positions.last();
+        Position {
+            id: last.map_or(0, |last| last.id + 1),
+            kind: file.kind.clone(),
+            time: written_at(file, now),
+            offset: 0,
+            first_line: 0,
+            head: 0,
+            tail: 0,
+        }
+    }
+
+    fn remember(&mut self, position: Position) {
+        let (positions, kind) = (&mut self.checkpoint.positions, position.kind.clone());
+        match positions.binary_search_by_key(&position.id, |known| known.id) {
+            Ok(at) => positions[at] = position,
+            Err(at) => positions.insert(at, position),
+        }
+        let mut of_kind = (0..positions.len())
+            .rev()
+            .filter(|at| positions[*at].kind == kind);
+        if let Some(oldest) = of_kind.nth(MAX_POSITIONS) {
+            positions.remove(oldest);
+        }
+    }
+
+    /// Appends an entry durably. The segment is closed each time, since only closed files are replicated.
+    fn append(
+        &mut self,
+        position: &Position,
+        records: &[u8],
+        now: Timestamp,
+    ) -> Result<(), DiskError> {
+        let (entry, hour) = (segment::encode(position, records), hour_of(position.time));
+        let spool = self.folder.parent().unwrap_or(&self.folder);
+        disk::check_free_space(spool, entry.len() as u64, |_| RESERVED_BYTES)?;
+        let open = self.open.take().zip(self.checkpoint.segment.as_ref());
+        let open = open.and_then(|((its_hour, length), segment)| {
+            let path = self.folder.join(segment);
+            let is_intact = fs::metadata(&path).is_ok_and(|found| found.len() == length);
+            (its_hour == hour && length < SEGMENT_BYTES && is_intact).then_some((path, length))
+        });
+        let (path, length) = match open {
+            Some(open) => open,
+            None => (self.begin_segment(position.time, now)?, 0),
+        };
+        let write = || {
+            let mut options = File::options();
+            let options = options.append(true).create_new(length == 0).mode(0o640);
+            let mut handle = options.open(&path)?;
+            let mut written = handle.write_all(&entry).and_then(|()| handle.sync_data());
+            if length == 0 {
+                written = written
+                    .and_then(|()| inherit_owner(&self.folder, &path))
+                    .and_then(|()| sync_parent(&path));
+            }
+            // The records will be copied again.
+            written.inspect_err(|_| drop(handle.set_len(length)))
+        };
+        write().map_err(io_error_at(&path))?;
+        self.open = Some((hour, length + entry.len() as u64));
+        Ok(())
+    }
+
+    /// Names a new segment in the checkpoint, before it exists.
+    fn begin_segment(&mut self, time: Timestamp, now: Timestamp) -> Result<PathBuf, DiskError> {
+        let (mut begun, step) = (now, jiff::SignedDuration::from_nanos(1));
+        let mut segment = segment::path(time, begun, &self.node);
+        while self.folder.join(&segment).exists() {
+            begun += step;
+            segment = segment::path(time, begun, &self.node);
+        }
+        create_dirs(&self.folder, segment.parent().unwrap_or(Path::new("")))?;
+        let path = self.folder.join(&segment);
+        self.save(Some(segment)).map(|()| path)
+    }
+
+    fn save(&mut self, segment: Option<PathBuf>) -> Result<(), DiskError> {
+        self.open = None;
+        self.checkpoint.segment = segment;
+        create_dirs(&self.folder, Path::new(""))?;
+        let path = self.checkpoint_path();
+        let staged = path.with_extension("new");
+        let write = || {
+            let mut handle = File::create(&staged)?;
+            handle.write_all(&serde_json::to_vec(&self.checkpoint)?)?;
+            handle.sync_data()?;
+            fs::rename(&staged, &path)?;
+            sync_parent(&path)
+        };
+        write().map_err(io_error_at(&path))
+    }
+}
+
+/// `QUEUESTART` and `CONFIGRELOAD` are about one Asterisk process, which may be a standby's, and not about the queues of the cluster.
+fn is_process_event(line: &[u8]) -> bool {
+    let event = line.splitn(2, |byte| *byte == b'|').nth(1);
+    matches!(
+        event.unwrap_or_default(),
+        b"NONE|NONE|NONE|QUEUESTART|\n" | b"NONE|NONE|NONE|CONFIGRELOAD|\n"
+    )
+}
+
+fn move_to_end(position: &mut Position, handle: &File, length: u64) -> io::Result<()> {
+    let head = read_range(handle, 0, HEAD_BYTES)?;
+    let tail = read_range(handle, length.saturating_sub(TAIL_BYTES), length)?;
+    position.advance(length, &head, &tail);
+    Ok(())
+}
+
+/// Opens a listed file; none if its name is now another file's, or gone.
+fn reopen(file: &LogFile) -> io::Result<Option<File>> {
+    match File::open(&file.path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+        Ok(handle) => {
+            Ok((file_id(&handle.metadata()?) == file_id(&file.metadata)).then_some(handle))
+        }
+    }
+}
+
+/// Shorter if the file is.
+pub(super) fn read_range(mut handle: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    handle.seek(SeekFrom::Start(start))?;
+    let length = end.saturating_sub(start);
+    handle.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, DiskError> {
+    match disk::open(path).and_then(|handle| read_range(&handle, 0, 2 * SEGMENT_BYTES)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        bytes => bytes.map(Some).map_err(io_error_at(path)),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(path.parent().unwrap_or(path))?.sync_all()
+}
+
+fn file_id(metadata: &Metadata) -> FileId {
+    (metadata.dev(), metadata.ino())
+}
+
+fn version(metadata: &Metadata) -> (u64, u64) {
+    (metadata.len(), disk::modified_ns(metadata))
+}
+
+/// Sorts older files first.
+fn age(file: &LogFile) -> (u64, bool) {
+    (disk::modified_ns(&file.metadata), !file.is_rotated)
+}
+
+fn written_at(file: &LogFile, now: Timestamp) -> Timestamp {
+    let modified = Timestamp::from_nanosecond(disk::modified_ns(&file.metadata).into());
+    modified.map_or(now, |modified| modified.min(now))
+}
