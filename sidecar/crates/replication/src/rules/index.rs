@@ -164,7 +164,7 @@ impl<V: Value> Index<V> {
     pub fn is_applied(&self) -> bool {
         let excused = [Obstacle::Unavailable, Obstacle::NotReplicated];
         let excused = excused.map(|obstacle| self.backlog.count(obstacle));
-        self.counts.pending == excused.iter().sum()
+        self.counts.pending == excused.iter().sum::<usize>()
     }
 
     /// Takes what the disk has for a key.
