@@ -98,7 +98,8 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         status,
         metrics,
     } = inputs;
-    let _trash = Trash::start(&settings, metrics.trash);
+    let trash = Trash::start(&settings, metrics.trash);
+    let restores = routes.subscribe(Service::Restore);
     let call_records = CallRecords::start(&settings, role.clone(), status.clone());
     let mut links = |service| PeerLinks {
         service,
@@ -166,6 +167,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         astdb,
         registrations,
         revisions,
+        (trash, dialer.clone(), restores),
     );
     (backups, call_records)
 }

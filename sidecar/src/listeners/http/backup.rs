@@ -8,11 +8,13 @@ use axum::body::{Body, Bytes};
 use axum::extract::{ConnectInfo, Path, RawQuery, State};
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use futures::Stream;
+use pbx_crds::copies::CopyLevel;
 use pbx_crds::error_chain::chain;
-use pbx_replication::backup::{Archive, BackupError, Manifest, RestoreError, spool_folders};
+use pbx_replication::backup::{
+    Archive, BackupError, Manifest, RestoreError, RestoreReport, folders,
+};
 use pbx_support::metrics::count_reason;
-use tokio::sync::mpsc;
+use serde::Serialize;
 
 use super::HttpState;
 use super::actions::{ErrorResponse, authorize, refused};
@@ -21,10 +23,9 @@ use super::server::OverTls;
 /// Lists what the archive lacks, for scripts that do not unpack it.
 const LEFT_OUT: HeaderName = HeaderName::from_static("pbx-ha-left-out");
 const REPLACE: &str = "replace=true";
-const INCLUDE: &str = "include=";
 
 /// Where a request came from, and how.
-type ClientInfo = (
+pub type ClientInfo = (
     axum::Extension<ConnectInfo<SocketAddr>>,
     axum::Extension<OverTls>,
 );
@@ -40,7 +41,7 @@ pub async fn save(
         Ok(()) => match parse_folders(query.as_deref().unwrap_or_default()) {
             Ok(folders) => shared
                 .backups
-                .save(folders)
+                .save(folders, outdated_copies(&shared))
                 .await
                 .map_err(|refusal| backup_error(&refusal)),
             Err(refused) => Err(refused),
@@ -51,7 +52,7 @@ pub async fn save(
         Ok(Archive { manifest, chunks }) => {
             tracing::info!(%from, ?manifest, "audit: a backup by HTTP");
             count_reason(&shared.metrics.actions, "Backup");
-            let body = Body::from_stream(chunk_stream(chunks));
+            let body = Body::from_stream(chunks.into_stream());
             (archive_headers(&manifest), body).into_response()
         }
         Err(refused) => error_response(&shared, refused),
@@ -78,17 +79,40 @@ pub async fn restore(
         },
         Err(refused) => Err(refused),
     };
+    report_response(&shared, from, restored)
+}
+
+pub fn report_response(
+    shared: &HttpState,
+    from: SocketAddr,
+    restored: Result<RestoreReport, ErrorResponse>,
+) -> Response {
     match restored {
         Ok(report) => {
-            let (messages, keys) = (report.messages, report.keys);
-            tracing::info!(%from, ?messages, ?keys, "an archive was restored");
+            let (messages, files, keys) = (report.messages, report.files, report.keys);
+            tracing::info!(%from, ?messages, ?files, ?keys, "an archive was restored");
             count_reason(&shared.metrics.actions, "Restore");
-            let mut text = serde_json::to_string_pretty(&report).expect("a report is JSON");
-            text.push('\n');
-            ([(header::CONTENT_TYPE, "application/json")], text).into_response()
+            pretty_json(&report)
         }
-        Err(refused) => error_response(&shared, refused),
+        Err(refused) => error_response(shared, refused),
     }
+}
+
+/// People read these answers.
+pub fn pretty_json(value: &impl Serialize) -> Response {
+    let mut text = serde_json::to_string_pretty(value).expect("an answer is JSON");
+    text.push('\n');
+    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
+}
+
+/// The kinds of data of which this node's copy is older than the active's.
+fn outdated_copies(shared: &HttpState) -> Option<String> {
+    let report = shared.report.borrow();
+    let copies = report.copies.iter();
+    let outdated =
+        copies.filter(|copy| matches!(copy.level, CopyLevel::CatchingUp | CopyLevel::Behind));
+    let names: Vec<&str> = outdated.map(|copy| &*copy.name).collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// The hashes of the last good configurations, newest first. The status shows hashes too, so no token is needed.
@@ -138,7 +162,7 @@ pub(super) fn authorize_encrypted(
     OverTls(is_over_tls): OverTls,
 ) -> Result<(), ErrorResponse> {
     if !is_over_tls && !from.ip().to_canonical().is_loopback() {
-        let message = "archives and call records are confidential: ask over TLS (doors.http.tlsPort; on servers doors.http.tlsListen), or from the node itself: \
+        let message = "archives, the trash and call records are confidential: ask over TLS (doors.http.tlsPort; on servers doors.http.tlsListen), or from the node itself: \
                        kubectl port-forward POD 8081, then 127.0.0.1:8081";
         return Err(refused(StatusCode::FORBIDDEN, "NotEncrypted", message));
     }
@@ -149,10 +173,11 @@ fn parse_folders(query: &str) -> Result<Vec<String>, ErrorResponse> {
     if query.is_empty() {
         return Ok(Vec::new());
     }
-    let wanted = query
-        .strip_prefix(INCLUDE)
-        .and_then(spool_folders::parse_include);
-    let known = "name folders of /var/spool/asterisk, as ?include=monitor,recording";
+    let wanted = match &form_urlencoded::parse(query.as_bytes()).collect::<Vec<_>>()[..] {
+        [(name, names)] if name == "include" => folders::parse_include(names),
+        _ => None,
+    };
+    let known = "name folders, as ?include=monitor,recording, or ask with ?include=all";
     wanted.ok_or_else(|| bad_query(query, known))
 }
 
@@ -166,15 +191,14 @@ fn backup_error(refusal: &BackupError) -> ErrorResponse {
         BackupError::Busy => (StatusCode::CONFLICT, "Busy"),
         BackupError::NoFolder(_) => (StatusCode::NOT_FOUND, "NoSuchFolder"),
         BackupError::AstDbNotLoaded => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
-        BackupError::Configuration(_) | BackupError::Voicemail(_) => {
-            (StatusCode::INTERNAL_SERVER_ERROR, "Unreadable")
-        }
+        BackupError::Configuration(_) => (StatusCode::INTERNAL_SERVER_ERROR, "Unreadable"),
+        BackupError::VoteOnly => (StatusCode::CONFLICT, "VoteOnly"),
         BackupError::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "Ending"),
     };
     refused(status, reason, chain(refusal))
 }
 
-fn restore_error(shared: &HttpState, refusal: &RestoreError) -> ErrorResponse {
+pub fn restore_error(shared: &HttpState, refusal: &RestoreError) -> ErrorResponse {
     let (status, reason) = match refusal {
         RestoreError::NotActive => {
             let view = shared.api.view.borrow();
@@ -184,6 +208,7 @@ fn restore_error(shared: &HttpState, refusal: &RestoreError) -> ErrorResponse {
             let message = format!("{refusal}{}", active.unwrap_or_default());
             return refused(StatusCode::CONFLICT, "NotActive", message);
         }
+        RestoreError::VoteOnly => (StatusCode::CONFLICT, "VoteOnly"),
         RestoreError::Busy => (StatusCode::CONFLICT, "Busy"),
         RestoreError::AstDbNotLoaded => (StatusCode::SERVICE_UNAVAILABLE, "NotKnown"),
         RestoreError::Archive(error) if error.is_invalid_archive() => {
@@ -203,7 +228,8 @@ fn archive_headers(manifest: &Manifest) -> HeaderMap {
         manifest.cluster
     );
     let omitted = manifest.left_out.iter().map(|left| &*left.what);
-    let omitted: Vec<&str> = omitted.collect();
+    let mut omitted: Vec<&str> = omitted.collect();
+    omitted.dedup();
     let values = [
         (header::CONTENT_TYPE, "application/gzip".to_owned()),
         (header::CONTENT_DISPOSITION, name),
@@ -213,13 +239,4 @@ fn archive_headers(manifest: &Manifest) -> HeaderMap {
         .into_iter()
         .filter_map(|(name, value)| Some((name, value.parse().ok()?)));
     valid.collect()
-}
-
-fn chunk_stream(
-    chunks: mpsc::Receiver<std::io::Result<Bytes>>,
-) -> impl Stream<Item = std::io::Result<Bytes>> {
-    futures::stream::unfold(chunks, |mut chunks| async move {
-        let chunk = chunks.recv().await?;
-        Some((chunk, chunks))
-    })
 }

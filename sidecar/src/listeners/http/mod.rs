@@ -1,5 +1,5 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`actions`], [`backup`] and [`call_records`] (these need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
+//! [`events`] (for browsers), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
 //! Nothing here can slow the core (I5): it sees `watch`es and atomics, and a slow reader misses intermediate states.
@@ -11,6 +11,7 @@ mod events;
 mod memory_trim;
 mod server;
 mod status;
+mod trash;
 mod websocket;
 
 use std::sync::Arc;
@@ -113,6 +114,8 @@ pub fn router(inputs: HttpInputs) -> Router {
         .route("/v1/configurations", get(backup::configurations))
         .route("/v1/configurations/{hash}", get(backup::configuration))
         .route("/v1/restore", post(backup::restore))
+        .route("/v1/trash", get(trash::list).delete(trash::empty))
+        .route("/v1/trash/restore", post(trash::restore))
         .route("/healthz", get(status::healthz))
         .route("/readyz", get(status::readyz))
         .route("/metrics", get(status::metrics_text))

@@ -7,10 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flate2::bufread::MultiGzDecoder;
-use tar::{Archive, EntryType, Header, PaxExtensions};
+use tar::{Archive, EntryType, PaxExtensions};
 use thiserror::Error;
 
 use super::format::ManifestError;
+use super::placing::Attributes;
+use crate::disk::DiskError;
 use crate::voicemail::StoreError;
 
 /// Linux has no longer paths.
@@ -18,7 +20,7 @@ const MAX_PATH_BYTES: u64 = 4096;
 /// Limit on a tar extension header.
 const MAX_EXTENSION_BYTES: u64 = 64 << 10;
 /// Limit on files, folders and extension headers: twice the most that a backup can have.
-const MAX_ENTRIES: usize = 250_000;
+const MAX_ENTRIES: usize = 1_000_000;
 /// Limit on the total unpacked size.
 pub const MAX_BYTES: u64 = 64 << 30;
 /// Limit on tar's zero padding after the last file.
@@ -45,8 +47,8 @@ pub enum ArchiveError {
     /// A path is absolute or contains `..`.
     #[error("{} leads out of the archive: no backup has that", .0.display())]
     PathTraversal(PathBuf),
-    /// A link, device, socket or sparse file.
-    #[error("{} is {}: an archive may have files and folders alone", .0.display(), .1)]
+    /// A hard link, device, socket or sparse file, or a symbolic link where no backup has one.
+    #[error("{} is {}: no backup has that", .0.display(), .1)]
     UnsupportedEntry(PathBuf, &'static str),
     /// A limit on size or count is exceeded.
     #[error("{} is too much: {}", .0.display(), .1)]
@@ -64,6 +66,12 @@ pub enum ArchiveError {
     Store(#[from] StoreError),
 }
 
+impl From<DiskError> for ArchiveError {
+    fn from(error: DiskError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
 impl ArchiveError {
     /// Whether it is the archive's fault.
     pub fn is_invalid_archive(&self) -> bool {
@@ -71,14 +79,12 @@ impl ArchiveError {
     }
 }
 
-/// A file in an archive.
+/// A file or a symbolic link in an archive.
 #[derive(Debug)]
 pub struct ArchiveFile<'a> {
     /// The path in the archive.
     pub path: &'a Path,
-    pub bytes: u64,
-    /// Modification time since the Unix epoch.
-    pub modified: Duration,
+    pub attributes: Attributes<'a>,
 }
 
 /// Reads the next bytes of a file; returns 0 at its end.
@@ -108,14 +114,14 @@ fn read_entries<R: Read>(
     archive: &mut Archive<R>,
     visit: &mut impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
 ) -> Result<(), ArchiveError> {
-    let (mut path, mut total_bytes) = (None, 0_u64);
+    let (mut extended, mut total_bytes) = (Extended::default(), 0_u64);
     let entries = archive.entries().map_err(classify_error)?.raw(true);
     for (number, entry) in entries.enumerate() {
         let mut entry = entry.map_err(classify_error)?;
         let header = entry.header().clone();
         let kind = header.entry_type();
         let bytes = entry.size();
-        let name = match &path {
+        let name = match &extended.path {
             Some(path) => PathBuf::clone(path),
             None => path_from(&header.path_bytes()),
         };
@@ -125,26 +131,14 @@ fn read_entries<R: Read>(
                 "no backup has so many files",
             ));
         }
-        match kind {
-            EntryType::GNULongName => {
-                let long = read_limited(&mut entry, &name, MAX_PATH_BYTES)?;
-                path = Some(path_from(
-                    long.split(|byte| *byte == 0).next().unwrap_or(&long),
-                ));
-                continue;
-            }
-            EntryType::XHeader => {
-                let extensions = read_limited(&mut entry, &name, MAX_EXTENSION_BYTES)?;
-                path = extended_path(&extensions, &name)?.or(path);
-                continue;
-            }
-            // A link target (the link itself is refused next), or a global header.
-            EntryType::GNULongLink | EntryType::XGlobalHeader => {
-                read_limited(&mut entry, &name, MAX_EXTENSION_BYTES)?;
-                continue;
-            }
-            _ => path = None,
+        if extended.read(kind, &mut entry, &name)? {
+            continue;
         }
+        let long_target = std::mem::take(&mut extended).link;
+        let target = || Some(path_from(&header.link_name_bytes()?));
+        let link = kind
+            .is_symlink()
+            .then(|| long_target.or_else(target).unwrap_or_default());
         if let Some(reason) = unsupported_type(kind) {
             return Err(ArchiveError::UnsupportedEntry(name, reason));
         }
@@ -162,8 +156,12 @@ fn read_entries<R: Read>(
         let mut remaining = bytes;
         let file = ArchiveFile {
             path: &name,
-            bytes,
-            modified: Duration::from_secs(modified(&header)),
+            attributes: Attributes {
+                bytes,
+                modified: Duration::from_secs(header.mtime().unwrap_or_default()),
+                mode: header.mode().unwrap_or(0o640),
+                link: link.as_deref(),
+            },
         };
         visit(&file, &mut |buffer| {
             let length = entry.read(buffer).map_err(classify_error)?;
@@ -199,8 +197,10 @@ fn read_end(rest: &mut impl Read) -> Result<(), ArchiveError> {
 
 fn unsupported_type(kind: EntryType) -> Option<&'static str> {
     match kind {
-        EntryType::Regular | EntryType::Continuous | EntryType::Directory => None,
-        EntryType::Symlink | EntryType::Link => Some("a link (pack with tar --dereference)"),
+        EntryType::Regular | EntryType::Continuous | EntryType::Directory | EntryType::Symlink => {
+            None
+        }
+        EntryType::Link => Some("a link (pack with tar --hard-dereference)"),
         EntryType::Char | EntryType::Block => Some("a device"),
         EntryType::Fifo => Some("a pipe"),
         EntryType::GNUSparse => Some("a file with holes (pack without tar --sparse)"),
@@ -219,29 +219,57 @@ fn read_limited(from: &mut impl Read, name: &Path, limit: u64) -> Result<Vec<u8>
     Ok(bytes)
 }
 
-/// Only the path counts. Another length than the header's would let two programs see two archives in one.
-fn extended_path(extensions: &[u8], name: &Path) -> Result<Option<PathBuf>, ArchiveError> {
-    let mut path = None;
-    for extension in PaxExtensions::new(extensions) {
-        let extension = extension.map_err(classify_error)?;
-        match extension.key_bytes() {
-            b"path" => path = Some(path_from(extension.value_bytes())),
-            key if key == b"size" || key.starts_with(b"GNU.sparse") => {
-                let reason = unsupported_type(EntryType::GNUSparse).unwrap_or_default();
-                return Err(ArchiveError::UnsupportedEntry(name.to_owned(), reason));
+/// What extension headers say of the next entry.
+#[derive(Default)]
+struct Extended {
+    path: Option<PathBuf>,
+    link: Option<PathBuf>,
+}
+
+impl Extended {
+    /// Returns whether the entry is such a header.
+    fn read(
+        &mut self,
+        kind: EntryType,
+        entry: &mut impl Read,
+        name: &Path,
+    ) -> Result<bool, ArchiveError> {
+        let mut long_path = || {
+            let long = read_limited(entry, name, MAX_PATH_BYTES);
+            long.map(|long| long.split(|byte| *byte == 0).next().map(path_from))
+        };
+        match kind {
+            EntryType::GNULongName => self.path = long_path()?,
+            EntryType::GNULongLink => self.link = long_path()?,
+            EntryType::XHeader => {
+                self.read_pax(&read_limited(entry, name, MAX_EXTENSION_BYTES)?, name)?
             }
-            _ => {}
+            EntryType::XGlobalHeader => drop(read_limited(entry, name, MAX_EXTENSION_BYTES)?),
+            _ => return Ok(false),
         }
+        Ok(true)
     }
-    Ok(path)
+
+    /// Only the paths count. Another length than the header's would let two programs see two archives in one.
+    fn read_pax(&mut self, extensions: &[u8], name: &Path) -> Result<(), ArchiveError> {
+        for extension in PaxExtensions::new(extensions) {
+            let extension = extension.map_err(classify_error)?;
+            match extension.key_bytes() {
+                b"path" => self.path = Some(path_from(extension.value_bytes())),
+                b"linkpath" => self.link = Some(path_from(extension.value_bytes())),
+                key if key == b"size" || key.starts_with(b"GNU.sparse") => {
+                    let reason = unsupported_type(EntryType::GNUSparse).unwrap_or_default();
+                    return Err(ArchiveError::UnsupportedEntry(name.to_owned(), reason));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
 }
 
 fn path_from(bytes: &[u8]) -> PathBuf {
     OsStr::from_bytes(bytes).into()
-}
-
-fn modified(header: &Header) -> u64 {
-    header.mtime().unwrap_or_default()
 }
 
 /// Classifies an error from tar, gzip or the client.

@@ -6,7 +6,9 @@
 //!  astdb/0000.jsonl                          a line for each key
 //!  registrations/0000.jsonl                  a line for each phone
 //!  voicemail/default/100/INBOX/msg0000.txt   as Asterisk keeps them
-//!  spool/monitor/a.wav                       further folders, if they were asked for
+//!  folders/var/lib/asterisk/moh/a.wav        further folders, by their paths
+//!  spool/monitor/a.wav                       those of them that are in /var/spool/asterisk
+//!  left-out.jsonl                            a line for each file that could not be saved, if any; last
 //! ```
 //!
 //! Any order is read, with or without one folder around it all: people pack what they have unpacked.
@@ -14,19 +16,27 @@
 use std::path::{Component, Path, PathBuf};
 
 use jiff::Timestamp;
+use pbx_crds::copied_folders;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+use crate::disk::RawPath;
 
 /// The archive format version. Adding a field keeps the version; changing a meaning raises it.
 pub const FORMAT: u32 = 1;
 /// The manifest's file name.
 pub const MANIFEST: &str = "manifest.json";
+/// The files that the archive lacks.
+pub const LEFT_OUT: &str = "left-out.jsonl";
 /// Folders in an archive.
 pub const CONFIGURATION: &str = "configuration";
 pub const KEYS: &str = "astdb";
 pub const REGISTRATIONS: &str = "registrations";
 pub const VOICEMAIL: &str = "voicemail";
-pub const SPOOL: &str = "spool";
+const SPOOL: &str = "spool";
+const FOLDERS: &str = "folders";
+/// What `spool/` stands for.
+pub const SPOOL_DIR: &str = "/var/spool/asterisk";
 
 /// An archive's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,15 +69,29 @@ pub struct Counts {
     pub keys: usize,
     pub registrations: usize,
     pub messages: usize,
+    /// Files and links of the further folders.
+    pub files: usize,
 }
 
 /// Data omitted from an archive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftOut {
-    /// The kind of data, in one word.
+    /// The kind of data, or a folder's path.
     pub what: String,
     /// Why the data is omitted, and where to get it.
     pub why: String,
+}
+
+/// A file that could not be saved, as a line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LeftOutFile {
+    /// As Asterisk sees it.
+    pub path: RawPath,
+    pub why: String,
+    /// The archive has it, filled up with zeros.
+    #[serde(default, rename = "damaged")]
+    pub is_damaged: bool,
 }
 
 /// The part of a manifest that every format has.
@@ -133,10 +157,29 @@ pub enum EntryKind {
     Registrations,
     /// A file at this path below the folder of voicemail.
     Voicemail(PathBuf),
-    /// A file of an extra spool folder, which must be restored manually.
-    Spool,
+    /// A file of a further folder, at this path as Asterisk sees it.
+    File(PathBuf),
+    /// Lines of files that could not be saved.
+    LeftOut,
     /// A file that is not part of the format.
     Foreign,
+}
+
+/// Where an archive has the file that Asterisk sees at `path`.
+pub fn archive_path(path: &Path) -> PathBuf {
+    let places = [
+        (copied_folders::VOICEMAIL, VOICEMAIL),
+        (SPOOL_DIR, SPOOL),
+        ("/", FOLDERS),
+    ];
+    let in_place = |(folder, place)| Some(Path::new(place).join(path.strip_prefix(folder).ok()?));
+    let found = places.into_iter().find_map(in_place);
+    found.unwrap_or_else(|| Path::new(FOLDERS).join(path))
+}
+
+/// The path of a file of keys or registrations.
+pub fn page_path(folder: &str, number: usize) -> PathBuf {
+    Path::new(folder).join(format!("{number:04}.jsonl"))
 }
 
 /// Classifies a path; `None` if it escapes the archive.
@@ -158,7 +201,9 @@ pub fn entry_kind(path: &Path) -> Option<EntryKind> {
             CONFIGURATION if !is_last => EntryKind::Configuration,
             KEYS if !is_last => EntryKind::Keys,
             REGISTRATIONS if !is_last => EntryKind::Registrations,
-            SPOOL if !is_last => EntryKind::Spool,
+            LEFT_OUT if is_last => EntryKind::LeftOut,
+            SPOOL if !is_last => EntryKind::File(Path::new(SPOOL_DIR).join(rest(at + 1))),
+            FOLDERS if !is_last => EntryKind::File(Path::new("/").join(rest(at + 1))),
             VOICEMAIL if !is_last => EntryKind::Voicemail(rest(at + 1)),
             _ => continue,
         };
@@ -190,7 +235,11 @@ mod tests {
             ),
             ("voicemail/default/100/INBOX/msg0000.txt", message.clone()),
             ("./x/voicemail/default/100/INBOX/msg0000.txt", message),
-            ("spool/monitor/voicemail/a", EntryKind::Spool),
+            (
+                "spool/monitor/voicemail/a",
+                EntryKind::File("/var/spool/asterisk/monitor/voicemail/a".into()),
+            ),
+            ("folders/srv/tftp/a", EntryKind::File("/srv/tftp/a".into())),
             ("x/y/manifest.json", EntryKind::Foreign),
             ("notes.txt", EntryKind::Foreign),
             ("voicemail", EntryKind::Foreign),

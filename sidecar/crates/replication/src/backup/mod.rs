@@ -1,16 +1,25 @@
 //! Backup and restore of all data that cannot be regenerated, as one tar.gz archive.
 //!
 //! ```text
-//!  configuration, AstDB, registrations, voicemail ── save ──► archive ── archive_reader ── restore ──► AstDB, registrations, voicemail
+//!  configuration, AstDB, registrations, voicemail, folders ── save ──► archive ── restore ──► AstDB, registrations, voicemail, folders
+//!                                        trash ── from_trash ──► archive ── forward ──┘
 //! ```
 //!
-//! Reading order: `format` (what is in an archive), `save`, [`spool_folders`] (optional folders), `archive_reader` (reading an untrusted archive),
-//! `restore`, `report` (the result of a restore), `throttle`; and `revisions` (the last configurations). A backup or restore streams on a thread of its
-//! own and keeps some hundred kilobytes in memory; a restore also all keys and registrations. Not here: the HTTP routes and their authorization, and
-//! Kubernetes' objects.
+//! Reading order: `format` (what is in an archive); `save`, [`folders`], `entry` and `archive_writer`; `archive_reader` (reading an untrusted archive),
+//! `staged_archive`, `restore`, `folder_import`, `placing` and `report`; `from_trash` and `forward`; `throttle`; and `revisions` (the last
+//! configurations). A backup or restore streams on a thread of its own and keeps some hundred kilobytes in memory; a restore also all keys and
+//! registrations. Not here: the HTTP routes and their authorization, and Kubernetes' objects.
 
 mod archive_reader;
+mod archive_writer;
+pub(crate) mod entry;
+mod folder_import;
+#[cfg(test)]
+mod folder_tests;
+pub mod folders;
 mod format;
+mod forward;
+mod from_trash;
 pub(crate) mod placing;
 mod report;
 mod restore;
@@ -18,7 +27,7 @@ mod revisions;
 #[cfg(test)]
 mod sample_tests;
 mod save;
-pub mod spool_folders;
+mod staged_archive;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -27,16 +36,24 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use pbx_asterisk::AsteriskProcess;
+use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::role::RoleState;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
+pub use self::archive_writer::Chunks;
+use self::folders::Folders;
 pub use self::format::Manifest;
+use self::format::{Counts, FORMAT, LeftOut};
+pub use self::from_trash::TrashError;
+pub use self::report::RestoreReport;
 pub use self::restore::RestoreError;
 pub use self::revisions::Revisions;
 pub use self::save::{Archive, BackupError};
+use crate::disk::DiskThread;
 use crate::task_queue::TaskQueue;
-use crate::voicemail::import;
+use crate::trash::Trash;
 use crate::{Settings, astdb, registrations};
 
 /// Idle timeout for a client.
@@ -57,10 +74,15 @@ pub struct Backups {
     pub revisions: Revisions,
     /// One archive at a time is written or read.
     semaphore: Arc<Semaphore>,
+    trash: Trash,
+    /// One request at a time lists or empties the trash.
+    trash_turn: Arc<Mutex<()>>,
+    /// Reaches the active, for a restore from the trash.
+    dialer: Dialer,
 }
 
 impl Backups {
-    /// Also removes files left by a restore that a sidecar exit interrupted.
+    /// Also serves the peers' restores from their trash, and removes files left by a restore that a sidecar exit interrupted.
     pub(crate) fn new(
         settings: Arc<Settings>,
         role: watch::Receiver<RoleState>,
@@ -68,6 +90,7 @@ impl Backups {
         astdb: TaskQueue<astdb::AstDbReplica>,
         registrations: TaskQueue<registrations::RegistrationReplica>,
         revisions: Revisions,
+        (trash, dialer, restores): (Trash, Dialer, mpsc::Receiver<Incoming>),
     ) -> Self {
         let backups = Self {
             settings,
@@ -77,9 +100,24 @@ impl Backups {
             registrations,
             revisions,
             semaphore: Arc::new(Semaphore::new(1)),
+            trash,
+            trash_turn: Arc::default(),
+            dialer,
         };
-        let folder = backups.voicemail_dir();
-        tokio::task::spawn_blocking(move || import::clear(&folder));
+        let folders = backups
+            .folders()
+            .replicated
+            .into_iter()
+            .map(|folder| folder.path);
+        let roots: Vec<PathBuf> = folders.chain([backups.voicemail_dir()]).collect();
+        let permit = backups.try_acquire();
+        tokio::spawn(on_disk_thread("restore", move || {
+            let _permit = permit;
+            for root in roots {
+                let _ = placing::clear(&root);
+            }
+        }));
+        tokio::spawn(forward::serve(backups.clone(), restores));
         backups
     }
 
@@ -87,9 +125,26 @@ impl Backups {
         self.settings.asterisk.voicemail_folder()
     }
 
-    fn spool_dir(&self) -> PathBuf {
-        let voicemail_dir = self.voicemail_dir();
-        voicemail_dir.parent().unwrap_or(&voicemail_dir).to_owned()
+    fn folders(&self) -> Folders {
+        Folders::new(&self.settings.asterisk)
+    }
+
+    fn manifest(&self, counts: Counts, left_out: Vec<LeftOut>) -> Manifest {
+        let role = if self.is_active() {
+            "active"
+        } else {
+            "standby"
+        };
+        Manifest {
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").into(),
+            cluster: self.settings.cluster.clone(),
+            node: self.settings.node.clone(),
+            role: role.into(),
+            created_at: Timestamp::now(),
+            counts,
+            left_out,
+        }
     }
 
     fn is_active(&self) -> bool {
@@ -99,4 +154,13 @@ impl Backups {
     fn try_acquire(&self) -> Option<OwnedSemaphorePermit> {
         self.semaphore.clone().try_acquire_owned().ok()
     }
+}
+
+/// Runs `job` on a new thread that may use Asterisk's folders; `None` if there is none to be had. The job goes on if the future is dropped.
+async fn on_disk_thread<T: Send + 'static>(
+    name: &'static str,
+    job: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let disk = DiskThread::start(name, ()).ok()?;
+    Some(disk.run(move |()| job()).await)
 }

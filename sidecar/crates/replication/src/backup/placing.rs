@@ -1,11 +1,221 @@
-//! Puts files and symbolic links into their place.
+//! Stages the files and links of an archive beside their place, moves them there, and flushes them. Nothing is written through a symbolic link.
 
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
-use crate::disk;
+use pbx_crds::error_chain::chain;
+use sha2::{Digest as _, Sha256};
+
+use crate::disk::{self, DiskError, io_error_at};
+
+/// The staging folder, and the name of a file while it is copied to another file system.
+const RESTORE_DIR: &str = "pbx-ha-restore";
+/// Left free on the disk, for Asterisk.
+const RESERVED_BYTES: u64 = 100 << 20;
+const BUFFER_BYTES: usize = 64 << 10;
+/// So many files are flushed one by one. For more, one `syncfs` is faster, though it also waits for what others have written.
+const MAX_SINGLE_FLUSHES: usize = 256;
+
+pub const NOT_ACTIVE: &str = "this node serves no more: restore again at the node that does";
+
+/// The result of restoring a message, a greeting or a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportOutcome {
+    /// Restored from the archive.
+    Restored,
+    /// Already present.
+    Present,
+    /// Not restored, for this reason.
+    Skipped(String),
+}
+
+impl ImportOutcome {
+    pub fn conflict() -> Self {
+        Self::Skipped("there is another one: it is replaced with ?replace=true".into())
+    }
+
+    pub fn failed(error: &(impl std::error::Error + 'static)) -> Self {
+        Self::Skipped(chain(error))
+    }
+}
+
+/// What an archive says of a file or link.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Attributes<'a> {
+    pub bytes: u64,
+    /// Modification time since the Unix epoch.
+    pub modified: Duration,
+    /// Permission bits.
+    pub mode: u32,
+    /// The target, if it is a symbolic link.
+    pub link: Option<&'a Path>,
+}
+
+/// The files that wait below a replicated folder; removed on drop.
+#[derive(Debug)]
+pub struct StagingFolder {
+    root: PathBuf,
+    flush: Flush,
+    changed_folders: BTreeSet<PathBuf>,
+}
+
+impl Drop for StagingFolder {
+    fn drop(&mut self) {
+        if let Err(error) = clear(&self.root) {
+            tracing::warn!(error = %chain(&error), "cannot remove the staged files of a restore: remove them manually");
+        }
+    }
+}
+
+/// Removes files left by a sidecar that exited during a restore.
+pub fn clear(root: &Path) -> Result<(), DiskError> {
+    let path = root.join(RESTORE_DIR);
+    if fs::symlink_metadata(&path).is_err() {
+        return Ok(());
+    }
+    fs::remove_dir_all(&path).map_err(io_error_at(&path))
+}
+
+impl StagingFolder {
+    pub fn begin(root: PathBuf) -> Result<Self, DiskError> {
+        clear(&root)?;
+        Ok(Self {
+            root,
+            flush: Flush::default(),
+            changed_folders: BTreeSet::new(),
+        })
+    }
+
+    /// The replicated folder.
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub fn path(&self) -> PathBuf {
+        self.root.join(RESTORE_DIR)
+    }
+
+    /// Stages a link, or a file from `read`. As with tar, the last of one name counts.
+    pub fn add<E: From<DiskError>>(
+        &mut self,
+        relative: &Path,
+        attributes: Attributes,
+        read: impl FnMut(&mut [u8]) -> Result<usize, E>,
+    ) -> Result<(), E> {
+        let relative = Path::new(RESTORE_DIR).join(relative);
+        disk::create_dirs(&self.root, relative.parent().unwrap_or(&relative))?;
+        disk::check_free_space(&self.root, attributes.bytes, |_| RESERVED_BYTES)?;
+        let path = self.root.join(relative);
+        let _ = fs::remove_file(&path);
+        let written = match attributes.link {
+            Some(target) => {
+                symlink(target, &path).map_err(|error| io_error_at(&path)(error).into())
+            }
+            None => self.write(&path, attributes, read),
+        };
+        if written.is_err() {
+            let _ = fs::remove_file(&path);
+        }
+        written?;
+        Ok(disk::inherit_owner(&self.root, &path).map_err(io_error_at(&path))?)
+    }
+
+    fn write<E: From<DiskError>>(
+        &mut self,
+        path: &Path,
+        attributes: Attributes,
+        mut read: impl FnMut(&mut [u8]) -> Result<usize, E>,
+    ) -> Result<(), E> {
+        let failed = io_error_at(path);
+        let mut file = File::create_new(path).map_err(&failed)?;
+        let mut buffer = vec![0; BUFFER_BYTES];
+        loop {
+            match read(&mut buffer)? {
+                0 => break,
+                length => file.write_all(&buffer[..length]).map_err(&failed)?,
+            }
+        }
+        let modified = UNIX_EPOCH.checked_add(attributes.modified);
+        file.set_modified(modified.unwrap_or(UNIX_EPOCH))
+            .map_err(&failed)?;
+        // Its owner must read it, to replicate it.
+        let permissions = Permissions::from_mode(attributes.mode & 0o777 | 0o400);
+        file.set_permissions(permissions).map_err(&failed)?;
+        Ok(self.flush.add(file).map_err(&failed)?)
+    }
+
+    /// Moves a staged file to `to`, whose folder exists.
+    pub fn place(&mut self, staged: &Path, to: &Path) -> Result<(), DiskError> {
+        match fs::rename(staged, to) {
+            // A mailbox or a subfolder is on a disk of its own.
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => self.copy_over(staged, to),
+            moved => moved,
+        }
+        .map_err(io_error_at(to))?;
+        self.note_change(to);
+        Ok(())
+    }
+
+    fn copy_over(&self, staged: &Path, to: &Path) -> io::Result<()> {
+        let copy = to.with_file_name(RESTORE_DIR);
+        let _ = fs::remove_file(&copy);
+        let moved = copy_entry(staged, &copy).and_then(|()| {
+            if !copy.is_symlink() {
+                disk::open(&copy)?.sync_all()?;
+            }
+            disk::inherit_owner(&self.root, &copy)?;
+            fs::rename(&copy, to)
+        });
+        moved.inspect_err(|_| drop(fs::remove_file(&copy)))
+    }
+
+    /// The folders above `path` are to be flushed: any of them may be new.
+    pub fn note_change(&mut self, path: &Path) {
+        let top = self.root.parent().unwrap_or(&self.root);
+        let folders = path.ancestors().skip(1);
+        let folders = folders.take_while(|folder| folder.starts_with(top));
+        self.changed_folders.extend(folders.map(Path::to_owned));
+    }
+
+    /// Flushes what was staged or placed so far. Due before files are placed, or a power cut could leave them empty, and afterwards.
+    pub fn flush(&mut self) -> Result<(), DiskError> {
+        for folder in std::mem::take(&mut self.changed_folders) {
+            let flushed = File::open(&folder).and_then(|folder| self.flush.add(folder));
+            flushed.map_err(io_error_at(&folder))?;
+        }
+        let flushed = std::mem::take(&mut self.flush).finish();
+        flushed.map_err(io_error_at(&self.root))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Flush {
+    count: usize,
+    /// A file of each file system that is to be flushed as a whole.
+    file_systems: BTreeMap<u64, File>,
+}
+
+impl Flush {
+    fn add(&mut self, file: File) -> io::Result<()> {
+        self.count += 1;
+        if self.count <= MAX_SINGLE_FLUSHES {
+            return file.sync_all();
+        }
+        let device = file.metadata()?.dev();
+        self.file_systems.entry(device).or_insert(file);
+        Ok(())
+    }
+
+    fn finish(self) -> io::Result<()> {
+        let mut files = self.file_systems.values();
+        Ok(files.try_for_each(rustix::fs::syncfs)?)
+    }
+}
 
 /// Copies a file with its mode and time, or a link as a link, to a name that is free.
 pub fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
@@ -17,4 +227,43 @@ pub fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     io::copy(&mut disk::open(from)?, &mut copy)?;
     copy.set_permissions(metadata.permissions())?;
     copy.set_modified(metadata.modified()?)
+}
+
+/// Equal for files of equal content, and for links of equal target.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ContentId {
+    File([u8; 32]),
+    Link(Vec<u8>),
+}
+
+impl ContentId {
+    pub fn of(path: &Path) -> io::Result<Self> {
+        if let Ok(target) = fs::read_link(path) {
+            return Ok(Self::of_link(&target));
+        }
+        let mut hasher = Sha256::new();
+        io::copy(&mut disk::open(path)?, &mut hasher)?;
+        Ok(Self::File(hasher.finalize().into()))
+    }
+
+    /// Of an entry of an archive.
+    pub fn read<E>(
+        attributes: Attributes,
+        mut read: impl FnMut(&mut [u8]) -> Result<usize, E>,
+    ) -> Result<Self, E> {
+        if let Some(target) = attributes.link {
+            return Ok(Self::of_link(target));
+        }
+        let (mut hasher, mut buffer) = (Sha256::new(), vec![0; BUFFER_BYTES]);
+        loop {
+            match read(&mut buffer)? {
+                0 => return Ok(Self::File(hasher.finalize().into())),
+                length => hasher.update(&buffer[..length]),
+            }
+        }
+    }
+
+    fn of_link(target: &Path) -> Self {
+        Self::Link(target.as_os_str().as_bytes().to_vec())
+    }
 }

@@ -1,21 +1,30 @@
 //! The report of a restore. Pure.
 
+use std::path::Path;
+
 use jiff::Timestamp;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+
+use super::placing::ImportOutcome;
 
 /// Limit on listed items; further ones are only counted.
 const MAX_LISTED: usize = 200;
 
 /// The answer to a restore.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct RestoreReport {
+    /// Where the archive is from.
     pub archive: Origin,
+    /// Messages of voicemail.
     pub messages: RestoreCounts,
     /// Greetings and PINs.
     pub greetings: RestoreCounts,
+    /// Recordings, announcements, music and the like.
+    pub files: RestoreCounts,
     /// Keys of Asterisk's database.
     pub keys: RestoreCounts,
+    /// Registrations of phones.
     pub registrations: RestoreCounts,
     /// Items that were not restored, with reasons.
     pub left: Vec<SkippedItem>,
@@ -25,8 +34,8 @@ pub struct RestoreReport {
 }
 
 /// Where an archive is from.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
 pub struct Origin {
     pub cluster: String,
     /// The node that wrote the archive.
@@ -35,7 +44,7 @@ pub struct Origin {
 }
 
 /// Restore counts for one kind of item.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreCounts {
     /// Restored from the archive.
     pub restored: usize,
@@ -46,7 +55,7 @@ pub struct RestoreCounts {
 }
 
 /// Something that was not restored.
-#[derive(Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkippedItem {
     pub what: String,
     pub why: String,
@@ -58,21 +67,26 @@ fn is_zero(number: &usize) -> bool {
 }
 
 impl RestoreReport {
-    pub fn new(archive: Origin) -> Self {
-        Self {
-            archive,
-            messages: RestoreCounts::default(),
-            greetings: RestoreCounts::default(),
-            keys: RestoreCounts::default(),
-            registrations: RestoreCounts::default(),
-            left: Vec::new(),
-            left_unnamed: 0,
+    /// Counts the outcome in the chosen counts.
+    pub fn add(
+        &mut self,
+        counts: fn(&mut Self) -> &mut RestoreCounts,
+        path: &Path,
+        outcome: ImportOutcome,
+    ) {
+        match outcome {
+            ImportOutcome::Restored => counts(self).restored += 1,
+            ImportOutcome::Present => counts(self).present += 1,
+            ImportOutcome::Skipped(why) => {
+                counts(self).left += 1;
+                self.add_skipped(path.display().to_string(), why);
+            }
         }
     }
 
     /// Lists an item that was not restored. The caller updates the counts.
     pub fn add_skipped(&mut self, what: impl Into<String>, why: impl Into<String>) {
-        if self.left.len() == MAX_LISTED {
+        if self.left.len() >= MAX_LISTED {
             self.left_unnamed += 1;
             return;
         }

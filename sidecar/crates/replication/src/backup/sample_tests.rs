@@ -3,9 +3,10 @@
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
 use super::archive_reader;
-use super::format::{EntryKind, KeyLine, Manifest, RegistrationLine, entry_kind};
+use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
+use super::forward::{Answer, Request};
 use super::report::{Origin, RestoreCounts, RestoreReport, SkippedItem};
-use super::restore::StagedArchive;
+use super::staged_archive::StagedArchive;
 
 #[test]
 fn fields() {
@@ -26,7 +27,7 @@ fn archive() {
         Ok(())
     })
     .unwrap();
-    let stage = StagedArchive::read(sample, None).unwrap();
+    let stage = StagedArchive::read(sample, Err("")).unwrap();
     assert_eq!((stage.keys.len(), stage.registrations.len()), (3, 1));
 }
 
@@ -46,6 +47,7 @@ fn restore_report() {
         archive,
         messages: counts,
         greetings: counts,
+        files: counts,
         keys: counts,
         registrations: counts,
         left: vec![SkippedItem {
@@ -55,4 +57,11 @@ fn restore_report() {
         left_unnamed: 4,
     };
     assert_serializes(include_str!("samples/0.1.0/restore-report.json"), &report);
+}
+
+#[test]
+fn fields_of_0_2_0() {
+    assert_round_trip::<LeftOutFile>(include_str!("samples/0.2.0/left-out.jsonl"));
+    assert_round_trip::<Request>(include_str!("samples/0.2.0/request.json"));
+    assert_round_trip::<Answer>(include_str!("samples/0.2.0/answers.jsonl"));
 }

@@ -1,7 +1,6 @@
 //! Tests of reading archives: valid ones however packed, and invalid ones.
 
 use std::io::Write as _;
-use std::path::Path;
 use std::process::Command;
 
 use flate2::Compression;
@@ -10,10 +9,11 @@ use proptest::prelude::*;
 use tar::{Builder, EntryType, Header};
 
 use super::archive_reader::ArchiveError;
-use super::restore::StagedArchive;
-use crate::voicemail::import::{ImportOutcome, Staging};
+use super::folder_import::FolderImport;
+use super::staged_archive::{StagedArchive, Targets};
+use crate::voicemail::import::Staging;
 
-const MANIFEST: &str = r#"{"format":1,"version":"0.1.0","cluster":"office","node":"office-0","role":"active","createdAt":"2026-12-01T08:00:00Z","counts":{"keys":2},"leftOut":[]}"#;
+pub const MANIFEST: &str = r#"{"format":1,"version":"0.1.0","cluster":"office","node":"office-0","role":"active","createdAt":"2026-12-01T08:00:00Z","counts":{"keys":2},"leftOut":[]}"#;
 const KEYS: &str = "{\"key\":\"/CF/100\",\"value\":\"200\"}\n{\"key\":\"/DND/1\",\"value\":\"\"}\n";
 const REGISTRATIONS: &str = "{\"contact\":\"100;@5d\",\"expiresAt\":\"2026-12-01T09:00:00Z\",\"fields\":{\"uri\":\"sip:a@b\"}}\n";
 const MESSAGE: &str = "voicemail/default/100/INBOX/msg0000.txt";
@@ -55,31 +55,26 @@ fn archive(files: &[(&str, &str)]) -> Vec<u8> {
 
 const TERABYTE: u64 = 1 << 40;
 
-/// The data held in memory, and the planned restore of the voicemail.
+/// The data held in memory, and the restored messages.
 #[derive(Debug, PartialEq)]
 struct Contents {
     keys: usize,
     registrations: usize,
-    voicemail: Vec<(String, bool)>,
+    messages: usize,
 }
 
 fn read(bytes: &[u8]) -> Result<Contents, ArchiveError> {
     let spool = tempfile::tempdir().unwrap();
-    let staging = Staging::begin(spool.path().join("voicemail")).unwrap();
-    let stage = StagedArchive::read(bytes, Some(staging))?;
-    let mut voicemail = Vec::new();
-    let report = |path: &Path, _: bool, outcome| {
-        voicemail.push((
-            path.display().to_string(),
-            outcome == ImportOutcome::Restored,
-        ));
+    let targets = Targets {
+        voicemail: Staging::begin(spool.path().join("voicemail")).unwrap(),
+        folders: FolderImport::begin(&[], false).unwrap(),
     };
-    let staging = stage.staging.unwrap();
-    staging.commit(false, || true, report).unwrap();
+    let mut stage = StagedArchive::read(bytes, Ok(targets))?;
+    let report = stage.commit_files(false, || true);
     Ok(Contents {
         keys: stage.keys.len(),
         registrations: stage.registrations.len(),
-        voicemail,
+        messages: report.messages.restored,
     })
 }
 
@@ -87,7 +82,7 @@ fn all_contents() -> Contents {
     Contents {
         keys: 2,
         registrations: 1,
-        voicemail: vec![("default/100/INBOX/msg0000.txt".into(), true)],
+        messages: 1,
     }
 }
 
@@ -128,7 +123,7 @@ fn an_archive_that_a_person_repacked_is_read() {
             let packed = tar.output().unwrap();
             let found = read(&packed.stdout).unwrap();
             assert_eq!((found.keys, found.registrations), (2, 1), "{format}");
-            assert_eq!(found.voicemail.len(), 2, "{format}");
+            assert_eq!(found.messages, 2, "{format}");
         }
     }
 }
@@ -147,7 +142,7 @@ fn links_devices_and_escaping_paths_are_refused_by_name() {
         })
     };
     for (kind, path, why) in [
-        (EntryType::Symlink, MESSAGE, "is a link"),
+        (EntryType::Symlink, "astdb/0000.jsonl", "is a link"),
         (EntryType::Link, MESSAGE, "is a link"),
         (EntryType::Char, "astdb/0000.jsonl", "is a device"),
         (EntryType::Block, "a", "is a device"),

@@ -19,7 +19,7 @@ use thiserror::Error;
 
 pub use self::raw_path::RawPath;
 pub use self::recent_set::RecentSet;
-pub use self::thread::{DiskThread, is_owned_by_other_user};
+pub use self::thread::DiskThread;
 
 /// Names with this prefix in a replicated folder belong to the sidecar, and are never replicated.
 const RESERVED_PREFIX: &str = "pbx-ha-";

@@ -9,11 +9,6 @@ use crate::task_queue::TaskQueue;
 /// The lowest priority: Asterisk, calls and votes come first.
 const HIGHEST_NICE: i32 = 19;
 
-/// Whether Asterisk's folders belong to another user. Then only disk threads may write there, and other threads may be unable to read.
-pub fn is_owned_by_other_user() -> bool {
-    std::env::var_os(ASTERISK_UID_VARIABLE).is_some()
-}
-
 /// Switches only this thread to Asterisk's user: the others need root's privileges.
 fn switch_to_asterisk_user() {
     let user = std::env::var(ASTERISK_UID_VARIABLE)

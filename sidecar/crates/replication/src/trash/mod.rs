@@ -1,9 +1,10 @@
 //! Keeps what was deleted on the active for a time, so that a wrong `rm -rf` can be undone.
 //!
-//! Reading order: `batch` (the format on disk), `store` (adding and removing, within the limits), `metrics`, and this file's loop. Not here: restoring,
+//! Reading order: `batch` (the format on disk), `store` (adding and removing, within the limits), `listing` (choosing items), `metrics`, and this file's loop. Not here: restoring,
 //! which is a restore of an archive (`backup/`).
 
 mod batch;
+mod listing;
 mod metrics;
 mod store;
 #[cfg(test)]
@@ -16,6 +17,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 
+pub(crate) use self::listing::{Item, TrashedFile};
+pub use self::listing::{Listing, Selection};
 pub(crate) use self::metrics::TrashMetrics;
 use self::store::{DiskSpace, Store};
 use crate::Settings;
@@ -82,6 +85,16 @@ impl Trash {
             freed = Some(freed.unwrap_or(0) + batch_bytes);
         }
         freed.is_some()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.store().is_empty()
+    }
+
+    /// Removes everything, also what a person or another release has put there.
+    pub fn empty(&self) -> std::io::Result<()> {
+        while self.store().remove_oldest().is_some() {}
+        self.store().remove_rest()
     }
 
     async fn run(self, disk: DiskThread<Self>) {

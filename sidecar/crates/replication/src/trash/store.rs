@@ -110,7 +110,7 @@ struct Discarded<'a> {
 #[derive(Debug)]
 pub struct Store {
     root: PathBuf,
-    retention: Duration,
+    pub retention: Duration,
     metrics: TrashMetrics,
     is_loaded: bool,
     batches: BTreeMap<BatchName, Usage>,
@@ -121,7 +121,7 @@ pub struct Store {
     /// A minute since the Unix epoch, and the bytes copied in it.
     copied: (i64, u64),
     /// Files and keys that were not kept for their time, by reason.
-    dropped: BTreeMap<&'static str, u64>,
+    pub dropped: BTreeMap<&'static str, u64>,
 }
 
 impl Store {
@@ -352,7 +352,12 @@ impl Store {
         Ok(name)
     }
 
-    fn path_of(&self, name: BatchName) -> PathBuf {
+    /// The oldest first.
+    pub fn batch_names(&self) -> Vec<BatchName> {
+        self.batches.keys().copied().collect()
+    }
+
+    pub fn path_of(&self, name: BatchName) -> PathBuf {
         self.root.join(name.to_string())
     }
 
@@ -401,9 +406,29 @@ impl Store {
         oldest.map(|name| self.remove(name)).is_some()
     }
 
+    pub fn remove_oldest(&mut self) -> Option<Usage> {
+        Some(self.remove(*self.batches.keys().next()?))
+    }
+
+    /// Removes whatever the folder still has. It stays itself, since it may be a mount point.
+    pub fn remove_rest(&mut self) -> io::Result<()> {
+        while self.remove_oldest().is_some() {}
+        if !self.root.exists() {
+            return Ok(());
+        }
+        fs::read_dir(&self.root)?.try_for_each(|entry| {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                fs::remove_dir_all(entry.path())
+            } else {
+                fs::remove_file(entry.path())
+            }
+        })
+    }
+
     /// Removes the oldest batch for lack of room; returns its bytes.
     pub fn drop_oldest(&mut self) -> Option<u64> {
-        let usage = self.remove(*self.batches.keys().next()?);
+        let usage = self.remove_oldest()?;
         self.count_dropped(
             "NoRoom",
             usage.files + usage.keys,

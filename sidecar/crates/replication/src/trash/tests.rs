@@ -187,3 +187,58 @@ fn files_of_another_file_system_are_copied_within_a_limit() {
     node.discard(&[small], at(0));
     assert_eq!(node.contents(), ["small.wav=a"]);
 }
+
+#[test]
+fn a_trash_of_0_2_0_is_listed() {
+    let node = Node::new();
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/src/trash/samples/0.2.0");
+    symlink(sample, node.path(FOLDER)).unwrap();
+    let listing = node.trash.list(&Selection::default()).unwrap();
+    let expected = serde_json::json!({
+        "retentionSeconds": 86400, "files": 1, "bytes": 6, "keys": 1, "dropped": {}, "unlisted": 0,
+        "items": [
+            {"key": "/CF/100", "value": "200", "deletedAt": "2026-01-02T03:04:07Z"},
+            {"path": "/var/spool/asterisk/monitor/a.txt", "bytes": 6, "deletedAt": "2026-01-02T03:04:05Z"},
+        ],
+    });
+    assert_eq!(serde_json::to_value(listing).unwrap(), expected);
+}
+
+#[test]
+fn items_are_chosen_by_whole_names_and_by_time() {
+    let node = Node::new();
+    node.discard_recording("100/a.wav", "a", at(0));
+    node.discard_recording("1000/b.wav", "b", at(10));
+    node.discard(
+        &["txt", "wav"].map(|kind| node.write(&format!("{INBOX}/msg0000.{kind}"), "c")),
+        at(20),
+    );
+    let keys = ["/CF/100", "/CFB/100"].map(|key| (key.to_owned(), String::new()));
+    node.trash.store().discard_keys(&keys, at(30));
+    let counts =
+        |path: Option<String>, key: Option<&str>, since: Option<i64>, until: Option<i64>| {
+            let selection = Selection {
+                path: path.map(PathBuf::from),
+                key: key.map(String::from),
+                since: since.map(at),
+                until: until.map(at),
+            };
+            let listing = node.trash.list(&selection).unwrap();
+            (listing.files, listing.keys)
+        };
+    assert_eq!(counts(None, None, None, None), (4, 2));
+    assert_eq!(
+        counts(Some(format!("{MONITOR}/100")), None, None, None),
+        (1, 0)
+    );
+    assert_eq!(
+        counts(Some(format!("{INBOX}/msg0000.wav")), None, None, None),
+        (2, 0)
+    );
+    assert_eq!(counts(None, Some("CF"), None, None), (0, 1));
+    assert_eq!(counts(Some("/".into()), Some("/CFB/"), None, None), (4, 1));
+    assert_eq!(counts(None, None, Some(10), Some(20)), (3, 0));
+    node.trash.empty().unwrap();
+    assert_eq!(counts(None, None, None, None), (0, 0));
+    assert_eq!(fs::read_dir(node.path(FOLDER)).unwrap().count(), 0);
+}

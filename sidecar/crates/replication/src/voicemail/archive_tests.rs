@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use pbx_crds::copied_folders::VOICEMAIL;
 use tempfile::TempDir;
 
-use super::export::{ExportedFile, MessageCounts, count, save, why_inaccessible};
+use super::export::{save, why_inaccessible};
 use super::folder::StoreError;
-use super::import::{ImportOutcome, Staging};
+use super::import::{ItemKind, Staging};
+use crate::backup::entry::{Entry, EntryBody};
+use crate::backup::placing::{Attributes, ImportOutcome};
 
 const INBOX: &str = "default/100/INBOX";
 
@@ -59,13 +61,16 @@ impl Node {
     /// The files that a backup saves; `meanwhile` runs after each file.
     fn saved(&self, mut meanwhile: impl FnMut(&Path)) -> Files {
         let mut files = Files::new();
-        let visit = |mut saved: ExportedFile| -> Result<(), StoreError> {
-            let mut bytes = Vec::new();
-            saved.handle.read_to_end(&mut bytes).unwrap();
-            assert_eq!(bytes.len() as u64, saved.bytes);
-            meanwhile(&saved.path);
-            let before = files.insert(saved.path.clone(), bytes);
-            assert_eq!(before, None, "{} twice", saved.path.display());
+        let visit = |Entry { path, body }| -> Result<(), StoreError> {
+            let EntryBody::File(mut file, metadata) = body else {
+                return Ok(());
+            };
+            let (path, mut bytes) = (path.strip_prefix(VOICEMAIL).unwrap(), Vec::new());
+            file.read_to_end(&mut bytes).unwrap();
+            assert_eq!(bytes.len() as u64, metadata.len());
+            meanwhile(path);
+            let before = files.insert(path.to_owned(), bytes);
+            assert_eq!(before, None, "{} twice", path.display());
             Ok(())
         };
         save(&self.root(), visit).unwrap();
@@ -75,7 +80,11 @@ impl Node {
     fn stage(&self, files: &Files) -> Staging {
         let mut staging = Staging::begin(self.root()).unwrap();
         for (path, bytes) in files {
-            let metadata = (bytes.len() as u64, Duration::from_secs(7));
+            let metadata = Attributes {
+                bytes: bytes.len() as u64,
+                mode: 0o640,
+                ..Attributes::default()
+            };
             let mut rest = &bytes[..];
             let read =
                 |buffer: &mut [u8]| -> Result<usize, StoreError> { Ok(rest.read(buffer).unwrap()) };
@@ -87,7 +96,7 @@ impl Node {
     /// The outcome for each message and each greeting.
     fn restore(&self, files: &Files, replaces: bool) -> BTreeMap<String, ImportOutcome> {
         let mut outcomes = BTreeMap::new();
-        let report = |path: &Path, _: bool, outcome| {
+        let report = |path: &Path, _: ItemKind, outcome| {
             outcomes.insert(path.display().to_string(), outcome);
         };
         self.stage(files).commit(replaces, || true, report).unwrap();
@@ -125,11 +134,6 @@ fn a_mailbox_comes_back_on_an_empty_disk() {
     old.write("default/100/tmp/half", "being recorded");
     old.write(&format!("{INBOX}/msg0002.wav"), "no text yet");
     old.write("pbx-ha-kept/x/default/100/INBOX/msg0000.txt", "set aside");
-    let counts = MessageCounts {
-        messages: 3,
-        too_long: 0,
-    };
-    assert_eq!(count(&old.root()).unwrap(), counts);
     let archive = old.saved(|_| {});
     assert_eq!(archive.len(), 8);
     let outcomes = new.restore(&archive, false);
@@ -184,6 +188,20 @@ fn restore_appends_and_overwrites_nothing() {
     );
 }
 
+/// A forwarded message keeps its ID, also if an introduction is put in front of it.
+#[test]
+fn two_recordings_with_one_id_are_two_messages() {
+    let (old, new) = (Node::new(), Node::new());
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
+    old.leave_message(&format!("{INBOX}/msg0001"), "a");
+    old.write(&format!("{INBOX}/msg0001.wav"), "introduction, sound of a");
+    let archive = old.saved(|_| {});
+    for _ in 0..2 {
+        new.restore(&archive, false);
+        assert_eq!(new.saved(|_| {}), archive);
+    }
+}
+
 /// Deleting a message during a backup renumbers the others.
 #[test]
 fn no_message_is_missed_while_asterisk_renumbers_them() {
@@ -224,11 +242,11 @@ fn demoted_node_restores_nothing() {
         .commit(
             false,
             || false,
-            |_, is_message, outcome| outcomes.push((is_message, outcome)),
+            |_, kind, outcome| outcomes.push((kind, outcome)),
         )
         .unwrap();
     assert!(
-        matches!(&outcomes[..], [(true, ImportOutcome::Skipped(why))] if why.contains("serves no more")),
+        matches!(&outcomes[..], [(ItemKind::Message, ImportOutcome::Skipped(why))] if why.contains("serves no more")),
         "{outcomes:?}"
     );
     assert_eq!(new.messages(INBOX), [""; 0]);
@@ -255,20 +273,17 @@ fn paths_and_symlinks_cannot_escape() {
         let read = |_: &mut [u8]| -> Result<usize, StoreError> { panic!("{path} is read") };
         assert!(
             !staging
-                .stage_file(Path::new(path), (1, Duration::ZERO), read)
+                .stage_file(Path::new(path), Attributes::default(), read)
                 .unwrap(),
             "{path}"
         );
     }
-    std::os::unix::fs::symlink(elsewhere.root(), new.root().join("default")).unwrap();
-    let mut files = Files::new();
-    files.insert("default/100/unavail.wav".into(), b"hello".to_vec());
-    let outcomes = new.restore(&files, true);
+    new.write("default/100/unavail.wav", "hello");
+    std::os::unix::fs::symlink(elsewhere.root(), new.root().join(INBOX)).unwrap();
+    let text = format!("{INBOX}/msg0000.txt");
+    let outcomes = new.restore(&[(text.clone().into(), b"msg_id=a".to_vec())].into(), true);
     assert!(
-        matches!(
-            &outcomes["default/100/unavail.wav"],
-            ImportOutcome::Skipped(_)
-        ),
+        matches!(&outcomes[&text], ImportOutcome::Skipped(_)),
         "{outcomes:?}"
     );
     assert_eq!(fs::read_dir(elsewhere.root()).unwrap().count(), 0);

@@ -5,18 +5,20 @@
 //! there is nothing in it that was not saved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File as DiskFile};
-use std::io::{self, ErrorKind};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pbx_crds::copied_folders::VOICEMAIL;
 use rustix::fs::{Access, access};
 
 use super::folder::{
-    FileVersion, MAX_FILE_BYTES, ScannedFile, StoreError, list_files, mailboxes, store_error_at,
+    FileVersion, MAX_FILE_BYTES, ScannedFile, list_files, mailboxes, message_groups, parent,
+    text_file,
 };
 use super::lock::LOCK_FILE;
-use crate::disk::{RawPath, is_owned_by_other_user, open};
+use crate::backup::entry::{Entry, EntryBody};
+use crate::backup::folders::set_aside;
 
 /// Limit on rescans of a mailbox whose owner keeps deleting messages.
 const MAX_RESCANS: usize = 10;
@@ -24,31 +26,11 @@ const MAX_RESCANS: usize = 10;
 const MAX_LOCK_POLLS: u32 = 50;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Counts taken before any file is read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MessageCounts {
-    /// Messages that are saved.
-    pub messages: usize,
-    /// Messages and greetings that are too long.
-    pub too_long: usize,
-}
-
-/// A file to be saved: it is open, and stays as it is.
-#[derive(Debug)]
-pub struct ExportedFile {
-    /// Below the folder of voicemail.
-    pub path: PathBuf,
-    pub handle: DiskFile,
-    pub bytes: u64,
-    /// Modification time since the Unix epoch.
-    pub modified: Duration,
-}
-
 /// Why the sidecar cannot see Asterisk's voicemail folder, with the remedy; `None` if it can.
 pub fn why_inaccessible(root: &Path) -> Option<&'static str> {
-    if is_owned_by_other_user() || !root.parent().is_some_and(Path::is_dir) {
+    if !root.parent().is_some_and(Path::is_dir) {
         return Some(
-            "this sidecar may not read /var/spool/asterisk (network.mode: Host, or a node without Asterisk): copy it by kubectl cp -c asterisk",
+            "this sidecar may not read /var/spool/asterisk (network.mode: Host without a volume for each node): copy it by kubectl cp -c asterisk",
         );
     }
     // Where Asterisk's container has a volume of its own, the folder under it belongs to root, who never writes to it.
@@ -58,122 +40,105 @@ pub fn why_inaccessible(root: &Path) -> Option<&'static str> {
         .then_some("it is on a volume of yours, which this sidecar does not see: copy it there")
 }
 
-/// Counts what [`save`] saves.
-pub fn count(root: &Path) -> Result<MessageCounts, StoreError> {
-    let mut counts = MessageCounts::default();
-    for name in mailboxes(root)? {
-        for group in message_groups(&list_files(&root.join(&name))?) {
-            if is_too_long(group) {
-                counts.too_long += 1;
-            } else {
-                counts.messages += usize::from(text_file(group).is_some());
-            }
-        }
+/// Gives all files and links of all mailboxes to `visit`, whose errors end it, and what cannot be saved.
+pub fn save<E>(root: &Path, mut visit: impl FnMut(Entry) -> Result<(), E>) -> Result<(), E> {
+    let (found, seen_as) = (mailboxes(root), Path::new(VOICEMAIL));
+    for (path, why) in found.left_out {
+        visit(Entry::left_out(seen_as.join(path), why))?;
     }
-    Ok(counts)
-}
-
-/// Gives all files of all mailboxes to `visit`, whose errors end it.
-pub fn save<E: From<StoreError>>(
-    root: &Path,
-    mut visit: impl FnMut(ExportedFile) -> Result<(), E>,
-) -> Result<(), E> {
-    for name in mailboxes(root)? {
-        save_mailbox(root, &name, &mut visit)?;
+    for alias in found.aliases {
+        Entry::open(&root.join(&alias), seen_as.join(&alias)).map_or(Ok(()), &mut visit)?;
+    }
+    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+        set_aside(seen_as.join(entry.file_name())).map_or(Ok(()), &mut visit)?;
+    }
+    for name in found.names {
+        let mailbox = MailboxExport {
+            folder: root.join(&name),
+            seen_as: seen_as.join(&name),
+            ..MailboxExport::default()
+        };
+        mailbox.save(&mut visit)?;
     }
     Ok(())
 }
 
-fn save_mailbox<E: From<StoreError>>(
-    root: &Path,
-    name: &RawPath,
-    visit: &mut impl FnMut(ExportedFile) -> Result<(), E>,
-) -> Result<(), E> {
-    let folder = root.join(name);
-    let (mut saved, mut numbers) = (BTreeSet::new(), BTreeMap::new());
-    for _ in 0..MAX_RESCANS {
-        let scanned = list_files(&folder)?;
-        let mut found_new = false;
-        for group in message_groups(&scanned) {
-            // A message without a text file is being recorded or removed.
-            let known = text_file(group).unwrap_or(&group[0]).state;
-            let is_incomplete =
-                group[0].relative_path.is_message_file() && text_file(group).is_none();
-            if is_incomplete || is_too_long(group) || !saved.insert(known) {
-                continue;
+#[derive(Default)]
+struct MailboxExport {
+    folder: PathBuf,
+    seen_as: PathBuf,
+    saved: BTreeSet<Vec<FileVersion>>,
+    /// The next number of each folder of messages.
+    numbers: BTreeMap<PathBuf, u32>,
+    stale_locks: BTreeSet<PathBuf>,
+}
+
+impl MailboxExport {
+    fn save<E>(mut self, visit: &mut impl FnMut(Entry) -> Result<(), E>) -> Result<(), E> {
+        for _ in 0..MAX_RESCANS {
+            let listing = list_files(&self.folder);
+            let mut found_new = false;
+            for group in message_groups(&listing.files) {
+                // A message without a text file is being recorded or removed.
+                let is_incomplete =
+                    group[0].relative_path.is_message_file() && text_file(group).is_none();
+                let versions: Vec<FileVersion> = group.iter().map(|file| file.state).collect();
+                if is_incomplete || self.saved.contains(&versions) {
+                    continue;
+                }
+                found_new = true;
+                if let Some(entries) = self.open_group(group) {
+                    self.saved.insert(versions);
+                    entries.into_iter().try_for_each(&mut *visit)?;
+                }
             }
-            found_new = true;
-            let Some(files) = open_group(&folder, group).map_err(store_error_at(&folder))? else {
-                saved.remove(&known);
-                continue;
-            };
-            let number = text_file(group).map(|text| {
-                let next = numbers.entry(parent(&text.relative_path)).or_insert(0_u32);
-                *next += 1;
-                *next - 1
-            });
-            for (scanned, handle) in group.iter().zip(files) {
-                let relative_path = match number {
-                    Some(number) => scanned.relative_path.renumbered(number),
-                    None => scanned.relative_path.clone(),
-                };
-                visit(ExportedFile {
-                    path: Path::new(name.as_ref()).join(&relative_path),
-                    handle,
-                    bytes: scanned.state.bytes,
-                    modified: Duration::from_nanos(scanned.state.modified_ns),
-                })?;
+            if !found_new {
+                let left_out = |(path, why)| visit(Entry::left_out(self.seen_as.join(path), why));
+                return listing.left_out.into_iter().try_for_each(left_out);
             }
         }
-        if !found_new {
-            break;
-        }
+        let why = "it kept changing while it was saved, and may lack its newest messages";
+        visit(Entry::left_out(self.seen_as, why))
     }
-    Ok(())
-}
 
-/// The files of a message, or of a greeting in several formats, are beside each other.
-pub(super) fn message_groups(scanned: &[ScannedFile]) -> impl Iterator<Item = &[ScannedFile]> {
-    scanned
-        .chunk_by(|one, next| one.relative_path.message_key() == next.relative_path.message_key())
-}
-
-pub(super) fn text_file(group: &[ScannedFile]) -> Option<&ScannedFile> {
-    group
-        .iter()
-        .find(|file| file.relative_path.is_message_text())
-}
-
-fn is_too_long(group: &[ScannedFile]) -> bool {
-    group.iter().any(|file| file.state.bytes > MAX_FILE_BYTES)
-}
-
-pub(super) fn parent(relative_path: &RawPath) -> PathBuf {
-    let parent = relative_path.as_ref().parent();
-    parent.unwrap_or(Path::new("")).to_owned()
-}
-
-/// Opens a group of files; `None` if any has changed since the scan.
-fn open_group(mailbox: &Path, group: &[ScannedFile]) -> io::Result<Option<Vec<DiskFile>>> {
-    let lock = mailbox
-        .join(parent(&group[0].relative_path))
-        .join(LOCK_FILE);
-    for _ in 0..MAX_LOCK_POLLS {
-        if fs::symlink_metadata(&lock).is_err() {
-            break;
-        }
-        std::thread::sleep(LOCK_POLL_INTERVAL);
-    }
-    let mut files = Vec::with_capacity(group.len());
-    for scanned in group {
-        match open(&mailbox.join(&scanned.relative_path)) {
-            Ok(handle) if FileVersion::of(&handle.metadata()?) == scanned.state => {
-                files.push(handle);
+    /// Opens the files of a message or greeting, or says why it is left out as a whole; `None` if any has changed since the scan.
+    fn open_group(&mut self, group: &[ScannedFile]) -> Option<Vec<Entry>> {
+        let folder = parent(&group[0].relative_path);
+        self.wait_for_lock(&folder);
+        let mut entries = Vec::with_capacity(group.len());
+        for scanned in group {
+            let path = self.seen_as.join(&scanned.relative_path);
+            if scanned.state.bytes > MAX_FILE_BYTES {
+                let why = "it has more than 256 MiB: copy it by hand";
+                return Some(vec![Entry::left_out(path, why)]);
             }
-            Ok(_) => return Ok(None),
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
+            let entry = Entry::open(&self.folder.join(&scanned.relative_path), path)?;
+            match &entry.body {
+                EntryBody::LeftOut(_) => return Some(vec![entry]),
+                EntryBody::File(_, metadata) if FileVersion::of(metadata) != scanned.state => {
+                    return None;
+                }
+                EntryBody::File(..) | EntryBody::Link(_) => entries.push(entry),
+            }
         }
+        if text_file(group).is_some() {
+            let next = self.numbers.entry(folder).or_default();
+            for (entry, scanned) in entries.iter_mut().zip(group) {
+                entry.path = self.seen_as.join(scanned.relative_path.renumbered(*next));
+            }
+            *next += 1;
+        }
+        Some(entries)
     }
-    Ok(Some(files))
+
+    fn wait_for_lock(&mut self, folder: &Path) {
+        let lock = self.folder.join(folder).join(LOCK_FILE);
+        for _ in 0..MAX_LOCK_POLLS {
+            if self.stale_locks.contains(&lock) || fs::symlink_metadata(&lock).is_err() {
+                return;
+            }
+            std::thread::sleep(LOCK_POLL_INTERVAL);
+        }
+        self.stale_locks.insert(lock);
+    }
 }

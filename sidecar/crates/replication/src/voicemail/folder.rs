@@ -3,11 +3,13 @@
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
+use pbx_crds::copied_folders::VOICEMAIL;
 use thiserror::Error;
 
 use super::names::is_temporary;
+use crate::backup::entry::{DANGLING_LINK, NO_FILE, why_unreadable};
 use crate::disk::{DiskError, RawPath, io_error_at, is_reserved, modified_ns};
 
 /// A longer file is not replicated: an hour of audio has 58 MB as a WAV file.
@@ -29,9 +31,9 @@ pub enum StoreError {
     /// This node is active, so its files must not be replaced.
     #[error("this node serves by now")]
     IsActive,
-    /// Only the serving node's mailboxes are added to.
-    #[error("this node serves no more: restore the archive again at the node that does")]
-    NotActive,
+    /// Nothing is written through a link within the voicemail folder.
+    #[error("{} is a link to another mailbox or context: remove it, and restore again", .0.display())]
+    Alias(PathBuf),
     /// An archive exceeds the limit on file size or count.
     #[error(
         "{} is too much: a file may have {} MiB, and an archive {MAX_FILES} files of voicemail",
@@ -74,61 +76,143 @@ pub struct ScannedFile {
     pub state: FileVersion,
 }
 
-/// Names of all mailboxes, in order: the folders in the folders of contexts.
-pub fn mailboxes(root: &Path) -> Result<Vec<RawPath>, StoreError> {
-    let mut names = Vec::new();
-    for (context, metadata) in entries(root).map_err(store_error_at(root))? {
-        if !metadata.is_dir() {
-            continue;
-        }
-        let path = root.join(&context);
-        for (number, metadata) in entries(&path).map_err(store_error_at(&path))? {
-            if metadata.is_dir() {
-                names.push(context.join(number).into());
-            }
-        }
-    }
-    names.sort_unstable();
-    Ok(names)
+/// The files of a message, or of a greeting in several formats, are beside each other.
+pub fn message_groups(scanned: &[ScannedFile]) -> impl Iterator<Item = &[ScannedFile]> {
+    scanned
+        .chunk_by(|one, next| one.relative_path.message_key() == next.relative_path.message_key())
 }
 
-/// The files of a mailbox, in order; one that is not there has none.
-pub fn list_files(mailbox: &Path) -> Result<Vec<ScannedFile>, StoreError> {
-    let (mut files, mut folders) = (Vec::new(), vec![PathBuf::new()]);
-    while let Some(folder) = folders.pop() {
-        let path = mailbox.join(&folder);
-        for (name, metadata) in entries(&path).map_err(store_error_at(&path))? {
-            if is_temporary(name.as_os_str()) {
-                continue;
-            }
-            if metadata.is_dir() && folder.as_os_str().is_empty() {
+pub fn text_file(group: &[ScannedFile]) -> Option<&ScannedFile> {
+    group
+        .iter()
+        .find(|file| file.relative_path.is_message_text())
+}
+
+pub fn parent(relative_path: &RawPath) -> PathBuf {
+    let parent = relative_path.as_ref().parent();
+    parent.unwrap_or(Path::new("")).to_owned()
+}
+
+/// What the voicemail folder holds, by paths below it.
+#[derive(Debug, Default)]
+pub struct Mailboxes {
+    /// In order: the folders in the folders of contexts.
+    pub names: Vec<RawPath>,
+    /// See [`is_alias`].
+    pub aliases: Vec<PathBuf>,
+    /// What cannot be listed or is no mailbox, and why.
+    pub left_out: Vec<(PathBuf, String)>,
+}
+
+pub fn mailboxes(root: &Path) -> Mailboxes {
+    let mut found = Mailboxes::default();
+    if root.is_symlink() && !root.exists() {
+        found.left_out.push((PathBuf::new(), DANGLING_LINK.into()));
+    }
+    for context in found.folders_in(root, Path::new("")) {
+        let names = found.folders_in(root, &context);
+        found.names.extend(names.into_iter().map(RawPath::from));
+    }
+    found.names.sort_unstable();
+    found
+}
+
+impl Mailboxes {
+    fn folders_in(&mut self, root: &Path, folder: &Path) -> Vec<PathBuf> {
+        let mut folders = Vec::new();
+        for (name, metadata) in entries(root, folder, &mut self.left_out) {
+            let path = root.join(&name);
+            if fs::read_link(&path).is_ok_and(|target| is_alias(root, &name, &target)) {
+                self.aliases.push(name);
+            } else if path.is_dir() {
                 folders.push(name);
-            } else if metadata.is_file() {
-                files.push(ScannedFile {
-                    relative_path: folder.join(name).into(),
+            } else if metadata.is_symlink() {
+                self.left_out.push((name, DANGLING_LINK.into()));
+            } else {
+                self.left_out.push((name, "it is in no mailbox".into()));
+            }
+        }
+        folders
+    }
+}
+
+/// Whether a link in the place of the context or mailbox `name` stays in the voicemail folder, as FreePBX's `device/100` does. Such a link is kept as a
+/// link. Any other leads to another disk, and is followed.
+pub fn is_alias(root: &Path, name: &Path, target: &Path) -> bool {
+    let roots = [
+        Some(root.to_owned()),
+        Some(VOICEMAIL.into()),
+        root.canonicalize().ok(),
+    ];
+    roots.into_iter().flatten().any(|root| {
+        let mut path = PathBuf::new();
+        for component in root.join(name).with_file_name(target).components() {
+            match component {
+                Component::ParentDir => drop(path.pop()),
+                other => path.push(other),
+            }
+        }
+        path.starts_with(root)
+    })
+}
+
+/// What a mailbox holds, by paths below it.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// Files and links, in order.
+    pub files: Vec<ScannedFile>,
+    /// What cannot be listed, or is nothing of Asterisk's, and why.
+    pub left_out: Vec<(PathBuf, String)>,
+}
+
+/// A mailbox that is not there is empty. No link within it is followed.
+pub fn list_files(mailbox: &Path) -> Listing {
+    let (mut listing, mut folders) = (Listing::default(), vec![PathBuf::new()]);
+    while let Some(folder) = folders.pop() {
+        for (name, metadata) in entries(mailbox, &folder, &mut listing.left_out) {
+            if metadata.is_file() || metadata.is_symlink() {
+                listing.files.push(ScannedFile {
+                    relative_path: name.into(),
                     state: FileVersion::of(&metadata),
                 });
+            } else if !metadata.is_dir() {
+                listing.left_out.push((name, NO_FILE.into()));
+            } else if folder.as_os_str().is_empty() {
+                folders.push(name);
+            } else {
+                let why = "Asterisk keeps no folder in a folder of messages";
+                listing.left_out.push((name, why.into()));
             }
         }
     }
+    let files = &mut listing.files;
     files.sort_unstable_by(|one, other| one.relative_path.cmp(&other.relative_path));
-    Ok(files)
+    listing
 }
 
-/// What a folder holds, but for the sidecar's own; nothing if it is not there.
-fn entries(folder: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let listed = match fs::read_dir(folder) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        listed => listed?,
+/// What `folder` below `root` holds, but for temporary files and the sidecar's own; nothing if it is not there.
+fn entries(
+    root: &Path,
+    folder: &Path,
+    left_out: &mut Vec<(PathBuf, String)>,
+) -> Vec<(PathBuf, Metadata)> {
+    let mut note = |path: PathBuf, error: io::Error| {
+        if error.kind() != ErrorKind::NotFound {
+            left_out.push((path, why_unreadable(&error)));
+        }
     };
+    let listed = fs::read_dir(root.join(folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let listed = listed.map_err(|error| note(folder.to_owned(), error));
     let mut entries = Vec::new();
-    for entry in listed {
-        let entry = entry?;
+    for entry in listed.unwrap_or_default() {
+        let name = entry.file_name();
+        if is_reserved(&name) || is_temporary(&name) {
+            continue;
+        }
         match entry.metadata() {
-            _ if is_reserved(&entry.file_name()) => {}
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            metadata => entries.push((entry.file_name().into(), metadata?)),
+            Ok(metadata) => entries.push((folder.join(name), metadata)),
+            Err(error) => note(folder.join(name), error),
         }
     }
-    Ok(entries)
+    entries
 }

@@ -1,0 +1,268 @@
+//! Writes an archive in chunks, for a client or a peer, rate-limited to protect calls. What goes into it is not decided here.
+
+use std::fs::{File, Metadata};
+use std::io::{self, BufWriter, ErrorKind, Read, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use axum::body::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures::Stream;
+use pbx_crds::error_chain::chain;
+use pbx_support::clock::unix_time;
+use serde::Serialize;
+use tar::{Builder, EntryType, Header};
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::CLIENT_TIMEOUT;
+use super::entry::{Entry, EntryBody};
+use super::format::{LEFT_OUT, LeftOutFile, MANIFEST, Manifest, archive_path};
+use super::throttle::Throttle;
+
+/// Chunks of the archive that wait for the reader.
+const CHUNK_QUEUE_CAPACITY: usize = 2;
+pub const CHUNK_BYTES: usize = 64 << 10;
+/// Files that are named as left out; further ones are counted.
+const MAX_NAMED: usize = 200;
+/// With more read errors the disk is failing, and the archive ends with an error.
+const MAX_DAMAGED: usize = 500;
+
+type Chunk = io::Result<Bytes>;
+
+/// The bytes of an archive. A final error means that it is incomplete.
+#[derive(Debug)]
+pub struct Chunks(mpsc::Receiver<Chunk>);
+
+impl Chunks {
+    /// For the body of a response.
+    pub fn into_stream(mut self) -> impl Stream<Item = Chunk> + Unpin + use<> {
+        futures::stream::poll_fn(move |context| self.0.poll_recv(context))
+    }
+}
+
+/// The files that an archive lacks.
+#[derive(Debug, Default)]
+pub struct LeftOutFiles {
+    named: Vec<LeftOutFile>,
+    unnamed: usize,
+}
+
+impl LeftOutFiles {
+    pub fn add(&mut self, path: PathBuf, why: String) {
+        if self.named.len() >= MAX_NAMED {
+            self.unnamed += 1;
+            return;
+        }
+        self.named.push(LeftOutFile {
+            path: path.into(),
+            why,
+            is_damaged: false,
+        });
+    }
+
+    pub fn into_lines(mut self) -> Vec<LeftOutFile> {
+        if self.unnamed > 0 {
+            self.named.push(LeftOutFile {
+                path: format!("{} more files", self.unnamed).as_str().into(),
+                why: "they are too many to be named".into(),
+                is_damaged: false,
+            });
+        }
+        self.named
+    }
+}
+
+/// The writing end of [`Chunks`], for a thread that may block.
+#[derive(Clone)]
+pub struct ChunkSender {
+    runtime: Handle,
+    chunks: mpsc::Sender<Chunk>,
+}
+
+impl ChunkSender {
+    pub fn new() -> (Self, Chunks) {
+        let (chunks, chunk_rx) = mpsc::channel(CHUNK_QUEUE_CAPACITY);
+        let runtime = Handle::current();
+        (Self { runtime, chunks }, Chunks(chunk_rx))
+    }
+
+    /// Writes an archive of the manifest and what `fill` adds.
+    pub fn write_archive(
+        self,
+        manifest: &Manifest,
+        fill: impl FnOnce(&mut ArchiveWriter) -> io::Result<()>,
+    ) {
+        let mut writer = ArchiveWriter::new(self.clone());
+        let text = serde_json::to_vec_pretty(manifest).expect("a manifest is JSON");
+        let written = writer
+            .add_bytes(Path::new(MANIFEST), &text)
+            .and_then(|()| fill(&mut writer));
+        // The error goes first: a writer that is dropped ends its archive in good form.
+        if let Err(error) = written.and_then(|()| writer.finish()) {
+            let error = chain(&error);
+            tracing::warn!(error, "backup aborted: the archive is incomplete");
+            let _ = self.send(Err(io::Error::other(error)));
+        }
+    }
+
+    fn send(&self, chunk: Chunk) -> io::Result<()> {
+        let sent = async { timeout(CLIENT_TIMEOUT, self.chunks.send(chunk)).await };
+        match self.runtime.block_on(sent) {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) => Err(io::Error::new(ErrorKind::BrokenPipe, "the reader is gone")),
+            Err(_) => Err(io::Error::new(
+                ErrorKind::TimedOut,
+                "the reader does not read",
+            )),
+        }
+    }
+}
+
+impl Write for ChunkSender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        self.send(Ok(Bytes::copy_from_slice(chunk)))?;
+        Ok(chunk.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// An archive being written.
+pub struct ArchiveWriter {
+    tar: Builder<GzEncoder<BufWriter<ChunkSender>>>,
+    throttle: Throttle,
+    left_out: LeftOutFiles,
+}
+
+impl ArchiveWriter {
+    fn new(chunks: ChunkSender) -> Self {
+        let chunks = BufWriter::with_capacity(CHUNK_BYTES, chunks);
+        Self {
+            // Higher compression levels hardly shrink audio.
+            tar: Builder::new(GzEncoder::new(chunks, Compression::fast())),
+            throttle: Throttle::begin(),
+            left_out: LeftOutFiles::default(),
+        }
+    }
+
+    pub fn add_bytes(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let mut header = header(EntryType::Regular, bytes.len() as u64);
+        self.throttle.consume(bytes.len());
+        self.tar.append_data(&mut header, path, bytes)
+    }
+
+    /// Adds a file of JSON Lines.
+    pub fn add_lines(
+        &mut self,
+        path: &Path,
+        lines: impl IntoIterator<Item = impl Serialize>,
+    ) -> io::Result<()> {
+        let mut text = Vec::new();
+        for line in lines {
+            serde_json::to_writer(&mut text, &line)?;
+            text.push(b'\n');
+        }
+        self.add_bytes(path, &text)
+    }
+
+    pub fn add_entry(&mut self, Entry { path, body }: Entry) -> io::Result<()> {
+        match body {
+            EntryBody::File(file, metadata) => self.add_file(path, file, &metadata),
+            EntryBody::Link(target) => {
+                let (mut header, name) = (header(EntryType::Symlink, 0), archive_path(&path));
+                // `append_link` tidies a short target up.
+                match header.set_link_name_literal(target.as_os_str().as_bytes()) {
+                    Ok(()) => self.tar.append_data(&mut header, name, io::empty()),
+                    Err(_) => self.tar.append_link(&mut header, name, target),
+                }
+            }
+            EntryBody::LeftOut(why) => {
+                self.left_out.add(path, why);
+                Ok(())
+            }
+        }
+    }
+
+    fn add_file(&mut self, path: PathBuf, file: File, metadata: &Metadata) -> io::Result<()> {
+        let mut header = header(EntryType::Regular, metadata.len());
+        header.set_mode(metadata.mode() & 0o777);
+        header.set_mtime(metadata.mtime().max(0).unsigned_abs());
+        let mut content = PaddedReader {
+            file,
+            error: None,
+            throttle: &mut self.throttle,
+        };
+        let exact = (&mut content).take(metadata.len());
+        self.tar
+            .append_data(&mut header, archive_path(&path), exact)?;
+        let Some(error) = content.error else {
+            return Ok(());
+        };
+        if self.left_out.named.len() >= MAX_NAMED + MAX_DAMAGED {
+            return Err(error);
+        }
+        self.left_out.named.push(LeftOutFile {
+            path: path.into(),
+            why: format!("it could not be read to its end: {error}"),
+            is_damaged: true,
+        });
+        Ok(())
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        let lines = std::mem::take(&mut self.left_out).into_lines();
+        if let Some(first) = lines.first() {
+            let path = first.path.as_ref().display();
+            tracing::warn!(first = %path, why = first.why, "an archive lacks files: its {LEFT_OUT} names them");
+            self.add_lines(Path::new(LEFT_OUT), lines)?;
+        }
+        self.tar.finish()?;
+        self.tar.get_mut().try_finish()?;
+        self.tar.get_mut().get_mut().flush()
+    }
+}
+
+fn header(kind: EntryType, bytes: u64) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_entry_type(kind);
+    header.set_size(bytes);
+    header.set_mode(0o640);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mtime(unix_time().as_secs());
+    header
+}
+
+/// Yields zeros once the file fails or ends: its size is in the tar header already, and the offsets of all later entries depend on it.
+struct PaddedReader<'a> {
+    file: File,
+    error: Option<io::Error>,
+    throttle: &'a mut Throttle,
+}
+
+impl Read for PaddedReader<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.error.is_none() {
+            match self.file.read(buffer) {
+                Ok(0) if !buffer.is_empty() => {
+                    self.error = Some(io::Error::other("it became shorter"));
+                }
+                Ok(length) => {
+                    self.throttle.consume(length);
+                    return Ok(length);
+                }
+                Err(error) => self.error = Some(error),
+            }
+        }
+        buffer.fill(0);
+        self.throttle.consume(buffer.len());
+        Ok(buffer.len())
+    }
+}

@@ -1,0 +1,374 @@
+//! Tests of folders, links and the trash, from one node's disk through an archive to another's.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use futures::StreamExt as _;
+use pbx_crds::copied_folders::VOICEMAIL;
+use tempfile::TempDir;
+
+use super::archive_writer::{ArchiveWriter, ChunkSender};
+use super::entry::{Entry, EntryBody};
+use super::folder_import::FolderImport;
+use super::folders::{Folders, parse_include};
+use super::format::{Manifest, SPOOL_DIR};
+use super::from_trash::write_items;
+use super::report::{RestoreCounts, RestoreReport};
+use super::staged_archive::{StagedArchive, Targets};
+use super::tests::MANIFEST;
+use crate::trash::{Selection, Trash};
+use crate::voicemail::export;
+use crate::voicemail::import::Staging;
+
+const MOH: &str = "/var/lib/asterisk/moh";
+const MONITOR: &str = "/var/spool/asterisk/monitor";
+const AGI: &str = "/var/lib/asterisk/agi-bin";
+
+fn archive(fill: impl FnOnce(&mut ArchiveWriter) -> io::Result<()> + Send) -> Vec<u8> {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().build().unwrap();
+    let (sender, chunks) = runtime.block_on(async { ChunkSender::new() });
+    let manifest = Manifest::read(MANIFEST.as_bytes()).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(move || sender.write_archive(&manifest, fill));
+        let chunks = chunks.into_stream().map(Result::unwrap);
+        runtime.block_on(chunks.collect::<Vec<_>>()).concat()
+    })
+}
+
+fn counts(counts: RestoreCounts) -> [usize; 3] {
+    [counts.restored, counts.present, counts.left]
+}
+
+fn left(report: &RestoreReport) -> Vec<&str> {
+    let mut names: Vec<&str> = report.left.iter().map(|item| &*item.what).collect();
+    names.sort_unstable();
+    names
+}
+
+/// A node's file system.
+struct Node(TempDir);
+
+impl Node {
+    fn new() -> Self {
+        let node = Self(tempfile::tempdir().unwrap());
+        fs::create_dir_all(node.path(SPOOL_DIR)).unwrap();
+        node
+    }
+
+    fn path(&self, seen_as: &str) -> PathBuf {
+        self.0.path().join(&seen_as[1..])
+    }
+
+    fn prepare(&self, seen_as: &str) -> PathBuf {
+        let path = self.path(seen_as);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        path
+    }
+
+    fn write(&self, seen_as: &str, text: &str) {
+        fs::write(self.prepare(seen_as), text).unwrap();
+    }
+
+    fn link(&self, seen_as: &str, target: impl AsRef<Path>) {
+        symlink(target, self.prepare(seen_as)).unwrap();
+    }
+
+    fn read(&self, seen_as: &str) -> String {
+        let path = self.path(seen_as);
+        match fs::read_link(&path) {
+            Ok(target) => format!("-> {}", target.display()),
+            Err(_) => fs::read_to_string(path).unwrap_or_else(|_| "missing".into()),
+        }
+    }
+
+    fn folders(&self) -> Folders {
+        Folders::below(self.0.path(), self.path(SPOOL_DIR), &[AGI.into()])
+    }
+
+    fn save(&self, include: &str) -> Vec<u8> {
+        let include = parse_include(include).unwrap_or_default();
+        archive(|writer| {
+            export::save(&self.path(VOICEMAIL), |entry| writer.add_entry(entry))?;
+            for folder in self.folders().select(&include).unwrap() {
+                folder.for_each_entry(|entry| writer.add_entry(entry))?;
+            }
+            Ok(())
+        })
+    }
+
+    fn stage(&self, archive: &[u8], replaces: bool) -> StagedArchive {
+        let targets = Targets {
+            voicemail: Staging::begin(self.path(VOICEMAIL)).unwrap(),
+            folders: FolderImport::begin(&self.folders().replicated, replaces).unwrap(),
+        };
+        StagedArchive::read(archive, Ok(targets)).unwrap()
+    }
+
+    fn restore(&self, archive: &[u8], replaces: bool) -> RestoreReport {
+        self.stage(archive, replaces)
+            .commit_files(replaces, || true)
+    }
+}
+
+#[test]
+fn small_folders_are_saved_by_default_and_the_others_are_named() {
+    let (old, new) = (Node::new(), Node::new());
+    let (announcement, script) = (
+        "/var/lib/asterisk/sounds/en/custom/a.wav",
+        format!("{AGI}/b"),
+    );
+    let recording = format!("{MONITOR}/2026/c.wav");
+    for path in [
+        announcement,
+        &script,
+        &recording,
+        "/var/spool/asterisk/meetme/d.wav",
+    ] {
+        old.write(path, path);
+    }
+    old.write(&format!("{}/a", crate::trash::FOLDER), "deleted");
+    fs::set_permissions(old.path(&script), Permissions::from_mode(0o750)).unwrap();
+    let left_out = old.folders().left_out(&old.folders().select(&[]).unwrap());
+    let left_out: Vec<&str> = left_out.iter().map(|folder| &*folder.what).collect();
+    assert_eq!(left_out, [MONITOR, "/var/spool/asterisk/meetme"]);
+
+    assert_eq!(counts(new.restore(&old.save(""), false).files), [2, 0, 0]);
+    assert_eq!(new.read(announcement), announcement);
+    let mode = new.path(&script).metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o750);
+    assert_eq!(new.read(&recording), "missing");
+    for include in ["monitor", "all", MONITOR] {
+        let report = Node::new().restore(&old.save(include), false);
+        assert_eq!(counts(report.files), [3, 0, 0], "{include}");
+    }
+    let report = new.restore(&old.save("sounds,meetme"), false);
+    assert_eq!(counts(report.files), [0, 2, 1]);
+    assert_eq!(left(&report), ["further folders (1 files)"]);
+}
+
+#[test]
+fn no_name_leads_to_other_folders() {
+    for names in [
+        "",
+        "monitor,",
+        "..",
+        "a/b",
+        "voicemail",
+        "outgoing",
+        ".x",
+        "a b",
+        "pbx-ha-trash",
+    ] {
+        assert_eq!(parse_include(names), None, "{names}");
+    }
+    let node = Node::new();
+    node.write("/etc/a", "");
+    for name in ["/etc", "/", "/var/spool/asterisk/monitor/..", "etc"] {
+        assert_eq!(node.folders().select(&[name.into()]), Err(name.into()));
+    }
+}
+
+#[test]
+fn a_changed_file_is_replaced_only_on_request() {
+    let (old, new, music) = (Node::new(), Node::new(), format!("{MOH}/a.wav"));
+    old.write(&music, "old");
+    new.write(&music, "new");
+    assert_eq!(left(&new.restore(&old.save(""), false)), [&music]);
+    assert_eq!(new.read(&music), "new");
+    assert_eq!(counts(new.restore(&old.save(""), true).files), [1, 0, 0]);
+    assert_eq!(new.read(&music), "old");
+    assert_eq!(fs::read_dir(new.path(MOH)).unwrap().count(), 1);
+}
+
+#[test]
+fn links_come_back_as_links() {
+    let (old, new) = (Node::new(), Node::new());
+    old.write("/etc/secret", "secret");
+    old.write(&format!("{VOICEMAIL}/default/100/unavail.wav"), "hello");
+    let links = [
+        (format!("{MOH}/out"), old.path("/etc").display().to_string()),
+        (format!("{MOH}/long"), "./long//".repeat(30)),
+        (format!("{MOH}/untidy"), "./a//b".into()),
+        (
+            format!("{VOICEMAIL}/default/100/busy.wav"),
+            "unavail.wav".into(),
+        ),
+        (
+            format!("{VOICEMAIL}/device/100"),
+            format!("{VOICEMAIL}/default/100"),
+        ),
+        (format!("{VOICEMAIL}/device/101"), "../default/100".into()),
+    ];
+    for (path, target) in &links {
+        old.link(path, target);
+    }
+    let report = new.restore(&old.save(""), false);
+    assert_eq!(
+        [report.files, report.greetings].map(counts),
+        [[5, 0, 0], [2, 0, 0]]
+    );
+    for (path, target) in &links {
+        assert_eq!(new.read(path), format!("-> {target}"));
+    }
+    assert_eq!(counts(new.restore(&old.save(""), false).files), [0, 5, 0]);
+}
+
+#[test]
+fn nothing_is_written_through_a_link() {
+    let node = Node::new();
+    node.write("/etc/a", "kept");
+    node.link(&format!("{MOH}/present"), node.path("/etc"));
+    node.link(&format!("{MOH}/file"), node.path("/etc/a"));
+    node.write("/content", "written");
+    let archive = archive(|writer| {
+        for (link, file) in [
+            (format!("{MOH}/staged"), "/a"),
+            (format!("{MOH}/twice"), ""),
+            (format!("{VOICEMAIL}/default/100/Old"), "/a"),
+            (format!("{VOICEMAIL}/other"), ""),
+        ] {
+            let target = if link.ends_with("twice") {
+                "/etc/a"
+            } else {
+                "/etc"
+            };
+            let body = EntryBody::Link(node.path(target));
+            writer.add_entry(Entry {
+                path: link.clone().into(),
+                body,
+            })?;
+            if link.starts_with(MOH) {
+                writer.add_entry(
+                    Entry::open(&node.path("/content"), (link + file).into()).unwrap(),
+                )?;
+            }
+        }
+        [
+            format!("{MOH}/present/a"),
+            format!("{MOH}/file"),
+            format!("{VOICEMAIL}/other/100/a"),
+        ]
+        .into_iter()
+        .try_for_each(|path| {
+            writer.add_entry(Entry::open(&node.path("/content"), path.into()).unwrap())
+        })
+    });
+    let report = node.restore(&archive, true);
+    assert_eq!(
+        left(&report),
+        [
+            &format!("{MOH}/present/a"),
+            &format!("{MOH}/staged/a"),
+            "other"
+        ]
+    );
+    assert_eq!(node.read("/etc/a"), "kept");
+    assert_eq!(fs::read_dir(node.path("/etc")).unwrap().count(), 1);
+    assert_eq!(node.read(&format!("{MOH}/file")), "written");
+}
+
+#[test]
+fn folders_contexts_and_mailboxes_may_be_links_to_another_disk() {
+    let nodes = [Node::new(), Node::new()];
+    let linked = [
+        MOH.into(),
+        format!("{VOICEMAIL}/sales"),
+        format!("{VOICEMAIL}/default/100"),
+    ];
+    let disks = nodes.each_ref().map(|node| {
+        linked.each_ref().map(|folder| {
+            let disk = tempfile::tempdir_in("/dev/shm").unwrap();
+            node.link(folder, disk.path());
+            disk
+        })
+    });
+    let files = ["a.wav", "200/unavail.wav", "INBOX/msg0000.txt"];
+    for (folder, file) in linked.iter().zip(files) {
+        nodes[0].write(&format!("{folder}/{file}"), file);
+    }
+    let report = nodes[1].restore(&nodes[0].save(""), false);
+    assert_eq!(left(&report), [""; 0]);
+    for (disk, file) in disks[1].iter().zip(files) {
+        assert_eq!(fs::read_to_string(disk.path().join(file)).unwrap(), file);
+    }
+}
+
+#[test]
+fn what_cannot_be_read_is_named_and_the_rest_is_saved() {
+    let (old, new) = (Node::new(), Node::new());
+    let mailbox = format!("{VOICEMAIL}/default/100");
+    let [good, bad] =
+        ["good", "bad"].map(|name| [MOH, &mailbox].map(|it| format!("{it}/{name}.wav")));
+    for path in good.iter().chain(&bad) {
+        old.write(path, "sound");
+    }
+    for path in &bad {
+        fs::set_permissions(old.path(path), Permissions::from_mode(0o000)).unwrap();
+    }
+    old.link(&format!("{VOICEMAIL}/default/101"), old.path("/unmounted"));
+    let archive = std::thread::scope(|scope| {
+        let as_user = scope.spawn(|| {
+            // Root reads everything. This changes only this thread, and those that it starts.
+            let _ = rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(65534));
+            old.save("")
+        });
+        as_user.join().unwrap()
+    });
+    let report = new.restore(&archive, false);
+    assert_eq!(
+        left(&report),
+        [&bad[0], &bad[1], &format!("{VOICEMAIL}/default/101")]
+    );
+    assert_eq!(good.map(|path| new.read(&path)), ["sound"; 2]);
+}
+
+#[test]
+fn a_file_that_shrinks_while_it_is_saved_is_not_restored() {
+    let (old, new) = (Node::new(), Node::new());
+    let [shrunk, whole] = ["a", "b"].map(|name| format!("{MOH}/{name}.wav"));
+    let archive = archive(|writer| {
+        for path in [&shrunk, &whole] {
+            old.write(path, "sound");
+            let entry = Entry::open(&old.path(path), path.into()).unwrap();
+            File::create(old.path(&shrunk))?;
+            writer.add_entry(entry)?;
+        }
+        Ok(())
+    });
+    assert_eq!(left(&new.restore(&archive, false)), [&shrunk]);
+    assert_eq!([new.read(&shrunk), new.read(&whole)], ["missing", "sound"]);
+}
+
+#[test]
+fn the_trash_gives_back_every_message_and_the_last_version_of_the_rest() {
+    let (standby, active) = (Node::new(), Node::new());
+    let trash = Trash::in_folder(standby.0.path());
+    let (inbox, recording) = (
+        format!("{VOICEMAIL}/default/100/INBOX"),
+        format!("{MONITOR}/a.wav"),
+    );
+    for version in ["first", "second"] {
+        let file = |path: String| {
+            standby.write(&path, &format!("msg_id={version}"));
+            (standby.path(&path), PathBuf::from(path))
+        };
+        let message = ["txt", "wav"].map(|kind| file(format!("{inbox}/msg0000.{kind}")));
+        trash.discard_files(&message).unwrap();
+        trash.discard_files(&[file(recording.clone())]).unwrap();
+        trash.discard_keys(&[("/CF/100".into(), version.into())]);
+    }
+    let archive = archive(|writer| write_items(&trash, &Selection::default(), writer));
+    let mut staged = active.stage(&archive, false);
+    assert_eq!(left(&staged.commit_files(false, || true)), [""; 0]);
+    assert_eq!(active.read(&format!("{inbox}/msg0000.wav")), "msg_id=first");
+    assert_eq!(
+        active.read(&format!("{inbox}/msg0001.wav")),
+        "msg_id=second"
+    );
+    assert_eq!(active.read(&recording), "msg_id=second");
+    let values: Vec<&str> = staged.keys.iter().map(|line| &*line.value).collect();
+    assert_eq!(values, ["second"]);
+}

@@ -1,0 +1,194 @@
+//! Which folders an archive has beside voicemail, and their files. A folder that is itself a symbolic link is followed; a link within one never is.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use pbx_crds::copied_folders::ALWAYS;
+use pbx_crds::sidecar_config::AsteriskConfig;
+
+use super::entry::{DANGLING_LINK, Entry, why_unreadable};
+use super::format::{LeftOut, SPOOL_DIR};
+use crate::disk::is_reserved;
+
+/// Announcements, music and scripts are here, and are small. What grows with the calls is in the spool or among the logs.
+const LIB_DIR: &str = "/var/lib/asterisk";
+/// In `?include=`: every replicated folder.
+const ALL: &str = "all";
+/// Limit on the names in `?include=`.
+const MAX_NAMES: usize = 64;
+/// Folders of the spool that are in every archive anyway, or whose files Asterisk consumes at once.
+const EXCLUDED_FOLDERS: [&str; 3] = ["voicemail", "outgoing", "tmp"];
+/// Where replication puts what it has set aside.
+const KEPT_DIR: &str = "pbx-ha-kept";
+
+/// Parses a comma-separated list of names and absolute paths; none if one is not allowed.
+pub fn parse_include(names: &str) -> Option<Vec<String>> {
+    let is_allowed = |name: &&str| name.starts_with('/') || is_plain_name(name);
+    let names: Vec<&str> = names.split(',').collect();
+    let is_valid = names.len() <= MAX_NAMES && names.iter().all(is_allowed);
+    is_valid.then(|| names.into_iter().map(str::to_owned).collect())
+}
+
+fn is_plain_name(name: &str) -> bool {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+    !name.is_empty()
+        && !name.starts_with('.')
+        && !EXCLUDED_FOLDERS.contains(&name)
+        && !is_reserved(name.as_ref())
+        && name.chars().all(is_plain)
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Folder {
+    /// As Asterisk sees it.
+    pub name: PathBuf,
+    /// As the sidecar sees it.
+    pub path: PathBuf,
+}
+
+/// The folders of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Folders {
+    pub replicated: Vec<Folder>,
+    /// As the sidecar sees it.
+    pub spool: PathBuf,
+}
+
+impl Folders {
+    pub fn new(asterisk: &AsteriskConfig) -> Self {
+        let (file_system, voicemail) = (asterisk.file_system(), asterisk.voicemail_folder());
+        let spool = voicemail.parent().unwrap_or(&voicemail).to_owned();
+        Self::below(&file_system, spool, &asterisk.copied_folders)
+    }
+
+    pub fn below(file_system: &Path, spool: PathBuf, copied_folders: &[PathBuf]) -> Self {
+        let always = ALWAYS.iter().map(Path::new);
+        let names = always.chain(copied_folders.iter().map(PathBuf::as_path));
+        let folders = names.map(|name| Folder {
+            name: name.to_owned(),
+            path: file_system.join(name.strip_prefix("/").unwrap_or(name)),
+        });
+        let replicated = outermost(folders.collect());
+        Self { replicated, spool }
+    }
+
+    /// The small folders, and those asked for; the error is a name that stands for none.
+    pub fn select(&self, include: &[String]) -> Result<Vec<Folder>, String> {
+        let replicated = || self.replicated.iter().cloned();
+        let small = replicated().filter(|folder| folder.name.starts_with(LIB_DIR));
+        let mut selected: Vec<Folder> = small.collect();
+        for name in include {
+            let before = selected.len();
+            selected.extend(replicated().filter(|folder| {
+                name == ALL
+                    || folder.name.ends_with(name)
+                    || is_plain_name(name) && folder.name.starts_with(Path::new(LIB_DIR).join(name))
+            }));
+            let in_spool = is_plain_name(name).then(|| self.in_spool(name));
+            selected.extend(in_spool.filter(|folder| folder.path.is_dir()));
+            if selected.len() == before {
+                return Err(name.clone());
+            }
+        }
+        Ok(outermost(selected))
+    }
+
+    fn in_spool(&self, name: &str) -> Folder {
+        Folder {
+            name: Path::new(SPOOL_DIR).join(name),
+            path: self.spool.join(name),
+        }
+    }
+
+    /// The folders that hold something and are not among `selected`.
+    pub fn left_out(&self, selected: &[Folder]) -> Vec<LeftOut> {
+        let is_missed = |folder: &Folder| {
+            !selected.iter().any(|it| folder.name.starts_with(&it.name)) && folder.has_entries()
+        };
+        let omission = |folder: &Folder, why: String| LeftOut {
+            what: folder.name.display().to_string(),
+            why,
+        };
+        let mut left_out = Vec::new();
+        for folder in self.replicated.iter().filter(|folder| is_missed(folder)) {
+            let name = folder.name.display();
+            let why = format!("it may be large: ask with ?include={name} or ?include={ALL}");
+            left_out.push(omission(folder, why));
+        }
+        let names = fs::read_dir(&self.spool).into_iter().flatten().flatten();
+        let names = names.filter_map(|entry| entry.file_name().into_string().ok());
+        for name in names.filter(|name| is_plain_name(name)) {
+            let folder = self.in_spool(&name);
+            if is_missed(&folder) && !self.replicated.iter().any(|it| it.name == folder.name) {
+                let why = format!("each node has its own: ask with ?include={name}");
+                left_out.push(omission(&folder, why));
+            }
+        }
+        left_out
+    }
+}
+
+fn outermost(mut folders: Vec<Folder>) -> Vec<Folder> {
+    folders.sort_unstable();
+    folders.dedup_by(|folder, before| folder.name.starts_with(&before.name));
+    folders
+}
+
+impl Folder {
+    /// One that cannot be read may have some.
+    fn has_entries(&self) -> bool {
+        match fs::read_dir(&self.path) {
+            Ok(entries) => entries.flatten().any(|it| !is_reserved(&it.file_name())),
+            Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        }
+    }
+
+    /// Gives each file and link to `visit`, whose errors end it, and what cannot be read. What is deleted meanwhile is passed over.
+    pub fn for_each_entry<E>(
+        &self,
+        mut visit: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if self.path.is_symlink() && !self.path.exists() {
+            return visit(Entry::left_out(self.name.clone(), DANGLING_LINK));
+        }
+        let mut folders = vec![self.clone()];
+        while let Some(folder) = folders.pop() {
+            let entries = match folder.list() {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                Err(error) => {
+                    visit(Entry::left_out(folder.name, why_unreadable(&error)))?;
+                    continue;
+                }
+                Ok(entries) => entries,
+            };
+            for (file_name, is_folder) in entries {
+                let (name, path) = (folder.name.join(&file_name), folder.path.join(&file_name));
+                if is_reserved(file_name.as_os_str()) {
+                    set_aside(name).map_or(Ok(()), &mut visit)?;
+                } else if is_folder {
+                    folders.push(Self { name, path });
+                } else if let Some(entry) = Entry::open(&path, name) {
+                    visit(entry)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Names, each with whether it is a folder.
+    pub fn list(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+        let entries = fs::read_dir(&self.path)?.map(|entry| {
+            let entry = entry?;
+            let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            Ok((entry.file_name().into(), is_folder))
+        });
+        entries.collect()
+    }
+}
+
+/// Of the sidecar's own folders only this one holds data of people.
+pub(crate) fn set_aside(path: PathBuf) -> Option<Entry> {
+    let why = "replication has set it aside on this node: copy it by hand";
+    path.ends_with(KEPT_DIR).then(|| Entry::left_out(path, why))
+}

@@ -1,0 +1,287 @@
+//! Reads an archive to its end without changing anything: voicemail and files are staged on disk, keys and registrations in memory.
+
+use std::io::Read;
+use std::path::Path;
+
+use jiff::Timestamp;
+use pbx_crds::copied_folders::VOICEMAIL;
+use pbx_crds::error_chain::chain;
+use serde::de::DeserializeOwned;
+
+use super::archive_reader::{self, ArchiveError, ArchiveFile, Content};
+use super::folder_import::FolderImport;
+use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
+use super::report::{Origin, RestoreReport};
+use super::throttle::Throttle;
+use crate::registrations::Registration;
+use crate::voicemail::import::{ItemKind, Staging};
+
+/// Size limit of a JSON Lines file or the manifest.
+const MAX_LINES_BYTES: u64 = 4 << 20;
+/// Keys and registrations in memory, as text: twice what any cluster replicates.
+const MAX_MEMORY_BYTES: usize = 32 << 20;
+/// Size limit for skipped files that are not part of a backup, such as a user's notes.
+const MAX_FOREIGN_BYTES: u64 = 64 << 20;
+const MAX_FOREIGN_LISTED: usize = 20;
+
+/// Where voicemail and files go.
+#[derive(Debug)]
+pub struct Targets {
+    pub voicemail: Staging,
+    pub folders: FolderImport,
+}
+
+/// Counts of archive files that the sidecar does not restore.
+#[derive(Debug, Default)]
+struct Skipped {
+    configuration: usize,
+    /// Voicemail and files, if this node has no folders for them.
+    inaccessible: usize,
+    /// Files of folders that this cluster does not replicate.
+    not_replicated: usize,
+    foreign: Vec<String>,
+    foreign_files: usize,
+    /// Total size of configuration files and foreign files.
+    bytes: u64,
+}
+
+/// An archive that was read to its end.
+#[derive(Debug)]
+pub struct StagedArchive {
+    has_manifest: bool,
+    pub keys: Vec<KeyLine>,
+    /// Registrations with their expiry times.
+    pub registrations: Vec<(Registration, Timestamp)>,
+    left_out: Vec<LeftOutFile>,
+    memory_bytes: usize,
+    /// Or why this node has none.
+    targets: Result<Targets, &'static str>,
+    skipped: Skipped,
+    report: RestoreReport,
+}
+
+impl StagedArchive {
+    /// Reads and stages an archive. An error leaves nothing behind.
+    pub fn read(
+        source: impl Read,
+        targets: Result<Targets, &'static str>,
+    ) -> Result<Self, ArchiveError> {
+        let mut staged = Self {
+            has_manifest: false,
+            keys: Vec::new(),
+            registrations: Vec::new(),
+            left_out: Vec::new(),
+            memory_bytes: 0,
+            targets,
+            skipped: Skipped::default(),
+            report: RestoreReport::default(),
+        };
+        let mut throttle = Throttle::begin();
+        archive_reader::read(source, |file, content| {
+            let content: &mut Content = &mut |buffer| {
+                let length = content(buffer)?;
+                throttle.consume(length);
+                Ok(length)
+            };
+            staged.read_entry(file, content)?;
+            skip(content)
+        })?;
+        if !staged.has_manifest {
+            return Err(ArchiveError::NoManifest);
+        }
+        Ok(staged)
+    }
+
+    /// Puts voicemail and files into place while this node `is_active`, and flushes them. Keys and registrations are left to the caller.
+    pub fn commit_files(&mut self, replaces: bool, is_active: impl Fn() -> bool) -> RestoreReport {
+        self.report_skipped();
+        let mut report = std::mem::take(&mut self.report);
+        let Ok(Targets { voicemail, folders }) = std::mem::replace(&mut self.targets, Err(""))
+        else {
+            return report;
+        };
+        for file in self.left_out.iter().filter(|file| file.is_damaged) {
+            match file.path.as_ref().strip_prefix(VOICEMAIL) {
+                Ok(relative) => voicemail.unstage(relative),
+                Err(_) => folders.unstage(file.path.as_ref()),
+            }
+        }
+        let committed = voicemail.commit(replaces, &is_active, |path, kind, outcome| match kind {
+            ItemKind::Message => report.add(|it| &mut it.messages, path, outcome),
+            ItemKind::Greeting => report.add(|it| &mut it.greetings, path, outcome),
+            ItemKind::Alias => report.add(|it| &mut it.files, path, outcome),
+        });
+        if let Err(error) = committed {
+            report.add_skipped("voicemail", chain(&error));
+        }
+        folders.commit(is_active, |path, outcome| {
+            report.add(|it| &mut it.files, path, outcome)
+        });
+        report
+    }
+
+    fn report_skipped(&mut self) {
+        let (skipped, report) = (&self.skipped, &mut self.report);
+        for (what, files, why) in [
+            (
+                "configuration",
+                skipped.configuration,
+                "Asterisk's files are yours: put them into your ConfigMap, or into userDirs on servers",
+            ),
+            (
+                "voicemail and folders",
+                skipped.inaccessible,
+                self.targets.as_ref().err().copied().unwrap_or_default(),
+            ),
+            (
+                "further folders",
+                skipped.not_replicated,
+                "this cluster does not replicate them: name them in copiedFolders and restore again, or unpack them by tar -xzf",
+            ),
+        ] {
+            if files > 0 {
+                report.add_skipped(format!("{what} ({files} files)"), why);
+            }
+        }
+        report.files.left += skipped.not_replicated;
+        for name in &skipped.foreign {
+            report.add_skipped(name, "no backup has it");
+        }
+        report.left_unnamed += skipped.foreign_files - skipped.foreign.len();
+        for LeftOutFile { path, why, .. } in &self.left_out {
+            let path = path.as_ref().display().to_string();
+            report.add_skipped(path, format!("the archive lacks it: {why}"));
+        }
+    }
+
+    fn read_entry(
+        &mut self,
+        file: &ArchiveFile,
+        content: &mut Content,
+    ) -> Result<(), ArchiveError> {
+        let kind = entry_kind(file.path);
+        match kind.ok_or_else(|| ArchiveError::PathTraversal(file.path.to_owned()))? {
+            EntryKind::Voicemail(path) => {
+                let Ok(Targets { voicemail, .. }) = &mut self.targets else {
+                    self.skipped.inaccessible += 1;
+                    return Ok(());
+                };
+                if !voicemail.stage_file(&path, file.attributes, content)? {
+                    self.skip_foreign(file)?;
+                }
+            }
+            EntryKind::File(path) => match &mut self.targets {
+                Ok(Targets { folders, .. }) if folders.takes(&path) => {
+                    if let Some(outcome) = folders.stage(&path, file.attributes, content)? {
+                        self.report.add(|it| &mut it.files, &path, outcome);
+                    }
+                }
+                Ok(_) => self.skipped.not_replicated += 1,
+                Err(_) => self.skipped.inaccessible += 1,
+            },
+            _ if file.attributes.link.is_some() => {
+                let reason = "a link (pack with tar --dereference)";
+                return Err(ArchiveError::UnsupportedEntry(file.path.to_owned(), reason));
+            }
+            EntryKind::Manifest => {
+                let manifest = Manifest::read(&read_all(file, content)?)?;
+                self.has_manifest = true;
+                self.report.archive = Origin {
+                    cluster: manifest.cluster,
+                    node: manifest.node,
+                    created_at: manifest.created_at,
+                };
+            }
+            EntryKind::Keys => {
+                let lines = self.lines(file, content)?;
+                self.keys.extend(lines);
+            }
+            EntryKind::Registrations => {
+                let lines = self.lines::<RegistrationLine>(file, content)?;
+                self.registrations
+                    .extend(lines.into_iter().map(registration));
+            }
+            EntryKind::LeftOut => self.left_out = self.lines(file, content)?,
+            EntryKind::Configuration => {
+                self.skipped.configuration += 1;
+                self.count_skipped_bytes(file)?;
+            }
+            EntryKind::Foreign => self.skip_foreign(file)?,
+        }
+        Ok(())
+    }
+
+    fn skip_foreign(&mut self, file: &ArchiveFile) -> Result<(), ArchiveError> {
+        self.count_skipped_bytes(file)?;
+        let skipped = &mut self.skipped;
+        skipped.foreign_files += 1;
+        if skipped.foreign.len() < MAX_FOREIGN_LISTED {
+            skipped.foreign.push(file.path.display().to_string());
+        }
+        Ok(())
+    }
+
+    /// Skipped files count too, because they still have to be decompressed.
+    fn count_skipped_bytes(&mut self, file: &ArchiveFile) -> Result<(), ArchiveError> {
+        self.skipped.bytes += file.attributes.bytes;
+        if self.skipped.bytes > MAX_FOREIGN_BYTES {
+            let reason = "no backup has it";
+            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
+        }
+        Ok(())
+    }
+
+    fn lines<T: DeserializeOwned>(
+        &mut self,
+        file: &ArchiveFile,
+        content: &mut Content,
+    ) -> Result<Vec<T>, ArchiveError> {
+        let text = read_all(file, content)?;
+        self.memory_bytes += text.len();
+        if self.memory_bytes > MAX_MEMORY_BYTES {
+            let reason = "no cluster has so many keys and registrations";
+            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
+        }
+        parse_lines(file.path, &text)
+    }
+}
+
+fn registration(line: RegistrationLine) -> (Registration, Timestamp) {
+    let registration = Registration {
+        id: line.contact,
+        fields: serde_json::Value::Object(line.fields).to_string().into(),
+        seconds_left: 0,
+        is_reachable: true,
+    };
+    (registration, line.expires_at)
+}
+
+fn parse_lines<T: DeserializeOwned>(path: &Path, text: &[u8]) -> Result<Vec<T>, ArchiveError> {
+    let lines = text.split(|byte| *byte == b'\n').enumerate();
+    let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
+    let parsed = lines.map(|(number, line)| {
+        serde_json::from_slice(line)
+            .map_err(|error| ArchiveError::InvalidLine(path.to_owned(), number + 1, error))
+    });
+    parsed.collect()
+}
+
+/// Discards the rest of a file's content, under the usual rate limit.
+fn skip(content: &mut Content) -> Result<(), ArchiveError> {
+    let mut buffer = [0; 8 << 10];
+    while content(&mut buffer)? > 0 {}
+    Ok(())
+}
+
+fn read_all(file: &ArchiveFile, content: &mut Content) -> Result<Vec<u8>, ArchiveError> {
+    if file.attributes.bytes > MAX_LINES_BYTES {
+        let reason = "a file of this kind has less than 4 MiB";
+        return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
+    }
+    let mut bytes = vec![0; file.attributes.bytes as usize];
+    let mut filled = 0;
+    while filled < bytes.len() {
+        filled += content(&mut bytes[filled..])?;
+    }
+    Ok(bytes)
+}
