@@ -21,6 +21,7 @@ pub mod trial;
 mod trunk_registration;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -96,11 +97,25 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
         has_webrtc: settings.has_webrtc,
     };
     std::fs::create_dir_all(&inputs.out_dir).ok();
-    let snapshot = config::build_with_sources(&inputs)?;
+    let mut snapshot = config::build_with_sources(&inputs)?;
+    snapshot.warnings.extend(copied_logs_warning(asterisk));
     Ok(BuiltConfig {
         snapshot,
         secret: config::ami_secret(&inputs.out_dir)?,
     })
+}
+
+/// One node's logs would replace another's, so replication leaves them out (`is_followed` in `pbx-replication`).
+fn copied_logs_warning(asterisk: &AsteriskConfig) -> Option<String> {
+    let logs = ["cdr-csv", "cdr-custom", "cel-custom"]
+        .map(|name| Path::new("/var/log/asterisk").join(name));
+    let mut folders = asterisk.copied_folders.iter();
+    let folder = folders.find(|folder| logs.iter().any(|log| log.starts_with(folder)))?;
+    Some(format!(
+        "asterisk.copiedFolders has {}, but Asterisk's logs and call records are each node's own and are not copied: remove that folder from the list; \
+         /v1/call-records serves the records of all nodes",
+        folder.display()
+    ))
 }
 
 /// Writes a configuration received from a peer, on a blocking thread.

@@ -30,8 +30,8 @@ pub struct LogFile {
     pub metadata: Metadata,
 }
 
-/// Whether a path, as Asterisk sees it, is one of a node's own files of call records, rotated or not. Such a file must be neither sent nor
-/// received: it would replace another node's records.
+/// Whether a path, as Asterisk sees it, is one of a node's own logs or files of call records, rotated or not. Such a file must be neither sent nor
+/// received: it would replace another node's. Logs can have any name, so all files directly in the log folder count.
 pub fn is_followed(path: &Path) -> bool {
     let Ok(relative) = path.strip_prefix(LOG_DIR) else {
         return false;
@@ -39,9 +39,11 @@ pub fn is_followed(path: &Path) -> bool {
     let configured = QUEUE_LOG_NAME.read();
     let configured = configured.unwrap_or_else(PoisonError::into_inner);
     let text = relative.to_string_lossy();
-    let mut queue_logs = configured.as_deref().into_iter().chain([QUEUE_LOG]);
-    FOLDERS.iter().any(|folder| relative.starts_with(folder))
-        || queue_logs.any(|name| text.starts_with(name))
+    relative.iter().count() == 1 && !path.is_dir()
+        || FOLDERS.iter().any(|folder| relative.starts_with(folder))
+        || configured
+            .as_deref()
+            .is_some_and(|name| text.starts_with(name))
 }
 
 /// Tells [`is_followed`] the name of the queue log.

@@ -290,7 +290,13 @@ fn expired_records_are_removed_and_do_not_return() {
 #[test]
 fn asterisks_own_files_of_records_are_never_replicated() {
     let is_own = |name| is_followed(&Path::new("/var/log/asterisk").join(name));
-    for name in [CDR, "cdr-csv/sales.csv", "queue_log", "queue_log.2.gz"] {
+    for name in [
+        CDR,
+        "cdr-csv/sales.csv",
+        "queue_log.2.gz",
+        "full",
+        "master.db",
+    ] {
         assert!(is_own(name), "{name}");
     }
     assert!(!is_own("reports/queue_log") && !is_own("/srv/queue_log"));
