@@ -1,5 +1,5 @@
 //! A minimal client of ARI, Asterisk's REST interface, that adds a phone's registration to a running Asterisk. A contact written with `DBPut`
-//! instead can be called, but has no device state.
+//! instead can be called, but has no device state. It also sets the device states of ARI applications, which AMI cannot.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -19,6 +19,7 @@ use super::config::{AMI_USER, AriEndpoint};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// An answer repeats what was sent.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
+const CONTACTS: &str = "asterisk/config/dynamic/res_pjsip/contact";
 
 /// Why an ARI request failed.
 #[derive(Debug, thiserror::Error)]
@@ -53,8 +54,8 @@ pub enum AriError {
 /// An ARI client with a single connection, opened on demand.
 pub struct Ari {
     address: SocketAddr,
-    /// The URL path that all contacts share.
-    path: String,
+    /// The `prefix` of http.conf.
+    prefix: String,
     key: String,
     connection: Option<SendRequest<Body>>,
 }
@@ -64,10 +65,7 @@ impl Ari {
     pub fn new(endpoint: &AriEndpoint, secret: &str) -> Self {
         Self {
             address: SocketAddr::from(([127, 0, 0, 1], endpoint.port)),
-            path: format!(
-                "{}/ari/asterisk/config/dynamic/res_pjsip/contact/",
-                endpoint.prefix
-            ),
+            prefix: endpoint.prefix.clone(),
             key: format!("?api_key={AMI_USER}:{secret}"),
             connection: None,
         }
@@ -84,7 +82,7 @@ impl Ari {
             .map(|(name, value)| serde_json::json!({"attribute": name, "value": value}))
             .collect();
         let body = serde_json::json!({ "fields": fields }).to_string();
-        let (status, answer) = self.send(Method::PUT, id, body).await?;
+        let (status, answer) = self.send(Method::PUT, CONTACTS, id, body).await?;
         match status {
             _ if status.is_success() => Ok(()),
             StatusCode::NOT_FOUND | StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
@@ -94,7 +92,9 @@ impl Ari {
 
     /// Succeeds if the contact does not exist.
     pub async fn remove_contact(&mut self, id: &str) -> Result<(), AriError> {
-        let (status, answer) = self.send(Method::DELETE, id, String::new()).await?;
+        let (status, answer) = self
+            .send(Method::DELETE, CONTACTS, id, String::new())
+            .await?;
         match status {
             _ if status.is_success() || status == StatusCode::NOT_FOUND => Ok(()),
             StatusCode::UNAUTHORIZED => Err(AriError::Missing(status)),
@@ -102,13 +102,37 @@ impl Ari {
         }
     }
 
+    /// Sets or deletes the state of `device` (`Stasis:lamp`). A refusal is no error: this Asterisk lacks the module, or knows no such state.
+    pub async fn set_device_state(
+        &mut self,
+        device: &str,
+        state: Option<&str>,
+    ) -> Result<(), AriError> {
+        let (method, body) = match state {
+            Some(state) => (
+                Method::PUT,
+                serde_json::json!({ "deviceState": state }).to_string(),
+            ),
+            None => (Method::DELETE, String::new()),
+        };
+        self.send(method, "deviceStates", device, body)
+            .await
+            .map(drop)
+    }
+
     async fn send(
         &mut self,
         method: Method,
+        resource: &str,
         id: &str,
         body: String,
     ) -> Result<(StatusCode, Bytes), AriError> {
-        let uri = format!("{}{}{}", self.path, percent_encode(id), self.key);
+        let uri = format!(
+            "{}/ari/{resource}/{}{}",
+            self.prefix,
+            percent_encode(id),
+            self.key
+        );
         let request = Request::builder()
             .method(method)
             .uri(uri)

@@ -4,4 +4,5 @@ mod backup;
 mod call_records;
 mod damage;
 mod replication;
+mod runtime_state;
 mod status;

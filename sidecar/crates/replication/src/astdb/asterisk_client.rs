@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::queries::{self, EPOCH_KEY, QueryResult, Write};
 use super::replica::{Change, Step};
-use super::runtime_state::actions;
+use super::runtime_state::{actions, stasis_device};
 
 /// A page takes some milliseconds.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -123,6 +123,12 @@ impl AsteriskClient<'_> {
     async fn write(&mut self, changes: &[Change]) -> Result<(), StepError> {
         for change in changes {
             let (before, value) = (change.before.as_deref(), change.value.as_deref());
+            if let Some(device) = stasis_device(&change.key)
+                && let Ok(mut ari) = self.configured.ari()
+                && let Err(error) = ari.set_device_state(&device, value).await
+            {
+                tracing::warn!(device, error = %chain(&error), "cannot set a replicated device state: hints keep the old one");
+            }
             for action in actions(&change.key, before, value) {
                 let headers = action.headers.iter();
                 let headers: Vec<_> = headers.map(|(name, value)| (*name, &**value)).collect();

@@ -26,10 +26,39 @@ pub fn actions(key: &str, before: Option<&str>, value: Option<&str>) -> Vec<Acti
         value.map(|state| set(format!("DEVICE_STATE(Custom:{name})"), state))
     } else if let Some(name) = key.strip_prefix("/CustomPresence/") {
         value.map(|state| set(format!("PRESENCE_STATE(CustomPresence:{name})"), state))
+    } else if let Some(name) = key.strip_prefix("/dialgroup/") {
+        // After a comma `DIALGROUP` expects an operation, so it cannot have written such a key.
+        (!name.contains(',')).then(|| set(format!("DIALGROUP({name})"), value.unwrap_or_default()))
+    } else if let Some(mailbox) = key.strip_prefix("/mwi_external/mailboxes/") {
+        external_mwi(mailbox, value)
     } else {
         None
     };
     action.into_iter().collect()
+}
+
+/// The device whose state an ARI application keeps in `key`. No action of AMI sets it: use `Ari::set_device_state`, likewise before the write.
+pub fn stasis_device(key: &str) -> Option<String> {
+    Some(format!(
+        "Stasis:{}",
+        key.strip_prefix("/StasisDeviceState/")?
+    ))
+}
+
+/// The counts of `res_mwi_external` are stored as a sorcery object: JSON whose values are strings.
+fn external_mwi(mailbox: &str, value: Option<&str>) -> Option<Action> {
+    let mut headers = vec![("Mailbox", mailbox.to_owned())];
+    let Some(value) = value else {
+        // `MWIDelete` takes a name that begins with a slash for a pattern.
+        let name = "MWIDelete";
+        return (!mailbox.starts_with('/')).then_some(Action { name, headers });
+    };
+    let object: serde_json::Value = serde_json::from_str(value).ok()?;
+    for (header, field) in [("NewMessages", "msgs_new"), ("OldMessages", "msgs_old")] {
+        headers.push((header, object[field].as_str().unwrap_or("0").to_owned()));
+    }
+    let name = "MWIUpdate";
+    Some(Action { name, headers })
 }
 
 fn set(variable: String, value: &str) -> Action {
@@ -70,5 +99,28 @@ mod tests {
             lines("/Queue/PersistentMembers/sales", Some("PJSIP/1;0;0")),
             ["QueueAdd sales PJSIP/1 0 false"]
         );
+    }
+
+    #[test]
+    fn dial_group_is_replaced_or_emptied() {
+        let set = lines("/dialgroup/sales", Some("PJSIP/1&PJSIP/2"));
+        assert_eq!(set, ["Setvar DIALGROUP(sales) PJSIP/1&PJSIP/2"]);
+        assert_eq!(
+            lines("/dialgroup/sales", None),
+            ["Setvar DIALGROUP(sales) "]
+        );
+        assert_eq!(lines("/dialgroup/sales,del", Some("PJSIP/1")), [""; 0]);
+    }
+
+    #[test]
+    fn external_message_counts_are_updated_or_deleted() {
+        let (key, counts) = (
+            "/mwi_external/mailboxes/100@default",
+            r#"{"msgs_old":"1","msgs_new":"2"}"#,
+        );
+        assert_eq!(lines(key, Some(counts)), ["MWIUpdate 100@default 2 1"]);
+        assert_eq!(lines(key, None), ["MWIDelete 100@default"]);
+        assert_eq!(lines(key, Some("no JSON")), [""; 0]);
+        assert_eq!(lines("/mwi_external/mailboxes//.*/", None), [""; 0]);
     }
 }
