@@ -128,6 +128,12 @@ pub const CONFIG_IGNORED: &str = "ConfigIgnored";
 /// Problem reason, a warning: the running configuration is too large for its Secret.
 pub const CONFIG_NOT_KEPT: &str = "ConfigNotKept";
 
+/// Problem reason, a warning: a file was changed in the built configuration, where the change will be lost.
+pub const CONFIG_OVERWRITTEN: &str = "ConfigOverwritten";
+
+/// Problem reason, a warning: a changed voicemail PIN may not be in effect.
+pub const PIN_NOT_APPLIED: &str = "PinNotApplied";
+
 /// Problem reason: no traffic is routed to the active.
 pub const TRAFFIC_FAILED: &str = "TrafficFailed";
 

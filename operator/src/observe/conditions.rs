@@ -5,8 +5,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
-    CONFIG_IGNORED, CONFIG_NOT_KEPT, FAULT_FOLLOWS, HEARS_NOBODY, HEARTBEATS_BLOCKED,
-    LINK_TOO_SLOW, Problem, SIDECAR_UNREACHABLE, SIP_MISSING, TRAFFIC_FAILED,
+    CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS, HEARS_NOBODY,
+    HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE, SIP_MISSING,
+    TRAFFIC_FAILED,
 };
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -276,6 +277,8 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         LINK_TOO_SLOW,
         CONFIG_IGNORED,
         CONFIG_NOT_KEPT,
+        CONFIG_OVERWRITTEN,
+        PIN_NOT_APPLIED,
         COPY_BEHIND,
         CALL_RECORDS_FAILED,
     ];
@@ -291,7 +294,7 @@ fn config_problem(observed: &Observed) -> Option<Problem> {
         .filter(|problem| problem.reason.starts_with("Config"))
         .min_by_key(|problem| match problem.reason.as_str() {
             CONFIG_NOT_KEPT => 3,
-            CONFIG_IGNORED => 2,
+            CONFIG_IGNORED | CONFIG_OVERWRITTEN => 2,
             "ConfigWaiting" => 1,
             _ => 0,
         })

@@ -3,7 +3,7 @@
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
 //! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`health_monitor`], [`shutdown`];
-//! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`];
+//! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
 //! - the API server: [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`actions`] and [`job_completion`] (from clients), [`manual_requests`], [`switchover_steps`];
@@ -14,6 +14,7 @@
 mod actions;
 mod api_watch;
 mod asterisk_lifecycle;
+mod asterisk_writes;
 mod config_state;
 mod detour;
 mod endpoint_reconciler;
@@ -52,7 +53,7 @@ use pbx_core::{
 };
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::ledger::Ledger;
-use pbx_crds::report::Report;
+use pbx_crds::report::{Problem, Report};
 use pbx_crds::switchover::LiveSettings;
 use pbx_health::Reading;
 use pbx_peer::heartbeat::key_files;
@@ -66,6 +67,7 @@ use tokio::task::spawn_local;
 
 pub use self::actions::Jobs;
 use self::asterisk_lifecycle::AsteriskLifecycle;
+use self::asterisk_writes::AsteriskWrites;
 use self::config_state::ConfigState;
 use self::endpoints::EndpointState;
 use self::health_monitor::HealthState;
@@ -138,6 +140,10 @@ pub enum TaskEvent {
     ManualRequest(String),
     /// The result of building the user's changed files.
     ConfigBuilt(config_watch::BuildResult),
+    /// Files of the configuration in use were written to, or are as they were built.
+    ConfigOverwritten(Option<Problem>),
+    /// Why a changed voicemail PIN is not applied, if one is not.
+    PinProblem(Option<Problem>),
     /// The last good configuration, if one was found.
     LastGood(Option<Box<FallbackConfig>>),
     /// The result of saving the configuration with this hash.
@@ -195,6 +201,7 @@ pub struct Controller {
     /// The configurations of Asterisk.
     asterisk_config: ConfigState,
     asterisk: AsteriskLifecycle,
+    asterisk_writes: AsteriskWrites,
     /// The epoch this node serves under.
     active_epoch: Option<Epoch>,
     /// In Pod mode.
@@ -258,6 +265,7 @@ impl Controller {
             last_good_writer: LastGoodWriter::default(),
             asterisk_config: ConfigState::new(&config.node),
             asterisk: AsteriskLifecycle::default(),
+            asterisk_writes: AsteriskWrites::default(),
             detour: detour::open(objects.as_ref(), &config, &channels),
             config,
             objects,
@@ -295,6 +303,7 @@ impl Controller {
             self.task_events.clone(),
             TaskEvent::ConfigBuilt,
         ));
+        self.watch_asterisk_writes();
         spawn_local(key_files::watch(
             self.config.file.heartbeat.key_file.clone(),
             config_watch::POLL_INTERVAL,
@@ -367,6 +376,7 @@ impl Controller {
             self.tick_health();
             self.tick_switchover();
             self.tick_rollout();
+            self.tick_asterisk_writes();
             self.offer_configuration();
             self.tick_last_good_writer();
             self.tick_shutdown();
@@ -480,6 +490,8 @@ impl Controller {
             TaskEvent::DesiredState(desired) => self.on_desired_state(*desired),
             TaskEvent::ManualRequest(value) => self.on_request_file(&value),
             TaskEvent::ConfigBuilt(built) => self.on_config_built(*built),
+            TaskEvent::ConfigOverwritten(problem) => self.asterisk_writes.overwritten = problem,
+            TaskEvent::PinProblem(problem) => self.asterisk_writes.pin_problem = problem,
             TaskEvent::LastGood(fallback) => self.on_last_good(fallback.map(|fallback| *fallback)),
             TaskEvent::LastGoodSaved(hash, outcome) => self.on_last_good_saved(hash, outcome),
             TaskEvent::Reloaded(outcome) => {

@@ -155,6 +155,7 @@ impl Controller {
                 .or(behind.as_ref())
                 .or(call_records.as_ref())
                 .or(slow.as_ref())
+                .or(self.asterisk_writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref()),
             health: &self.health.assessment.status,

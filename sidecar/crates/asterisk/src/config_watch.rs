@@ -1,17 +1,19 @@
 //! Polls for changed files of the user: a mounted ConfigMap that kubelet swapped, or what an administrator edited on a host.
 //!
 //! Names, sizes and mtimes are polled every few seconds. A snapshot is built only after they have changed and then been stable for a second, so that
-//! no half-written file is used.
+//! no half-written file is used. The snapshot in use is polled too, for files that were written after it was built.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
+use super::config::Snapshot;
 use super::{BuiltConfig, Settings, config, configure};
 
 /// The polling interval.
@@ -54,6 +56,35 @@ pub async fn watch<E>(
     }
 }
 
+/// Polls the current `snapshot`, and sends an `event` with its problem, if any, whenever it or its files have changed.
+pub async fn watch_snapshot<E>(
+    node: String,
+    mut snapshot: watch::Receiver<Option<Arc<Snapshot>>>,
+    sender: mpsc::Sender<E>,
+    event: fn(Option<Problem>) -> E,
+) {
+    let mut known = Vec::new();
+    loop {
+        let current = snapshot.borrow_and_update().clone();
+        if let Some(current) = current {
+            let found = scan(&current.copies()).await;
+            if found != known {
+                known.clone_from(&found);
+                let node = node.clone();
+                let problem = spawn_blocking(move || {
+                    current.overwritten(&node, found.iter().map(|stamp| &*stamp.0))
+                });
+                let problem = problem.await.expect("comparing files does not panic");
+                let _ = sender.send(event(problem)).await;
+            }
+        }
+        tokio::select! {
+            changed = snapshot.changed() => if changed.is_err() { return },
+            () = sleep_coalesced(POLL_INTERVAL) => {}
+        }
+    }
+}
+
 type FileStamp = (PathBuf, u64, Option<SystemTime>, Option<PathBuf>);
 
 /// Runs on a blocking thread: the folders may be on a slow disk.
@@ -74,7 +105,8 @@ async fn scan(dirs: &[PathBuf]) -> Vec<FileStamp> {
 fn collect_stamps(dir: &Path, depth: usize, stamps: &mut Vec<FileStamp>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
-        let link = fs::read_link(&path).ok();
+        let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
+        let link = is_link.then(|| fs::read_link(&path).ok()).flatten();
         let Ok(metadata) = fs::metadata(&path) else {
             continue;
         };

@@ -1,7 +1,8 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
-//! (`trunk_registration.rs`), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), whether it can serve phones ([`bind_addresses`],
-//! [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that wait for it. The core decides which node serves; the guard owns the process.
+//! (`trunk_registration.rs`), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
+//! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that
+//! wait for it. The core decides which node serves; the guard owns the process.
 
 pub mod ami_client;
 pub mod ari;
@@ -19,6 +20,7 @@ pub mod sip_readiness;
 pub mod supervisor;
 pub mod trial;
 mod trunk_registration;
+pub mod voicemail_pins;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -95,6 +97,12 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
         },
         quick_registration: true,
         has_webrtc: settings.has_webrtc,
+        // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
+        has_voicemail_folder: std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
+            || asterisk
+                .voicemail_folder()
+                .parent()
+                .is_some_and(Path::is_dir),
     };
     std::fs::create_dir_all(&inputs.out_dir).ok();
     let mut snapshot = config::build_with_sources(&inputs)?;

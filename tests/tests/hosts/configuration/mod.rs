@@ -1,5 +1,6 @@
 //! Changes of Asterisk's configuration.
 
 mod declined_modules;
+mod overwritten;
 mod reloads;
 mod samples;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ari::AriEndpoint;
 use super::error::ConfigError;
+use super::overwritten::Checksums;
 use super::snapshot::{self, Analysis, Snapshot};
 use super::sources::{self, Files};
 use super::trunks::{RoleFiles, TrunkPlan};
@@ -44,10 +45,15 @@ struct Bundle {
     unqualified_aors: BTreeSet<String>,
 }
 
-/// Packs the snapshot below `out_dir`.
+/// Packs the snapshot. Fails if it was written to, since `unpack` would refuse the result.
 pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
     let read = |copy: &str| sources::read_dir(&snapshot.path.join(copy));
     let (active, mut standby) = (read(snapshot::ACTIVE)?, read(snapshot::STANDBY)?);
+    if Checksums::of(&active, &standby) != *snapshot.checksums {
+        return Err(ConfigError::Overwritten {
+            path: snapshot.path.clone(),
+        });
+    }
     standby.retain(|name, bytes| active.get(name) != Some(bytes));
     let source_dir = snapshot.path.parent().unwrap_or(&snapshot.path);
     let bundle = Bundle {

@@ -39,6 +39,12 @@ pub enum ConfigError {
     /// A packed configuration is damaged, or in another release's format.
     #[error("a packed configuration is not understood: run the same release on all nodes")]
     InvalidBundle,
+    /// A snapshot differs from what was built.
+    #[error("files in {} were changed after they were built", path.display())]
+    Overwritten {
+        /// The snapshot.
+        path: PathBuf,
+    },
     /// More files than allowed.
     #[error("more than {limit} configuration files: remove those that Asterisk does not read")]
     TooManyFiles {
@@ -204,6 +210,7 @@ impl ConfigError {
             Self::Write { .. } => "ConfigNotWritten",
             Self::GenerateSecret => "NoRandomSource",
             Self::InvalidBundle => "ConfigNotReceived",
+            Self::Overwritten { .. } => "ConfigOverwritten",
             Self::KeepsChanging { .. } => "ConfigKeepsChanging",
             Self::TooManyFiles { .. } => "TooManyConfigFiles",
             Self::TooLarge { .. } => "ConfigTooLarge",

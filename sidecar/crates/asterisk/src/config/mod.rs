@@ -21,7 +21,8 @@
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
-//! worked), `source_archive.rs` (the user's original files), `error.rs`. Not here: when to build, when to switch, and the reload itself (`ami_client`).
+//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot), `error.rs`.
+//! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
 mod ari;
@@ -36,6 +37,7 @@ mod hep;
 mod ignored_settings;
 mod invalid_files;
 mod overrides;
+mod overwritten;
 mod parser;
 mod path_rewrite;
 mod queue_log;
@@ -50,6 +52,7 @@ mod transports;
 mod tree;
 mod trunks;
 mod verified;
+mod voicemail;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -73,6 +76,7 @@ pub use transports::Transport;
 use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;
 pub use verified::{load_other_verified, record_verified};
+pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
 
 /// Directories and options for building a snapshot.
 #[derive(Debug, Clone)]
@@ -92,6 +96,8 @@ pub struct BuildInputs {
     pub quick_registration: bool,
     /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
     pub has_webrtc: bool,
+    /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
+    pub has_voicemail_folder: bool,
 }
 
 /// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
@@ -116,6 +122,9 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     warnings.extend(run_user.warning());
     queue_log::overlay(&mut sources.files, &settings.config_dir)?;
     hep::overlay(&mut sources.files);
+    if inputs.has_voicemail_folder {
+        voicemail::overlay(&mut sources.files);
+    }
     let ari = ari::overlay(&mut sources.files, &secret::ari_path(&inputs.out_dir))?;
     let files = sources.files;
     // If no trunks are held back, pjsip.conf may be in a form that only Asterisk can read. No transports are expected then.

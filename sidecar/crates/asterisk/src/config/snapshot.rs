@@ -1,8 +1,8 @@
 //! Snapshots on disk: `<hash>/active` and `<hash>/standby` side by side, and the link `current`,
 //! which Asterisk reads, to one of them.
 //!
-//! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. Asterisk modifies some files in place (a changed
-//! voicemail PIN, `dialplan save`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
+//! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. Asterisk modifies some files in place (`dialplan
+//! save`, `UpdateConfig`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
 //! use. Within a snapshot, identical files are hard links: switching copies changes nothing for the modules that read them, and keeps Asterisk's
 //! modifications.
 //!
@@ -28,9 +28,11 @@ use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
 use super::error::ConfigError;
 use super::invalid_files::InvalidFile;
+use super::overwritten::Checksums;
 use super::sources::Files;
 use super::transports::Transport;
 use super::trunks::{RoleFiles, TrunkPlan};
+use super::voicemail::ConfiguredPins;
 
 /// Out of SHA-256's 64 hex digits: enough to tell configurations apart, and short in names and logs.
 const HASH_DIGITS: usize = 12;
@@ -68,6 +70,10 @@ pub struct Snapshot {
     pub invalid_files: Vec<InvalidFile>,
     /// The user's files as a tar.gz; none for a snapshot received from a peer.
     pub sources: Option<Arc<[u8]>>,
+    /// The mailboxes' PINs, if Asterisk saves changed ones in the spool.
+    pub configured_pins: Option<Arc<ConfiguredPins>>,
+    /// The files as they were built.
+    pub checksums: Arc<Checksums>,
 }
 
 /// Results of analysing the files, which are not stored on disk.
@@ -171,6 +177,8 @@ pub(super) fn write(
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,
         sources: None,
+        configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),
+        checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),
         contacts: ContactPlan {
             ari_endpoint: analysis.ari_endpoint,
             unqualified_aors: Arc::new(role_files.unqualified_aors),

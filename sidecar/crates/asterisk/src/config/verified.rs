@@ -10,9 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
+use super::overwritten::Checksums;
 use super::snapshot::{self, Snapshot};
 use super::sources;
 use super::trunks::TrunkPlan;
+use super::voicemail::ConfiguredPins;
 
 const FILE: &str = "proven.json";
 
@@ -50,6 +52,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapsh
     let record = record.filter(|record| Some(record.hash.as_str()) != built)?;
     let path = Some(out_dir.join(&record.hash)).filter(|path| path.is_dir())?;
     let files = sources::read_dir(&path.join(snapshot::ACTIVE)).ok()?;
+    let standby = sources::read_dir(&path.join(snapshot::STANDBY)).unwrap_or_default();
     Some(Snapshot {
         hash: record.hash,
         path,
@@ -63,6 +66,8 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapsh
         warnings: record.warnings,
         invalid_files: Vec::new(),
         sources: None,
+        configured_pins: ConfiguredPins::read(&files).map(Arc::new),
+        checksums: Arc::new(Checksums::of(&files, &standby)),
     })
 }
 

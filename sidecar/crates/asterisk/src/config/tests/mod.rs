@@ -48,6 +48,7 @@ impl Fixture {
             trunks,
             quick_registration: true,
             has_webrtc: false,
+            has_voicemail_folder: true,
         })
     }
 }
@@ -204,4 +205,27 @@ fn leftovers_of_an_interrupted_build_are_removed() {
     assert_eq!(fixture.build(), snapshot);
     assert!(snapshot.path.join("active/pjsip.conf").exists());
     assert!(!of_another.exists(), "it would take the room of others");
+}
+
+#[test]
+fn files_written_into_a_snapshot_are_named_and_not_packed() {
+    let fixture = Fixture::new();
+    let snapshot = fixture.build();
+    activate(&snapshot, true).unwrap();
+    let [active, _] = snapshot.copies();
+    let found = [".lock", "new.conf", "rtp.conf"].map(|name| active.join(name));
+    let problem =
+        |snapshot: &Snapshot| snapshot.overwritten("pbx-a", found.iter().map(PathBuf::as_path));
+    assert_eq!(problem(&snapshot), None);
+    for path in &found {
+        fs::write(path, "[general]\n").unwrap();
+    }
+    fs::remove_file(active.join("http.conf")).unwrap();
+    // As after a restart of the sidecar.
+    let message = problem(&fixture.build()).unwrap().message;
+    assert!(
+        message.starts_with("http.conf, new.conf, rtp.conf changed in"),
+        "{message}"
+    );
+    assert_eq!(pack(&snapshot).unwrap_err().reason(), "ConfigOverwritten");
 }

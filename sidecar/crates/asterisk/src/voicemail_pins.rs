@@ -1,0 +1,308 @@
+//! Makes the running Asterisk take the PINs in the mailboxes' `secret.conf`, which it reads only together with voicemail.conf. Replication, a restore or
+//! an administrator may write them at any time.
+//!
+//! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another (`config/voicemail.rs`).
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use pbx_crds::error_chain::chain;
+use pbx_crds::report::{PIN_NOT_APPLIED, Problem};
+use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
+use pbx_support::clock::input_watch::watch_input;
+use pbx_support::folder_watch::FolderWatch;
+use rustix::fs::OFlags;
+use rustix::fs::inotify::{WatchFlags, add_watch};
+use tokio::io::unix::AsyncFd;
+use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
+
+use crate::ami_client::AmiError;
+use crate::config::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
+use crate::{AsteriskProcess, BuiltConfig, RELOAD_ACTION_TIMEOUT};
+
+const SECRET_CONF: &str = "secret.conf";
+/// Asterisk writes some 300 bytes.
+const MAX_SECRET_BYTES: u64 = 64 << 10;
+/// Asterisk closes the file after each line, and replication brings many files at once.
+const SETTLE_TIME: Duration = Duration::from_millis(100);
+/// After a failure, and without inotify.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// One for each kind of storage; at most one of them runs.
+const MODULES: [&str; 3] = ["app_voicemail", "app_voicemail_odbc", "app_voicemail_imap"];
+
+/// What the task follows.
+#[derive(Clone, Debug)]
+pub struct PinInputs {
+    /// The PINs of the current configuration.
+    pub configured: Arc<ConfiguredPins>,
+    /// This node is active, and that configuration cannot be rolled back any more.
+    pub may_write: bool,
+}
+
+/// The PIN in each mailbox's folder.
+type Pins = BTreeMap<PathBuf, String>;
+
+/// Follows the voicemail `folder` while there are `inputs`, and sends an `event` whenever its problem changes.
+pub async fn run<E>(
+    folder: PathBuf,
+    mut inputs: watch::Receiver<Option<PinInputs>>,
+    mut asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    sender: mpsc::Sender<E>,
+    event: fn(Option<Problem>) -> E,
+) {
+    let mut follower = Follower {
+        folder,
+        inotify: None,
+        known: None,
+        needs_reload: false,
+    };
+    let mut reported = None;
+    loop {
+        let current = inputs.borrow_and_update().clone();
+        let process = asterisk.borrow_and_update().clone();
+        let is_used = current.is_some();
+        let failure = match current {
+            Some(current) => follower.apply(current, process).await.err(),
+            None => None,
+        };
+        // An Asterisk that ended meanwhile explains the failure.
+        if failure != reported && matches!(asterisk.has_changed(), Ok(false)) {
+            reported.clone_from(&failure);
+            let problem = failure.clone().map(|message| Problem {
+                reason: PIN_NOT_APPLIED.into(),
+                message,
+            });
+            let _ = sender.send(event(problem)).await;
+        }
+        tokio::select! {
+            changed = inputs.changed() => if changed.is_err() { return },
+            changed = asterisk.changed() => if changed.is_err() { return },
+            () = follower.wait(failure.is_some()), if is_used => {}
+        }
+    }
+}
+
+struct Follower {
+    folder: PathBuf,
+    inotify: Option<AsyncFd<Arc<FolderWatch>>>,
+    /// The result of the last scan, and the configuration at that time.
+    known: Option<(Pins, Arc<ConfiguredPins>)>,
+    /// The running or booting Asterisk may have read other PINs.
+    needs_reload: bool,
+}
+
+impl Follower {
+    async fn apply(
+        &mut self,
+        inputs: PinInputs,
+        process: Option<AsteriskProcess>,
+    ) -> Result<(), String> {
+        if self.inotify.is_none() {
+            let inotify = FolderWatch::new(&self.folder).map(Arc::new);
+            self.inotify = inotify.and_then(watch_input).ok();
+        }
+        let inotify = self
+            .inotify
+            .as_ref()
+            .map(|inotify| inotify.get_ref().clone());
+        let (folder, configured) = (self.folder.clone(), inputs.configured.clone());
+        let scanned = spawn_blocking(move || scan(&folder, &inputs, inotify.as_deref()));
+        let (pins, result) = scanned.await.expect("reading PINs does not panic");
+        // A new snapshot has the modification time that voicemail.conf had when it was built, which may hide a later `reload`.
+        self.needs_reload |= self.known.as_ref().is_none_or(|(known, before)| {
+            *known != pins || !(pins.is_empty() || Arc::ptr_eq(before, &configured))
+        });
+        self.known = Some((pins, configured));
+        if let Some(process) = process.filter(|_| self.needs_reload) {
+            reload(&process.built_config).await.map_err(|error| {
+                let error = chain(&error);
+                format!("Asterisk may still take a voicemail PIN that was changed: {error}; this is retried, and a restart of Asterisk ends it")
+            })?;
+            self.needs_reload = false;
+        }
+        result
+    }
+
+    /// Returns when the folder may have changed.
+    async fn wait(&self, has_failed: bool) {
+        // A write that fails is an event too.
+        let Some(inotify) = self.inotify.as_ref().filter(|_| !has_failed) else {
+            return sleep_coalesced(RETRY_INTERVAL).await;
+        };
+        tokio::select! {
+            Ok(mut ready) = inotify.readable() => {
+                sleep(SETTLE_TIME).await;
+                while ready.try_io(|inotify| inotify.get_ref().take()).is_ok_and(|taken| taken.is_ok()) {}
+            }
+            () = sleep_coalesced(inotify.get_ref().rescan_interval()) => {}
+        }
+    }
+}
+
+/// Reads all PINs; the error is that of the first mailbox that failed.
+fn scan(
+    folder: &Path,
+    inputs: &PinInputs,
+    inotify: Option<&FolderWatch>,
+) -> (Pins, Result<(), String>) {
+    let watch = |folder: &Path| {
+        let changes =
+            WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE;
+        // Without a watch, the next rescan or promotion finds the change.
+        let _ = inotify.map(|inotify| add_watch(inotify, folder, changes | WatchFlags::ONLYDIR));
+    };
+    let entries = |folder: &Path| {
+        watch(folder);
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name());
+        names.filter(|name| !name.as_encoded_bytes().starts_with(b"pbx-ha-"))
+    };
+    let (mut pins, mut result) = (Pins::new(), Ok(()));
+    for context in entries(folder) {
+        for number in entries(&folder.join(&context)) {
+            let mailbox = Path::new(&context).join(number);
+            watch(&folder.join(&mailbox));
+            let path = folder.join(&mailbox).join(SECRET_CONF);
+            let applied = read(&path).and_then(|text| {
+                let Some((pin, verdict)) = inputs.configured.evaluate(&mailbox, &text) else {
+                    return Ok(());
+                };
+                pins.insert(mailbox.clone(), pin);
+                match verdict {
+                    PinVerdict::Append(comment) if inputs.may_write => append(&path, &comment)?,
+                    PinVerdict::Remove if inputs.may_write => {
+                        fs::remove_file(&path)?;
+                        pins.remove(&mailbox);
+                        tracing::info!(mailbox = %mailbox.display(), "the files give a mailbox a new PIN, which replaces the one set by phone");
+                    }
+                    _ => {}
+                }
+                Ok(())
+            });
+            result = result.and(applied.map_err(|error| {
+                let path = path.display();
+                format!("a new PIN of this mailbox may have no effect: {path}: {error}; make it a file that the sidecar can read and write, or remove it")
+            }));
+        }
+    }
+    (pins, result)
+}
+
+/// Neither follows a link nor waits for a pipe: the sidecar may have more rights than Asterisk, whose folder this is.
+fn open(path: &Path, appends: bool) -> io::Result<File> {
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
+    File::options()
+        .read(true)
+        .append(appends)
+        .custom_flags(flags)
+        .open(path)
+}
+
+/// Empty if there is no such file.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    match open(path, false) {
+        Ok(file) => drop(file.take(MAX_SECRET_BYTES).read_to_end(&mut text)?),
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(text)
+}
+
+/// Appending cannot undo a write of Asterisk's at the same moment, as replacing the file could.
+fn append(path: &Path, comment: &str) -> io::Result<()> {
+    let mut file = open(path, true)?;
+    file.write_all(comment.as_bytes())?;
+    file.sync_all()
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ReloadError {
+    #[error("failed to set the modification time of {VOICEMAIL_CONF}")]
+    Touch(#[from] io::Error),
+    #[error("failed to reload app_voicemail")]
+    Ami(#[from] AmiError),
+}
+
+async fn reload(built_config: &BuiltConfig) -> Result<(), ReloadError> {
+    // Even `voicemail reload` does nothing while this file has its size and modification time.
+    File::open(built_config.snapshot.config_dir.join(VOICEMAIL_CONF))?
+        .set_modified(SystemTime::now())?;
+    let ami = built_config
+        .connect_without_events(RELOAD_ACTION_TIMEOUT)
+        .await?;
+    for module in MODULES {
+        match ami.reload_modules(&[module]).await {
+            // A module that does not run reads the PINs when it is loaded.
+            Err(error @ AmiError::Refused { .. }) if !error.is_reload_under_way() => {}
+            result => return Ok(result?),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CHANGED: &str = "[general]\npassword = 2468\n";
+
+    fn scanned(folder: &Path, pin: &str, may_write: bool) -> (Vec<String>, Result<(), String>) {
+        let text = format!(
+            "[general]\npasswordlocation=spooldir\n[default]\n100 => {pin}\n101 => {pin}\n"
+        );
+        let files = [(VOICEMAIL_CONF.to_owned(), text.into_bytes())].into();
+        let configured = Arc::new(ConfiguredPins::read(&files).unwrap());
+        let (pins, result) = scan(
+            folder,
+            &PinInputs {
+                configured,
+                may_write,
+            },
+            None,
+        );
+        (pins.into_values().collect(), result)
+    }
+
+    fn secret(folder: &Path, mailbox: &str) -> PathBuf {
+        fs::create_dir_all(folder.join(mailbox)).unwrap();
+        folder.join(mailbox).join(SECRET_CONF)
+    }
+
+    #[test]
+    fn only_the_active_writes() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, changed) = (folder.path(), (vec!["2468".to_owned()], Ok(())));
+        let path = secret(folder, "default/100");
+        fs::write(&path, CHANGED).unwrap();
+        assert_eq!(scanned(folder, "1111", false), changed);
+        assert_eq!(fs::read_to_string(&path).unwrap(), CHANGED);
+        assert_eq!(scanned(folder, "1111", true), changed);
+        assert_eq!(scanned(folder, "2222", false), changed);
+        assert_eq!(scanned(folder, "2222", true), (vec![], Ok(())));
+        assert!(!path.exists());
+    }
+
+    #[test]
+    fn link_is_reported_and_other_mailboxes_go_on() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, target) = (folder.path(), folder.path().join("elsewhere"));
+        fs::write(&target, CHANGED).unwrap();
+        std::os::unix::fs::symlink(&target, secret(folder, "default/100")).unwrap();
+        fs::write(secret(folder, "default/101"), CHANGED).unwrap();
+        let (pins, result) = scanned(folder, "1111", true);
+        assert_eq!(pins, ["2468"]);
+        assert!(result.unwrap_err().contains("default/100/secret.conf"));
+        assert_eq!(fs::read_to_string(&target).unwrap(), CHANGED);
+    }
+}
