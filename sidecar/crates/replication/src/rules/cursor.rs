@@ -18,13 +18,12 @@ pub struct Cursor {
     subscription: (u64, u64),
     /// What the subscriber is known to have taken in.
     known: Position,
-    /// Tombstones up to here are not needed, since the subscriber has had a full listing since they were dropped.
-    pruned: Position,
+    /// The position at which a full listing began. That shows all deletions up to here, so their tombstones may be dropped meanwhile.
+    listed: Position,
     listing: Option<Listing>,
     /// The sequence number of the next logged change to send.
     next_change: u64,
     is_at_end: bool,
-    batch_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -39,11 +38,10 @@ impl Cursor {
         let mut cursor = Self {
             subscription: subscription.id,
             known: subscription.since.clone().unwrap_or_default(),
-            pruned: Position::default(),
+            listed: Position::default(),
             listing: None,
             next_change: 0,
             is_at_end: false,
-            batch_bytes: BATCH_BYTES,
         };
         cursor.begin_listing(index, subscription.since.is_none());
         cursor
@@ -59,8 +57,8 @@ impl Cursor {
             is_full,
         });
         self.next_change = index.logged().end;
-        self.pruned = if is_full {
-            index.header.pruned.clone()
+        self.listed = if is_full {
+            index.header.position.clone()
         } else {
             Position::default()
         };
@@ -69,7 +67,7 @@ impl Cursor {
     /// The next batch; `None` if the subscriber has been sent everything.
     pub fn next<V: Value>(&mut self, index: &Index<V>) -> Option<Batch<V>> {
         let mut safe = self.known.clone();
-        safe.merge(&self.pruned);
+        safe.merge(&self.listed);
         // Only a full listing shows deletions whose tombstones are gone or have left the log.
         if !safe.includes(&index.header.pruned) || self.next_change < index.logged().start {
             self.begin_listing(index, true);
@@ -102,7 +100,7 @@ impl Cursor {
 
     fn add_changes<V: Value>(&mut self, index: &Index<V>, batch: &mut Batch<V>) {
         let mut bytes = 0;
-        while bytes < self.batch_bytes
+        while bytes < BATCH_BYTES
             && let Some(key) = index.logged_key(self.next_change)
         {
             self.next_change += 1;
@@ -123,7 +121,7 @@ impl Cursor {
             if entry.item.has_version() && (is_full || !self.known.covers(&entry.item.version)) {
                 bytes += add(batch, key, &entry.item);
             }
-            if bytes >= self.batch_bytes {
+            if bytes >= BATCH_BYTES {
                 last = Some(key.clone());
                 break;
             }

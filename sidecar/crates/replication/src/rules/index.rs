@@ -9,12 +9,24 @@ use sha2::{Digest as _, Sha256};
 use super::backlog::{Backlog, Obstacle};
 use super::item::{Entry, Item, Key, Value};
 use super::merge::{Decision, Sides, decide};
-use super::version::{Position, Version};
+use super::version::{Change, Position, Version};
 
-/// A peer that is further behind gets a listing.
-const MAX_LOGGED_CHANGES: usize = 10_000;
-/// Beyond this the oldest tombstones are dropped; the position still shows that their items were deleted.
-const MAX_TOMBSTONES: usize = 20_000;
+/// How much an index remembers.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// A peer that is further behind gets a listing.
+    pub logged_changes: usize,
+    /// Beyond this the oldest tombstones are dropped; the position still shows that their items were deleted.
+    pub tombstones: usize,
+    /// Of one version. An older ancestor counts as a conflict, which loses nothing.
+    pub timelines: usize,
+}
+
+const LIMITS: Limits = Limits {
+    logged_changes: 10_000,
+    tombstones: 20_000,
+    timelines: 16,
+};
 
 /// What is stored beside the entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,11 +82,11 @@ pub struct Index<V> {
     log: VecDeque<Key>,
     /// The sequence number of the oldest change in the log.
     log_start: u64,
-    tombstones: VecDeque<Key>,
+    /// The oldest first. An item may have changed again since.
+    tombstones: VecDeque<(Key, Change)>,
     /// Entries without a version may have been added.
     has_new_unversioned: bool,
-    max_logged_changes: usize,
-    max_tombstones: usize,
+    pub(super) limits: Limits,
 }
 
 impl<V: Value> Index<V> {
@@ -93,8 +105,7 @@ impl<V: Value> Index<V> {
             log_start: 0,
             tombstones: VecDeque::new(),
             has_new_unversioned: false,
-            max_logged_changes: MAX_LOGGED_CHANGES,
-            max_tombstones: MAX_TOMBSTONES,
+            limits: LIMITS,
         }
     }
 
@@ -188,8 +199,12 @@ impl<V: Value> Index<V> {
         let deletes_message = found.is_none() && stored.is_some_and(V::is_message);
         // On any other node a pending item is a change of the active's, which wins.
         let may_replace = self.is_active || !is_pending || deletes_message;
+        let moves_deleted = stored.is_some_and(V::is_message)
+            && entry.is_some_and(|entry| entry.item.is_deleted && entry.item.has_version());
         match entry {
-            Some(entry) if entry.wanted() == found.as_ref() => self.set_stored(key, found, false),
+            Some(entry) if entry.wanted() == found.as_ref() || moves_deleted => {
+                self.set_stored(key, found, false);
+            }
             _ if is_own && may_replace => self.originate(key, found.clone(), found),
             Some(entry) if entry.item.has_version() || is_pending => {
                 let was_deleted =
@@ -248,7 +263,11 @@ impl<V: Value> Index<V> {
         let change = self.header.position.advance(self.timeline);
         let before = entry.map(|entry| entry.item.version.clone());
         let item = Item {
-            version: before.unwrap_or_default().followed_by(change),
+            version: before.unwrap_or_default().followed_by(
+                change,
+                &self.header.position,
+                self.limits.timelines,
+            ),
             value,
             is_deleted,
         };
@@ -319,12 +338,14 @@ impl<V: Value> Index<V> {
             entries.filter(|(_, entry)| !entry.item.has_version() && !entry.item.is_deleted);
         let keys: Vec<Key> = entries.map(|(key, _)| key.clone()).collect();
         for key in keys {
-            let Some(value) = self.get(&key).and_then(Entry::wanted) else {
+            let Some(entry) = self.get(&key) else {
                 continue;
             };
+            let value = &entry.item.value;
             match (self.is_active, value.stays_on_standby()) {
                 (true, stays) if stays || is_base => self.write(&key, Some(value.clone())),
-                (false, true) => {}
+                // Nobody will supply a content that the active does not list.
+                (false, true) if !entry.is_pending() => {}
                 _ => self.replace_unversioned(&key, None, true),
             }
         }
@@ -336,6 +357,8 @@ impl<V: Value> Index<V> {
         self.header.position = Position::default();
         self.header.pruned = Position::default();
         self.header.is_writing = false;
+        // Numbers begin at 1 again, and peers know those of the present timeline.
+        self.timeline = self.timeline.wrapping_add(1);
         let keys: Vec<Key> = self.entries.keys().cloned().collect();
         for key in keys {
             let entry = &self.entries[&key];
@@ -355,22 +378,22 @@ impl<V: Value> Index<V> {
 
     /// Drops the oldest tombstones. One that the position does not cover, or whose item is still on the disk, has to stay.
     pub(super) fn prune(&mut self) {
-        for _ in self.max_tombstones..self.tombstones.len() {
-            let Some(key) = self.tombstones.pop_front() else {
+        for _ in self.limits.tombstones..self.tombstones.len() {
+            let Some((key, change)) = self.tombstones.pop_front() else {
                 return;
             };
-            let Some(entry) = self
-                .get(&key)
-                .filter(|entry| entry.item.is_deleted && !entry.is_pending())
+            let entry = self.get(&key).filter(|entry| !entry.is_pending());
+            let Some(item) = entry
+                .map(|entry| &entry.item)
+                .filter(|item| item.is_deleted && item.version.latest() == Some(change))
             else {
                 continue;
             };
-            match entry.item.version.latest() {
-                Some(change) if self.header.position.covers(&entry.item.version) => {
-                    self.header.pruned.add(change);
-                    self.set(&key, None);
-                }
-                _ => self.tombstones.push_back(key),
+            if self.header.position.covers_ancestors(&item.version) {
+                self.header.pruned.add(change);
+                self.set(&key, None);
+            } else {
+                self.tombstones.push_back((key, change));
             }
         }
     }
@@ -401,14 +424,16 @@ impl<V: Value> Index<V> {
         } else {
             self.backlog.remove(&key);
             if entry.item.is_deleted && before.as_ref() != Some(&entry) {
-                self.tombstones.push_back(key.clone());
+                let change = entry.item.version.latest();
+                self.tombstones
+                    .extend(change.map(|change| (key.clone(), change)));
             }
         }
         if !entry.item.has_version() {
             self.has_new_unversioned = true;
         } else if before.is_none_or(|before| before.item != entry.item) {
             self.log.push_back(key.clone());
-            if self.log.len() > self.max_logged_changes {
+            if self.log.len() > self.limits.logged_changes {
                 self.log.pop_front();
                 self.log_start += 1;
             }

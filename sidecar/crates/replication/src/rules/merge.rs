@@ -42,19 +42,18 @@ pub fn decide<V: Value>(own: Option<&Item<V>>, peer: &Item<V>, sides: Sides<'_>)
     if peer.version.descends_from(&own.version) {
         return Decision::Replace;
     }
-    if own.value.is_message() && own.is_deleted != peer.is_deleted {
-        return replace_if(peer.is_deleted);
-    }
+    let is_deleted_message = own.value.is_message() && own.is_deleted != peer.is_deleted;
     // A node that knows both versions has the result of an earlier decision.
     let peer_wins = match (is_known, sides.peer_position.covers(&own.version)) {
         (true, false) => false,
         (false, true) => true,
+        _ if is_deleted_message => peer.is_deleted,
         _ => !sides.is_active,
     };
-    if peer_wins {
+    if peer_wins && !is_deleted_message {
         Decision::ReplaceAndKeep
     } else {
-        Decision::Ignore
+        replace_if(peer_wins)
     }
 }
 

@@ -11,7 +11,7 @@
 //! | An item that a position covers and its index lacks was deleted, so deletions are remembered without limit | `merge.rs`, `cursor.rs` |
 //! | Data without versions is not merged | `index.rs` |
 //!
-//! Reading order: `version`, `item`, `merge`, `index`, `backlog`, `message`, `cursor`, `replica`.
+//! Reading order: `version`, `item`, `merge`, `index`, `backlog`, `message`, `cursor`, `replica`. `simulation/mod.rs` states what the rules promise, and the exceptions.
 
 mod backlog;
 mod cursor;
@@ -20,6 +20,10 @@ mod item;
 mod merge;
 mod message;
 mod replica;
+#[cfg(test)]
+mod simulation;
+#[cfg(test)]
+mod tests;
 mod version;
 
 pub use self::backlog::Obstacle;

@@ -164,7 +164,7 @@ impl<V: Value> Replica<V> {
         let mut has_new_source = false;
         for (seat, peer) in &mut self.peers {
             let Some(summary) = peer.summary.as_ref().filter(|_| sources.contains(seat)) else {
-                (peer.subscription, peer.is_caught_up) = (None, false);
+                (peer.subscription, peer.is_caught_up, peer.compared) = (None, false, None);
                 continue;
             };
             let difference = summary.digest ^ digest;
@@ -190,9 +190,10 @@ impl<V: Value> Replica<V> {
                 .for_each(|(_, summary)| heard.merge(&summary.position));
             self.heard = heard;
         }
-        let follows_active = self
-            .active()
-            .is_some_and(|(seat, _)| self.peers[&seat].is_caught_up);
+        // An active that cannot read its data may have what it does not list.
+        let follows_active = self.active().is_some_and(|(seat, active)| {
+            self.peers[&seat].is_caught_up && active.store.unreadable.is_none()
+        });
         if self.is_loaded && (self.index.is_active() || follows_active) {
             self.index.resolve_unversioned(self.is_base);
         }
@@ -224,6 +225,9 @@ impl<V: Value> Replica<V> {
         } else {
             &self.heard
         };
+        // Only a source has been asked for the contents that this node lacks. Any other peer may have their last copy.
+        let lacks_contents = self.index.backlog.count(Obstacle::Unavailable) > 0;
+        let is_durable = is_durable && (peer.subscription.is_some() || !lacks_contents);
         let summary = Summary {
             active_epoch: self.active_epoch,
             holds_data: self.holds_data,

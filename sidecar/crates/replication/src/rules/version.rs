@@ -4,9 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A version remembers this many timelines. An older ancestor then counts as a conflict, which loses nothing.
-const MAX_TIMELINES: usize = 16;
-
 /// One change. A node draws a random timeline at each start and promotion, so no number is used twice, whatever happens to epochs and disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
@@ -23,11 +20,15 @@ impl Version {
         self.0.last().copied()
     }
 
-    /// The version that `change` makes of this one.
-    pub fn followed_by(&self, change: Change) -> Self {
+    /// The version that `change` makes of this one. Beyond `max_timelines` it leaves out the oldest that `position` has: who has taken in `change` has
+    /// taken in those too.
+    pub fn followed_by(&self, change: Change, position: &Position, max_timelines: usize) -> Self {
         let others = self.0.iter().filter(|own| own.timeline != change.timeline);
-        let all: Vec<Change> = others.copied().chain([change]).collect();
-        Self(all[all.len().saturating_sub(MAX_TIMELINES)..].into())
+        let excess = (others.clone().count() + 1).saturating_sub(max_timelines);
+        let needed = others
+            .enumerate()
+            .filter(|(at, own)| *at >= excess || !position.has(**own));
+        Self(needed.map(|(_, own)| *own).chain([change]).collect())
     }
 
     /// Whether this version is `other`, or was made from it.
@@ -52,10 +53,18 @@ impl Position {
         self.0.get(&timeline).copied().unwrap_or_default()
     }
 
+    fn has(&self, change: Change) -> bool {
+        self.number(change.timeline) >= change.number
+    }
+
     /// Whether the change that made this version has been taken in.
     pub fn covers(&self, version: &Version) -> bool {
-        let latest = version.latest();
-        latest.is_some_and(|change| self.number(change.timeline) >= change.number)
+        version.latest().is_some_and(|change| self.has(change))
+    }
+
+    /// Whether it also covers those that the version was made from. A node can change an item of a listing that it never finishes.
+    pub fn covers_ancestors(&self, version: &Version) -> bool {
+        version.0.iter().all(|change| self.has(*change))
     }
 
     /// Whether `other` has no change that this position lacks.

@@ -1,0 +1,277 @@
+//! A node, and what the engine and a store do on its own disk: start, scan, flush and commit.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::claims::Truth;
+use super::content::{ITEMS, Indexed, key};
+use super::disk::{Disk, IndexFile, Writer};
+use super::ledger::{Exemption, Ledger, Promise, Set};
+use super::mutation::{Rule, holds};
+use crate::rules::index::Limits;
+use crate::rules::{Entry, Header, Index, Key, Origin, Replica};
+
+/// What the engine does next. Asterisk can write, and the node can crash, between any two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Receive,
+    Scan,
+    FlushScanned,
+    CommitScanned,
+    Apply,
+    FlushApplied,
+    CommitApplied,
+    Send,
+}
+
+pub struct Sidecar<const IS_INLINE: bool> {
+    pub instance: u64,
+    pub replica: Replica<Indexed<IS_INLINE>>,
+    pub phase: Phase,
+    /// The marker is this index's, or may become it: the index that knows what the data lacks is committed.
+    may_mark: bool,
+    /// Asterisk has been writing since the engine last looked at the role.
+    pub saw_writing: bool,
+    /// It has also scanned since.
+    pub is_watching: bool,
+    /// Items that others have changed since the last scan.
+    pub unscanned: Set,
+    pub fetched: u64,
+    /// For each item, the seats that were last asked for its content in vain.
+    pub asked: [Set; ITEMS],
+    /// For each seat, its state when it sent its last message.
+    pub heard: BTreeMap<usize, Truth>,
+}
+
+pub struct Node<const IS_INLINE: bool> {
+    pub seat: usize,
+    pub holds_data: bool,
+    pub disk: Disk<IS_INLINE>,
+    pub sidecar: Option<Sidecar<IS_INLINE>>,
+    /// Its Asterisk serves or drains.
+    pub is_writing: bool,
+    /// `forget_versions` has been called, so its index may hold values without versions.
+    pub has_forgotten: bool,
+}
+
+impl<const IS_INLINE: bool> Node<IS_INLINE> {
+    pub fn sidecar(&mut self) -> &mut Sidecar<IS_INLINE> {
+        self.sidecar.as_mut().expect("the sidecar runs")
+    }
+
+    pub fn index(&self) -> &Index<Indexed<IS_INLINE>> {
+        let sidecar = self.sidecar.as_ref().expect("the sidecar runs");
+        &sidecar.replica.index
+    }
+
+    pub fn start(&mut self, nodes: usize, limits: Limits, random: &mut Rng) {
+        let file = self.disk.index.as_ref();
+        let new_header = || Header {
+            id: random.u64(..),
+            ..Header::default()
+        };
+        let header = file.map_or_else(new_header, |file| file.header.clone());
+        let mut index = Index::new(header, random.u64(..));
+        index.limits = limits;
+        for (key, entry) in file.iter().flat_map(|file| &file.entries) {
+            index.load(key, entry.clone());
+        }
+        let seats: Vec<usize> = (0..nodes).filter(|seat| *seat != self.seat).collect();
+        let instance = random.u64(..);
+        self.sidecar = Some(Sidecar {
+            instance,
+            replica: Replica::new(index, &seats, self.holds_data, instance),
+            phase: Phase::Receive,
+            may_mark: false,
+            saw_writing: false,
+            is_watching: false,
+            unscanned: Set::default(),
+            fetched: 0,
+            asked: Default::default(),
+            heard: BTreeMap::new(),
+        });
+    }
+
+    pub fn stop_writing(&mut self) {
+        self.is_writing = false;
+        if let Some(sidecar) = &mut self.sidecar {
+            (sidecar.saw_writing, sidecar.is_watching) = (false, false);
+        }
+    }
+
+    /// How far the first scan may trust the data.
+    fn read_marker(&mut self) -> Origin {
+        let marker = self.disk.data.marker;
+        let header = &mut self.sidecar().replica.index.header;
+        let own = header.markers.get(&Key::default()).copied();
+        let Some((_, number)) = marker.filter(|(id, _)| *id == header.id) else {
+            let is_new = marker.is_none() && own.is_none();
+            return if is_new {
+                Origin::Unwatched
+            } else {
+                Origin::Damage
+            };
+        };
+        let own = own.unwrap_or_default();
+        header.markers.insert(Key::default(), own.max(number));
+        if number < own && holds(Rule::Marker) {
+            Origin::Rollback
+        } else if IS_INLINE {
+            Origin::Service
+        } else {
+            Origin::Unwatched
+        }
+    }
+
+    pub fn scan(&mut self, ledger: &mut Ledger) {
+        let mut origin = self.sidecar().replica.origin();
+        if !self.sidecar().replica.is_loaded() {
+            origin = origin.min(self.read_marker());
+        }
+        if origin != Origin::Damage || holds(Rule::RepairOnStandby) {
+            (0..ITEMS).for_each(|item| self.observe(item, origin, ledger));
+        }
+        let sidecar = self.sidecar();
+        sidecar.replica.on_scanned(true);
+        sidecar.is_watching = sidecar.saw_writing;
+        sidecar.unscanned = Set::default();
+        self.record_base(ledger);
+    }
+
+    /// Gives the index what the disk has, and checks that exactly Asterisk's writes get versions.
+    pub fn observe(&mut self, item: usize, origin: Origin, ledger: &mut Ledger) {
+        let (seat, place) = (self.seat, self.disk.data.places[item]);
+        let (key, found) = (key(item), place.content.map(Indexed));
+        let sidecar = self.sidecar();
+        let entry = sidecar.replica.index.get(&key);
+        if entry.and_then(Entry::stored) == found.as_ref() {
+            return;
+        }
+        let parent = entry.and_then(|entry| ledger.find(item, &entry.item.version));
+        let was_pending = entry.is_some_and(Entry::is_pending);
+        let origin = match origin {
+            Origin::Damage if !holds(Rule::OnlyServingNodesDelete) => Origin::Service,
+            origin => origin,
+        };
+        sidecar.replica.index.observe(&key, found, origin);
+        ledger.note(|| format!("{seat} finds {key:?} = {:?}: {origin:?}", place.content));
+        let write = match place.writer {
+            Writer::Asterisk(write) if !ledger.committed.has(write) => Some(write),
+            _ => None,
+        };
+        let is_stray = place.writer == Writer::Damage && found.is_some();
+        let exemption = place
+            .forgotten
+            .or(is_stray.then_some(Exemption::FoundUnwatched));
+        let instance = sidecar.instance;
+        let is_made = self.record(item, parent, write.ok_or(exemption), ledger);
+        let Some(write) = write.filter(|_| !is_made) else {
+            return;
+        };
+        if origin == Origin::Rollback {
+            ledger.rolled_back.add(write);
+        } else if ledger.writes[write].watched_by == Some(instance) && !was_pending {
+            let what = format!("w{write} gets no version on {seat}");
+            ledger.fail(Promise::WritesTakeEffect, what);
+        }
+    }
+
+    /// Records the versions that the active has given to data without any.
+    pub fn record_base(&mut self, ledger: &mut Ledger) {
+        if !self.index().is_active() {
+            return;
+        }
+        for item in 0..ITEMS {
+            let place = self.disk.data.places[item];
+            // It may have been overwritten since the scan.
+            let entry = self.index().get(&key(item));
+            let Some(write) = entry.and_then(Entry::wanted).map(|value| value.0.write) else {
+                continue;
+            };
+            let is_first = ledger.writes[write].is_by_asterisk && !ledger.committed.has(write);
+            let is_explained =
+                place.forgotten.is_some() || place.writer != Writer::Sidecar || self.has_forgotten;
+            let exemption = is_explained.then_some(Exemption::NoVersions);
+            self.record(
+                item,
+                None,
+                is_first.then_some(write).ok_or(exemption),
+                ledger,
+            );
+        }
+    }
+
+    /// Records an item's version if it is new, and returns whether it is. `source` is its write, or the exemption that allows it without one.
+    pub fn record(
+        &self,
+        item: usize,
+        parent: Option<usize>,
+        source: Result<usize, Option<Exemption>>,
+        ledger: &mut Ledger,
+    ) -> bool {
+        let (index, seat, key) = (self.index(), self.seat, key(item));
+        let new = index.get(&key).map(|entry| &entry.item);
+        let is_new = |version| ledger.find(item, version).is_none();
+        let Some(new) = new.filter(|new| new.has_version() && is_new(&new.version)) else {
+            return false;
+        };
+        let (number, content) = (
+            ledger.versions[item].len(),
+            new.live_value().map(|new| new.0),
+        );
+        ledger.note(|| {
+            format!("{seat} makes {key:?}{number} = {content:?} from {parent:?}: {source:?}")
+        });
+        let source = source.map_err(|exemption| {
+            exemption.unwrap_or_else(|| {
+                let what = format!("{seat} makes {key:?} = {content:?}, which nobody wrote there");
+                ledger.fail(Promise::OnlyWritesTravel, what);
+                Exemption::NoVersions
+            })
+        });
+        ledger.add_version(item, new, parent, &index.header.position, source);
+        true
+    }
+
+    pub fn flush(&mut self, ledger: &mut Ledger) {
+        let sidecar = self.sidecar.as_mut().expect("the sidecar runs");
+        let index = &mut sidecar.replica.index;
+        let own = index.header.markers.get(&Key::default()).copied();
+        let own = own.unwrap_or_default();
+        let is_marked = self.disk.data.marker == Some((index.header.id, own));
+        if index.uncommitted().len() == 0 && is_marked {
+            return;
+        }
+        if is_marked || sidecar.may_mark {
+            index.header.markers.insert(Key::default(), own + 1);
+            self.disk.data.marker = Some((index.header.id, own + 1));
+        }
+        if holds(Rule::FlushBeforeCommit) {
+            self.disk.flush(ledger);
+        }
+    }
+
+    /// Returns whether anything had changed.
+    pub fn commit(&mut self, ledger: &mut Ledger) -> bool {
+        let sidecar = self.sidecar.as_mut().expect("the sidecar runs");
+        sidecar.may_mark = true;
+        let index = &mut sidecar.replica.index;
+        let is_current = |file: &IndexFile<IS_INLINE>| file.header == index.header;
+        if index.uncommitted().len() == 0 && self.disk.index.as_ref().is_some_and(is_current) {
+            return false;
+        }
+        let file = self.disk.index.take();
+        let mut entries = file.map(|file| file.entries).unwrap_or_default();
+        for (key, entry) in index.uncommitted() {
+            match entry {
+                Some(entry) => entries.insert(key.clone(), entry.clone()),
+                None => entries.remove(key),
+            };
+        }
+        index.on_committed();
+        let header = index.header.clone();
+        ledger.on_committed(self.disk.index.insert(IndexFile { header, entries }));
+        true
+    }
+}
