@@ -3,11 +3,59 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::report::Problem;
+
 /// The reason of a problem, and of Redundant being False: a standby's copy is too old.
 pub const COPY_BEHIND: &str = "CopyBehind";
 
 /// The reason of a problem: the sidecar cannot read Asterisk's files of call records, or store their records.
 pub const CALL_RECORDS_FAILED: &str = "CallRecordsFailed";
+
+/// Problem reason, a warning: something is not copied, since it is too large, unreadable or past a limit.
+pub const DATA_SKIPPED: &str = "DataSkipped";
+
+/// Problem reason, a warning: a conflicting or unversioned item was set aside.
+pub const DATA_KEPT_ASIDE: &str = "DataKeptAside";
+
+/// Problem reason, a warning: no reachable node has some items.
+pub const DATA_MISSING: &str = "DataMissing";
+
+/// Problem reason, a warning: this node serves, and knows of newer data on an absent node.
+pub const DATA_MAY_BE_OLD: &str = "DataMayBeOld";
+
+/// Problem reason, a warning: a folder or the database was found empty, replaced or rolled back.
+pub const DATA_RESET: &str = "DataReset";
+
+/// The reasons of a [`DataProblemStatus`], the gravest first.
+pub const DATA_REASONS: [&str; 5] = [
+    DATA_MISSING,
+    DATA_MAY_BE_OLD,
+    DATA_RESET,
+    DATA_SKIPPED,
+    DATA_KEPT_ASIDE,
+];
+
+/// A problem of one kind of a node's data. It makes no node unready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DataProblemStatus {
+    /// The kind of data: registrations, astdb, voicemail or files.
+    pub name: String,
+    /// DataMissing, DataMayBeOld, DataReset, DataSkipped or DataKeptAside.
+    pub reason: String,
+    /// Names the path and the remedy.
+    pub message: String,
+}
+
+impl DataProblemStatus {
+    /// As a problem of `node`.
+    pub fn to_problem(&self, node: &str) -> Problem {
+        Problem {
+            reason: self.reason.clone(),
+            message: format!("{} on {node}: {}", self.name, self.message),
+        }
+    }
+}
 
 /// A node's copy of one kind of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -15,7 +63,7 @@ pub const CALL_RECORDS_FAILED: &str = "CallRecordsFailed";
 pub struct CopyStatus {
     /// The kind of data: registrations, astdb, voicemail or files.
     pub name: String,
-    /// Current: at most 30 s old. CatchingUp: the node is new or was away, and receives the data. Behind: older than 30 s. NotCopied: the
+    /// Current: equal to the active's and flushed to disk, but for changes in transit. CatchingUp: the node is new or was away, and receives the data. Behind: older than 30 s. NotCopied: the
     /// nodes share this data, or the sidecar cannot reach it.
     pub level: CopyLevel,
     /// Why the copy is Behind or NotCopied.
@@ -26,7 +74,7 @@ pub struct CopyStatus {
 /// How current a copy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CopyLevel {
-    /// At most 30 s old.
+    /// Equal to the active's and flushed to disk, but for changes that have been in transit for less than 30 s.
     Current,
     /// The node is new or was away, and receives the data.
     CatchingUp,

@@ -353,6 +353,7 @@ mod tests {
             asterisk: None,
             health: None,
             copies: Vec::new(),
+            data_problems: Vec::new(),
             links: vec![],
             last_cause: None,
             counts: ledger.node_counts(name),

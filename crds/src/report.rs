@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::copies::CopyStatus;
+use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::health::HealthStatus;
 use crate::ledger::Ledger;
 use crate::status::{AsteriskStatus, LinkState, LinkStatus};
@@ -44,6 +44,9 @@ pub struct Report {
     /// Its copies of the active's data; empty on the active, and from a sidecar of an earlier version.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copies: Vec<CopyStatus>,
+    /// All problems of its data, in any role. `problem` repeats the first while the node has no other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data_problems: Vec<DataProblemStatus>,
     /// The planned move that it makes, or made last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Cause;
-use crate::copies::CopyStatus;
+use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::health::{HealthLevel, HealthStatus};
 use crate::switchover::SwitchoverStatus;
 
@@ -100,6 +100,10 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub copies: Vec<CopyStatus>,
+    /// What is skipped, set aside, missing or old in its data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into(), "reason".into()]))]
+    pub data_problems: Vec<DataProblemStatus>,
     /// The network paths to its peers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]

@@ -177,6 +177,7 @@ pub fn report(name: &str) -> NodeReport {
         holds_witness: false,
         key_rotation: None,
         copies: Vec::new(),
+        data_problems: Vec::new(),
         terminating: false,
         problem: None,
         ledger,

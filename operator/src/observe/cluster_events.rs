@@ -159,48 +159,68 @@ fn loss_reportable_at(status: &PbxClusterStatus) -> Option<Timestamp> {
         .then(|| lost.last_transition_time.0 + delay)
 }
 
-/// Problems that were announced, by their subject (a pod's UID, or nothing for the cluster) and reason.
+/// Problems that were announced.
 #[derive(Clone, Debug, Default)]
-pub struct ReportedProblems(BTreeSet<(String, String)>);
+pub struct ReportedProblems(BTreeSet<ProblemKey>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ProblemKey {
+    /// A pod's UID, or nothing for the cluster.
+    subject: String,
+    reason: String,
+    /// The kind of data, if the problem is one of data.
+    data: Option<String>,
+}
 
 impl ReportedProblems {
     /// Problems not yet announced. A problem is remembered until its subject recovers, so that flapping causes no duplicate Events.
     pub fn due_events(&mut self, observed: &Observed) -> Vec<ClusterEvent> {
         let present = problems(observed);
-        self.0.retain(|(uid, reason)| {
-            let is_there = present
-                .iter()
-                .any(|(subject, problem)| subject == uid && problem.reason == *reason);
+        self.0.retain(|key| {
+            let is_there = present.iter().any(|(other, _)| other == key);
             let is_unready = observed
                 .pods
                 .values()
-                .any(|pod| pod.uid == *uid && !pod.is_ready);
+                .any(|pod| pod.uid == key.subject && !pod.is_ready);
             is_there || is_unready
         });
         present
             .into_iter()
-            .filter(|(uid, problem)| {
-                let key = (uid.clone(), problem.reason.clone());
-                self.0.insert(key)
-            })
-            .map(|(_, problem)| ClusterEvent {
+            .filter(|(key, _)| self.0.insert(key.clone()))
+            .map(|(key, message)| ClusterEvent {
                 type_: EventType::Warning,
-                reason: problem.reason,
-                message: problem.message,
+                reason: key.reason,
+                message,
                 action: "Observe".into(),
             })
             .collect()
     }
 }
 
-fn problems(observed: &Observed) -> Vec<(String, Problem)> {
-    let of_cluster = observed.objects.problem.iter().chain(&observed.refused);
-    let of_cluster = of_cluster.map(|problem| (String::new(), problem.clone()));
-    let of_pods = observed
-        .pods
-        .values()
-        .filter_map(|pod| Some((pod.uid.clone(), node_problem(observed, &pod.name)?)));
-    of_cluster.chain(of_pods).collect()
+/// Each present problem, with its message.
+fn problems(observed: &Observed) -> Vec<(ProblemKey, String)> {
+    let mut problems = Vec::new();
+    let mut add = |subject: &str, data: Option<&String>, Problem { reason, message }| {
+        let key = ProblemKey {
+            subject: subject.to_owned(),
+            reason,
+            data: data.cloned(),
+        };
+        problems.push((key, message));
+    };
+    for problem in observed.objects.problem.iter().chain(&observed.refused) {
+        add("", None, problem.clone());
+    }
+    for pod in observed.pods.values() {
+        if let Some(problem) = node_problem(observed, &pod.name) {
+            add(&pod.uid, None, problem);
+        }
+        let report = observed.connected(&pod.name);
+        for problem in report.iter().flat_map(|report| &report.data_problems) {
+            add(&pod.uid, Some(&problem.name), problem.to_problem(&pod.name));
+        }
+    }
+    problems
 }
 
 #[cfg(test)]

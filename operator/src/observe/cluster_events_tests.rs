@@ -50,6 +50,38 @@ fn problem_is_reported_once_until_its_pod_is_ready() {
 }
 
 #[test]
+fn each_problem_of_data_is_announced_and_listed_and_changes_no_condition() {
+    use pbx_crds::copies::{DATA_KEPT_ASIDE, DATA_SKIPPED, DataProblemStatus};
+
+    let mut observed = observed();
+    let now = Timestamp::now();
+    let status = |observed: &Observed| super::super::status::status_of(observed, now).0;
+    let before = status(&observed);
+    let problems = [
+        ("files", DATA_SKIPPED),
+        ("astdb", DATA_SKIPPED),
+        ("astdb", DATA_KEPT_ASIDE),
+    ];
+    let problems = problems.map(|(name, reason)| DataProblemStatus {
+        name: name.into(),
+        reason: reason.into(),
+        message: "see there".into(),
+    });
+    let report = &mut report_mut(&mut observed, "office-0").report;
+    report.problem = Some(problems[0].to_problem("office-0"));
+    report.data_problems = problems.to_vec();
+    let mut announced = ReportedProblems::default();
+    let events = announced.due_events(&observed);
+    let reasons: Vec<_> = events.iter().map(|event| event.reason.as_str()).collect();
+    assert_eq!(reasons, [DATA_SKIPPED, DATA_SKIPPED, DATA_KEPT_ASIDE]);
+    assert_eq!(events[1].message, "astdb on office-0: see there");
+    assert!(announced.due_events(&observed).is_empty());
+    let after = status(&observed);
+    assert_eq!(after.nodes[0].data_problems, problems);
+    assert_eq!(after.conditions, before.conditions);
+}
+
+#[test]
 fn a_restart_in_place_is_announced() {
     let mut observed = observed();
     let ledger = &mut report_mut(&mut observed, "office-0").report.ledger;

@@ -1,16 +1,22 @@
 //! Which nodes could take over, and what is wrong with one that could not. Pure.
 
+use pbx_crds::copies::DATA_REASONS;
 use pbx_crds::report::{Problem, Report, ReportedRole};
 
 use super::facts::Observed;
 use super::network_paths;
 
-/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path.
+/// The problem of node `name`, from its pod, its sidecar's report, or a blocked network path. Problems of its data are listed apart: they explain
+/// no unready node.
 pub fn node_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let (pod, _) = observed.node(name);
     let of_pod = pod.and_then(|pod| pod.problem.clone());
+    let reported = observed
+        .connected(name)
+        .and_then(|report| report.problem.clone())
+        .filter(|problem| !DATA_REASONS.contains(&problem.reason.as_str()));
     of_pod
-        .or_else(|| observed.connected(name)?.problem.clone())
+        .or(reported)
         .or_else(|| network_paths::problem_of(observed, name))
 }
 

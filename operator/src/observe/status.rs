@@ -244,6 +244,10 @@ fn node(
             .map(|report| report.copies.clone())
             .or(kept.map(|old| old.copies.clone()))
             .unwrap_or_default(),
+        data_problems: report
+            .map(|report| report.data_problems.clone())
+            .or(kept.map(|old| old.data_problems.clone()))
+            .unwrap_or_default(),
         links: report
             .map(|report| report.links.clone())
             .or(kept.map(|old| old.links.clone()))

@@ -3834,7 +3834,7 @@ spec:
                         properties:
                           level:
                             description: |-
-                              Current: at most 30 s old. CatchingUp: the node is new or was away, and receives the data. Behind: older than 30 s. NotCopied: the
+                              Current: equal to the active's and flushed to disk, but for changes in transit. CatchingUp: the node is new or was away, and receives the data. Behind: older than 30 s. NotCopied: the
                               nodes share this data, or the sidecar cannot reach it.
                             enum:
                             - Current
@@ -3911,6 +3911,30 @@ spec:
                           minimum: 0.0
                           type: integer
                       type: object
+                    dataProblems:
+                      description: What is skipped, set aside, missing or old in its data.
+                      items:
+                        description: A problem of one kind of a node's data. It makes no node unready.
+                        properties:
+                          message:
+                            description: Names the path and the remedy.
+                            type: string
+                          name:
+                            description: 'The kind of data: registrations, astdb, voicemail or files.'
+                            type: string
+                          reason:
+                            description: DataMissing, DataMayBeOld, DataReset, DataSkipped or DataKeptAside.
+                            type: string
+                        required:
+                        - message
+                        - name
+                        - reason
+                        type: object
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      - reason
+                      x-kubernetes-list-type: map
                     detail:
                       description: 'The state in one word: Serving, Ready, Cold, Copying, Draining, Starting, Quarantined, Restarting, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
                       type: string

@@ -71,6 +71,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         holds_witness: false,
         key_rotation: None,
         copies: Vec::new(),
+        data_problems: Vec::new(),
         terminating: false,
         problem: None,
         health: HealthStatus::default(),
