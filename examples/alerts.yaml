@@ -42,3 +42,8 @@ groups:
     for: 1m
     labels: {severity: warning}
     annotations: {summary: "{{ $labels.node }}: registrations of phones do not reach every node. Is TCP 6940 open?"}
+  - alert: PbxDataProblem
+    expr: pbxha_data_problems > 0
+    for: 1m
+    labels: {severity: warning}
+    annotations: {summary: "{{ $labels.node }}: {{ $labels.reason }}. dataProblems in its status has the path and the remedy."}

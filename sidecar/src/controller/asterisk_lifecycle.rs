@@ -14,6 +14,7 @@ use pbx_guard::protocol::ExitKind;
 use rustix::process::Signal;
 use tokio::task::{AbortHandle, spawn_local};
 
+use super::shutdown::DeliveryConditions;
 use super::{Controller, TaskEvent, now};
 use crate::daemon::ToCore;
 
@@ -250,26 +251,65 @@ impl Controller {
 
     /// Leaves once no planned move keeps calls here any more; the guard ends them all before the grace period is over.
     pub(super) fn tick_shutdown(&mut self) {
-        if self.shutdown.on_tick(self.switchover.is_busy()) {
-            self.prepare_handover(true, TaskEvent::ReadyToLeave);
+        if !self.shutdown.on_tick(self.switchover.is_busy()) {
+            return;
+        }
+        let (delay, sync) = (self.pod_deletion_delay(), self.sync(None));
+        let is_handover = self.active_epoch.is_some() && self.has_successor(None);
+        if is_handover {
+            self.shutdown.on_handover();
+        }
+        let (unregister, task_events) = (self.unregister_trunks(), self.task_events.clone());
+        spawn_local(async move {
+            delay.await;
+            if is_handover {
+                sync.await;
+            }
+            unregister.await;
+            let _ = task_events.send(TaskEvent::ReadyToLeave).await;
+        });
+    }
+
+    /// Hands the last changes of a node that ends to the active.
+    pub(super) fn tick_delivery(&mut self) {
+        if self.shutdown.begins_delivery(self.delivery_conditions()) {
+            let (sync, task_events) = (self.sync(None), self.task_events.clone());
+            spawn_local(async move {
+                sync.await;
+                let _ = task_events.send(TaskEvent::Delivered).await;
+            });
         }
     }
 
-    /// Unregisters the trunks, then sends `event`. A pod's active that `waits` first lets the load of its deletion pass.
-    pub(super) fn prepare_handover(&mut self, waits: bool, event: TaskEvent) {
-        self.abort_trunks_task();
-        let (asterisk, task_events) = (self.serving_asterisk(), self.task_events.clone());
-        let is_active = self.active_epoch.is_some();
-        let moves_traffic = self.endpoints.is_some();
-        spawn_local(async move {
-            if waits && is_active && moves_traffic {
+    pub(super) fn delivery_conditions(&self) -> DeliveryConditions {
+        let view = self.channels.view.borrow();
+        let own = self.config.settings.seat;
+        DeliveryConditions {
+            is_writing: view.is_writing,
+            has_recipient: view.active.is_some_and(|seat| seat != own)
+                && !self.config.file.vote_only,
+        }
+    }
+
+    /// Lets a pod's active wait until the load of its deletion has passed.
+    pub(super) fn pod_deletion_delay(&self) -> impl Future<Output = ()> + use<> {
+        let waits = self.active_epoch.is_some() && self.endpoints.is_some();
+        async move {
+            if waits {
                 tokio::time::sleep(POD_DELETION_DELAY).await;
             }
+        }
+    }
+
+    /// Unregisters the trunks, if this node serves.
+    pub(super) fn unregister_trunks(&mut self) -> impl Future<Output = ()> + use<> {
+        self.abort_trunks_task();
+        let asterisk = self.serving_asterisk();
+        async move {
             if let Some((built_config, booted)) = asterisk {
                 built_config.unregister_trunks(&booted).await;
             }
-            let _ = task_events.send(event).await;
-        });
+        }
     }
 
     pub(super) fn tick_asterisk(&mut self) {

@@ -4,6 +4,7 @@
 //!
 //! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`health_monitor`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
+//! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
 //! - the API server: [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`actions`] and [`job_completion`] (from clients), [`manual_requests`], [`switchover_steps`];
@@ -15,7 +16,9 @@ mod actions;
 mod api_watch;
 mod asterisk_lifecycle;
 mod asterisk_writes;
+mod candidacy;
 mod config_state;
+mod data;
 mod detour;
 mod endpoint_reconciler;
 mod endpoints;
@@ -63,11 +66,12 @@ use pbx_replication::status::ReplicationStatus;
 use pbx_support::clock::now;
 use pbx_support::metrics::count_reason;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_local;
+use tokio::task::{AbortHandle, spawn_local};
 
 pub use self::actions::Jobs;
 use self::asterisk_lifecycle::AsteriskLifecycle;
 use self::asterisk_writes::AsteriskWrites;
+use self::candidacy::Candidacy;
 use self::config_state::ConfigState;
 use self::endpoints::EndpointState;
 use self::health_monitor::HealthState;
@@ -128,6 +132,10 @@ pub enum TaskEvent {
     ReadyToLeave,
     /// A sensor was read.
     Sensor(String, Reading),
+    /// Whether the successor of a planned move was brought up to date in time.
+    SuccessorSynced(bool),
+    /// This ending node's last changes have reached the active, or the time for that is over.
+    Delivered,
     /// Trunks are unregistered for a planned move.
     TrunksUnregistered,
     /// The peers have acknowledged the calls to take over; `None` if they did not in time.
@@ -209,6 +217,9 @@ pub struct Controller {
     is_api_reachable: bool,
     /// The condition last sent to the core, which forgets readiness whenever Asterisk exits.
     sent_condition: Option<Condition>,
+    candidacy: Candidacy,
+    /// This node does not bid yet, since another may have newer data.
+    awaits_newer_data: bool,
     shutdown: Shutdown,
     /// Settings that may change at run time.
     live_settings: LiveSettings,
@@ -221,6 +232,8 @@ pub struct Controller {
     hooks: Hooks,
     /// The planned move.
     switchover: Switchover,
+    /// Brings its successor up to date.
+    sync_task: Option<AbortHandle>,
     switchover_reporter: StatusReporter,
     drills: Drills,
     last_good_writer: LastGoodWriter,
@@ -260,6 +273,7 @@ impl Controller {
             live_settings,
             manual_requests: ManualRequests::default(),
             switchover: Switchover::default(),
+            sync_task: None,
             switchover_reporter: StatusReporter::default(),
             drills: Drills::default(),
             last_good_writer: LastGoodWriter::default(),
@@ -279,6 +293,8 @@ impl Controller {
             endpoints,
             is_api_reachable: false,
             sent_condition: None,
+            candidacy: Candidacy::default(),
+            awaits_newer_data: false,
             shutdown: Shutdown::default(),
         };
         controller.update_ledger_metrics();
@@ -366,7 +382,8 @@ impl Controller {
                 }
                 () = tokio::time::sleep(wait) => {}
             }
-            if self.shutdown.can_exit() {
+            self.tick_delivery();
+            if self.shutdown.can_exit(self.delivery_conditions()) {
                 self.remove_vips().await;
                 return;
             }
@@ -484,6 +501,8 @@ impl Controller {
             TaskEvent::SeatsDiffer => self.send_input(&Input::Command(Command::ReadSeatMap)),
             TaskEvent::ReadyToLeave => self.send_input(&Input::Command(Command::Leave)),
             TaskEvent::Sensor(name, reading) => self.on_sensor(&name, reading),
+            TaskEvent::SuccessorSynced(is_synced) => self.on_successor_synced(is_synced),
+            TaskEvent::Delivered => self.shutdown.on_delivered(),
             TaskEvent::TrunksUnregistered => self.on_trunks_unregistered(),
             TaskEvent::CallsReplicated(forecast) => self.on_calls_replicated(forecast),
             TaskEvent::CallCount(calls) => self.on_call_count(calls),
@@ -513,6 +532,7 @@ impl Controller {
             self.last_good_writer.next_deadline(),
             self.traffic_deadline(),
             self.redundancy.next_deadline(),
+            self.candidacy.next_deadline(now()),
             self.channels.replication.borrow().next_deadline(now()),
             self.vip.as_ref().and_then(VipState::next_deadline),
         ];

@@ -11,7 +11,6 @@ use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::report::{Problem, Report};
 use pbx_support::metrics::Reason;
-use pbx_support::role::RoleState;
 
 use super::report::{
     ReportInputs, build_report, key_mismatch_problem, no_quorum_problem, slow_link_problem,
@@ -23,7 +22,7 @@ use crate::state_store::history::History;
 impl Controller {
     pub(super) fn send_condition(&mut self) {
         let condition = Condition {
-            is_ready: self.is_ready(),
+            is_ready: self.is_ready() && !self.awaits_newer_data,
             is_api_reachable: self.is_api_reachable,
             rank: self.rank(),
             is_held_back: self.is_held_back() || self.fault_follows_role(),
@@ -46,16 +45,6 @@ impl Controller {
             tracing::warn!(event = event.as_str(), "redundancy changed");
             self.notify_hooks(event, None, None);
         }
-    }
-
-    pub(super) fn tick_replication(&self) {
-        let view = *self.channels.view.borrow();
-        let role_state = RoleState::from(&view);
-        self.channels.replication.send_if_modified(|replication| {
-            replication.on_role(now(), view.role, role_state.has_active);
-            // This loop is the only receiver.
-            false
-        });
     }
 
     pub(super) fn update_ledger_metrics(&self) {
@@ -122,9 +111,13 @@ impl Controller {
             reason: CALL_RECORDS_FAILED.into(),
             message: format!("new call records stay on this node: {error}"),
         });
+        let data_problems = self.data_problems();
+        let of_data = data_problems.first();
+        let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));
         let inputs = ReportInputs {
             view,
             replication: &replication,
+            data_problems: &data_problems,
             is_catching_up: self.channels.replication.borrow().is_catching_up(now()),
             phase: self.supervisor.phase(),
             is_ready: self.is_ready(),
@@ -157,7 +150,8 @@ impl Controller {
                 .or(slow.as_ref())
                 .or(self.asterisk_writes.problem())
                 .or(ignored.as_ref())
-                .or(not_saved.as_ref()),
+                .or(not_saved.as_ref())
+                .or(of_data.as_ref()),
             health: &self.health.assessment.status,
             switchover: switchover.as_ref(),
             is_cold: self.config.file.asterisk.standby == StandbyMode::Cold,
@@ -180,6 +174,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
     let inputs = ReportInputs {
         view: crate::daemon::view_before_start(),
         replication: &[],
+        data_problems: &[],
         is_catching_up: false,
         phase: Phase::Stopped,
         is_ready: false,

@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
-use pbx_crds::copies::CopyStatus;
+use pbx_crds::copies::{CopyStatus, DataProblemStatus};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{
@@ -25,6 +25,7 @@ use crate::daemon::CoreView;
 pub struct ReportInputs<'a> {
     pub view: CoreView,
     pub replication: &'a [CopyStatus],
+    pub data_problems: &'a [DataProblemStatus],
     /// This node is new or was away, and the active's data is on the way.
     pub is_catching_up: bool,
     /// Asterisk's lifecycle phase.
@@ -93,6 +94,7 @@ pub fn build_report(
         config_hash: inputs.config_hash.map(Into::into),
         health: inputs.health.clone(),
         copies: inputs.replication.to_vec(),
+        data_problems: inputs.data_problems.to_vec(),
         switchover: inputs.switchover.cloned(),
         links: links(config, &inputs.view),
         peers: Some(peers(config, &inputs.view)),

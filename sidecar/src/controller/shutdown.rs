@@ -6,12 +6,35 @@
 //! ```
 //!
 //! In a pod the guard requests the shutdown, because its container stops before the sidecar's. On a server SIGTERM may come first.
+//!
+//! Beside the last two stages the node delivers its last changes to the active, if there is one, once its own Asterisk can write no more.
 
 #[derive(Debug, Default)]
 pub(super) struct Shutdown {
     stage: Stage,
     /// This process has received SIGTERM.
     is_signalled: bool,
+    /// It left as the active, with a successor. A node that has left may not learn any more that this one serves.
+    has_handed_over: bool,
+    delivery: Delivery,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Delivery {
+    /// Not begun, or not needed.
+    #[default]
+    Idle,
+    Running,
+    Over,
+}
+
+/// What decides on the delivery of this node's last changes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DeliveryConditions {
+    /// An Asterisk that has served here can still write.
+    pub(super) is_writing: bool,
+    /// Another node serves, and this one holds data.
+    pub(super) has_recipient: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,15 +78,71 @@ impl Shutdown {
         self.stage != Stage::Serving
     }
 
+    /// This active leaves, and another node can take over.
+    pub(super) fn on_handover(&mut self) {
+        self.has_handed_over = true;
+    }
+
+    /// Whether to deliver the last changes now; true only once.
+    pub(super) fn begins_delivery(&mut self, conditions: DeliveryConditions) -> bool {
+        let is_due = matches!(self.stage, Stage::Leaving | Stage::Left)
+            && self.delivery == Delivery::Idle
+            && self.has_recipient(conditions)
+            && !conditions.is_writing;
+        if is_due {
+            self.delivery = Delivery::Running;
+        }
+        is_due
+    }
+
+    /// The active has the last changes, or the time for that is over.
+    pub(super) fn on_delivered(&mut self) {
+        self.delivery = Delivery::Over;
+    }
+
     /// This process may end.
-    pub(super) fn can_exit(&self) -> bool {
-        self.stage == Stage::Left && self.is_signalled
+    pub(super) fn can_exit(&self, conditions: DeliveryConditions) -> bool {
+        let is_delivered = match self.delivery {
+            Delivery::Idle => !self.has_recipient(conditions),
+            Delivery::Running => false,
+            Delivery::Over => true,
+        };
+        self.stage == Stage::Left && self.is_signalled && is_delivered
+    }
+
+    fn has_recipient(&self, conditions: DeliveryConditions) -> bool {
+        conditions.has_recipient || self.has_handed_over
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ALONE: DeliveryConditions = DeliveryConditions {
+        is_writing: false,
+        has_recipient: false,
+    };
+
+    #[test]
+    fn last_changes_are_delivered_after_asterisk_and_before_the_exit() {
+        let beside_active = |is_writing| DeliveryConditions {
+            is_writing,
+            has_recipient: true,
+        };
+        let mut shutdown = Shutdown::default();
+        assert!(!shutdown.begins_delivery(beside_active(false)));
+        shutdown.on_requested();
+        shutdown.on_signal();
+        shutdown.on_tick(false);
+        shutdown.on_left();
+        assert!(!shutdown.begins_delivery(ALONE) && !shutdown.begins_delivery(beside_active(true)));
+        assert!(!shutdown.can_exit(beside_active(true)));
+        assert!(shutdown.begins_delivery(beside_active(false)));
+        assert!(!shutdown.begins_delivery(beside_active(false)) && !shutdown.can_exit(ALONE));
+        shutdown.on_delivered();
+        assert!(shutdown.can_exit(beside_active(false)));
+    }
 
     #[test]
     fn node_leaves_once_and_after_its_switchover() {
@@ -83,11 +162,11 @@ mod tests {
         shutdown.on_requested();
         shutdown.on_tick(false);
         shutdown.on_left();
-        assert!(!shutdown.can_exit());
+        assert!(!shutdown.can_exit(ALONE));
         shutdown.on_signal();
-        assert!(shutdown.can_exit());
+        assert!(shutdown.can_exit(ALONE));
         let mut early = Shutdown::default();
         early.on_signal();
-        assert!(!early.can_exit());
+        assert!(!early.can_exit(ALONE));
     }
 }

@@ -30,7 +30,7 @@ use crate::switchover::{drills, request};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for the peers to acknowledge the calls. Without that, the new active would end calls that stay here, and miss the newest calls that move.
 const CALL_REPLICATION_TIMEOUT: Duration = Duration::from_millis(200);
-/// The part of the grace period reserved for the handover, leaving the cluster and the guard.
+/// The part of the grace period reserved for the handover and for leaving the cluster, with a sync of up to 5 s before and one after.
 const SHUTDOWN_RESERVE: Duration = Duration::from_secs(12);
 
 impl Controller {
@@ -152,11 +152,13 @@ impl Controller {
             ..self.build_switchover_request(None, None, Cause::PodDeleted, "end of the pod")
         };
         // If the move is refused, the pod still ends, without waiting for calls.
-        if let Ok(Some(step)) = self.switchover.begin(
-            now(),
-            switchover_request,
-            &self.switchover_preconditions(None),
-        ) {
+        self.begin_if_possible(switchover_request);
+    }
+
+    /// Begins a move that no person waits for, so that a refusal is not reported.
+    fn begin_if_possible(&mut self, request: SwitchoverRequest) {
+        let preconditions = self.switchover_preconditions(request.to);
+        if let Ok(Some(step)) = self.switchover.begin(now(), request, &preconditions) {
             self.run_switchover_step(step);
         }
     }
@@ -165,6 +167,13 @@ impl Controller {
     pub(super) fn tick_switchover(&mut self) {
         if let Some(step) = self.switchover.on_tick(now()) {
             self.run_switchover_step(step);
+        }
+        let failback_to = self.channels.view.borrow().failback_to;
+        if failback_to.is_some() && !self.switchover.is_busy() {
+            let (strategy, who) = (SwitchoverStrategy::Immediate, "failover.preferredNode");
+            let request =
+                self.build_switchover_request(failback_to, Some(strategy), Cause::Preferred, who);
+            self.begin_if_possible(request);
         }
         // All nodes have the same schedule, but only the active acts on it.
         if self.drills.is_due(Timestamp::now()) && self.active_epoch.is_some() {
@@ -182,17 +191,14 @@ impl Controller {
     pub(super) fn run_switchover_step(&mut self, step: SwitchoverStep) {
         match step {
             SwitchoverStep::CountCalls => self.count_calls(),
+            SwitchoverStep::Sync { to } => self.sync_successor(to),
             SwitchoverStep::Unregister => {
-                // WhenIdle does not wait: a call that begins meanwhile would be cut.
-                let waits = |switchover_request: &SwitchoverRequest| {
-                    switchover_request.cause == Cause::PodDeleted
-                        && switchover_request.strategy != SwitchoverStrategy::WhenIdle
-                };
-                let waits = self
-                    .switchover
-                    .progress()
-                    .is_some_and(|progress| waits(&progress.request));
-                self.prepare_handover(waits, TaskEvent::TrunksUnregistered);
+                let (unregister, task_events) =
+                    (self.unregister_trunks(), self.task_events.clone());
+                spawn_local(async move {
+                    unregister.await;
+                    let _ = task_events.send(TaskEvent::TrunksUnregistered).await;
+                });
             }
             SwitchoverStep::ReplicateCalls => self.replicate_calls(),
             SwitchoverStep::Register => self.reregister_trunks(),
@@ -206,6 +212,33 @@ impl Controller {
                 cause,
                 drain_until: Some(until),
             } => self.drain(ToCore::Drain { to, cause, until }),
+        }
+    }
+
+    fn sync_successor(&mut self, to: Option<Seat>) {
+        // WhenIdle has waited already, and each wait is time for another call to begin.
+        let waits = self.switchover.progress().is_some_and(|progress| {
+            progress.request.cause == Cause::PodDeleted
+                && progress.request.strategy != SwitchoverStrategy::WhenIdle
+        });
+        let (delay, sync) = (self.pod_deletion_delay(), self.sync(to));
+        let task_events = self.task_events.clone();
+        let task = spawn_local(async move {
+            if waits {
+                delay.await;
+            }
+            let event = TaskEvent::SuccessorSynced(sync.await);
+            let _ = task_events.send(event).await;
+        });
+        // The answer for a move that was called off says nothing of this one.
+        if let Some(previous) = self.sync_task.replace(task.abort_handle()) {
+            previous.abort();
+        }
+    }
+
+    pub(super) fn on_successor_synced(&mut self, is_synced: bool) {
+        if let Some(step) = self.switchover.on_synced(now(), is_synced) {
+            self.run_switchover_step(step);
         }
     }
 
@@ -351,8 +384,9 @@ impl Controller {
             .is_held_back(now(), &self.live_settings)
     }
 
-    /// Lets a held-back node take over when an administrator names it while no node is active.
+    /// Lets a held-back or waiting node take over when an administrator names it while no node is active.
     pub(super) fn allow_manual_takeover(&mut self) {
+        self.candidacy.overrule();
         if self.is_held_back() && self.channels.view.borrow().active.is_none() {
             tracing::info!("manual takeover allowed");
             self.manual_requests.allow_takeover(now());

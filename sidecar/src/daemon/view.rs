@@ -19,6 +19,8 @@ pub struct CoreView {
     pub epoch: u64,
     /// The active, if known.
     pub active: Option<Seat>,
+    /// The preferred node, while this active should hand the role back to it.
+    pub failback_to: Option<Seat>,
     /// An Asterisk that has served here can still write.
     pub is_writing: bool,
     /// Whether it counts on the witness.
@@ -61,6 +63,7 @@ pub fn view_before_start() -> CoreView {
         role: Role::Quarantined,
         epoch: 0,
         active: None,
+        failback_to: None,
         is_writing: false,
         holds_witness: false,
         is_without_quorum: false,
@@ -87,6 +90,7 @@ pub(super) fn core_view(
         role: view.role,
         epoch: view.epoch.unwrap_or(view.highest_epoch).0,
         active: view.active.map(|(seat, _)| seat),
+        failback_to: view.failback_to,
         is_writing: false,
         holds_witness: view.holds_witness,
         is_without_quorum: view.is_without_quorum,

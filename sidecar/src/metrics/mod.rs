@@ -37,6 +37,8 @@ pub struct Metrics {
     pub asterisk_restarts: Counter,
     /// 1 while this node is active and another could take over.
     pub redundant: Gauge,
+    /// Kinds of data that have a problem, by its reason.
+    pub data_problems: Family<Reason, Gauge>,
     /// Calls to the API, by outcome.
     pub api_calls: Family<Reason, Counter>,
     /// Events of the floating addresses' fence.
@@ -98,6 +100,11 @@ impl Metrics {
                 metrics_registry,
                 "redundant",
                 "1 while active and another could take over",
+            ),
+            data_problems: register(
+                metrics_registry,
+                "data_problems",
+                "Kinds of this node's data that have a problem, by reason",
             ),
             api_calls: register(
                 metrics_registry,

@@ -1,17 +1,20 @@
 //! A planned move of the role, from request to completion: a pure state machine that runs one move at a time.
 //!
 //! ```text
-//!            WhenIdle                 no calls, or timeout
-//!   begin ──────────► Waiting ────────────────────────────┐
-//!     │ all others         │ cancel                        ▼          the core demotes      closed, calls left
-//!     └──────────────────────────────────────────► Unregistering ──► Moving ──────────► Draining ─────► Done
-//!                          ▼                         │       ▲          │ the core refuses
-//!                      Cancelled                Move └► Replicating▼
-//!                                                                    Refused
+//!            WhenIdle             cancel
+//!   begin ──────────► Waiting ───────────► Cancelled
+//!     │                │   ▲
+//!     │       no calls │   │ to count the calls again
+//!     │ all others     ▼   │                                  the core demotes      closed, calls left
+//!     └─────────────► Syncing ──► Unregistering ─────► Moving ──────────► Draining ─────► Done
+//!                                    │              ▲    │ the core refuses
+//!                               Move └► Replicating ┘    ▼
+//!                                                     Refused
 //! ```
 //!
-//! Before the core is asked, the trunks are unregistered, and with Move the calls are replicated to the other nodes. From then on the move cannot be
-//! cancelled. Not here: whether the move is safe (the core), what closes Asterisk (`drain.rs` in `pbx-asterisk`), how calls are taken over (`pbx-calls`).
+//! Before the core is asked, the successor gets the newest data, which the phones do not notice. Then the trunks are unregistered, and with Move the calls
+//! are replicated to the other nodes. Only a move that waits for calls can be cancelled. Not here: whether the move is safe (the core),
+//! what closes Asterisk (`drain.rs` in `pbx-asterisk`), how calls are taken over (`pbx-calls`).
 
 use std::time::Duration;
 
@@ -24,6 +27,10 @@ use thiserror::Error;
 pub const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The core answers at once; this is for an answer that was lost in a full queue.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Added to the messages of a move whose successor was not up to date in time.
+const UNSYNCED_REMARK: &str =
+    "; the successor was not up to date within the time limit, and gets the rest afterwards";
 
 /// A requested move.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,6 +119,11 @@ impl SwitchoverError {
 pub enum SwitchoverStep {
     /// Count the calls, then call [`Switchover::on_call_count`].
     CountCalls,
+    /// Bring the successor up to date, then call [`Switchover::on_synced`], within a time limit.
+    Sync {
+        /// The successor; `None`: all standbys.
+        to: Option<Seat>,
+    },
     /// Unregister the trunks, then call [`Switchover::on_unregistered`].
     Unregister,
     /// Make sure that the peers know every call, then call [`Switchover::on_calls_replicated`].
@@ -147,6 +159,8 @@ pub struct Progress {
 pub struct Switchover {
     stage: Stage,
     progress: Option<Progress>,
+    /// The time for bringing the successor up to date ran out.
+    is_sync_late: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -154,7 +168,17 @@ enum Stage {
     #[default]
     Idle,
     /// Waiting for the calls to end.
-    Waiting { until: BootTime, count_at: BootTime },
+    Waiting {
+        until: BootTime,
+        count_at: BootTime,
+        /// The successor was just brought up to date, and no call has been counted since.
+        is_synced: bool,
+    },
+    /// The successor is being brought up to date.
+    Syncing {
+        /// With WhenIdle: until when a call that begins meanwhile is waited for.
+        waits_until: Option<BootTime>,
+    },
     /// The trunks are being unregistered.
     Unregistering,
     /// The calls are being replicated to the other nodes.
@@ -178,33 +202,29 @@ impl Switchover {
         preconditions: &Preconditions,
     ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
         check_preconditions(&request, preconditions, self.stage)?;
-        let (state, message) = match request.strategy {
-            SwitchoverStrategy::WhenIdle => {
-                (SwitchoverState::Waiting, "waits for the end of calls")
-            }
-            _ => (SwitchoverState::Moving, "hands over"),
-        };
-        let until = now.after(request.timeout);
+        let (strategy, until) = (request.strategy, now.after(request.timeout));
+        self.is_sync_late = false;
         self.progress = Some(Progress {
             request,
-            state,
-            message: message.to_owned(),
+            state: SwitchoverState::Waiting,
+            message: "waits for the end of calls".to_owned(),
             calls_left: None,
         });
-        if state == SwitchoverState::Waiting {
+        if strategy == SwitchoverStrategy::WhenIdle {
             self.stage = Stage::Waiting {
                 until,
                 count_at: now,
+                is_synced: false,
             };
             return Ok(None);
         }
-        self.stage = Stage::Unregistering;
-        Ok(Some(SwitchoverStep::Unregister))
+        Ok(Some(self.sync(None)))
     }
 
     /// Calls a waiting move off.
     pub fn cancel(&mut self) -> Result<(), SwitchoverError> {
-        if !matches!(self.stage, Stage::Waiting { .. }) {
+        let state = self.progress.as_ref().map(|progress| progress.state);
+        if state != Some(SwitchoverState::Waiting) {
             return Err(SwitchoverError::NothingToCancel);
         }
         self.end(SwitchoverState::Cancelled, "called off; the active goes on");
@@ -216,8 +236,34 @@ impl Switchover {
         if let (Some(progress), false) = (&mut self.progress, self.stage == Stage::Idle) {
             progress.calls_left = Some(calls);
         }
-        let is_over = matches!(self.stage, Stage::Waiting { .. }) && calls == 0;
-        is_over.then(|| self.unregister())
+        let Stage::Waiting {
+            until, is_synced, ..
+        } = &mut self.stage
+        else {
+            return None;
+        };
+        match (calls, std::mem::take(is_synced), *until) {
+            (0, true, _) => Some(self.unregister()),
+            (0, false, until) => Some(self.sync(Some(until))),
+            _ => None,
+        }
+    }
+
+    /// The successor is up to date, or the time for that is over.
+    pub fn on_synced(&mut self, now: BootTime, is_in_time: bool) -> Option<SwitchoverStep> {
+        let Stage::Syncing { waits_until } = self.stage else {
+            return None;
+        };
+        self.is_sync_late = !is_in_time;
+        let Some(until) = waits_until.filter(|until| now < *until) else {
+            return Some(self.unregister());
+        };
+        self.stage = Stage::Waiting {
+            until,
+            count_at: now.after(COUNT_INTERVAL),
+            is_synced: true,
+        };
+        Some(SwitchoverStep::CountCalls)
     }
 
     /// The trunks are unregistered, as far as they could be.
@@ -287,7 +333,10 @@ impl Switchover {
             Stage::HandingOver { forecast, .. } => {
                 self.end(SwitchoverState::Done, &completion_message(forecast));
             }
-            Stage::Waiting { .. } | Stage::Unregistering | Stage::ReplicatingCalls => {
+            Stage::Waiting { .. }
+            | Stage::Syncing { .. }
+            | Stage::Unregistering
+            | Stage::ReplicatingCalls => {
                 self.end(
                     SwitchoverState::Refused,
                     "another cause moved the role first",
@@ -314,7 +363,7 @@ impl Switchover {
     /// Returns the step that is due at `now`, if any.
     pub fn on_tick(&mut self, now: BootTime) -> Option<SwitchoverStep> {
         match &mut self.stage {
-            Stage::Waiting { until, .. } if now >= *until => Some(self.unregister()),
+            Stage::Waiting { until, .. } if now >= *until => Some(self.sync(None)),
             Stage::Waiting { count_at, .. } if now >= *count_at => {
                 *count_at = now.after(COUNT_INTERVAL);
                 Some(SwitchoverStep::CountCalls)
@@ -330,7 +379,9 @@ impl Switchover {
     /// When [`Switchover::on_tick`] has something to do.
     pub fn next_deadline(&self) -> Option<BootTime> {
         match self.stage {
-            Stage::Waiting { until, count_at } => Some(until.min(count_at)),
+            Stage::Waiting {
+                until, count_at, ..
+            } => Some(until.min(count_at)),
             Stage::HandingOver { until, .. } => Some(until),
             _ => None,
         }
@@ -363,6 +414,17 @@ impl Switchover {
         }
     }
 
+    fn sync(&mut self, waits_until: Option<BootTime>) -> SwitchoverStep {
+        self.stage = Stage::Syncing { waits_until };
+        if waits_until.is_none() {
+            self.set_progress(SwitchoverState::Moving, "brings the successor up to date");
+        }
+        let progress = self.progress.as_ref();
+        SwitchoverStep::Sync {
+            to: progress.and_then(|progress| progress.request.to),
+        }
+    }
+
     fn unregister(&mut self) -> SwitchoverStep {
         self.stage = Stage::Unregistering;
         self.set_progress(SwitchoverState::Moving, "hands over");
@@ -378,6 +440,10 @@ impl Switchover {
         if let Some(progress) = &mut self.progress {
             progress.state = state;
             message.clone_into(&mut progress.message);
+            let has_moved = matches!(state, SwitchoverState::Draining | SwitchoverState::Done);
+            if has_moved && self.is_sync_late {
+                progress.message.push_str(UNSYNCED_REMARK);
+            }
         }
     }
 

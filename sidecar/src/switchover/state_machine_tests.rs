@@ -10,6 +10,7 @@ const READY: Preconditions = Preconditions {
     drain_blocker: None,
     recovers_calls: true,
 };
+const SYNC: SwitchoverStep = SwitchoverStep::Sync { to: None };
 
 fn request(strategy: SwitchoverStrategy) -> SwitchoverRequest {
     SwitchoverRequest {
@@ -28,6 +29,7 @@ fn at(milliseconds: u64) -> BootTime {
 fn started(strategy: SwitchoverStrategy) -> Switchover {
     let mut switchover = Switchover::default();
     switchover.begin(NOW, request(strategy), &READY).unwrap();
+    switchover.on_synced(NOW, true);
     switchover
 }
 
@@ -36,10 +38,13 @@ fn state(switchover: &Switchover) -> SwitchoverState {
 }
 
 #[test]
-fn an_immediate_move_unregisters_asks_and_is_done_with_the_demotion() {
+fn an_immediate_move_syncs_unregisters_asks_and_is_done_with_the_demotion() {
     let mut switchover = Switchover::default();
     let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);
-    assert_eq!(first, Ok(Some(SwitchoverStep::Unregister)));
+    assert_eq!(first, Ok(Some(SYNC)));
+    assert_eq!(switchover.on_unregistered(at(1)), None);
+    let second = switchover.on_synced(at(2), true);
+    assert_eq!(second, Some(SwitchoverStep::Unregister));
     let step = switchover.on_unregistered(at(3));
     assert!(matches!(
         step,
@@ -128,16 +133,43 @@ fn when_idle_waits_for_the_last_call_or_the_timeout() {
         switchover.on_tick(at(500)),
         Some(SwitchoverStep::CountCalls)
     );
+    assert_eq!(switchover.on_call_count(0), Some(SYNC));
+    let recount = Some(SwitchoverStep::CountCalls);
+    assert_eq!(switchover.on_synced(at(900), true), recount);
+    assert_eq!(switchover.on_call_count(1), None, "it began meanwhile");
+    assert_eq!(switchover.on_call_count(0), Some(SYNC));
+    assert_eq!(switchover.on_synced(at(1900), true), recount);
     assert_eq!(
         switchover.on_call_count(0),
         Some(SwitchoverStep::Unregister)
     );
 
     let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    assert_eq!(switchover.on_tick(at(60_000)), Some(SYNC));
     assert_eq!(
-        switchover.on_tick(at(60_000)),
+        switchover.on_synced(at(60_001), true),
         Some(SwitchoverStep::Unregister)
     );
+}
+
+#[test]
+fn move_goes_on_after_the_time_for_its_sync_and_says_so() {
+    let mut switchover = Switchover::default();
+    for is_in_time in [false, true] {
+        let to = Some(Seat(2));
+        let named = SwitchoverRequest {
+            to,
+            ..request(SwitchoverStrategy::Immediate)
+        };
+        let first = switchover.begin(NOW, named, &READY);
+        assert_eq!(first, Ok(Some(SwitchoverStep::Sync { to })));
+        switchover.on_synced(at(5000), is_in_time);
+        switchover.on_unregistered(at(5003));
+        switchover.on_demoted();
+        let progress = switchover.progress().unwrap();
+        assert_eq!(progress.state, SwitchoverState::Done);
+        assert_eq!(progress.message.contains("not up to date"), !is_in_time);
+    }
 }
 
 #[test]

@@ -327,15 +327,16 @@ impl BareHosts {
         self.start_guard(index)
     }
 
+    /// Stops both services of a host in systemd's order, Asterisk's first, and waits for their end.
+    pub fn shut_down(&mut self, index: usize) -> Result<()> {
+        let mut services = std::mem::take(&mut self.children[index]);
+        services.iter_mut().try_for_each(stop_service)
+    }
+
     /// Upgrades a host to the working tree: stops both services, Asterisk's last, and restarts them.
     pub fn upgrade(&mut self, index: usize) -> Result<()> {
-        for mut service in std::mem::take(&mut self.children[index]).into_iter().rev() {
-            let pid = Pid::from_child(&service);
-            kill_process(pid, Signal::TERM).context("stop a service")?;
-            wait_until("a service to stop", STOP_TIMEOUT, || {
-                Ok(service.try_wait()?.is_some())
-            })?;
-        }
+        let mut services = std::mem::take(&mut self.children[index]);
+        services.iter_mut().rev().try_for_each(stop_service)?;
         self.programs[index] = programs::folder(self.settings.profile)?;
         self.start_host(index)
     }
@@ -553,6 +554,13 @@ impl Drop for BareHosts {
             );
         }
     }
+}
+
+fn stop_service(service: &mut Child) -> Result<()> {
+    kill_process(Pid::from_child(service), Signal::TERM).context("stop a service")?;
+    wait_until("a service to stop", STOP_TIMEOUT, || {
+        Ok(service.try_wait()?.is_some())
+    })
 }
 
 fn name_of(index: usize) -> String {

@@ -295,34 +295,21 @@ impl Node {
         }
     }
 
-    /// Fails back to the preferred node, if one is configured, once it has been ready for long enough.
-    pub(crate) fn tick_failback(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
-        let Some(preferred) = self.settings.preferred_seat else {
-            return;
-        };
-        if self.condition.is_held_back {
-            return;
-        }
-        let Some(promoted_at) = self.bid.and_then(|bid| bid.promoted_at) else {
-            return;
-        };
-        if preferred == self.settings.seat || self.asterisk.is_stopping() {
-            return;
-        }
+    /// The preferred node, once it has been ready for long enough and ranks no worse than this active. The shell then makes a planned move, which
+    /// brings that node up to date first.
+    pub(crate) fn failback_to(&self, now: BootTime) -> Option<Seat> {
+        let preferred = self.settings.preferred_seat?;
+        let promoted_at = self.bid?.promoted_at?;
         let failback_delay = self.settings.timing.deadtime * 10;
         let is_past_delay = |since: BootTime| now >= since.after(failback_delay);
-        let is_stable = self.peer(preferred).ready_since.is_some_and(is_past_delay);
-        if is_stable
+        let peer = self.peer(preferred);
+        let is_due = !self.condition.is_held_back
+            && !self.asterisk.is_stopping()
             && is_past_delay(promoted_at)
-            && self.choose_successor(now, Some(preferred)).is_ok()
-        {
-            self.begin_stop(
-                now,
-                AfterStop::HandOver(Some(preferred)),
-                Cause::Preferred,
-                effects,
-            );
-        }
+            && peer.ready_since.is_some_and(is_past_delay)
+            && peer.condition.rank <= self.condition.rank
+            && self.choose_successor(now, Some(preferred)).is_ok();
+        is_due.then_some(preferred)
     }
 
     /// Whether the peer acknowledged recently and is not leaving the cluster.

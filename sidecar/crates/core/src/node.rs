@@ -236,7 +236,6 @@ impl Node {
         self.tick_leaving(now, effects);
         self.tick_bid(now, effects);
         self.tick_handover(now, effects);
-        self.tick_failback(now, effects);
         self.push_deadline(now, effects);
         self.tick_beats(now, effects);
         self.tick_witness(now, effects);

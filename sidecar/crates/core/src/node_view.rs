@@ -11,6 +11,7 @@ impl Node {
             epoch: self.bid.map(|bid| bid.epoch),
             highest_epoch: self.highest_epoch,
             active: self.active(),
+            failback_to: self.failback_to(now),
             authority_until: self.authority(now),
             deadline: self.asterisk.confirmed_deadline(),
             holds_witness: self.bid.is_some_and(|bid| bid.witness_until > now),

@@ -46,6 +46,8 @@ pub struct View {
     pub highest_epoch: Epoch,
     /// The active, if known.
     pub active: Option<(Seat, Epoch)>,
+    /// The preferred node, while this active should hand the role back to it.
+    pub failback_to: Option<Seat>,
     /// Until when its votes let it serve; zero without a bid.
     pub authority_until: BootTime,
     /// The kernel's deadline as confirmed.

@@ -467,12 +467,23 @@ fn a_switchover_without_a_successor_is_refused_and_the_active_goes_on() {
 }
 
 #[test]
-fn fails_back_to_the_preferred_node_once_it_is_stable() {
+fn failback_is_due_once_the_preferred_node_is_stable() {
     let mut world = World::new(2, 4);
     world.preferred_seat = Some(Seat(1));
+    for seat in [1, 0] {
+        world.run_for(5_000);
+        let (to, cause) = (Some(Seat(seat)), Cause::Switchover);
+        world.command(world.active().unwrap(), Command::Switchover { to, cause });
+    }
+    let other = world.pod_in(0);
+    let failback_to = |world: &World| {
+        let node = world.node(other);
+        node.view(node.next_deadline()).failback_to
+    };
     world.run_for(5_000);
-    world.run_for(20_000);
-    assert_eq!(world.active(), Some(world.pod_in(1)));
+    assert_eq!((world.active(), failback_to(&world)), (Some(other), None));
+    world.run_for(10_000);
+    assert_eq!(failback_to(&world), Some(Seat(1)));
 }
 
 #[test]

@@ -188,11 +188,19 @@ async fn send_batches<P: Serialize, E: From<LinkEvent<P>>>(
             _ = stream.read(&mut eof_buffer) => return Ok(()),
         };
         let Some(batch) = batch else { return Ok(()) };
-        let json = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
-        let written = timeout(IO_TIMEOUT, write_message(&mut stream, &json)).await;
-        written.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))?;
+        write_batch(&mut stream, batch).await?;
         let _ = events.send(LinkEvent::Sent(seat).into()).await;
     }
+}
+
+/// Writes one batch to a stream from [`PeerLink::open`].
+pub async fn write_batch(
+    stream: &mut PeerStream,
+    batch: impl Serialize,
+) -> Result<(), PeerStreamError> {
+    let json = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
+    let written = timeout(IO_TIMEOUT, write_message(stream, &json)).await;
+    written.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))
 }
 
 /// Accepts replication streams. Each peer has one; a new stream replaces that peer's previous one.

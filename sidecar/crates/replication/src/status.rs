@@ -1,16 +1,21 @@
-//! How current this standby's replicas of the active's data are. The replication tasks report their `Progress`; [`ReplicationStatus`], a pure state
-//! machine, turns that into levels for the status and decides whether the node is ready.
+//! How current this node's data is. The replication tasks report their `Progress` and `Findings`; [`ReplicationStatus`], a pure state machine, turns
+//! them into levels and problems for the status, and decides whether the node is ready and how it ranks.
 //!
 //! No level keeps a node from taking over: old data is better than no service.
 
 use std::time::Duration;
 
-use pbx_core::{BootTime, Role};
-use pbx_crds::copies::{CopyLevel, CopyStatus};
+use pbx_core::{BootTime, MAX_NODES, Role};
+use pbx_crds::copies::{self, CopyLevel, CopyStatus, DataProblemStatus};
 use pbx_support::clock::now;
 use tokio::sync::watch;
 
 const MAX_LAG: Duration = Duration::from_secs(30);
+/// Standbys get each change at slightly different times, which must not change their ranks.
+const MAX_LAG_BEHIND_PEER: Duration = Duration::from_secs(1);
+/// Of the messages of one problem, so many are shown, and so many characters of each: the status is stored in the API server.
+const MAX_MESSAGES: usize = 5;
+const MAX_MESSAGE_LENGTH: usize = 1000;
 /// A shorter silence of the active's stream is a failover or a restart, in which little is missed.
 const MAX_STREAM_GAP: Duration = Duration::from_secs(10);
 /// An active opens its streams within this time, unless its release has none or a firewall blocks them.
@@ -77,10 +82,37 @@ pub(crate) enum DataProblem {
     Reset,
 }
 
+impl DataProblem {
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Skipped => copies::DATA_SKIPPED,
+            Self::KeptAside => copies::DATA_KEPT_ASIDE,
+            Self::Missing => copies::DATA_MISSING,
+            Self::MayBeOld => copies::DATA_MAY_BE_OLD,
+            Self::Reset => copies::DATA_RESET,
+        }
+    }
+}
+
+/// Where this node's data stands beside its peers', over all kinds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// This node has read its own versions.
+    pub is_loaded: bool,
+    /// False on an empty or just upgraded node.
+    pub has_versions: bool,
+    /// By seat: its position is not known.
+    pub unheard: [bool; MAX_NODES],
+    /// By seat: it has newer data than this node.
+    pub ahead: [bool; MAX_NODES],
+}
+
 #[derive(Clone, Debug, Default)]
 struct Replica {
     progress: Progress,
     findings: Findings,
+    /// Since when some peer has been ahead.
+    behind_since: Option<BootTime>,
     /// The last moment at which the replica was complete, while it is not. None: never, or the node has been away since.
     complete_at: Option<BootTime>,
 }
@@ -92,6 +124,26 @@ impl Replica {
             Progress::Complete | Progress::NotReplicated(_)
         ) && self.complete_at.is_none_or(|at| now.since(at) >= MAX_LAG)
     }
+
+    /// Whether a peer has been ahead for more than a moment, or is ahead of a node that was away.
+    fn is_behind_peer(&self, now: BootTime) -> bool {
+        self.behind_since
+            .is_some_and(|since| now.since(since) >= MAX_LAG_BEHIND_PEER || self.is_outdated(now))
+    }
+
+    /// All messages of one reason as one, if there are any.
+    fn message_of(&self, reason: &str) -> Option<String> {
+        let all = self.findings.problems.iter();
+        let mut found = all.filter(|(problem, _)| problem.reason() == reason);
+        let shown = found.by_ref().take(MAX_MESSAGES);
+        let mut shown: Vec<String> = shown
+            .map(|(_, message)| message.chars().take(MAX_MESSAGE_LENGTH).collect())
+            .collect();
+        if let more @ 1.. = found.count() {
+            shown.push(format!("and {more} more"));
+        }
+        (!shown.is_empty()).then(|| shown.join("; "))
+    }
 }
 
 /// The state of each kind of replicated data on this node.
@@ -101,6 +153,9 @@ pub struct ReplicationStatus {
     is_active: bool,
     /// Since when another node has served, as far as this one knows.
     standby_since: Option<BootTime>,
+    has_active: bool,
+    /// When the last active that this node knew was lost.
+    active_lost_at: Option<BootTime>,
     is_quarantined: bool,
     /// A node learns of the active from the first beat after its quarantine, and waits for that until this moment.
     first_beat_deadline: Option<BootTime>,
@@ -132,8 +187,10 @@ impl ReplicationStatus {
     }
 
     /// Returns whether they are new.
-    fn on_findings(&mut self, kind: DataKind, findings: Findings) -> bool {
+    fn on_findings(&mut self, now: BootTime, kind: DataKind, findings: Findings) -> bool {
         let replica = &mut self.replicas[kind as usize];
+        let is_behind = !findings.ahead.is_empty();
+        replica.behind_since = is_behind.then(|| replica.behind_since.unwrap_or(now));
         let is_new = replica.findings != findings;
         replica.findings = findings;
         is_new
@@ -149,6 +206,9 @@ impl ReplicationStatus {
             for replica in &mut self.replicas {
                 replica.complete_at = Some(now);
             }
+        }
+        if std::mem::replace(&mut self.has_active, has_active) && !has_active {
+            self.active_lost_at = Some(now);
         }
         if has_active {
             self.first_beat_deadline = None;
@@ -184,7 +244,41 @@ impl ReplicationStatus {
 
     /// Whether a standby with current replicas would be the better successor.
     pub fn is_outdated(&self, now: BootTime) -> bool {
-        !self.is_active && self.replicas.iter().any(|replica| replica.is_outdated(now))
+        // Nothing is missed while no node is active. Otherwise all nodes would soon be outdated, and rank alike.
+        let served_until = self.has_active.then_some(now).or(self.active_lost_at);
+        let is_outdated = |replica: &Replica| {
+            replica.is_behind_peer(now) || served_until.is_some_and(|at| replica.is_outdated(at))
+        };
+        !self.is_active && self.replicas.iter().any(is_outdated)
+    }
+
+    /// This node's position, for its bid.
+    pub fn position(&self) -> Position {
+        let all = || self.replicas.iter().map(|replica| &replica.findings);
+        Position {
+            is_loaded: all().all(|findings| findings.is_loaded),
+            has_versions: all().any(|findings| findings.has_versions),
+            unheard: std::array::from_fn(|seat| all().any(|one| one.unheard.contains(&seat))),
+            ahead: std::array::from_fn(|seat| all().any(|one| one.ahead.contains(&seat))),
+        }
+    }
+
+    /// One problem for each reason and kind of data that has any, the gravest first.
+    pub fn problems(&self) -> Vec<DataProblemStatus> {
+        let of_reason = |reason: &'static str| {
+            let named = self.replicas.iter().zip(KIND_NAMES);
+            named.filter_map(move |(replica, name)| {
+                replica.message_of(reason).map(|message| DataProblemStatus {
+                    name: name.into(),
+                    reason: reason.into(),
+                    message,
+                })
+            })
+        };
+        copies::DATA_REASONS
+            .into_iter()
+            .flat_map(of_reason)
+            .collect()
     }
 
     /// Whether this node is new or was away, and its data is on the way. Data that cannot come does not keep it from being ready.
@@ -201,8 +295,16 @@ impl ReplicationStatus {
         })
     }
 
-    /// When a level may change by time alone. A complete replica cannot be too old sooner than `MAX_LAG` from now.
+    /// When a level or the rank may change by time alone.
     pub fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
+        let behind = self.replicas.iter().filter_map(|one| one.behind_since);
+        let ranks = behind.map(|since| since.after(MAX_LAG_BEHIND_PEER));
+        let deadlines = ranks.chain(self.next_level_change(now));
+        deadlines.filter(|at| *at > now).min()
+    }
+
+    /// A complete replica cannot be too old sooner than `MAX_LAG` from now.
+    fn next_level_change(&self, now: BootTime) -> Option<BootTime> {
         let Some(since) = self.standby_since else {
             return self.first_beat_deadline.filter(|at| *at > now);
         };
@@ -242,7 +344,7 @@ impl ProgressReporter {
 
     pub fn report_findings(&self, findings: Findings) {
         self.replication
-            .send_if_modified(|replication| replication.on_findings(self.kind, findings));
+            .send_if_modified(|replication| replication.on_findings(now(), self.kind, findings));
     }
 }
 
@@ -407,6 +509,69 @@ mod tests {
         assert_eq!(cold.progress(applied(false)), Progress::Complete);
         assert_eq!(hot.progress(applied(false)), Progress::Receiving);
         assert_eq!(hot.progress(applied(true)), Progress::Complete);
+    }
+
+    fn ahead(seats: &[usize]) -> Findings {
+        Findings {
+            ahead: seats.to_vec(),
+            ..Findings::default()
+        }
+    }
+
+    #[test]
+    fn standby_is_outdated_behind_a_peer_but_not_for_a_moment() {
+        let mut replication = standby();
+        replication.on_progress(at(1), DataKind::Files, Progress::Complete);
+        assert!(replication.on_findings(at(10), DataKind::Files, ahead(&[2])));
+        assert!(!replication.is_outdated(at(10)));
+        assert_eq!(replication.next_deadline(at(10)), Some(at(11)));
+        assert!(replication.is_outdated(at(11)));
+        replication.on_findings(at(12), DataKind::Files, ahead(&[]));
+        assert!(!replication.is_outdated(at(12)));
+    }
+
+    #[test]
+    fn time_without_an_active_changes_no_rank() {
+        for (progress, is_outdated) in [(Progress::Complete, false), (Progress::Receiving, true)] {
+            let mut replication = standby();
+            replication.on_progress(at(1), DataKind::Files, progress);
+            replication.on_role(at(100), Role::Standby, false);
+            replication.on_progress(at(101), DataKind::Files, Progress::Disconnected);
+            assert_eq!(replication.is_outdated(at(900)), is_outdated);
+        }
+    }
+
+    #[test]
+    fn booted_node_is_outdated_as_soon_as_a_peer_is_ahead() {
+        let mut replication = ReplicationStatus::default();
+        replication.on_role(at(0), Role::Quarantined, false);
+        assert!(!replication.is_outdated(at(1)));
+        replication.on_findings(at(1), DataKind::AstDb, ahead(&[2]));
+        assert!(replication.is_outdated(at(1)));
+        assert!(replication.position().ahead[2]);
+    }
+
+    #[test]
+    fn problems_do_not_hide_each_other_and_are_bounded() {
+        let mut replication = standby();
+        let found = |problems: Vec<_>| Findings {
+            problems,
+            ..Findings::default()
+        };
+        let skipped = (0..7).map(|number| (DataProblem::Skipped, number.to_string()));
+        replication.on_findings(at(1), DataKind::Files, found(skipped.collect()));
+        let two = [DataProblem::Skipped, DataProblem::Reset].map(|problem| (problem, "a".into()));
+        replication.on_findings(at(1), DataKind::AstDb, found(two.into()));
+        let problems = replication.problems().into_iter();
+        let lines: Vec<_> = problems
+            .map(|one| format!("{} {}: {}", one.reason, one.name, one.message))
+            .collect();
+        let expected = [
+            "DataReset astdb: a",
+            "DataSkipped astdb: a",
+            "DataSkipped files: 0; 1; 2; 3; 4; and 2 more",
+        ];
+        assert_eq!(lines, expected);
     }
 
     #[test]

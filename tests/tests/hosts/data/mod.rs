@@ -3,6 +3,7 @@
 mod backup;
 mod call_records;
 mod damage;
+mod moves;
 mod pins;
 mod replication;
 mod runtime_state;

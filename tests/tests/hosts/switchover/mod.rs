@@ -1,4 +1,5 @@
 //! The role moves on request.
 
+mod failback;
 mod mixed_versions;
 mod strategies;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::apply::ContactRequest;
 use super::registration::Registration;
+use crate::sync::SyncRequest;
 
 /// The family of registrations in Asterisk's database.
 const FAMILY: &str = "registrar/contact";
@@ -31,6 +32,8 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 pub enum AsteriskEvent {
     /// The full list of registrations.
     List(Vec<Registration>),
+    /// The list that was read for this request has been emitted.
+    Listed(SyncRequest),
     /// A changed registration; `None` if it ended.
     Changed(String, Option<Registration>),
     /// Whether Asterisk carried out the work.
@@ -43,6 +46,7 @@ pub async fn serve(
     ari: Ari,
     is_active: watch::Receiver<bool>,
     requests: mpsc::Receiver<ContactRequest>,
+    sync_requests: mpsc::Receiver<SyncRequest>,
     event_tx: mpsc::Sender<AsteriskEvent>,
 ) {
     let mut client = AsteriskClient {
@@ -50,6 +54,7 @@ pub async fn serve(
         ari,
         is_active,
         requests,
+        sync_requests,
         event_tx,
         has_logged_error: false,
     };
@@ -68,6 +73,8 @@ struct AsteriskClient<'a> {
     ari: Ari,
     is_active: watch::Receiver<bool>,
     requests: mpsc::Receiver<ContactRequest>,
+    /// Each has the list read again, which finds the changes that raised no event.
+    sync_requests: mpsc::Receiver<SyncRequest>,
     event_tx: mpsc::Sender<AsteriskEvent>,
     /// The failure has been logged.
     has_logged_error: bool,
@@ -94,6 +101,10 @@ impl AsteriskClient<'_> {
                     None => return Err(connection_lost()),
                 },
                 Some(request) = self.requests.recv() => self.execute(&ami, request).await?,
+                Some(request) = self.sync_requests.recv() => {
+                    self.list(&ami).await?;
+                    self.emit(AsteriskEvent::Listed(request)).await;
+                }
                 Ok(()) = self.is_active.changed() => {
                     if self.set_event_mask(&ami).await? {
                         list_at = Instant::now() + REPLICATION_DELAY;

@@ -13,7 +13,7 @@ pub const MAX_REGISTRATIONS: usize = 20_000;
 /// Limit on tombstones, and on the changes that a peer may lag before it gets the full list again.
 const MAX_HISTORY: usize = 4096;
 /// Tolerance in seconds: both clocks are read in whole seconds.
-const ROUNDING_SECONDS: u32 = 2;
+pub const ROUNDING_SECONDS: u32 = 2;
 
 /// A registration's state in the local Asterisk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

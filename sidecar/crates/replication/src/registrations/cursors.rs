@@ -9,12 +9,13 @@ use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
 use super::change_log::ChangeLog;
+use super::merge::{Gap, OfferPart};
 use super::registration::Registration;
 
 /// Registrations per batch; even with the longest fields they fit into a message.
-const BATCH_SIZE: usize = 64;
+pub const BATCH_SIZE: usize = 64;
 
-/// One message of the active's replication stream.
+/// One message of the active's replication stream, or of a standby's offer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Batch {
@@ -34,6 +35,12 @@ pub struct Batch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "notCopied")]
     pub disabled_reason: Option<String>,
+    /// With the beginning of a list: what the active has missed. An active of 0.1.0 names none, and so gets no offer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<Gap>,
+    /// From a standby to the active; such a batch has nothing else.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offer: Option<OfferPart>,
 }
 
 /// Replication state of one connected peer.
@@ -42,6 +49,15 @@ struct Cursor {
     position: Position,
     /// The previous batch has been sent to the peer.
     is_idle: bool,
+}
+
+impl Cursor {
+    fn is_up_to_date(&self, change_log: &ChangeLog) -> bool {
+        match self.position {
+            Position::Following(number) => self.is_idle && number == change_log.next_change(),
+            Position::Start | Position::Listing(..) => false,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -87,11 +103,14 @@ impl Cursors {
 
     /// Whether every connected peer is up to date.
     pub fn are_up_to_date(&self, change_log: &ChangeLog) -> bool {
-        let is_up_to_date = |peer: &Cursor| match peer.position {
-            Position::Following(number) => peer.is_idle && number == change_log.next_change(),
-            _ => false,
-        };
-        self.peers.iter().flatten().all(is_up_to_date)
+        let mut peers = self.peers.iter().flatten();
+        peers.all(|peer| peer.is_up_to_date(change_log))
+    }
+
+    /// Whether the peer is connected and up to date.
+    pub fn is_up_to_date(&self, seat: usize, change_log: &ChangeLog) -> bool {
+        let peer = self.peers.get(seat).and_then(Option::as_ref);
+        peer.is_some_and(|peer| peer.is_up_to_date(change_log))
     }
 
     /// The next batch to send, with the peer's seat.

@@ -5,14 +5,16 @@
 //! ```
 //!
 //! Reading order: [`registration`] (one of them), [`service_clock`] (their expiry), [`change_log`] (all of them), [`cursors`] (each peer's position),
-//! [`backlog`] and [`apply`] (writes to Asterisk), [`replica`] (the pure state machine that joins these); around it [`asterisk_client`] (the I/O) and
-//! this file's loop. Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/contacts.rs` in `pbx-asterisk`).
+//! [`backlog`] and [`apply`] (writes to Asterisk), [`merge`] (what an active has missed), [`replica`] (the pure state machine that joins these);
+//! around it [`asterisk_client`] (the I/O) and this file's loop.
+//! Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/contacts.rs` in `pbx-asterisk`).
 
 mod apply;
 mod asterisk_client;
 mod backlog;
 mod change_log;
 mod cursors;
+mod merge;
 mod registration;
 mod replica;
 #[cfg(test)]
@@ -24,6 +26,7 @@ use std::time::{Duration, SystemTime};
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_core::MAX_NODES;
+use pbx_peer::stream::{Backoff, Dialer, PeerStreamError, Service};
 use pbx_support::clock::now;
 use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
@@ -31,14 +34,16 @@ use tokio::task::AbortHandle;
 
 use self::apply::ContactRequest;
 use self::asterisk_client::AsteriskEvent;
+use self::change_log::MAX_REGISTRATIONS;
 use self::cursors::Batch;
+use self::merge::Offer;
 pub use self::registration::Registration;
 pub use self::replica::RegistrationReplica;
 use self::replica::Step;
-use crate::link::{LinkEvent, PeerLinks, Replicator};
+use crate::link::{LinkEvent, PeerLink, PeerLinks, Replicator, write_batch};
 use crate::metrics::KeyValueMetrics;
-use crate::status::{ApplyState, Progress, ProgressReporter, SyncProgress};
-use crate::sync::SyncRequest;
+use crate::status::{ApplyState, DataProblem, Findings, Progress, ProgressReporter, SyncProgress};
+use crate::sync::{self, SyncRequest};
 use crate::task_queue::Job;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
@@ -72,6 +77,8 @@ pub enum Event {
     Peer(LinkEvent<Batch>),
     /// A message from the Asterisk process with this number.
     Asterisk(u64, AsteriskEvent),
+    /// This node's offer has been sent to the active.
+    Offered,
 }
 
 impl From<LinkEvent<Batch>> for Event {
@@ -83,9 +90,19 @@ impl From<LinkEvent<Batch>> for Event {
 /// Replicates registrations for as long as the sidecar lives.
 pub async fn run(mut inputs: Inputs) {
     let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
+    let dialer = inputs.links.dialer.clone();
     let replicator = Replicator::start(inputs.links, &events);
+    // A file from the future, after the clock was set back, is taken for new.
+    let astdb_age = inputs
+        .astdb_written_at
+        .map(|at| at.elapsed().unwrap_or_default());
     let mut replication = ReplicationTask {
-        replica: RegistrationReplica::default(),
+        replica: RegistrationReplica::new(now(), inputs.seat, astdb_age),
+        role: RoleState::default(),
+        is_vote_only: inputs.is_vote_only,
+        dialer,
+        offer_task: None,
+        waiting_syncs: Vec::new(),
         sync: SyncProgress::new(inputs.is_hot),
         progress: inputs.progress,
         replicator,
@@ -96,7 +113,7 @@ pub async fn run(mut inputs: Inputs) {
         active_disabled_reason: None,
     };
     inputs.asterisk.mark_changed();
-    inputs.role.mark_changed();
+    replication.on_role_change(*inputs.role.borrow_and_update());
     loop {
         let wait = replication.drive();
         tokio::select! {
@@ -105,7 +122,7 @@ pub async fn run(mut inputs: Inputs) {
                 None => return,
             },
             Some(job) = inputs.jobs.recv() => job(&mut replication.replica),
-            Some(request) = inputs.sync_requests.recv() => drop(request.done.send(())),
+            Some(request) = inputs.sync_requests.recv() => replication.on_sync_request(request),
             changed = inputs.role.changed() => {
                 let role = *inputs.role.borrow_and_update();
                 replication.on_role_change(role);
@@ -124,6 +141,13 @@ pub async fn run(mut inputs: Inputs) {
 /// The replica, and the connections that carry out its steps.
 struct ReplicationTask {
     replica: RegistrationReplica,
+    role: RoleState,
+    is_vote_only: bool,
+    dialer: Dialer,
+    /// Sends this node's offer to the active.
+    offer_task: Option<AbortHandle>,
+    /// Requests that wait for a peer.
+    waiting_syncs: Vec<SyncRequest>,
     sync: SyncProgress,
     progress: ProgressReporter,
     replicator: Replicator<Batch>,
@@ -140,6 +164,7 @@ struct ReplicationTask {
 struct AsteriskConnection {
     process_number: u64,
     requests: mpsc::Sender<ContactRequest>,
+    sync_requests: mpsc::Sender<SyncRequest>,
     tasks: [AbortHandle; 2],
 }
 
@@ -155,6 +180,55 @@ impl ReplicationTask {
     fn on_role_change(&mut self, role: RoleState) {
         self.replica.on_role_change(now(), role);
         self.replicator.set_active(role.is_active);
+        // An offer is for one active: a standby would take the end of its stream for the end of the active's.
+        if std::mem::replace(&mut self.role, role).epoch != role.epoch {
+            self.abort_offer();
+        }
+    }
+
+    fn on_sync_request(&mut self, request: SyncRequest) {
+        match self.connection.as_ref().filter(|_| self.role.is_active) {
+            // A full queue drops the request, which tells the caller that it failed.
+            Some(connection) => drop(connection.sync_requests.try_send(request)),
+            None => self.waiting_syncs.push(request),
+        }
+    }
+
+    fn answer_syncs(&mut self) {
+        let is_disabled = self.disabled_reason.is_some() || self.active_disabled_reason.is_some();
+        let is_due = |request: &mut SyncRequest| {
+            let is_synced = self.offer_task.is_none() && self.replica.is_synced(request.to);
+            is_disabled || is_synced || request.done.is_closed()
+        };
+        for request in self.waiting_syncs.extract_if(.., is_due) {
+            let _ = request.done.send(());
+        }
+    }
+
+    fn send_offer(&mut self, offer: Offer) {
+        self.abort_offer();
+        let link = PeerLink {
+            dialer: self.dialer.clone(),
+            service: Service::Phones,
+            seat: offer.to,
+        };
+        let events = self.events.clone();
+        let task = tokio::spawn(async move {
+            let mut backoff = Backoff::default();
+            while let Err(error) = write_offer(&link, &offer).await {
+                let reason = error.reason();
+                tracing::debug!(reason, "cannot offer registrations to the active");
+                backoff.wait().await;
+            }
+            let _ = events.send(Event::Offered).await;
+        });
+        self.offer_task = Some(task.abort_handle());
+    }
+
+    fn abort_offer(&mut self) {
+        if let Some(task) = self.offer_task.take() {
+            task.abort();
+        }
     }
 
     fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
@@ -182,13 +256,22 @@ impl ReplicationTask {
             .clone();
         self.replica.on_asterisk(now(), Some(unqualified_aors));
         let (requests, request_rx) = mpsc::channel(1);
+        let (sync_requests, sync_rx) = mpsc::channel(sync::QUEUE_CAPACITY);
         let (asterisk_event, mut asterisk_rx) = mpsc::channel(1);
         let (configured, active_rx) = (
             Arc::clone(&process.built_config),
             self.replicator.subscribe_active(),
         );
         let client_task = tokio::spawn(async move {
-            asterisk_client::serve(&configured, ari, active_rx, request_rx, asterisk_event).await;
+            asterisk_client::serve(
+                &configured,
+                ari,
+                active_rx,
+                request_rx,
+                sync_rx,
+                asterisk_event,
+            )
+            .await;
         });
         let (process_number, events) = (process.number, self.events.clone());
         let forwarder = tokio::spawn(async move {
@@ -201,6 +284,7 @@ impl ReplicationTask {
         self.connection = Some(AsteriskConnection {
             process_number,
             requests,
+            sync_requests,
             tasks: [client_task.abort_handle(), forwarder.abort_handle()],
         });
     }
@@ -216,15 +300,24 @@ impl ReplicationTask {
                     disabled_reason: Some(reason),
                     ..
                 }) => self.active_disabled_reason = Some(reason),
+                LinkEvent::Batch(Batch {
+                    offer: Some(part), ..
+                }) => self.replica.on_offer(now(), part),
                 LinkEvent::Sent(seat) => self.replica.on_sent(seat),
                 LinkEvent::Closed(seat) => self.replica.on_closed(seat),
                 LinkEvent::Batch(batch) => {
                     self.sync.on_batch(batch.begins_list, batch.ends_list);
                     self.active_disabled_reason = None;
-                    self.replica.on_batch(now(), batch);
+                    if !self.is_vote_only {
+                        self.replica.on_batch(now(), batch);
+                    }
                 }
-                LinkEvent::StreamEnded => self.sync.on_stream_ended(),
+                LinkEvent::StreamEnded => {
+                    self.sync.on_stream_ended();
+                    self.replica.on_stream_ended(now());
+                }
             },
+            Event::Offered => self.offer_task = None,
             Event::Asterisk(process_number, asterisk_event) => {
                 // Messages from an earlier Asterisk process are ignored.
                 if self
@@ -253,6 +346,7 @@ impl ReplicationTask {
     fn on_asterisk_event(&mut self, asterisk_event: AsteriskEvent) {
         match asterisk_event {
             AsteriskEvent::List(list) => self.replica.on_list(now(), list),
+            AsteriskEvent::Listed(request) => self.waiting_syncs.push(request),
             AsteriskEvent::Changed(id, found) => self.replica.on_registration(now(), &id, found),
             AsteriskEvent::Done(succeeded) => {
                 self.sync.on_applied(succeeded);
@@ -277,6 +371,11 @@ impl ReplicationTask {
                 }
             }
         }
+        if let Some(offer) = self.replica.take_offer() {
+            self.send_offer(offer);
+        }
+        self.answer_syncs();
+        self.progress.report_findings(self.findings());
         let lag = self.replica.lag(now());
         let progress = self.sync.progress(ApplyState {
             count: self.replica.count(),
@@ -298,4 +397,31 @@ impl ReplicationTask {
             .min()
             .unwrap_or(IDLE_TIMEOUT)
     }
+
+    fn findings(&self) -> Findings {
+        let skipped = self.replica.is_full().then(|| {
+            let message = format!(
+                "more than {MAX_REGISTRATIONS} phones are registered: after a failover those beyond cannot be called before they register \
+                 again; spread them over several clusters"
+            );
+            (DataProblem::Skipped, message)
+        });
+        Findings {
+            is_loaded: true,
+            problems: skipped.into_iter().collect(),
+            ..Findings::default()
+        }
+    }
+}
+
+async fn write_offer(link: &PeerLink, offer: &Offer) -> Result<(), PeerStreamError> {
+    let mut stream = link.open().await?;
+    for part in offer.parts(now()) {
+        let batch = Batch {
+            offer: Some(part),
+            ..Batch::default()
+        };
+        write_batch(&mut stream, batch).await?;
+    }
+    Ok(())
 }

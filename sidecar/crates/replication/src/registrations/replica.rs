@@ -9,8 +9,11 @@ use pbx_core::BootTime;
 use pbx_support::role::RoleState;
 
 use super::apply::{Applier, ContactRequest};
-use super::change_log::{ChangeLog, ContactState, MAX_REGISTRATIONS, UpsertOutcome};
+use super::change_log::{
+    ChangeLog, ContactState, MAX_REGISTRATIONS, ROUNDING_SECONDS, UpsertOutcome,
+};
 use super::cursors::{Batch, Cursors};
+use super::merge::{Changes, Merger, Offer, OfferPart};
 use super::registration::{Registration, aor_of, is_connection_bound};
 use super::service_clock::ServiceClock;
 
@@ -18,8 +21,6 @@ use super::service_clock::ServiceClock;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// Asterisk removes expired registrations and the active reports that. After this grace period they are dropped without a report.
 const EXPIRY_GRACE_SECONDS: u32 = 60;
-/// Tolerance in seconds: both clocks are read in whole seconds.
-const ROUNDING_SECONDS: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -47,6 +48,7 @@ pub struct RegistrationReplica {
     clock: ServiceClock,
     change_log: ChangeLog,
     peers: Cursors,
+    merger: Merger,
     /// Pending work for the running Asterisk.
     applier: Option<Applier>,
     listing: Listing,
@@ -54,6 +56,7 @@ pub struct RegistrationReplica {
     source_epoch: Option<u64>,
     /// Contacts found in Asterisk before any list came from an active.
     unmatched_contacts: Vec<Arc<str>>,
+    /// A registration was left out, and there is still no room.
     is_full: bool,
     swept_at: BootTime,
     /// Since when a connected peer has lacked a change.
@@ -61,9 +64,18 @@ pub struct RegistrationReplica {
 }
 
 impl RegistrationReplica {
+    /// `astdb_age`: how long ago AstDB was last written before this sidecar started, if it exists.
+    pub fn new(now: BootTime, seat: usize, astdb_age: Option<Duration>) -> Self {
+        Self {
+            merger: Merger::new(now, seat, astdb_age),
+            ..Self::default()
+        }
+    }
+
     /// The role or the epoch may have changed.
     pub fn on_role_change(&mut self, now: BootTime, role: RoleState) {
         self.clock.set_running(now, role.has_active);
+        self.merger.on_role(now, role);
         let before = std::mem::replace(&mut self.role, role);
         if before.is_active == role.is_active {
             return;
@@ -110,6 +122,9 @@ impl RegistrationReplica {
         let is_first = std::mem::replace(&mut self.listing, Listing::Current) != Listing::Current;
         let found: BTreeSet<Box<str>> = list.iter().map(|entry| entry.id.clone()).collect();
         self.unmatched_contacts.clear();
+        if is_first {
+            self.merger.on_asterisk_list(service_time, &list);
+        }
         for registration in list {
             if is_first {
                 self.compare(service_time, registration);
@@ -168,6 +183,17 @@ impl RegistrationReplica {
             return;
         }
         let service_time = self.clock.seconds(now);
+        let known = self.change_log.get(id).filter(|one| one.fields.is_some());
+        let seconds_left = known.map(|known| known.expires_at.saturating_sub(service_time));
+        // Neither an expiry nor the result of OPTIONS is news from the phone.
+        let is_by_phone = match (&found, seconds_left) {
+            (Some(found), Some(left)) => found.seconds_left.abs_diff(left) > ROUNDING_SECONDS,
+            (None, Some(left)) => left > ROUNDING_SECONDS,
+            (found, None) => found.is_some(),
+        };
+        if is_by_phone {
+            self.merger.on_changed(id);
+        }
         if let Some(found) = found {
             self.upsert(service_time, found);
             self.change_log.set_state(id, ContactState::Current);
@@ -184,25 +210,33 @@ impl RegistrationReplica {
     /// Applies a batch from the active.
     pub fn on_batch(&mut self, now: BootTime, batch: Batch) {
         let is_stale = self.source_epoch.is_some_and(|epoch| epoch > batch.epoch);
-        if self.role.is_active || is_stale {
+        if is_stale {
             return;
         }
-        let service_time = self.clock.seconds(now);
+        let mut changes = Changes {
+            registrations: batch.registrations,
+            ended: batch.ended.into_iter().map(Arc::from).collect(),
+        };
+        if self.role.is_active {
+            // The handover is a datagram, and may overtake the previous active's last changes.
+            if self.source_epoch.is_some() && !batch.begins_list && !batch.ends_list {
+                changes.registrations.retain(|one| {
+                    !self.merger.has_changed(&one.id) && !is_connection_bound(&one.fields)
+                });
+                changes.ended.retain(|id| !self.merger.has_changed(id));
+                self.apply(now, changes);
+            }
+            return;
+        }
         if batch.begins_list {
+            let service_time = self.clock.seconds(now);
+            self.merger
+                .on_list_begins(now, batch.gap, &self.change_log, service_time);
             self.change_log.begin_list();
         }
-        for registration in batch.registrations {
-            let id: Arc<str> = Arc::from(&*registration.id);
-            if self.upsert(service_time, registration) == UpsertOutcome::Changed {
-                self.enqueue(now, id);
-            }
-        }
-        for id in batch.ended {
-            if self.change_log.remove(&id) {
-                self.enqueue(now, Arc::from(id));
-            }
-        }
+        self.apply(now, changes);
         if batch.ends_list {
+            self.merger.on_list_ends(batch.epoch);
             self.source_epoch = Some(batch.epoch);
             self.change_log.end_list();
             for id in std::mem::take(&mut self.unmatched_contacts) {
@@ -212,6 +246,51 @@ impl RegistrationReplica {
             }
             self.enqueue_all(now);
         }
+    }
+
+    /// Takes a part of a standby's offer, on the active.
+    pub fn on_offer(&mut self, now: BootTime, part: OfferPart) {
+        let own = (&self.change_log, self.clock.seconds(now));
+        let applier = self.applier.as_ref();
+        let changes = self.merger.on_offer(now, part, own, |id, entry| {
+            applier.is_some_and(|applier| applier.is_wanted(id, entry, false))
+        });
+        if let Some(changes) = changes {
+            tracing::info!(
+                phones = changes.registrations.len(),
+                ended = changes.ended.len(),
+                "took registrations from a node that had newer ones"
+            );
+            self.apply(now, changes);
+        }
+    }
+
+    /// This standby's registrations, once, if the active has missed them.
+    pub fn take_offer(&mut self) -> Option<Offer> {
+        self.merger.take_offer()
+    }
+
+    /// The active's stream has ended.
+    pub fn on_stream_ended(&mut self, now: BootTime) {
+        self.merger.on_stream_ended(now);
+    }
+
+    /// Whether all that this node knows is on its way to the peer, as `SyncRequest::to` names it.
+    pub fn is_synced(&self, to: Option<usize>) -> bool {
+        if !self.role.is_active {
+            return self.merger.is_following();
+        }
+        let is_sent = match to {
+            Some(seat) => self.peers.is_up_to_date(seat, &self.change_log),
+            None => self.peers.are_up_to_date(&self.change_log),
+        };
+        // Nothing is sent while Asterisk starts again.
+        self.applier.is_none() || (self.listing == Listing::Current && is_sent)
+    }
+
+    /// Whether registrations are left out because of [`MAX_REGISTRATIONS`].
+    pub fn is_full(&self) -> bool {
+        self.is_full
     }
 
     /// A peer has connected.
@@ -239,6 +318,7 @@ impl RegistrationReplica {
     /// The next step, until there is none.
     pub fn next_step(&mut self, now: BootTime) -> Option<Step> {
         self.sweep(now);
+        self.is_full &= self.change_log.len() == MAX_REGISTRATIONS;
         let service_time = self.clock.seconds(now);
         let is_active = self.role.is_active;
         if is_active && self.listing == Listing::Current {
@@ -246,7 +326,8 @@ impl RegistrationReplica {
                 .peers
                 .next(&self.change_log, service_time, self.role.epoch);
             if let Some((seat, batch)) = next_batch {
-                return Some(Step::Replicate(seat, batch));
+                let gap = self.merger.gap(now).filter(|_| batch.begins_list);
+                return Some(Step::Replicate(seat, Batch { gap, ..batch }));
             }
         }
         let may_apply = self.listing != Listing::Unknown;
@@ -302,6 +383,7 @@ impl RegistrationReplica {
                 continue;
             }
             if self.upsert(service_time, registration) == UpsertOutcome::Changed {
+                self.merger.on_changed(&id);
                 self.enqueue(now, id);
                 restored += 1;
             }
@@ -325,6 +407,22 @@ impl RegistrationReplica {
         let next_sweep = (self.change_log.len() > 0).then(|| self.swept_at.after(SWEEP_INTERVAL));
         let due = [applier.and_then(Applier::next_deadline), next_sweep];
         due.into_iter().flatten().min()
+    }
+
+    /// Takes changes from another node into the change log, and from there into Asterisk.
+    fn apply(&mut self, now: BootTime, changes: Changes) {
+        let service_time = self.clock.seconds(now);
+        for id in changes.ended {
+            if self.change_log.remove(&id) {
+                self.enqueue(now, id);
+            }
+        }
+        for registration in changes.registrations {
+            let id: Arc<str> = Arc::from(&*registration.id);
+            if self.upsert(service_time, registration) == UpsertOutcome::Changed {
+                self.enqueue(now, id);
+            }
+        }
     }
 
     fn upsert(&mut self, service_time: u32, registration: Registration) -> UpsertOutcome {

@@ -343,3 +343,150 @@ fn restore_is_replicated_and_keeps_newer_registrations() {
     let rest = standby.replica.page(at(2), Some(&"100;@1".into()), 9);
     assert_eq!(rest.len(), 1);
 }
+
+/// The contact of a phone at one of its addresses.
+fn contact(name: &str, address: &str, seconds_left: u32) -> Registration {
+    Registration {
+        id: format!("{name};@{address}").into(),
+        seconds_left,
+        ..phone(name, "")
+    }
+}
+
+const AORS: [&str; 4] = ["100", "200", "300", "400"];
+
+/// A node whose sidecar starts at `second` with these contacts in an AstDB of this age. Its Asterisk has not booted yet.
+fn restarted(second: u64, astdb_age: Option<u64>, contacts: &[Registration]) -> Node {
+    let astdb_age = astdb_age.map(Duration::from_secs);
+    let by_id = contacts.iter().map(|one| (one.id.to_string(), one.clone()));
+    let mut node = Node {
+        replica: RegistrationReplica::new(at(second), 0, astdb_age),
+        asterisk: by_id.collect(),
+        ..Node::default()
+    };
+    node.replica.on_role_change(at(second), NO_ACTIVE);
+    node
+}
+
+fn promote(now: BootTime, node: &mut Node) {
+    node.replica.on_role_change(now, ACTIVE);
+    node.boot(now, &AORS);
+}
+
+/// The active sends its list to the standby.
+fn connect(now: BootTime, active: &mut Node, standby: &mut Node) {
+    standby.replica.on_role_change(now, STANDBY);
+    active.replica.on_opened(1);
+    active.run(now);
+    deliver(now, active, standby);
+}
+
+/// Delivers the standby's offer, and the changes that follow; returns whether there was one.
+fn offer(now: BootTime, standby: &mut Node, active: &mut Node) -> bool {
+    let Some(offer) = standby.replica.take_offer() else {
+        return false;
+    };
+    for part in offer.parts(now) {
+        active.replica.on_offer(now, part);
+    }
+    active.run(now);
+    deliver(now, active, standby);
+    true
+}
+
+fn ids(node: &Node) -> Vec<&str> {
+    node.asterisk.keys().map(String::as_str).collect()
+}
+
+#[test]
+fn stale_active_takes_new_moved_and_ended_registrations_from_a_booted_node() {
+    for is_listed_first in [true, false] {
+        let old = ["100", "200", "400"].map(|name| contact(name, "old", 100));
+        let mut stale = restarted(0, Some(200), &old);
+        promote(at(0), &mut stale);
+        stale.register(at(1), &contact("400", "newest", 60));
+        let new = ["100", "300", "400"].map(|name| contact(name, "new", 250));
+        let mut newer = restarted(10, Some(50), &new);
+        if is_listed_first {
+            newer.boot(at(10), &AORS);
+        }
+        connect(at(11), &mut stale, &mut newer);
+        if !is_listed_first {
+            newer.boot(at(11), &AORS);
+        }
+        assert!(offer(at(11), &mut newer, &mut stale));
+        let expected = ["100;@new", "300;@new", "400;@newest", "400;@old"];
+        assert_eq!(ids(&stale), expected);
+        assert_eq!(ids(&newer), expected);
+    }
+}
+
+#[test]
+fn empty_active_takes_all_registrations_of_a_node_that_served() {
+    let mut old = Node::booted(ACTIVE, &AORS);
+    for number in 0..150 {
+        old.register(at(0), &contact(&number.to_string(), "a", 300));
+    }
+    old.replica.on_role_change(at(5), NO_ACTIVE);
+    let mut empty = restarted(20, None, &[]);
+    promote(at(20), &mut empty);
+    connect(at(21), &mut empty, &mut old);
+    assert!(!old.replica.is_synced(None), "its offer has not left");
+    assert!(offer(at(21), &mut old, &mut empty));
+    assert!(old.replica.is_synced(None));
+    assert_eq!(empty.asterisk.len(), 150);
+}
+
+#[test]
+fn contact_of_a_stale_or_cut_off_node_does_not_come_back() {
+    // Its AstDB is older than the active's, or was written while the active already served.
+    for astdb_age in [500, 10] {
+        let mut active = restarted(0, Some(20), &[]);
+        promote(at(0), &mut active);
+        let mut away = restarted(100, Some(astdb_age), &[contact("100", "old", 100)]);
+        away.boot(at(100), &AORS);
+        connect(at(101), &mut active, &mut away);
+        assert!(!offer(at(101), &mut away, &mut active));
+        assert_eq!(ids(&away), [""; 0]);
+    }
+}
+
+#[test]
+fn node_that_served_from_an_empty_disk_ends_no_registration_of_the_next_active() {
+    let mut empty = restarted(0, None, &[]);
+    promote(at(0), &mut empty);
+    empty.register(at(1), &contact("200", "a", 300));
+    empty.replica.on_role_change(at(10), NO_ACTIVE);
+    let mut next = restarted(20, Some(60), &[contact("100", "a", 100)]);
+    promote(at(20), &mut next);
+    connect(at(21), &mut next, &mut empty);
+    assert!(offer(at(21), &mut empty, &mut next));
+    assert_eq!(ids(&next), ["100;@a", "200;@a"]);
+}
+
+#[test]
+fn last_change_before_a_move_counts_after_the_promotion_and_nothing_is_offered() {
+    let (mut active, mut standby) = pair(&AORS);
+    assert!(active.replica.is_synced(Some(1)) && !active.replica.is_synced(Some(2)));
+    active.register(at(60), &phone("100", ""));
+    active.replica.on_role_change(at(60), STANDBY);
+    standby.replica.on_role_change(at(60), ACTIVE);
+    deliver(at(60), &mut active, &mut standby);
+    standby.list(at(60));
+    assert_eq!(standby.names(), ["100"]);
+    connect(at(61), &mut standby, &mut active);
+    assert!(!offer(at(61), &mut active, &mut standby));
+}
+
+#[test]
+fn limit_is_reported_until_there_is_room() {
+    let mut active = Node::booted(ACTIVE, &[]);
+    for number in 0..=MAX_REGISTRATIONS {
+        assert!(!active.replica.is_full());
+        active.register(at(0), &phone(&number.to_string(), ""));
+    }
+    assert!(active.replica.is_full());
+    active.replica.on_registration(at(1), "0;@1", None);
+    active.run(at(1));
+    assert!(!active.replica.is_full());
+}

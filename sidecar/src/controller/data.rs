@@ -1,0 +1,72 @@
+//! The controller's side of replication: what this node's data means for its bid, its moves and its status.
+
+use std::time::Duration;
+
+use pbx_core::Seat;
+use pbx_crds::copies::{DATA_REASONS, DataProblemStatus};
+use pbx_replication::SyncRequest;
+use pbx_support::metrics::Reason;
+use pbx_support::role::RoleState;
+use tokio::sync::oneshot;
+
+use super::quorum_diagnosis::node_count;
+use super::{Controller, now};
+
+/// How long a planned move waits for the successor to be up to date, and a node that ends for the active.
+pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Controller {
+    pub(super) fn tick_replication(&mut self) {
+        let view = *self.channels.view.borrow();
+        self.channels.replication.send_if_modified(|replication| {
+            replication.on_role(now(), view.role, RoleState::from(&view).has_active);
+            // This loop is the only receiver.
+            false
+        });
+        self.candidacy.on_view(now(), &view);
+        let position = self.channels.replication.borrow().position();
+        let nodes = node_count(&self.config, &view);
+        let is_waiting = !self.config.file.vote_only
+            && self.candidacy.is_waiting(now(), &view, nodes, &position);
+        if std::mem::replace(&mut self.awaits_newer_data, is_waiting) != is_waiting {
+            tracing::info!(
+                is_waiting,
+                ?position,
+                "whether to wait with a bid for a node with newer data"
+            );
+        }
+    }
+
+    /// Brings a peer up to date, as [`SyncRequest::to`] names it. Resolves to whether that was done within [`SYNC_TIMEOUT`].
+    pub(super) fn sync(&self, to: Option<Seat>) -> impl Future<Output = bool> + use<> {
+        let requests = self.channels.sync_requests.clone();
+        let to = to.map(|seat| usize::from(seat.0));
+        async move {
+            let (done, answer) = oneshot::channel();
+            let synced = async {
+                requests.send(SyncRequest { to, done }).await.is_ok() && answer.await.is_ok()
+            };
+            let is_synced = tokio::time::timeout(SYNC_TIMEOUT, synced).await == Ok(true);
+            if !is_synced {
+                tracing::warn!(
+                    seat = to,
+                    limit = ?SYNC_TIMEOUT,
+                    "another node may lack this node's newest changes: they follow for as long as both run, or when this node returns with its disk"
+                );
+            }
+            is_synced
+        }
+    }
+
+    /// The problems of this node's data; also sets their metric.
+    pub(super) fn data_problems(&self) -> Vec<DataProblemStatus> {
+        let mut problems = self.channels.replication.borrow().problems();
+        problems.retain(|_| !self.config.file.vote_only);
+        for reason in DATA_REASONS {
+            let kinds = problems.iter().filter(|problem| problem.reason == reason);
+            let gauge = self.metrics.data_problems.get_or_create(&Reason { reason });
+            gauge.set(kinds.fold(0, |count, _| count + 1));
+        }
+        problems
+    }
+}
