@@ -52,6 +52,7 @@ impl From<&CoreView> for RoleState {
             is_active,
             has_active: is_active || view.active.is_some(),
             epoch: view.epoch,
+            node_count: view.seats.map(|seats| seats.count.into()),
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Replicates Asterisk's data from the active to every other node, and backs it up.
+//! Replicates Asterisk's data between the nodes, and backs it up.
 //!
-//! Keyed data (`registrations`, `astdb`) travels over a `link`, files (`voicemail`, `files`) by `transfer`, with their I/O in `disk`. [`status`] and
-//! [`metrics`] say how current a standby is. [`backup`] writes and restores archives of all four; it reaches the replicas through a `task_queue`.
+//! AstDB, voicemail and files share one design: the pure `rules` say which version of an item stays, the `engine` runs them, and `astdb` and `folders` are
+//! its stores. `registrations` need no disk, and travel over a `link`. [`status`] and [`metrics`] say how current a standby is. [`trash`] keeps what was
+//! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
 //! [`call_records`] turns Asterisk's logs of calls into replicated files.
 //! Not here: calls (`pbx-calls`), Asterisk's configuration.
 
@@ -9,17 +10,17 @@ mod astdb;
 pub mod backup;
 pub mod call_records;
 mod disk;
-mod files;
+mod engine;
+mod folders;
 mod link;
 pub mod metrics;
 mod registrations;
-#[allow(dead_code, unused_imports, reason = "the engine follows")]
 mod rules;
 pub mod status;
 pub mod sync;
 mod task_queue;
-mod transfer;
 pub mod trash;
+mod versioned;
 mod voicemail;
 
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ use crate::backup::{Backups, Revisions};
 use crate::call_records::CallRecords;
 use crate::link::PeerLinks;
 use crate::metrics::ReplicationMetrics;
-use crate::status::{DataKind, Findings, ProgressReporter, ReplicationStatus};
+use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
 pub use crate::sync::SyncRequest;
 use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
@@ -90,7 +91,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
     let Inputs {
         settings,
         role,
-        is_writing: _,
+        is_writing,
         sync_requests,
         astdb_written_at,
         asterisk,
@@ -98,27 +99,12 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         status,
         metrics,
     } = inputs;
-    let trash = Trash::start(&settings, metrics.trash);
+    let trash = Trash::start(&settings, metrics.trash.clone());
     let restores = routes.subscribe(Service::Restore);
     let call_records = CallRecords::start(&settings, role.clone(), status.clone());
-    let mut links = |service| PeerLinks {
-        service,
-        dialer: dialer.clone(),
-        incoming: routes.subscribe(service),
-        seats: settings.peer_seats.clone(),
-    };
     let (registrations, registration_jobs) = TaskQueue::new();
-    let (astdb, astdb_jobs) = TaskQueue::new();
     let is_hot = settings.asterisk.standby == StandbyMode::Hot && !settings.is_vote_only;
     let (registration_syncs, registration_sync_rx) = mpsc::channel(sync::QUEUE_CAPACITY);
-    tokio::spawn(sync::fan_out(sync_requests, vec![registration_syncs]));
-    // These kinds have no versions to load or compare.
-    for kind in [DataKind::AstDb, DataKind::Voicemail, DataKind::Files] {
-        ProgressReporter::new(&status, kind).report_findings(Findings {
-            is_loaded: true,
-            ..Findings::default()
-        });
-    }
     tokio::spawn(registrations::run(registrations::Inputs {
         progress: ProgressReporter::new(&status, DataKind::Registrations),
         role: role.clone(),
@@ -128,46 +114,48 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         seat: settings.seat,
         astdb_written_at,
         sync_requests: registration_sync_rx,
-        links: links(Service::Phones),
+        links: PeerLinks {
+            service: Service::Phones,
+            dialer: dialer.clone(),
+            incoming: routes.subscribe(Service::Phones),
+            seats: settings.peer_seats.clone(),
+        },
         jobs: registration_jobs,
-        metrics: metrics.registrations,
+        metrics: metrics.registrations.clone(),
     }));
-    tokio::spawn(astdb::run(astdb::Inputs {
-        progress: ProgressReporter::new(&status, DataKind::AstDb),
-        role: role.clone(),
-        asterisk: asterisk.clone(),
+    let starter = versioned::Starter {
+        settings: &settings,
         is_hot,
-        links: links(Service::AstDb),
-        jobs: astdb_jobs,
-        metrics: metrics.astdb,
-    }));
-    tokio::spawn(voicemail::run(voicemail::Inputs {
-        progress: ProgressReporter::new(&status, DataKind::Voicemail),
-        folder: settings.asterisk.voicemail_folder(),
-        seat: settings.seat,
-        role: role.clone(),
-        asterisk: asterisk.clone(),
-        links: links(Service::Voicemail),
-        metrics: metrics.voicemail,
-    }));
-    tokio::spawn(files::run(files::Inputs {
-        progress: ProgressReporter::new(&status, DataKind::Files),
-        roots: files::roots(&settings.asterisk),
-        seat: settings.seat,
-        role: role.clone(),
-        asterisk: asterisk.clone(),
-        links: links(Service::Files),
-        metrics: metrics.files,
-    }));
+        role: &role,
+        is_writing,
+        asterisk: &asterisk,
+        status,
+        metrics,
+        trash: &trash,
+        syncs: vec![registration_syncs],
+    };
+    let (engines, syncs) = starter.start(dialer, routes);
+    let records = call_records.clone();
+    tokio::spawn(sync::fan_out(
+        sync_requests,
+        async move || records.flush().await,
+        syncs,
+    ));
     let revisions = Revisions::follow(configuration);
     let backups = Backups::new(
         Arc::new(settings),
         role,
         asterisk,
-        astdb,
+        engines.astdb,
         registrations,
         revisions,
         (trash, dialer.clone(), restores),
     );
     (backups, call_records)
+}
+
+/// A number that no other node or process draws.
+fn random() -> u64 {
+    let bytes = ring::rand::generate(&ring::rand::SystemRandom::new());
+    u64::from_ne_bytes(bytes.expect("the kernel has random numbers").expose())
 }

@@ -15,12 +15,14 @@ pub struct SyncRequest {
     pub done: oneshot::Sender<()>,
 }
 
-/// Passes each request to all `loops`, and answers it when all have.
+/// Passes each request to all `loops` once `prepare` has ended, and answers it when all have.
 pub(crate) async fn fan_out(
     mut requests: mpsc::Receiver<SyncRequest>,
+    prepare: impl AsyncFn(),
     loops: Vec<mpsc::Sender<SyncRequest>>,
 ) {
     while let Some(SyncRequest { to, mut done }) = requests.recv().await {
+        prepare().await;
         let answers = try_join_all(loops.iter().map(|queue| async move {
             let (done, answer) = oneshot::channel();
             // A loop that has ended drops the request, which fails the answer.
@@ -46,7 +48,7 @@ mod tests {
         let (requests, request_rx) = mpsc::channel(QUEUE_CAPACITY);
         let (first, mut first_rx) = mpsc::channel(QUEUE_CAPACITY);
         let (second, mut second_rx) = mpsc::channel(QUEUE_CAPACITY);
-        tokio::spawn(fan_out(request_rx, vec![first, second]));
+        tokio::spawn(fan_out(request_rx, async || {}, vec![first, second]));
         let request = |to| {
             let (done, answer) = oneshot::channel();
             requests.try_send(SyncRequest { to, done }).unwrap();

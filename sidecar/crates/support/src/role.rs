@@ -20,6 +20,8 @@ pub struct RoleState {
     pub has_active: bool,
     /// The highest epoch known.
     pub epoch: u64,
+    /// How many nodes there are now, in a cluster that can grow and shrink.
+    pub node_count: Option<usize>,
 }
 
 /// Waits until this node is active, and its promotion is `delay` old. False once the sidecar ends.

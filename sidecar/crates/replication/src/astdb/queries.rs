@@ -9,18 +9,18 @@ use std::fmt::Write as _;
 
 use pbx_asterisk::raw_text;
 
-use super::families::{KEPT_FAMILY, NEVER_READ};
+use super::families::NEVER_READ;
 
-/// Key that holds the epoch in which this database last matched the active's.
-pub const EPOCH_KEY: &str = "/pbx-ha/astdb";
+/// Holds the database's [`Marker`](super::marker::Marker).
+pub const MARKER_KEY: &str = "/pbx-ha/astdb";
 /// A long value is put together here, and moved to its key when it is complete.
 const STAGING_KEY: &str = "/pbx-ha/part";
 /// Counts the commands of a [`batch`] that were not rolled back.
 const COUNTER_KEY: &str = "/pbx-ha/tally";
 /// Longer keys are not replicated: Asterisk's own limit was the same.
 pub const MAX_KEY_BYTES: usize = 256;
-/// Longer values are not replicated: a variable of the dialplan has 4,096 bytes.
-pub const MAX_VALUE_BYTES: usize = 8192;
+/// Longer values are not replicated. All dynamic members of a queue are one value, with up to 100 bytes each.
+pub const MAX_VALUE_BYTES: usize = 128 << 10;
 /// Rows of one answer.
 const PAGE_ROWS: i64 = 500;
 /// Row IDs per output line.
@@ -63,8 +63,8 @@ pub struct AstDbRow {
 pub struct QueryResult {
     /// The counters at the time of the query.
     pub counts: Counts,
-    /// The epoch of the [`EPOCH_KEY`]; 0: there is none.
-    pub synced_epoch: u64,
+    /// The value of the [`MARKER_KEY`]; empty if there is none.
+    pub marker: String,
     /// Rows of a page, or those that are new.
     pub rows: Vec<AstDbRow>,
     /// The IDs of all rows, if [some were deleted](ReadPosition::has_deletions).
@@ -78,7 +78,7 @@ impl ReadPosition {
     /// The command that reads on from here.
     pub fn command(self) -> String {
         let counts = format!(
-            "SELECT total_changes()||' '||ifnull(max(rowid),0)||' '||ifnull((SELECT value FROM astdb WHERE key='{EPOCH_KEY}'),0) AS c FROM astdb"
+            "SELECT total_changes()||' '||ifnull(max(rowid),0)||' '||ifnull((SELECT value FROM astdb WHERE key='{MARKER_KEY}'),'') AS c FROM astdb"
         );
         let row = format!(
             "SELECT n||' '||hex(key)||' '||CASE WHEN length(hex(value))>{} THEN '-' ELSE hex(value) END AS r FROM",
@@ -169,10 +169,7 @@ pub fn answer(lines: &[String]) -> Option<QueryResult> {
             "c" => {
                 answer.counts.changes = words.next()?.parse().ok()?;
                 answer.counts.max_row_id = words.next()?.parse().ok()?;
-                answer.synced_epoch = words
-                    .next()
-                    .and_then(|synced_epoch| synced_epoch.parse().ok())
-                    .unwrap_or(0);
+                answer.marker = words.collect::<Vec<_>>().join(" ");
                 has_counts = true;
             }
             "r" => answer.rows.push(AstDbRow {
@@ -201,8 +198,6 @@ pub struct Write<'a> {
     pub key: &'a str,
     /// `None` deletes the key.
     pub value: Option<&'a str>,
-    /// The existing value is set aside first.
-    pub keeps_old_value: bool,
 }
 
 /// The commands for these writes, in order, and their commit. The batch has succeeded if each command [`is_complete`], and may be repeated otherwise.
@@ -253,14 +248,11 @@ fn query(statements: &str) -> String {
 
 fn push_statements(write: &Write, statements: &mut Vec<String>) {
     let key = text(write.key);
-    let keep =
-        format!("REPLACE INTO astdb SELECT '{KEPT_FAMILY}'||key,value FROM astdb WHERE key={key}");
     let Some(value) = write.value else {
-        statements.extend(write.keeps_old_value.then(|| format!("{keep};")));
         return statements.push(format!("DELETE FROM astdb WHERE key={key};"));
     };
     let replace = format!("REPLACE INTO astdb VALUES({key},{});", text(value));
-    if !write.keeps_old_value && replace.len() <= MAX_STATEMENT_BYTES {
+    if replace.len() <= MAX_STATEMENT_BYTES {
         return statements.push(replace);
     }
     statements.push(format!("REPLACE INTO astdb VALUES('{STAGING_KEY}','');"));
@@ -268,12 +260,6 @@ fn push_statements(write: &Write, statements: &mut Vec<String>) {
         statements.push(format!(
             "UPDATE astdb SET value=value||{} WHERE key='{STAGING_KEY}';",
             hex_literal(bytes)
-        ));
-    }
-    if write.keeps_old_value {
-        // A repeated batch may find the new value in place, which must not replace the value that was set aside.
-        statements.push(format!(
-            "{keep} AND value<>(SELECT value FROM astdb WHERE key='{STAGING_KEY}');"
         ));
     }
     statements.push(format!(
@@ -325,7 +311,7 @@ mod tests {
             changes: 12,
             max_row_id: 7,
         };
-        assert_eq!((answer.counts, answer.synced_epoch), (counts, 3));
+        assert_eq!((answer.counts, &*answer.marker), (counts, "3"));
         assert_eq!(answer.row_ids, [5, 6, 7]);
         let [forward, disturb, long] = &answer.rows[..] else {
             panic!("{answer:?}");
@@ -389,9 +375,9 @@ mod tests {
     proptest! {
         #[test]
         fn write_commands_fit_into_ami_lines_and_are_escaped(
-            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}"), keeps_old_value: bool
+            key in "/([^\0]{0,60}|[a-z]{255})", value in proptest::option::of("[^\0]{0,1500}")
         ) {
-            let write = Write { key: &key, value: value.as_deref(), keeps_old_value };
+            let write = Write { key: &key, value: value.as_deref() };
             for command in batch(&[write, write], u64::MAX / 2) {
                 prop_assert!(command.len() <= MAX_COMMAND_BYTES, "{}", command.len());
                 prop_assert!(command.is_ascii() && !command.contains(['\n', '\r', '\\']));

@@ -1,8 +1,6 @@
-//! Disk helpers shared by `voicemail/` and `files/`: [`thread`] (blocking I/O), [`raw_path`] (paths on the wire), [`recent_set`] (recent deletions), and folder
-//! operations in this file.
+//! What all users of the disk share: [`thread`] (blocking I/O), [`raw_path`] (paths in any encoding), and operations on folders in this file.
 
 mod raw_path;
-mod recent_set;
 #[cfg(test)]
 mod sample_tests;
 mod thread;
@@ -10,7 +8,7 @@ mod thread;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -18,8 +16,7 @@ use rustix::fs::OFlags;
 use thiserror::Error;
 
 pub use self::raw_path::RawPath;
-pub use self::recent_set::RecentSet;
-pub use self::thread::DiskThread;
+pub use self::thread::{DiskThread, spawn_runtime};
 
 /// Names with this prefix in a replicated folder belong to the sidecar, and are never replicated.
 const RESERVED_PREFIX: &str = "pbx-ha-";
@@ -136,6 +133,29 @@ pub fn reject_symlinks(root: &Path, relative: &Path) -> Result<(), DiskError> {
         }
     }
     Ok(())
+}
+
+/// Makes a folder that only the sidecar's user may enter, unless it is there.
+pub fn create_private_dir(path: &Path) -> Result<(), DiskError> {
+    match fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(io_error_at(path)(error)),
+        _ => Ok(()),
+    }
+}
+
+/// Flushes a file or a folder. What cannot be opened is gone, a link, or reported by whoever reads it; some file systems cannot flush folders.
+pub fn sync(path: &Path) -> Result<(), DiskError> {
+    let opened = open(path).or_else(|error| {
+        if path.is_dir() {
+            File::open(path)
+        } else {
+            Err(error)
+        }
+    });
+    match opened.map(|file| file.sync_all()) {
+        Ok(Err(error)) if error.kind() != ErrorKind::InvalidInput => Err(io_error_at(path)(error)),
+        _ => Ok(()),
+    }
 }
 
 /// Writes a marker that only a node sharing this folder can see.

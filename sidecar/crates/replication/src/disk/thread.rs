@@ -1,4 +1,4 @@
-//! A thread that runs blocking disk jobs sequentially.
+//! Threads that may block on the disk.
 
 use pbx_crds::names::ASTERISK_UID_VARIABLE;
 use rustix::process::{Uid, setpriority_process};
@@ -9,6 +9,9 @@ use crate::task_queue::TaskQueue;
 /// The lowest priority: Asterisk, calls and votes come first.
 const HIGHEST_NICE: i32 = 19;
 
+/// Behind Asterisk, calls and votes, but with a quarter of a processor beside a busy process: a message is copied at once there too.
+const REPLICATION_NICE: i32 = 5;
+
 /// Switches only this thread to Asterisk's user: the others need root's privileges.
 fn switch_to_asterisk_user() {
     let user = std::env::var(ASTERISK_UID_VARIABLE)
@@ -18,6 +21,25 @@ fn switch_to_asterisk_user() {
     if let Err(error) = set_thread_uid(Uid::from_raw(user)) {
         tracing::warn!(%error, user, "Asterisk's folders may not be writable: the sidecar's container needs the capability SETUID");
     }
+}
+
+/// Starts a thread with a runtime of its own, whose tasks all wait while one of them blocks.
+pub fn spawn_runtime<F: Future<Output = ()>>(
+    name: &str,
+    task: impl FnOnce() -> F + Send + 'static,
+) -> std::io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let work = move || {
+        let _ = setpriority_process(None, REPLICATION_NICE);
+        switch_to_asterisk_user();
+        runtime.block_on(task());
+    };
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(work)
+        .map(drop)
 }
 
 /// Handle to the thread that owns a file store. The thread ends when the last handle is dropped.

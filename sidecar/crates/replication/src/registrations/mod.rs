@@ -41,7 +41,7 @@ pub use self::registration::Registration;
 pub use self::replica::RegistrationReplica;
 use self::replica::Step;
 use crate::link::{LinkEvent, PeerLink, PeerLinks, Replicator, write_batch};
-use crate::metrics::KeyValueMetrics;
+use crate::metrics::KindMetrics;
 use crate::status::{ApplyState, DataProblem, Findings, Progress, ProgressReporter, SyncProgress};
 use crate::sync::{self, SyncRequest};
 use crate::task_queue::Job;
@@ -69,7 +69,7 @@ pub struct Inputs {
     pub links: PeerLinks,
     /// Requests to the replica from other tasks.
     pub jobs: mpsc::Receiver<Job<RegistrationReplica>>,
-    pub metrics: KeyValueMetrics,
+    pub metrics: KindMetrics,
 }
 
 pub enum Event {
@@ -153,7 +153,7 @@ struct ReplicationTask {
     replicator: Replicator<Batch>,
     connection: Option<AsteriskConnection>,
     events: mpsc::Sender<Event>,
-    metrics: KeyValueMetrics,
+    metrics: KindMetrics,
     /// The last logged reason why nothing is replicated.
     disabled_reason: Option<String>,
     /// The same reason from the active: a cold standby has no Asterisk whose files would show it.

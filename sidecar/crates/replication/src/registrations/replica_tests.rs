@@ -9,6 +9,7 @@ const ACTIVE: RoleState = RoleState {
     is_active: true,
     has_active: true,
     epoch: 7,
+    node_count: None,
 };
 const STANDBY: RoleState = RoleState {
     is_active: false,
@@ -18,6 +19,7 @@ const NO_ACTIVE: RoleState = RoleState {
     is_active: false,
     has_active: false,
     epoch: 7,
+    node_count: None,
 };
 
 fn at(seconds: u64) -> BootTime {

@@ -33,6 +33,8 @@ struct Peer {
 pub struct Replica<V> {
     pub index: Index<V>,
     peers: BTreeMap<usize, Peer>,
+    /// Seats from this one on are not filled.
+    node_count: usize,
     holds_data: bool,
     active_epoch: Option<u64>,
     /// This node serves, or the Asterisk that served here still runs.
@@ -52,6 +54,7 @@ impl<V: Value> Replica<V> {
         Self {
             index,
             peers: seats.iter().map(|seat| (*seat, Peer::default())).collect(),
+            node_count: usize::MAX,
             holds_data,
             active_epoch: None,
             is_writing: false,
@@ -74,6 +77,11 @@ impl<V: Value> Replica<V> {
         self.active_epoch = active_epoch;
         self.is_writing = is_writing || active_epoch.is_some();
         self.update();
+    }
+
+    /// A cluster on Kubernetes has fewer nodes than seats.
+    pub fn set_node_count(&mut self, node_count: usize) {
+        self.node_count = node_count;
     }
 
     pub fn is_writing(&self) -> bool {
@@ -276,7 +284,8 @@ impl<V: Value> Replica<V> {
 
     /// The peers whose position is not known.
     pub fn unheard(&self) -> impl Iterator<Item = usize> {
-        let peers = self.peers.iter().filter(|(_, peer)| peer.summary.is_none());
+        let peers = self.peers.range(..self.node_count);
+        let peers = peers.filter(|(_, peer)| peer.summary.is_none());
         peers.map(|(seat, _)| *seat)
     }
 

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
-use pbx_support::clock::coalescing_timer::timeout;
+use pbx_support::clock::coalescing_timer::{sleep, timeout};
+use pbx_support::role::{RoleState, SCAN_DELAY};
 use tokio::sync::{mpsc, watch};
 
 use crate::disk::RawPath;
 
 /// Asterisk counts all mailboxes before it answers.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Mailboxes that wait to be recounted.
+const QUEUE_CAPACITY: usize = 64;
 
 /// The mailboxes that Asterisk must recount.
 #[derive(Debug)]
@@ -21,8 +25,32 @@ pub enum MwiRefresh {
     All,
 }
 
-/// Makes the running Asterisk recount stale mailboxes. An Asterisk that starts later counts them itself.
-pub async fn run(
+/// Starts the task that makes the running Asterisk recount stale mailboxes. An Asterisk that starts later counts them itself.
+pub fn start(
+    asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    role: watch::Receiver<RoleState>,
+) -> mpsc::Sender<MwiRefresh> {
+    let (requests, request_rx) = mpsc::channel(QUEUE_CAPACITY);
+    tokio::spawn(run(asterisk, request_rx));
+    tokio::spawn(refresh_after_promotion(role, requests.clone()));
+    requests
+}
+
+/// On a shared volume nothing tells a standby's Asterisk of new messages.
+async fn refresh_after_promotion(
+    mut role: watch::Receiver<RoleState>,
+    requests: mpsc::Sender<MwiRefresh>,
+) {
+    while role.wait_for(|role| role.is_active).await.is_ok() {
+        sleep(SCAN_DELAY).await;
+        let _ = requests.send(MwiRefresh::All).await;
+        if role.wait_for(|role| !role.is_active).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn run(
     asterisk: watch::Receiver<Option<AsteriskProcess>>,
     mut request: mpsc::Receiver<MwiRefresh>,
 ) {

@@ -1,21 +1,24 @@
 //! Transfers a file in chunks, each compressed if worthwhile and sent as a delta against the peer's version. A SHA-256 verifies the whole file. Pure except
-//! for [`OutgoingFile`], which reads the file.
+//! for [`OutgoingFile`] and [`IncomingFile`].
 //!
 //! A chunk is compared with the same byte range of the peer's file, so that neither side ever holds more than that: a recording may be of any length.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _};
-use std::path::{Path, PathBuf};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use fast_rsync::{Signature, SignatureOptions, apply_limited, diff};
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use sha2::{Digest as _, Sha256};
 
-use super::listing::FileVersion;
-use crate::disk::{modified_ns, open};
-use crate::transfer::CHUNK_BYTES;
+use super::item::Stamp;
+use crate::disk::open;
 
+/// Bytes of file content per message.
+pub const CHUNK_BYTES: usize = 128 << 10;
 /// Encoding flags, in the first byte of a chunk.
 const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
@@ -93,37 +96,24 @@ pub fn signature(basis: &[u8]) -> Vec<u8> {
     Signature::calculate(basis, SIGNATURE_OPTIONS).into_serialized()
 }
 
-impl FileVersion {
-    pub fn of(metadata: &std::fs::Metadata) -> Self {
-        use std::os::unix::fs::MetadataExt as _;
-        Self {
-            bytes: metadata.len(),
-            modified_ns: modified_ns(metadata),
-            mode: metadata.mode() & 0o777,
-        }
-    }
-}
-
 /// A file that is sent.
 #[derive(Debug)]
 pub struct OutgoingFile {
-    path: PathBuf,
     handle: File,
-    state: FileVersion,
+    stamp: Stamp,
     remaining: u64,
     hasher: Sha256,
     is_worth_compressing: bool,
 }
 
 impl OutgoingFile {
-    /// Opens the file, provided that it still has the announced state.
-    pub fn open(path: &Path, state: FileVersion) -> io::Result<Self> {
+    /// Opens the file, provided that it still has the content of `stamp`.
+    pub fn open(path: &Path, stamp: Stamp) -> io::Result<Self> {
         let handle = open(path)?;
         let file = Self {
-            path: path.to_owned(),
             handle,
-            state,
-            remaining: state.bytes,
+            stamp,
+            remaining: stamp.bytes,
             hasher: Sha256::new(),
             is_worth_compressing: true,
         };
@@ -132,12 +122,8 @@ impl OutgoingFile {
     }
 
     fn check_unchanged(&self) -> io::Result<()> {
-        let is_same = FileVersion::of(&self.handle.metadata()?) == self.state;
+        let is_same = Stamp::of(&self.handle.metadata()?).has_content_of(self.stamp);
         is_same.then_some(()).ok_or(ErrorKind::InvalidData.into())
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
     }
 
     /// Whether there is another chunk.
@@ -159,6 +145,69 @@ impl OutgoingFile {
     pub fn finish(self) -> io::Result<Vec<u8>> {
         self.check_unchanged()?;
         Ok(self.hasher.finalize().to_vec())
+    }
+}
+
+/// A file that is received.
+#[derive(Debug)]
+pub struct IncomingFile {
+    handle: File,
+    /// The local version, which deltas are applied to.
+    basis: Option<File>,
+    basis_chunk: Vec<u8>,
+    hasher: Sha256,
+}
+
+impl IncomingFile {
+    pub fn create(path: &Path, basis: Option<&Path>) -> io::Result<Self> {
+        let _ = std::fs::remove_file(path);
+        Ok(Self {
+            // It gets its own mode in its place.
+            handle: File::options()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?,
+            basis: basis.and_then(|basis| open(basis).ok()),
+            basis_chunk: Vec::new(),
+            hasher: Sha256::new(),
+        })
+    }
+
+    /// The signature of the local version of the next chunk; empty if there is none.
+    pub fn signature(&mut self) -> Vec<u8> {
+        self.basis_chunk.clear();
+        let read = |basis: &mut File| {
+            basis
+                .take(CHUNK_BYTES as u64)
+                .read_to_end(&mut self.basis_chunk)
+        };
+        // Without a signature the entire chunk is sent.
+        if self
+            .basis
+            .as_mut()
+            .map(read)
+            .is_some_and(|read| read.is_err())
+        {
+            self.basis_chunk.clear();
+        }
+        signature(&self.basis_chunk)
+    }
+
+    /// Writes the next chunk.
+    pub fn write(&mut self, message: &[u8]) -> io::Result<()> {
+        let chunk = decode(message, &self.basis_chunk).ok_or(ErrorKind::InvalidData)?;
+        self.hasher.update(&chunk);
+        self.handle.write_all(&chunk)
+    }
+
+    /// Verifies the file, and gives it the time of `stamp`.
+    pub fn finish(self, digest: &[u8], stamp: Stamp) -> io::Result<()> {
+        if self.hasher.finalize()[..] != *digest {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        self.handle
+            .set_modified(UNIX_EPOCH + Duration::from_nanos(stamp.modified_ns))
     }
 }
 

@@ -1,0 +1,490 @@
+//! AstDB as a [`Store`]. The index holds the values, so a node without a running Asterisk has them too, and a damaged database is repaired from it.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pbx_asterisk::AsteriskProcess;
+use pbx_core::BootTime;
+use pbx_crds::error_chain::chain;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::clock::now;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::watch;
+
+use super::asterisk_client::{AsteriskClient, ClientError};
+use super::families::KEPT_FAMILY;
+use super::marker::{Lineage, Marker};
+use super::queries::{MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
+use super::reader::Reader;
+use super::runtime_state::{Action, actions};
+use super::{KeyValue, MAX_KEYS, database_file, key_text};
+use crate::engine::{Notice, Scan, Store};
+use crate::rules::{Entry, Index, Key, Origin, Replica, StoreState};
+use crate::status::DataProblem;
+use crate::trash::Trash;
+
+/// How often a serving Asterisk is asked for changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(1200);
+/// How often a standby's is, where a change is damage.
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(12);
+/// Interval of full reads, which catch values updated in place. Asterisk itself never updates in place.
+const FULL_READ_INTERVAL: Duration = Duration::from_mins(5);
+/// Retry delay after a failed request to Asterisk.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Keys that are written at a time.
+const WRITE_BATCH_SIZE: usize = 256;
+/// Asterisk takes this many keys in milliseconds, so a booting node does not wait for them.
+const FEW_KEYS: usize = 64;
+const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
+const UNWRITABLE_MESSAGE: &str = "Asterisk cannot read or write its database: free its disk, or delete its astdb.sqlite3 if its log calls that corrupt";
+
+/// Where the sidecar sees the database, and a folder for its copy.
+pub struct DatabasePaths {
+    pub database: PathBuf,
+    pub scratch: PathBuf,
+}
+
+/// One Asterisk process.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+struct Session {
+    number: u64,
+    client: AsteriskClient,
+    reader: Reader,
+    /// The last query succeeded, and nothing has been written since.
+    is_fresh: bool,
+    was_read: bool,
+    read_error: Option<ClientError>,
+    write_error: Option<ClientError>,
+    polled_at: BootTime,
+    poll_at: BootTime,
+    full_read_at: BootTime,
+    write_at: BootTime,
+}
+
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+pub struct AstDbStore {
+    asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    paths: Option<DatabasePaths>,
+    trash: Trash,
+    session: Option<Session>,
+    /// The marker at the last reading. While it stays, the database is the same.
+    marker: Option<Marker>,
+    is_scan_requested: bool,
+    /// A hot standby's Asterisk has not had the keys yet.
+    awaits_asterisk: bool,
+    /// A key that did not fit into the index.
+    refused: Option<Box<str>>,
+    reset: Notice,
+}
+
+impl AstDbStore {
+    /// `is_hot`: this node runs an Asterisk as a standby too.
+    pub fn new(
+        asterisk: watch::Receiver<Option<AsteriskProcess>>,
+        paths: Option<DatabasePaths>,
+        is_hot: bool,
+        trash: Trash,
+    ) -> Self {
+        Self {
+            asterisk,
+            paths,
+            trash,
+            session: None,
+            marker: None,
+            is_scan_requested: true,
+            awaits_asterisk: is_hot,
+            refused: None,
+            reset: Notice::default(),
+        }
+    }
+
+    /// Whether the running Asterisk's database has been read.
+    pub fn was_read(&self) -> bool {
+        self.session
+            .as_ref()
+            .is_some_and(|session| session.was_read)
+    }
+
+    fn follow_asterisk(&mut self) {
+        let process = self.asterisk.borrow_and_update().clone();
+        let number = process.as_ref().map(|process| process.number);
+        if number == self.session.as_ref().map(|session| session.number) {
+            return;
+        }
+        self.session = process.map(|process| Session {
+            number: process.number,
+            client: AsteriskClient::new(process.built_config),
+            reader: Reader::default(),
+            is_fresh: false,
+            was_read: false,
+            read_error: None,
+            write_error: None,
+            polled_at: now(),
+            poll_at: now(),
+            full_read_at: now().after(FULL_READ_INTERVAL),
+            write_at: now(),
+        });
+    }
+
+    fn read_file(&mut self, replica: &mut Replica<KeyValue>) -> Scan {
+        let Some(paths) = self.paths.as_ref().filter(|paths| paths.database.exists()) else {
+            return Scan::Unreadable;
+        };
+        match database_file::read(&paths.database, &paths.scratch) {
+            Ok(mut reader) => {
+                self.observe(replica, &mut reader);
+                Scan::Complete
+            }
+            Err(error) => {
+                if error.kind() != ErrorKind::ResourceBusy {
+                    tracing::warn!(%error, "cannot read astdb.sqlite3: its last changes are replicated once Asterisk runs again");
+                }
+                Scan::Unreadable
+            }
+        }
+    }
+
+    async fn poll(
+        &mut self,
+        replica: &mut Replica<KeyValue>,
+        session: &mut Session,
+    ) -> Result<(), ClientError> {
+        let started_at = now();
+        // The first calls after a promotion need the processor.
+        if started_at >= session.full_read_at && !replica.needs_scan() {
+            session.full_read_at = started_at.after(FULL_READ_INTERVAL);
+            session.reader.position = ReadPosition::START;
+        }
+        while !session
+            .reader
+            .on_result(session.client.read(session.reader.position).await?)
+        {}
+        let reading = &session.reader.reading;
+        let index = &mut replica.index;
+        let is_new = |(key, value): (&Box<str>, &Option<Box<str>>)| {
+            let stored = index.get(key.as_bytes()).and_then(Entry::stored);
+            stored.map(|stored| &stored.0) != value.as_ref()
+        };
+        let has_changes = reading.values.iter().any(is_new)
+            || reading.is_full && vanished(index, &session.reader).next().is_some();
+        let marker = reading.marker;
+        // Asterisk shows what it has not committed yet. Were it killed before that, the older values would look like new ones.
+        let commits = has_changes && marker.lineage(&index.header) == Lineage::Same;
+        let written = if commits {
+            Some(write_with_marker(session, index, &[], Vec::new()).await?)
+        } else {
+            None
+        };
+        if let Some(written) = written {
+            session.reader.reading.marker = written;
+        }
+        self.observe(replica, &mut session.reader);
+        (session.was_read, session.is_fresh, session.polled_at) = (true, true, started_at);
+        Ok(())
+    }
+
+    /// Gives a complete reading to the index.
+    fn observe(&mut self, replica: &mut Replica<KeyValue>, reader: &mut Reader) {
+        let marker = reader.reading.marker;
+        let lineage = match marker.lineage(&replica.index.header) {
+            _ if self.marker.replace(marker) == Some(marker) => Lineage::Same,
+            lineage => lineage,
+        };
+        match lineage {
+            Lineage::Downgraded => replica.forget_versions(true),
+            Lineage::Replaced | Lineage::RolledBack => {
+                let what = "astdb.sqlite3 was deleted, replaced or rolled back: it gets its keys back from this node's index and from the other nodes";
+                self.reset.set(now(), what.into());
+            }
+            _ => {}
+        }
+        let origin = replica.origin().min(lineage.max_origin());
+        let index = &mut replica.index;
+        if std::mem::take(&mut reader.reading.is_full) {
+            self.refused = None;
+            for key in vanished(index, reader).cloned().collect::<Vec<Key>>() {
+                index.observe(&key, None, origin);
+            }
+        }
+        for (key, value) in std::mem::take(&mut reader.reading.values) {
+            let is_added =
+                value.is_some() && index.get(key.as_bytes()).and_then(Entry::wanted).is_none();
+            if is_added && index.counts().live >= MAX_KEYS {
+                self.refused = Some(key);
+            } else {
+                index.observe(&key.as_bytes().into(), value.map(KeyValue), origin);
+            }
+        }
+    }
+
+    /// Whether the database has to be written, and may be.
+    fn has_writes(&self, index: &Index<KeyValue>, session: &Session) -> bool {
+        let is_marked = self
+            .marker
+            .is_some_and(|marker| marker.lineage(&index.header) == Lineage::Same);
+        // A marker on a replaced database, without the index that knows what it lacks, would turn that into deletions.
+        let may_write =
+            is_marked || index.header.markers.is_empty() || index.uncommitted().len() == 0;
+        session.was_read
+            && session.read_error.is_none()
+            && may_write
+            && (index.backlog.has_queued() || !is_marked)
+    }
+
+    async fn write_batch(
+        &mut self,
+        index: &mut Index<KeyValue>,
+        session: &mut Session,
+    ) -> Result<(), ClientError> {
+        let keys: Vec<Key> = std::iter::from_fn(|| index.backlog.pop())
+            .take(WRITE_BATCH_SIZE)
+            .collect();
+        let entries = keys
+            .iter()
+            .filter_map(|key| Some((key, index.get(key)?.clone())));
+        let entries: Vec<(&Key, Entry<KeyValue>)> = entries.collect();
+        let (mut all_actions, mut kept, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, entry) in &entries {
+            let (key, stored, wanted) = (key_text(key), text(entry.stored()), text(entry.wanted()));
+            all_actions.extend(actions(key, stored, wanted));
+            for (number, KeyValue(value)) in entry.to_keep().iter().enumerate() {
+                kept.push((kept_key(key, value, number == 0, &session.reader), &**value));
+            }
+            if let (Some(stored), None, []) = (stored, wanted, entry.to_keep()) {
+                deleted.push((key.to_owned(), stored.to_owned()));
+            }
+        }
+        let kept_writes = kept.iter().map(|(key, value)| (&**key, Some(*value)));
+        let writes = entries
+            .iter()
+            .map(|(key, entry)| (key_text(key), text(entry.wanted())));
+        let writes: Vec<Write> = kept_writes
+            .chain(writes)
+            .map(|(key, value)| Write { key, value })
+            .collect();
+        session.is_fresh = false;
+        for write in writes.iter().filter(|write| write.value.is_some()) {
+            session.reader.on_written(write.key);
+        }
+        match write_with_marker(session, index, &all_actions, writes).await {
+            Ok(marker) => self.marker = Some(marker),
+            Err(error) => {
+                // Any part of the batch may have been written.
+                session.reader.position = ReadPosition::START;
+                keys.iter().for_each(|key| index.backlog.push(key.clone()));
+                return Err(error);
+            }
+        }
+        if let Some((first, _)) = kept.first() {
+            tracing::warn!(
+                keys = kept.len(),
+                first,
+                "AstDB had data unknown to the active: it was set aside, see family pbx-ha-kept"
+            );
+        }
+        self.trash.discard_keys(&deleted);
+        for (key, entry) in &entries {
+            index.on_written(key, entry.wanted().cloned(), entry.to_keep());
+        }
+        Ok(())
+    }
+}
+
+impl Store for AstDbStore {
+    type Value = KeyValue;
+
+    async fn ready(&mut self, replica: &Replica<KeyValue>) {
+        let due_at = self.session.as_ref().map(|session| {
+            let write_at = self
+                .has_writes(&replica.index, session)
+                .then_some(session.write_at);
+            write_at.map_or(session.poll_at, |write_at| write_at.min(session.poll_at))
+        });
+        tokio::select! {
+            Ok(()) = self.asterisk.changed() => {}
+            () = sleep_coalesced(due_at.unwrap_or_default().since(now())), if due_at.is_some() => {
+                // The timer may end early.
+                if let Some(session) = self.session.as_mut().filter(|session| Some(session.poll_at) == due_at) {
+                    session.poll_at = now();
+                }
+            }
+            else => std::future::pending().await,
+        }
+    }
+
+    fn request_scan(&mut self) {
+        self.is_scan_requested = true;
+    }
+
+    async fn scan(&mut self, replica: &mut Replica<KeyValue>) -> Scan {
+        self.follow_asterisk();
+        let is_requested = std::mem::take(&mut self.is_scan_requested);
+        let Some(mut session) = self.session.take() else {
+            let has_exited = replica.needs_scan() && !replica.is_writing();
+            return if !replica.is_loaded() || is_requested && has_exited {
+                self.read_file(replica)
+            } else {
+                Scan::Unreadable
+            };
+        };
+        // A merged key must not overwrite a change that has not been seen yet.
+        let is_before_write = replica.origin() == Origin::Service
+            && replica.index.backlog.has_queued()
+            && now() >= session.write_at;
+        session.is_fresh = false;
+        if is_requested || is_before_write || now() >= session.poll_at {
+            let error = self.poll(replica, &mut session).await.err();
+            let interval = if replica.is_writing() || error.is_some() {
+                POLL_INTERVAL
+            } else {
+                STANDBY_POLL_INTERVAL
+            };
+            session.poll_at = now().after(interval);
+            replace_error(&mut session.read_error, error);
+        }
+        let scan = if session.read_error.is_none() {
+            Scan::Complete
+        } else {
+            Scan::Unreadable
+        };
+        self.session = Some(session);
+        scan
+    }
+
+    fn unscanned_since(&self) -> Option<BootTime> {
+        self.session.as_ref().map(|session| session.polled_at)
+    }
+
+    async fn apply(&mut self, replica: &mut Replica<KeyValue>) {
+        let Some(mut session) = self.session.take() else {
+            return;
+        };
+        let is_unseen = replica.origin() == Origin::Service
+            && !session.is_fresh
+            && replica.index.backlog.has_queued();
+        if self.has_writes(&replica.index, &session) && now() >= session.write_at && !is_unseen {
+            let error = self
+                .write_batch(&mut replica.index, &mut session)
+                .await
+                .err();
+            if error.is_some() {
+                session.write_at = now().after(RETRY_DELAY);
+            }
+            // A promotion then finds little to read.
+            if !replica.is_writing() || error.is_some() {
+                session.poll_at = now().after(RETRY_DELAY);
+            }
+            replace_error(&mut session.write_error, error);
+        }
+        self.awaits_asterisk &=
+            !(session.was_read && replica.is_level_with_active() && replica.index.is_applied());
+        self.session = Some(session);
+    }
+
+    fn is_applied(&self, index: &Index<KeyValue>) -> bool {
+        match &self.session {
+            Some(_) => index.is_applied(),
+            None => !self.awaits_asterisk || index.counts().pending <= FEW_KEYS,
+        }
+    }
+
+    fn state_for(&self, _seat: usize) -> StoreState {
+        let is_unreadable = self
+            .session
+            .as_ref()
+            .is_some_and(|session| session.read_error.is_some());
+        StoreState {
+            unreadable: is_unreadable.then(|| UNREADABLE_MESSAGE.into()),
+            ..StoreState::default()
+        }
+    }
+
+    fn failure(&self, index: &Index<KeyValue>) -> Option<String> {
+        let session = self.session.as_ref()?;
+        let write_error = session.write_error.as_ref().filter(|_| !index.is_applied());
+        // An Asterisk that stops or drains closes AMI before the sidecar learns of that.
+        let errors = [session.read_error.as_ref(), write_error]
+            .into_iter()
+            .flatten();
+        let mut errors = errors.filter(|error| !matches!(error, ClientError::Ami(_)));
+        errors.next().map(|_| UNWRITABLE_MESSAGE.into())
+    }
+
+    fn problems(&self) -> Vec<(DataProblem, String)> {
+        let reader = self.session.as_ref().map(|session| &session.reader);
+        let too_long = reader.and_then(Reader::first_too_long).map(|key| {
+            format!("the AstDB key {key} is not replicated: shorten it to {MAX_KEY_BYTES} bytes, and its value to {MAX_VALUE_BYTES}")
+        });
+        let refused = self.refused.as_ref().map(|key| {
+            format!("the AstDB key {key} is not replicated, since there are {MAX_KEYS} keys: delete some")
+        });
+        let kept = reader.and_then(Reader::first_kept).map(|key| {
+            format!("{key} holds a value that differed from the active's: put back on the active what you need of `database show pbx-ha-kept`, then run `database deltree pbx-ha-kept` on this node")
+        });
+        let all = [
+            (DataProblem::Skipped, too_long.or(refused)),
+            (DataProblem::KeptAside, kept),
+            (DataProblem::Reset, self.reset.message(now())),
+        ];
+        all.into_iter()
+            .filter_map(|(kind, message)| Some((kind, message?)))
+            .collect()
+    }
+
+    fn describe(key: &Key) -> String {
+        format!("the AstDB key {}", key_text(key))
+    }
+
+    fn count(&self, index: &Index<KeyValue>) -> usize {
+        index.counts().live
+    }
+}
+
+fn text(value: Option<&KeyValue>) -> Option<&str> {
+    value.map(|value| &*value.0)
+}
+
+/// Keys that the index believes in the database, and a full reading lacks.
+fn vanished<'a>(index: &'a Index<KeyValue>, reader: &'a Reader) -> impl Iterator<Item = &'a Key> {
+    let stored = index
+        .with_prefix(b"")
+        .filter(|(_, entry)| entry.stored().is_some());
+    stored
+        .map(|(key, _)| key)
+        .filter(|key| !reader.has(key_text(key)))
+}
+
+/// Where a value is set aside. It never replaces another that is there.
+fn kept_key(key: &str, value: &str, is_first: bool, reader: &Reader) -> String {
+    let plain = format!("{KEPT_FAMILY}{key}");
+    if is_first && !reader.has(&plain) {
+        return plain;
+    }
+    format!("{plain}~{:.8x}", Sha256::digest(value))
+}
+
+async fn write_with_marker(
+    session: &mut Session,
+    index: &mut Index<KeyValue>,
+    actions: &[Action],
+    writes: Vec<Write<'_>>,
+) -> Result<Marker, ClientError> {
+    let (value, number) = Marker::next(&index.header);
+    let marker = Write {
+        key: MARKER_KEY,
+        value: Some(&value),
+    };
+    let writes: Vec<Write> = writes.into_iter().chain([marker]).collect();
+    session.client.write(actions, &writes).await?;
+    index.header.markers.insert(Key::default(), number);
+    Ok(Marker::parse(&value))
+}
+
+/// Logs the first of a row of errors.
+fn replace_error(slot: &mut Option<ClientError>, error: Option<ClientError>) {
+    if let (None, Some(error)) = (&slot, &error) {
+        tracing::warn!(error = %chain(error), "cannot replicate AstDB: retrying every second");
+    }
+    *slot = error;
+}

@@ -1,0 +1,129 @@
+//! What a replica's state means for the status and the metrics.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use super::{Node, Store};
+use crate::rules::{Position, Replica, Value};
+use crate::status::{DataProblem, Findings, Progress};
+
+/// A content that no peer has for this long is not just being replaced.
+pub const MISSING_DELAY: Duration = Duration::from_secs(10);
+const NO_DATA_REASON: &str = "the sidecar does not see Asterisk's folders; with network.mode Host, set spec.asterisk.storage";
+
+/// How long changes have waited for the peers.
+#[derive(Debug, Default)]
+pub struct Lag {
+    /// For each peer that is behind: a position that it lacks, and when the first change that it lacks was written.
+    awaited: BTreeMap<usize, (Position, BootTime)>,
+    /// Since when this node's own store has been behind its index.
+    unapplied_since: Option<BootTime>,
+}
+
+impl Lag {
+    /// `written_at`: the earliest time at which the changes since the last call were written.
+    pub fn update<V: Value>(
+        &mut self,
+        replica: &Replica<V>,
+        is_applied: bool,
+        written_at: BootTime,
+    ) {
+        self.unapplied_since = (!is_applied).then(|| self.unapplied_since.unwrap_or(written_at));
+        let lacks = |seat, position: &Position| {
+            replica.index.is_active() && replica.has_stored(seat, position) == Some(false)
+        };
+        self.awaited
+            .retain(|seat, (position, _)| lacks(*seat, position));
+        let position = &replica.index.header.position;
+        for (seat, _) in replica
+            .data_peers()
+            .filter(|(seat, _)| lacks(*seat, position))
+        {
+            self.awaited
+                .entry(seat)
+                .or_insert_with(|| (position.clone(), written_at));
+        }
+    }
+
+    pub fn since(&self) -> Option<BootTime> {
+        let peers = self.awaited.values().map(|(_, since)| *since);
+        peers.chain(self.unapplied_since).min()
+    }
+}
+
+impl<S: Store> Node<S> {
+    pub(super) fn failure(&self) -> Option<String> {
+        let failure = self.store.failure(&self.replica.index);
+        failure.or_else(|| self.commit_error.clone())
+    }
+
+    /// Whether the disk has all that the index has, and both are flushed.
+    pub(super) fn is_durable(&self) -> bool {
+        self.commit_error.is_none() && self.store.is_applied(&self.replica.index)
+    }
+
+    /// How far this node is as a standby.
+    pub(super) fn progress(&self) -> Progress {
+        let reason = (!self.replica.holds_data()).then_some(NO_DATA_REASON);
+        if let Some(reason) = reason.or_else(|| self.store.why_not_replicated()) {
+            return Progress::NotReplicated(reason.into());
+        }
+        let Some((_, active)) = self.replica.active() else {
+            return Progress::Disconnected;
+        };
+        match active.store.unreadable.clone().or_else(|| self.failure()) {
+            Some(why) => Progress::Failed(why),
+            None if self.replica.is_level_with_active() && self.is_durable() => Progress::Complete,
+            None => Progress::Receiving,
+        }
+    }
+
+    pub(super) fn findings(&self, now: BootTime) -> Findings {
+        let (replica, index) = (&self.replica, &self.replica.index);
+        let mut problems = self.store.problems();
+        problems.extend(self.reset.message(now).map(|why| (DataProblem::Reset, why)));
+        if index.is_active() {
+            problems.extend(self.failure().map(|why| (DataProblem::Skipped, why)));
+            if let Some((since, key)) = &self.unavailable
+                && now.since(*since) >= MISSING_DELAY
+            {
+                let message = format!(
+                    "{} is on no node that can be reached: start the nodes that are off, mount the disk that it was on, or restore it from a backup",
+                    S::describe(key)
+                );
+                problems.push((DataProblem::Missing, message));
+            }
+            if replica.misses_changes() {
+                let message = "a node that is off has changes which this node lacks: they are merged when it returns";
+                problems.push((DataProblem::MayBeOld, message.into()));
+            }
+        }
+        Findings {
+            is_loaded: replica.is_loaded(),
+            has_versions: !index.header.position.is_empty(),
+            unheard: replica.unheard().collect(),
+            ahead: replica.ahead().filter(|_| replica.holds_data()).collect(),
+            problems,
+        }
+    }
+}
+
+/// Something that has happened and needs no action. It stays in the status for a while.
+#[derive(Debug, Default)]
+pub struct Notice(Option<(BootTime, String)>);
+
+impl Notice {
+    const DURATION: Duration = Duration::from_mins(10);
+
+    pub fn set(&mut self, now: BootTime, message: String) {
+        tracing::warn!(what = message, "data was found changed, and is repaired");
+        self.0 = Some((now, message));
+    }
+
+    pub fn message(&self, now: BootTime) -> Option<String> {
+        let (since, message) = self.0.as_ref()?;
+        (now.since(*since) < Self::DURATION).then(|| message.clone())
+    }
+}

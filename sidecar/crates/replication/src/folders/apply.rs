@@ -1,0 +1,453 @@
+//! Makes the disk match the pending items. Contents are staged in `pbx-ha-new/` of their root, flushed, and renamed. What is deleted goes to the trash; what
+//! lost a conflict goes to `pbx-ha-kept/TIME/` of its root. Nothing is replaced that differs from what the last scan found.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+
+use pbx_crds::error_chain::chain;
+use pbx_support::clock::now;
+
+use super::flush::Unflushed;
+use super::item::{FileItem, Stamp};
+use super::layout::{Folder, Leaf};
+use super::scan::{ScanError, Task};
+use super::store::FolderStore;
+use super::transfer::{Fetch, Locator, Outcome};
+use crate::disk::{
+    self, DiskError, KEPT_DIR, STAGING_DIR, create_dirs, inherit_owner, io_error_at,
+};
+use crate::rules::{Entry, Index, Key, Obstacle, Replica};
+
+/// Items that share their flushes. A new change waits for at most one batch.
+const BATCH_ITEMS: usize = 256;
+const BATCH_BYTES: u64 = 1 << 20;
+/// Left free on the disk of voicemail, which Asterisk needs for more than that.
+const VOICEMAIL_RESERVE: u64 = 100 << 20;
+/// Of any other disk a twentieth stays free: below 3 % the disk sensor of `pbx-health` is critical, and replication must not cause that.
+const RESERVE_DIVISOR: u64 = 20;
+
+/// A pending item, and its staged files if it needs new contents.
+#[derive(Debug)]
+pub struct Change {
+    pub key: Key,
+    pub entry: Entry<FileItem>,
+    pub staged: Vec<PathBuf>,
+}
+
+/// Why an item was not written.
+#[derive(Debug)]
+pub enum ApplyError {
+    /// The disk has something that the index does not know yet.
+    Changed,
+    Failed(String),
+}
+
+impl From<DiskError> for ApplyError {
+    fn from(error: DiskError) -> Self {
+        Self::Failed(chain(&error))
+    }
+}
+
+impl From<ScanError> for ApplyError {
+    fn from(error: ScanError) -> Self {
+        match error {
+            ScanError::Unsettled => Self::Changed,
+            ScanError::Skipped(why) | ScanError::TooMany(why) => Self::Failed(why),
+        }
+    }
+}
+
+impl FolderStore {
+    pub(super) fn apply_some(&mut self, replica: &mut Replica<FileItem>) {
+        if let Some(batch) = self.fetched.take() {
+            self.install(replica, batch);
+        }
+        if !self.fetcher.is_busy() {
+            self.begin_batch(replica);
+        }
+        if replica.index.is_applied() {
+            self.failure = None;
+        }
+    }
+
+    /// Writes the items that need no content, and has the others fetched.
+    fn begin_batch(&mut self, replica: &mut Replica<FileItem>) {
+        let (sources, layout) = (replica.sources(), self.layout.clone());
+        let (mut changes, mut fetches, mut bytes) = (Vec::new(), Vec::<Fetch>::new(), 0);
+        let mut locator = Locator::new(&layout);
+        for _ in 0..BATCH_ITEMS {
+            let index = &mut replica.index;
+            let Some((key, entry)) = index
+                .backlog
+                .pop()
+                .and_then(|key| Some((key.clone(), index.get(&key)?.clone())))
+            else {
+                break;
+            };
+            let Some((folder, leaf)) = layout
+                .place(&key)
+                .filter(|(_, leaf)| fits(*leaf, entry.wanted()))
+            else {
+                index.defer(&key, Obstacle::NotReplicated);
+                continue;
+            };
+            if self.roots[folder.root].is_shared {
+                index.on_written(&key, entry.wanted().cloned(), entry.to_keep());
+                self.schedule.push(task_for(folder, leaf));
+                continue;
+            }
+            let lacks = |wanted: &&FileItem| {
+                !wanted.stamps().is_empty()
+                    && !entry
+                        .stored()
+                        .is_some_and(|stored| stored.has_content_of(wanted))
+            };
+            let Some(item) = entry.wanted().filter(lacks).cloned() else {
+                let staged = Vec::new();
+                changes.push(Change { key, entry, staged });
+                continue;
+            };
+            if sources.is_empty() {
+                index.defer(&key, Obstacle::Unavailable);
+                continue;
+            }
+            match self.stage(folder.root, &item, bytes, fetches.len()) {
+                Ok(staged) => {
+                    bytes += item.bytes();
+                    let basis = entry
+                        .stored()
+                        .and_then(|stored| locator.paths(&key, stored));
+                    fetches.push(Fetch {
+                        basis: basis.unwrap_or_default(),
+                        outcome: Outcome::Unavailable,
+                        key,
+                        item,
+                        staged,
+                    });
+                }
+                Err(error) => self.on_error(index, &key, error.into()),
+            }
+            if bytes >= BATCH_BYTES {
+                break;
+            }
+        }
+        self.write(replica, changes);
+        if !fetches.is_empty() {
+            self.fetcher.fetch(fetches, sources);
+        }
+    }
+
+    /// Where to stage the files of the item with this number in its batch, which has `batch_bytes` already. The trash makes room if need be.
+    pub fn stage(
+        &self,
+        root: usize,
+        item: &FileItem,
+        batch_bytes: u64,
+        number: usize,
+    ) -> Result<Vec<PathBuf>, DiskError> {
+        let root = &self.layout.roots[root].path;
+        if let Some(parent) = root.parent().filter(|parent| !parent.exists()) {
+            fs::create_dir_all(parent).map_err(io_error_at(parent))?;
+        }
+        create_dirs(root, Path::new(STAGING_DIR))?;
+        let reserve = |size| {
+            if self.layout.is_voicemail {
+                VOICEMAIL_RESERVE
+            } else {
+                size / RESERVE_DIVISOR
+            }
+        };
+        let bytes = batch_bytes + item.bytes();
+        while let Err(error) = disk::check_free_space(root, bytes, reserve) {
+            if !self.trash.make_room(bytes.max(BATCH_BYTES)) {
+                return Err(error);
+            }
+        }
+        let path = |part| root.join(STAGING_DIR).join(format!("part-{number}-{part}"));
+        Ok((0..item.stamps().len()).map(path).collect())
+    }
+
+    /// Puts fetched contents in their places, and removes their staged files in any case.
+    pub fn install(&mut self, replica: &mut Replica<FileItem>, batch: Vec<Fetch>) {
+        let all_staged: Vec<PathBuf> = batch
+            .iter()
+            .flat_map(|fetch| fetch.staged.clone())
+            .collect();
+        let (index, mut changes) = (&mut replica.index, Vec::new());
+        for Fetch {
+            key,
+            item,
+            staged,
+            outcome,
+            ..
+        } in batch
+        {
+            let entry = index
+                .get(&key)
+                .filter(|entry| entry.is_pending() && entry.wanted() == Some(&item));
+            // An item that has changed meanwhile is in the backlog again.
+            let Some(entry) = entry.cloned() else {
+                continue;
+            };
+            match outcome {
+                Outcome::Staged => changes.push(Change { key, entry, staged }),
+                Outcome::Unavailable => index.defer(&key, Obstacle::Unavailable),
+                Outcome::Interrupted => index.backlog.push(key),
+                Outcome::Failed(error) => self.on_error(index, &key, error.into()),
+            }
+        }
+        self.fetches_as_active += u64::from(index.is_active() && !changes.is_empty());
+        // A rename may reach the disk before the content does.
+        match flush_staged(&changes) {
+            Ok(()) => self.write(replica, changes),
+            Err(error) => {
+                for change in changes {
+                    self.on_error(index, &change.key, ApplyError::Failed(chain(&error)));
+                }
+            }
+        }
+        for path in all_staged {
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    fn write(&mut self, replica: &mut Replica<FileItem>, mut changes: Vec<Change>) {
+        // A folder that has become a file is emptied first.
+        changes.sort_by_key(|change| change.entry.wanted().is_some());
+        let mut mailboxes: BTreeMap<Folder, Vec<Change>> = BTreeMap::new();
+        let is_writing = replica.is_writing();
+        for change in changes {
+            let key = change.key.clone();
+            match self.layout.place(&key) {
+                Some((mailbox, Leaf::Message(_))) => {
+                    mailboxes.entry(mailbox).or_default().push(change)
+                }
+                Some((folder, Leaf::File(name))) => {
+                    let result = self.write_file(&folder, name, &change);
+                    if result.is_ok() && change.entry.wanted().is_none() && !is_writing {
+                        self.remove_empty(&folder);
+                    }
+                    self.on_result(&mut replica.index, &change, result);
+                }
+                None => {}
+            }
+        }
+        for (mailbox, changes) in mailboxes {
+            self.write_mailbox(&mut replica.index, &mailbox, &changes, is_writing);
+        }
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        index: &mut Index<FileItem>,
+        change: &Change,
+        result: Result<(), ApplyError>,
+    ) {
+        match result {
+            Ok(()) => index.on_written(
+                &change.key,
+                change.entry.wanted().cloned(),
+                change.entry.to_keep(),
+            ),
+            Err(error) => self.on_error(index, &change.key, error),
+        }
+    }
+
+    fn on_error(&mut self, index: &mut Index<FileItem>, key: &Key, error: ApplyError) {
+        if let Some((folder, leaf)) = self.layout.place(key) {
+            self.schedule.push(task_for(folder, leaf));
+        }
+        if let ApplyError::Failed(why) = error
+            && self.failure.is_none()
+        {
+            tracing::error!(
+                error = why,
+                "cannot store replicated files (logged once): retrying"
+            );
+            self.failure = Some(why);
+        }
+        index.defer(key, Obstacle::Failed);
+    }
+
+    fn write_file(
+        &mut self,
+        folder: &Folder,
+        name: &OsStr,
+        change: &Change,
+    ) -> Result<(), ApplyError> {
+        let (stored, wanted) = (change.entry.stored(), change.entry.wanted());
+        if self
+            .read_entry(folder, name)?
+            .map(|found| found.unrounded(stored))
+            .as_ref()
+            != stored
+        {
+            return Err(ApplyError::Changed);
+        }
+        let root = self.layout.roots[folder.root].path.clone();
+        let path = self.layout.enter(folder, true)?.join(name);
+        self.touch(folder.root, &path);
+        let is_kept_as_is = stored
+            .zip(wanted)
+            .is_some_and(|(stored, wanted)| stored.has_content_of(wanted));
+        let files = [PathBuf::from(name)];
+        if stored.is_some() && !is_kept_as_is {
+            self.clear_away(folder, &files, change)?;
+        }
+        let written = match (wanted, &change.staged[..]) {
+            (Some(FileItem::File(stamp)), staged) => {
+                // It succeeds only for an empty folder, which the active has replaced.
+                let _ = fs::remove_dir(&path);
+                let moved = staged
+                    .first()
+                    .map_or(Ok(()), |staged| move_file(staged, &path));
+                moved.and_then(|()| finish_file(&root, &path, *stamp))
+            }
+            (Some(FileItem::Link(target)), _) if !is_kept_as_is => {
+                let _ = fs::remove_dir(&path).or_else(|_| fs::remove_file(&path));
+                symlink(OsStr::from_bytes(target), &path).and_then(|()| inherit_owner(&root, &path))
+            }
+            _ => Ok(()),
+        };
+        Ok(written.map_err(io_error_at(&path))?)
+    }
+
+    /// Moves the present files of an item, below `folder`, to where they are kept or to the trash. Files that are simply outdated stay, to be replaced.
+    pub(super) fn clear_away(
+        &mut self,
+        folder: &Folder,
+        files: &[PathBuf],
+        change: &Change,
+    ) -> Result<(), DiskError> {
+        let (path, name) = (self.layout.path(folder), self.layout.name(folder));
+        let mut pairs = files.iter().zip(&change.staged);
+        // An image's own music has another time on each node.
+        let is_same = files.len() == change.staged.len()
+            && pairs.all(|(file, staged)| are_equal(&path.join(file), staged).unwrap_or_default());
+        if !change.entry.to_keep().is_empty() && !is_same {
+            self.set_aside(folder, files)
+        } else if change.entry.wanted().is_none() {
+            let files: Vec<_> = files
+                .iter()
+                .map(|file| (path.join(file), name.join(file)))
+                .collect();
+            self.trash.discard_files(&files)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn set_aside(&mut self, folder: &Folder, files: &[PathBuf]) -> Result<(), DiskError> {
+        let (root, time) = (
+            self.layout.roots[folder.root].path.clone(),
+            disk::kept_dir_timestamp(),
+        );
+        let names =
+            std::iter::once(time.clone()).chain((2..).map(|number| format!("{time}-{number}")));
+        let mut places = names.map(|name| Path::new(KEPT_DIR).join(name).join(&folder.relative));
+        let is_free = |place: &PathBuf| {
+            files
+                .iter()
+                .all(|file| fs::symlink_metadata(root.join(place).join(file)).is_err())
+        };
+        let place = places.find(is_free).unwrap_or_default();
+        for file in files {
+            let (from, to) = (self.layout.path(folder).join(file), place.join(file));
+            create_dirs(&root, to.parent().unwrap_or(&to))?;
+            move_file(&from, &root.join(&to)).map_err(io_error_at(&from))?;
+            self.touch(folder.root, &root.join(&to));
+        }
+        if self.kept.0.is_none() {
+            tracing::warn!(folder = %root.join(&place).display(), "this node had files that differ from the active's: they were set aside");
+            self.kept.1 = Some(now());
+        }
+        Ok(())
+    }
+
+    /// Removes a folder and those above it while they are empty, since the active may have removed them.
+    pub(super) fn remove_empty(&self, folder: &Folder) {
+        let folders = std::iter::successors(Some(folder.clone()), Folder::parent);
+        let mut folders = folders.filter(|folder| folder.depth() > 0);
+        let _ = folders.try_for_each(|folder| fs::remove_dir(self.layout.path(&folder)));
+    }
+}
+
+/// Whether an item that a peer describes is of the kind that its key names.
+fn fits(leaf: Leaf<'_>, item: Option<&FileItem>) -> bool {
+    match (leaf, item.map(FileItem::message)) {
+        (_, None) | (Leaf::File(_), Some(None)) => true,
+        (Leaf::Message(_), Some(Some(message))) => super::mailbox::is_valid(message),
+        _ => false,
+    }
+}
+
+fn task_for(folder: Folder, leaf: Leaf<'_>) -> Task {
+    match leaf {
+        Leaf::File(name) => Task::File(folder, name.to_owned()),
+        Leaf::Message(_) => Task::Mailbox(folder),
+    }
+}
+
+fn flush_staged(changes: &[Change]) -> Result<(), DiskError> {
+    let mut by_folder: BTreeMap<PathBuf, Unflushed> = BTreeMap::new();
+    for path in changes.iter().flat_map(|change| &change.staged) {
+        let folder = path.parent().unwrap_or(path).to_owned();
+        by_folder.entry(folder).or_default().add(path, path);
+    }
+    by_folder
+        .iter_mut()
+        .try_for_each(|(folder, unflushed)| unflushed.flush([folder]))
+}
+
+/// Gives a file its mode and owner, and checks that the file system keeps what identifies it.
+pub fn finish_file(root: &Path, path: &Path, stamp: Stamp) -> io::Result<()> {
+    let found = |path| fs::symlink_metadata(path).map(|found| Stamp::of(&found));
+    if found(path)?.mode != stamp.mode {
+        fs::set_permissions(path, Permissions::from_mode(stamp.mode & 0o777))?;
+    }
+    inherit_owner(root, path)?;
+    match found(path)? {
+        found if found.has_content_of(stamp) && found.mode == stamp.mode => Ok(()),
+        _ => Err(io::Error::other(
+            "its file system does not keep times and permissions",
+        )),
+    }
+}
+
+/// Renames a file or link; to another disk it is copied, under a name that is not replicated.
+pub fn move_file(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+    let copy = to.with_file_name(STAGING_DIR).with_extension("part");
+    let _ = fs::remove_file(&copy);
+    if let Ok(target) = fs::read_link(from) {
+        symlink(target, &copy)?;
+    } else {
+        fs::copy(from, &copy)?;
+        let file = disk::open(&copy)?;
+        file.set_modified(fs::metadata(from)?.modified()?)?;
+        file.sync_all()?;
+    }
+    fs::rename(&copy, to)?;
+    fs::remove_file(from)
+}
+
+fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
+    let mut files = [disk::open(one)?, disk::open(other)?];
+    loop {
+        let mut chunks = [Vec::new(), Vec::new()];
+        for (file, chunk) in files.iter_mut().zip(&mut chunks) {
+            file.take(64 << 10).read_to_end(chunk)?;
+        }
+        if chunks[0] != chunks[1] || chunks[0].is_empty() {
+            return Ok(chunks[0] == chunks[1]);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Writes pending messages into a mailbox.
+//!
+//! Where Asterisk serves, its own lock is taken, a message is appended to its folder, and none is renumbered: somebody may be listening to them. A standby
+//! numbers each folder from 0 in the order of the ranks, as the active's Asterisk does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use super::apply::{ApplyError, Change, finish_file, move_file};
+use super::item::{FileItem, VoicemailMessage};
+use super::layout::Folder;
+use super::mailbox::{FoundMessage, Identified, Listing, message_paths};
+use super::scan::{ScanError, Task};
+use super::store::FolderStore;
+use crate::disk::{DiskError, io_error_at};
+use crate::rules::Index;
+use crate::voicemail::lock::FolderLock;
+use crate::voicemail::mwi::MwiRefresh;
+
+/// Asterisk's highest message number.
+const MAX_NUMBER: u32 = 9999;
+
+impl FolderStore {
+    pub(super) fn write_mailbox(
+        &mut self,
+        index: &mut Index<FileItem>,
+        mailbox: &Folder,
+        changes: &[Change],
+        is_writing: bool,
+    ) {
+        let items = changes
+            .iter()
+            .flat_map(|change| [change.entry.stored(), change.entry.wanted()]);
+        let names: BTreeSet<&[u8]> = items
+            .flatten()
+            .filter_map(FileItem::message)
+            .map(|message| &*message.folder)
+            .collect();
+        let folders: Vec<Folder> = names
+            .iter()
+            .map(|name| mailbox.join(OsStr::from_bytes(name)))
+            .collect();
+        let (_locks, listing) = match self.open_mailbox(mailbox, &folders, is_writing) {
+            Ok(opened) => opened,
+            Err(error) => {
+                for change in changes {
+                    let error = match &error {
+                        ApplyError::Changed => ApplyError::Changed,
+                        ApplyError::Failed(why) => ApplyError::Failed(why.clone()),
+                    };
+                    self.on_result(index, change, Err(error));
+                }
+                return;
+            }
+        };
+        let mut next_numbers: BTreeMap<Box<[u8]>, u32> = BTreeMap::new();
+        for found in listing.messages.iter().chain(&listing.orphans) {
+            let next = next_numbers
+                .entry(found.message.folder.clone())
+                .or_default();
+            *next = (found.number + 1).max(*next);
+        }
+        let identified = listing.identify(&self.layout, mailbox, index).into_iter();
+        let present: BTreeMap<_, _> = identified.map(|one| (one.key, one.found)).collect();
+        let mut changes: Vec<&Change> = changes.iter().collect();
+        changes.sort_by_key(|change| {
+            change
+                .entry
+                .wanted()
+                .and_then(FileItem::message)
+                .map(|message| message.rank)
+        });
+        for change in changes {
+            let result =
+                self.write_message(mailbox, change, present.get(&change.key), &mut next_numbers);
+            self.on_result(index, change, result);
+        }
+        if !is_writing {
+            if let Err(error) = self.renumber(index, mailbox, &names) {
+                tracing::debug!(%error, "cannot renumber a mailbox");
+            }
+            folders.iter().for_each(|folder| self.remove_empty(folder));
+        }
+        self.schedule.push(Task::Mailbox(mailbox.clone()));
+        if let Some(mwi) = &self.mwi {
+            // A full queue has a request for all mailboxes as its last.
+            let request = if mwi.capacity() > 1 {
+                MwiRefresh::Mailbox(mailbox.relative.clone().into())
+            } else {
+                MwiRefresh::All
+            };
+            let _ = mwi.try_send(request);
+        }
+    }
+
+    fn open_mailbox(
+        &self,
+        mailbox: &Folder,
+        folders: &[Folder],
+        locks: bool,
+    ) -> Result<(Vec<FolderLock>, Listing), ApplyError> {
+        let mut held = Vec::new();
+        for folder in folders {
+            let path = self.layout.enter(folder, true)?;
+            if locks {
+                held.push(FolderLock::acquire(&path).map_err(io_error_at(&path))?);
+            }
+        }
+        let listing = Listing::read(&self.layout.path(mailbox)).map_err(ScanError::from)?;
+        Ok((held, listing))
+    }
+
+    fn write_message(
+        &mut self,
+        mailbox: &Folder,
+        change: &Change,
+        found: Option<&FoundMessage>,
+        next_numbers: &mut BTreeMap<Box<[u8]>, u32>,
+    ) -> Result<(), ApplyError> {
+        let (root, path) = (
+            self.layout.roots[mailbox.root].path.clone(),
+            self.layout.path(mailbox),
+        );
+        let is_as_scanned = match (found, change.entry.stored()) {
+            (Some(found), Some(stored)) => {
+                found.item().has_content_of(stored)
+                    && stored
+                        .message()
+                        .is_some_and(|stored| stored.folder == found.message.folder)
+            }
+            (found, stored) => found.is_none() && stored.is_none(),
+        };
+        if !is_as_scanned {
+            return Err(ApplyError::Changed);
+        }
+        let wanted = change.entry.wanted().and_then(FileItem::message);
+        let present = found.map(FoundMessage::paths).unwrap_or_default();
+        present
+            .iter()
+            .for_each(|file| self.touch(mailbox.root, &path.join(file)));
+        let is_replaced = wanted.is_none() || !change.staged.is_empty();
+        if found.is_some() && is_replaced {
+            // The text goes first: Asterisk knows a message by it.
+            let files: Vec<PathBuf> = present.iter().rev().cloned().collect();
+            let reversed = Change {
+                key: change.key.clone(),
+                entry: change.entry.clone(),
+                staged: change.staged.iter().rev().cloned().collect(),
+            };
+            self.clear_away(mailbox, &files, &reversed)?;
+            files
+                .iter()
+                .for_each(|file| drop(fs::remove_file(path.join(file))));
+        }
+        let Some(wanted) = wanted else { return Ok(()) };
+        let number = match found.filter(|found| found.message.folder == wanted.folder) {
+            Some(found) => found.number,
+            None => next_number(next_numbers, wanted, &path)?,
+        };
+        let sources = if is_replaced {
+            change.staged.clone()
+        } else {
+            present.iter().map(|file| path.join(file)).collect()
+        };
+        let targets = message_paths(wanted, number).into_iter().zip(&wanted.files);
+        for (from, (to, (_, stamp))) in sources.iter().zip(targets) {
+            let to = path.join(to);
+            self.touch(mailbox.root, &to);
+            let moved = move_file(from, &to).and_then(|()| finish_file(&root, &to, *stamp));
+            moved.map_err(io_error_at(&to))?;
+        }
+        Ok(())
+    }
+
+    /// Numbers these folders of a standby's mailbox.
+    fn renumber(
+        &mut self,
+        index: &Index<FileItem>,
+        mailbox: &Folder,
+        folders: &BTreeSet<&[u8]>,
+    ) -> Result<(), DiskError> {
+        let (path, name) = (self.layout.path(mailbox), self.layout.name(mailbox));
+        let listing = Listing::read(&path)?;
+        // Their audio would become part of the message that gets their number.
+        for orphan in listing
+            .orphans
+            .iter()
+            .filter(|orphan| folders.contains(&*orphan.message.folder))
+        {
+            let files = orphan.paths().into_iter();
+            self.trash.discard_files(
+                &files
+                    .map(|file| (path.join(&file), name.join(&file)))
+                    .collect::<Vec<_>>(),
+            )?;
+        }
+        let mut identified = listing.identify(&self.layout, mailbox, index);
+        identified.retain(|one| folders.contains(&*one.found.message.folder));
+        for folder in identified
+            .chunk_by_mut(|one, next| one.found.message.folder == next.found.message.folder)
+        {
+            folder.sort_by_key(|one| (one.rank.unwrap_or(u32::MAX), one.key.clone()));
+            let mut taken: BTreeMap<u32, usize> = folder
+                .iter()
+                .enumerate()
+                .map(|(at, one)| (one.found.number, at))
+                .collect();
+            for (number, at) in (0..).zip(0..folder.len()) {
+                if let Some(other) = taken.get(&number).copied().filter(|other| *other != at) {
+                    let free = (number..=MAX_NUMBER)
+                        .rev()
+                        .find(|free| !taken.contains_key(free));
+                    self.rename_message(
+                        mailbox,
+                        &mut folder[other],
+                        free.unwrap_or(MAX_NUMBER + 1),
+                        &mut taken,
+                        other,
+                    )?;
+                }
+                if folder[at].found.number != number {
+                    self.rename_message(mailbox, &mut folder[at], number, &mut taken, at)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn rename_message(
+        &mut self,
+        mailbox: &Folder,
+        one: &mut Identified,
+        number: u32,
+        taken: &mut BTreeMap<u32, usize>,
+        at: usize,
+    ) -> Result<(), DiskError> {
+        let path = self.layout.path(mailbox);
+        for (from, to) in one
+            .found
+            .paths()
+            .iter()
+            .zip(message_paths(&one.found.message, number))
+        {
+            fs::rename(path.join(from), path.join(&to)).map_err(io_error_at(&path.join(from)))?;
+        }
+        self.touch(
+            mailbox.root,
+            &path.join(OsStr::from_bytes(&one.found.message.folder)),
+        );
+        taken.remove(&std::mem::replace(&mut one.found.number, number));
+        taken.insert(number, at);
+        Ok(())
+    }
+}
+
+fn next_number(
+    next_numbers: &mut BTreeMap<Box<[u8]>, u32>,
+    message: &VoicemailMessage,
+    mailbox: &Path,
+) -> Result<u32, ApplyError> {
+    let next = next_numbers.entry(message.folder.clone()).or_default();
+    if *next > MAX_NUMBER {
+        let folder = mailbox.join(OsStr::from_bytes(&message.folder));
+        return Err(ApplyError::Failed(format!(
+            "{} is full: delete messages there",
+            folder.display()
+        )));
+    }
+    *next += 1;
+    Ok(*next - 1)
+}

@@ -1,0 +1,252 @@
+//! The replicated folders, and how the keys of their items map to paths.
+//!
+//! A key is the folder as Asterisk names it, with a NUL after each name, then `/` and the file's name; for a message the folder is its mailbox, followed by
+//! `//` and its ID. So the files of one folder, and all that is below a folder, each have a prefix of their own.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use pbx_crds::copied_folders;
+use pbx_crds::sidecar_config::AsteriskConfig;
+
+use crate::call_records::is_followed;
+use crate::disk::{DiskError, inherit_owner, io_error_at, is_reserved};
+use crate::rules::Key;
+
+/// Below the folder of voicemail: a context, a mailbox, its folder of messages.
+pub const MAILBOX_DEPTH: usize = 2;
+
+/// A folder that is replicated recursively.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Root {
+    /// The path as Asterisk sees it, which is the same on all nodes.
+    pub name: PathBuf,
+    /// The path as this sidecar sees it.
+    pub path: PathBuf,
+}
+
+/// A folder in a root.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Folder {
+    pub root: usize,
+    pub relative: PathBuf,
+}
+
+impl Folder {
+    pub fn root(root: usize) -> Self {
+        Self {
+            root,
+            relative: PathBuf::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn join(&self, name: impl AsRef<Path>) -> Self {
+        Self {
+            root: self.root,
+            relative: self.relative.join(name),
+        }
+    }
+
+    pub fn parent(&self) -> Option<Self> {
+        Some(Self {
+            root: self.root,
+            relative: self.relative.parent()?.to_owned(),
+        })
+    }
+
+    pub fn depth(&self) -> usize {
+        self.relative.iter().count()
+    }
+}
+
+/// What a key names in its folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leaf<'a> {
+    File(&'a OsStr),
+    Message(&'a [u8]),
+}
+
+/// What a symbolic link is to replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkKind {
+    /// It is copied as a link.
+    Plain,
+    /// A context or mailbox on another disk. Asterisk follows it, and so does the sidecar.
+    Folder,
+    /// The same, but the sidecar does not find its target.
+    UnreachableFolder,
+}
+
+#[derive(Clone, Debug)]
+pub struct Layout {
+    pub roots: Vec<Root>,
+    /// The one root holds mailboxes.
+    pub is_voicemail: bool,
+}
+
+impl Layout {
+    pub fn voicemail(asterisk: &AsteriskConfig) -> Self {
+        let root = Root {
+            name: copied_folders::VOICEMAIL.into(),
+            path: asterisk.voicemail_folder(),
+        };
+        Self {
+            roots: vec![root],
+            is_voicemail: true,
+        }
+    }
+
+    /// All other replicated folders, except those nested in another.
+    pub fn files(asterisk: &AsteriskConfig) -> Self {
+        let always = copied_folders::ALWAYS.map(PathBuf::from);
+        let named = asterisk
+            .copied_folders
+            .iter()
+            .map(|name| name.components().collect());
+        let mut names: Vec<PathBuf> = always.into_iter().chain(named).collect();
+        names.retain(|name| !name.iter().any(is_reserved));
+        names.sort_unstable();
+        names.dedup_by(|name, before| name.starts_with(before));
+        let file_system = asterisk.file_system();
+        let root = |name: PathBuf| Root {
+            path: file_system.join(name.strip_prefix("/").unwrap_or(&name)),
+            name,
+        };
+        Self {
+            roots: names.into_iter().map(root).collect(),
+            is_voicemail: false,
+        }
+    }
+
+    /// The folder as this sidecar sees it.
+    pub fn path(&self, folder: &Folder) -> PathBuf {
+        self.roots[folder.root]
+            .path
+            .iter()
+            .chain(&folder.relative)
+            .collect()
+    }
+
+    /// The folder as Asterisk sees it.
+    pub fn name(&self, folder: &Folder) -> PathBuf {
+        self.roots[folder.root]
+            .name
+            .iter()
+            .chain(&folder.relative)
+            .collect()
+    }
+
+    /// What the keys of all items in and below a folder begin with.
+    pub fn prefix(&self, folder: &Folder) -> Vec<u8> {
+        let name = self.name(folder);
+        let names = name.iter().skip(1);
+        names
+            .flat_map(|name| name.as_bytes().iter().copied().chain([0]))
+            .collect()
+    }
+
+    pub fn key(&self, folder: &Folder, leaf: Leaf<'_>) -> Key {
+        let (separator, name): (&[u8], _) = match leaf {
+            Leaf::File(name) => (b"/", name.as_bytes()),
+            Leaf::Message(id) => (b"//", id),
+        };
+        [&self.prefix(folder), separator, name].concat().into()
+    }
+
+    /// Where a key's item belongs; `None` if that is outside the roots, or one of Asterisk's own logs.
+    pub fn place<'a>(&self, key: &'a [u8]) -> Option<(Folder, Leaf<'a>)> {
+        let (name, leaf) = parse(key)?;
+        let folder = self.folder(&name)?;
+        let is_mailbox = self.is_voicemail && folder.depth() == MAILBOX_DEPTH;
+        let is_replicated = match leaf {
+            Leaf::File(file) => !is_followed(&name.join(file)),
+            Leaf::Message(_) => is_mailbox,
+        };
+        is_replicated.then_some((folder, leaf))
+    }
+
+    /// The folder that Asterisk knows by this name.
+    pub fn folder(&self, name: &Path) -> Option<Folder> {
+        self.roots.iter().enumerate().find_map(|(root, known)| {
+            let relative = name.strip_prefix(&known.name).ok()?.to_owned();
+            let is_plain = relative.iter().all(|name| is_plain_name(name.as_bytes()));
+            is_plain.then_some(Folder { root, relative })
+        })
+    }
+
+    /// Judges the link `folder`, whose target is `target`.
+    pub fn link_kind(&self, folder: &Folder, target: &Path) -> LinkKind {
+        if !self.is_voicemail || folder.depth() > MAILBOX_DEPTH {
+            return LinkKind::Plain;
+        }
+        let mut resolved = self.name(folder);
+        resolved.pop();
+        for component in target.components() {
+            match component {
+                Component::ParentDir => drop(resolved.pop()),
+                other => resolved.push(other),
+            }
+        }
+        let root = &self.roots[folder.root];
+        // FreePBX links `device/100` to `default/100`.
+        if resolved.starts_with(&root.name) {
+            return LinkKind::Plain;
+        }
+        match fs::metadata(self.path(folder)) {
+            // An absolute target means something else to a sidecar with another root folder.
+            _ if target.is_absolute() && root.name != root.path => LinkKind::UnreachableFolder,
+            Ok(found) if found.is_dir() => LinkKind::Folder,
+            Ok(_) => LinkKind::Plain,
+            Err(_) => LinkKind::UnreachableFolder,
+        }
+    }
+
+    /// Checks that no part of a folder's path leads elsewhere, and returns that path. With `creates`, missing parts are made.
+    pub fn enter(&self, folder: &Folder, creates: bool) -> Result<PathBuf, DiskError> {
+        let root = &self.roots[folder.root].path;
+        let mut part = Folder::root(folder.root);
+        for name in &folder.relative {
+            part = part.join(name);
+            let path = self.path(&part);
+            let is_linked_folder = || {
+                fs::read_link(&path)
+                    .is_ok_and(|target| self.link_kind(&part, &target) == LinkKind::Folder)
+            };
+            let entered = match fs::symlink_metadata(&path) {
+                Ok(found) if found.is_dir() || is_linked_folder() => Ok(()),
+                Ok(_) => Err(ErrorKind::NotADirectory.into()),
+                Err(error) if error.kind() == ErrorKind::NotFound && creates => {
+                    fs::create_dir(&path).and_then(|()| inherit_owner(root, &path))
+                }
+                Err(error) => Err(error),
+            };
+            entered.map_err(io_error_at(&path))?;
+        }
+        Ok(self.path(folder))
+    }
+}
+
+/// A key's folder as Asterisk names it, and what it names there; `None` if a name could lead out of its folder.
+pub fn parse(key: &[u8]) -> Option<(PathBuf, Leaf<'_>)> {
+    let at = key.iter().position(|byte| *byte == b'/')?;
+    let mut folder = PathBuf::from("/");
+    for name in key[..at].strip_suffix(&[0])?.split(|byte| *byte == 0) {
+        is_plain_name(name).then(|| folder.push(OsStr::from_bytes(name)))?;
+    }
+    let leaf = match &key[at + 1..] {
+        [b'/', id @ ..] => Leaf::Message(id),
+        name => is_plain_name(name).then(|| Leaf::File(OsStr::from_bytes(name)))?,
+    };
+    Some((folder, leaf))
+}
+
+/// Whether this names one entry of a folder, and none of the sidecar's own.
+pub fn is_plain_name(name: &[u8]) -> bool {
+    !matches!(name, b"" | b"." | b"..")
+        && !name.iter().any(|byte| matches!(byte, b'/' | 0))
+        && !is_reserved(OsStr::from_bytes(name))
+}

@@ -1,0 +1,24 @@
+//! Folders as a store of the [engine](crate::engine): one for voicemail, one for recordings, sounds and the folders that the user names.
+//!
+//! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
+//! and the loop's entry points); [`scan`] with [`inotify`], [`volumes`] and [`wav`] (reading); [`apply`] and [`apply_mailbox`] with [`transfer`] and [`delta`]
+//! (writing); [`flush`].
+
+mod apply;
+mod apply_mailbox;
+pub mod delta;
+mod flush;
+mod inotify;
+pub mod item;
+pub mod layout;
+pub mod mailbox;
+mod scan;
+mod store;
+#[cfg(test)]
+mod tests;
+pub mod transfer;
+mod volumes;
+mod wav;
+
+pub use self::layout::Layout;
+pub use self::store::{FolderInputs, FolderStore};

@@ -1,0 +1,356 @@
+//! The state of a set of folders, and the engine's calls on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use pbx_asterisk::AsteriskProcess;
+use pbx_core::BootTime;
+use pbx_crds::error_chain::chain;
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::clock::now;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{mpsc, watch};
+
+use super::flush::Unflushed;
+use super::inotify::Inotify;
+use super::item::FileItem;
+use super::layout::{Folder, Layout, Leaf, parse};
+use super::scan::Schedule;
+use super::transfer::{self, Fetch, Fetcher};
+use super::volumes::{self, Volumes};
+use crate::disk::{DiskError, KEPT_DIR, STAGING_DIR, create_dirs};
+use crate::engine::streams::Streams;
+use crate::engine::{Notice, Scan, Store};
+use crate::random;
+use crate::rules::{Index, Key, Obstacle, Origin, Replica, StoreState};
+use crate::status::DataProblem;
+use crate::trash::Trash;
+use crate::voicemail::mwi::MwiRefresh;
+
+/// Further paths that cannot be replicated are not remembered until these are mended.
+const MAX_SKIPPED: usize = 100;
+/// How often the folders of what was set aside are looked at while they have something.
+const KEPT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const SHARED_REASON: &str = "the active has the same folder";
+
+pub struct FolderInputs {
+    pub layout: Layout,
+    pub seat: usize,
+    /// The running Asterisk, once it is fully booted.
+    pub asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    pub contents: Streams,
+    pub trash: Trash,
+    /// Where changed mailboxes are named.
+    pub mwi: Option<mpsc::Sender<MwiRefresh>>,
+    /// Bytes of contents that were sent to peers.
+    pub sent_bytes: Counter,
+}
+
+#[derive(Debug)]
+pub(super) struct RootState {
+    /// `None` before the first scan.
+    pub volumes: Option<Volumes>,
+    /// Less than `Service` until the root has been scanned since the start, or since its disk changed.
+    pub max_origin: Origin,
+    pub unflushed: Unflushed,
+    /// A peer has the same folder, so the active alone looks after it.
+    pub is_shared: bool,
+}
+
+pub struct FolderStore {
+    pub(super) layout: Arc<Layout>,
+    pub(super) roots: Vec<RootState>,
+    pub(super) seat: usize,
+    pub(super) inotify: Option<Inotify>,
+    pub(super) schedule: Schedule,
+    pub(super) fetcher: Fetcher,
+    /// The fetcher's answer.
+    pub(super) fetched: Option<Vec<Fetch>>,
+    /// How often this node has fetched contents as the active.
+    pub(super) fetches_as_active: u64,
+    pub(super) trash: Trash,
+    pub(super) mwi: Option<mpsc::Sender<MwiRefresh>>,
+    asterisk: watch::Receiver<Option<AsteriskProcess>>,
+    /// A mailbox's lock from before this belongs to a dead Asterisk.
+    pub(super) died_at: SystemTime,
+    /// Paths that are not replicated, with a message each.
+    pub(super) skipped: BTreeMap<PathBuf, String>,
+    /// Why an item could not be stored.
+    pub(super) failure: Option<String>,
+    pub(super) reset: Notice,
+    /// A file that was set aside, and when to look again.
+    pub(super) kept: (Option<PathBuf>, Option<BootTime>),
+    /// What this node has written into the roots for each peer, and the last that each peer has named.
+    own_tokens: BTreeMap<usize, u64>,
+    peer_tokens: BTreeMap<usize, u64>,
+    /// A folder that a peer replicates and this node does not.
+    unknown_folders: BTreeMap<usize, PathBuf>,
+}
+
+impl FolderStore {
+    /// Starts the tasks that send and fetch contents, on the current runtime.
+    pub fn new(inputs: FolderInputs) -> Self {
+        let layout = Arc::new(inputs.layout);
+        let root = |_| RootState {
+            volumes: None,
+            max_origin: Origin::Damage,
+            unflushed: Unflushed::default(),
+            is_shared: false,
+        };
+        let inotify = Inotify::new().inspect_err(|error| {
+            tracing::warn!(%error, "cannot use inotify, so folders are polled: raise fs.inotify.max_user_instances");
+        });
+        transfer::serve(
+            Arc::clone(&layout),
+            inputs.contents.incoming,
+            inputs.sent_bytes,
+        );
+        Self {
+            roots: layout.roots.iter().map(root).collect(),
+            seat: inputs.seat,
+            inotify: inotify.ok(),
+            schedule: Schedule::default(),
+            fetcher: Fetcher::start(inputs.contents.dialer),
+            fetched: None,
+            fetches_as_active: 0,
+            trash: inputs.trash,
+            mwi: inputs.mwi,
+            asterisk: inputs.asterisk,
+            died_at: SystemTime::now() - Duration::from_nanos(now().0),
+            skipped: BTreeMap::new(),
+            failure: None,
+            reset: Notice::default(),
+            kept: (None, Some(now())),
+            own_tokens: BTreeMap::new(),
+            peer_tokens: BTreeMap::new(),
+            unknown_folders: BTreeMap::new(),
+            layout,
+        }
+    }
+
+    pub(super) fn skip(&mut self, path: &Path, message: String) {
+        if self.skipped.len() < MAX_SKIPPED {
+            self.skipped.insert(path.to_owned(), message);
+        }
+    }
+
+    /// Notes that a path was written or removed.
+    pub(super) fn touch(&mut self, root: usize, path: &Path) {
+        self.roots[root]
+            .unflushed
+            .add(&self.layout.roots[root].path, path);
+    }
+
+    pub(super) fn marker_key(&self, root: usize) -> Key {
+        self.layout.prefix(&Folder::root(root)).into()
+    }
+
+    fn flush_root(&mut self, index: &mut Index<FileItem>, root: usize) -> Result<(), DiskError> {
+        let (path, key) = (self.layout.roots[root].path.clone(), self.marker_key(root));
+        let number = index
+            .header
+            .markers
+            .get(&key)
+            .map_or(1, |number| number + 1);
+        let state = &mut self.roots[root];
+        // The old marker must tell of a restored snapshot until all that it brought back is known. Without a marker, changes are still replicated.
+        let marker = (state.max_origin != Origin::Rollback && path.is_dir())
+            .then(|| volumes::write_marker(&path, self.seat, index.header.id, number).ok())
+            .flatten();
+        marker
+            .iter()
+            .for_each(|marker| state.unflushed.add(&path, marker));
+        let other_disks = state.volumes.iter().flat_map(Volumes::other_disks);
+        state.unflushed.flush(other_disks.chain([&path]))?;
+        if marker.is_some() {
+            index.header.markers.insert(key, number);
+        }
+        Ok(())
+    }
+
+    fn check_kept(&mut self) {
+        if self.kept.1.is_some_and(|at| at <= now()) {
+            let own = self.layout.roots.iter();
+            let file = own
+                .filter_map(|root| first_file(&root.path.join(KEPT_DIR)))
+                .next();
+            self.kept = (file.clone(), file.map(|_| now().after(KEPT_CHECK_INTERVAL)));
+        }
+    }
+}
+
+impl Store for FolderStore {
+    type Value = FileItem;
+
+    async fn ready(&mut self, replica: &Replica<FileItem>) {
+        let can_apply =
+            replica.is_loaded() && !self.fetcher.is_busy() && replica.index.backlog.has_queued();
+        if can_apply || self.schedule.has_work() {
+            // The streams are served in between.
+            return tokio::task::yield_now().await;
+        }
+        let watches = self
+            .inotify
+            .as_ref()
+            .filter(|_| self.schedule.events_since.is_none());
+        tokio::select! {
+            fetched = self.fetcher.finished() => self.fetched = Some(fetched),
+            Some(()) = async { watches?.readable().await; Some(()) } => self.schedule.events_since = Some(now()),
+            Ok(()) = self.asterisk.changed() => if self.asterisk.borrow_and_update().is_none() {
+                self.died_at = SystemTime::now();
+            },
+            () = sleep_coalesced(self.schedule.next_at().since(now())) => {}
+        }
+    }
+
+    fn request_scan(&mut self) {
+        self.schedule.is_requested = true;
+    }
+
+    async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
+        self.check_kept();
+        self.scan_some(replica)
+    }
+
+    fn unscanned_since(&self) -> Option<BootTime> {
+        self.schedule.events_since
+    }
+
+    async fn apply(&mut self, replica: &mut Replica<FileItem>) {
+        self.apply_some(replica);
+        self.check_kept();
+    }
+
+    fn flush(&mut self, index: &mut Index<FileItem>) -> Result<(), String> {
+        for root in 0..self.roots.len() {
+            if !self.roots[root].unflushed.is_empty() {
+                self.flush_root(index, root)
+                    .map_err(|error| chain(&error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes a new token into each root. A peer that finds it there shares the volume.
+    fn on_opened(&mut self, seat: usize) {
+        let token = random();
+        self.own_tokens.insert(seat, token);
+        for root in self.layout.roots.iter().filter(|root| root.path.is_dir()) {
+            if create_dirs(&root.path, Path::new(STAGING_DIR)).is_ok() {
+                let _ = fs::write(token_path(&root.path, self.seat, seat), token.to_string());
+            }
+        }
+    }
+
+    fn on_peer_state(&mut self, seat: usize, state: &StoreState) {
+        if self.peer_tokens.insert(seat, state.token) == Some(state.token) {
+            return;
+        }
+        for (root, known) in self.layout.roots.iter().zip(&mut self.roots) {
+            let found = fs::read_to_string(token_path(&root.path, seat, self.seat));
+            if !known.is_shared && found.is_ok_and(|found| found == state.token.to_string()) {
+                tracing::info!(folder = %root.name.display(), seat, "folder is shared with a peer: not replicating");
+                known.is_shared = true;
+            }
+        }
+        let mut names = state
+            .folders
+            .iter()
+            .filter_map(|key| Some(parse(&[key, &b"//"[..]].concat())?.0));
+        match names.find(|name| self.layout.folder(name).is_none()) {
+            Some(name) => self.unknown_folders.insert(seat, name),
+            None => self.unknown_folders.remove(&seat),
+        };
+    }
+
+    fn state_for(&self, seat: usize) -> StoreState {
+        StoreState {
+            folders: (0..self.roots.len())
+                .map(|root| self.marker_key(root))
+                .collect(),
+            token: self.own_tokens.get(&seat).copied().unwrap_or_default(),
+            fetched: self.fetches_as_active,
+            ..StoreState::default()
+        }
+    }
+
+    fn failure(&self, index: &Index<FileItem>) -> Option<String> {
+        let is_retrying = index.backlog.count(Obstacle::Failed) > 0 || !index.is_applied();
+        self.failure.clone().filter(|_| is_retrying)
+    }
+
+    fn why_not_replicated(&self) -> Option<&'static str> {
+        self.roots
+            .iter()
+            .all(|root| root.is_shared)
+            .then_some(SHARED_REASON)
+    }
+
+    fn problems(&self) -> Vec<(DataProblem, String)> {
+        let unknown = self.unknown_folders.values().next().map(|name| {
+            format!(
+                "{} is not copied to this node: name the same asterisk.copiedFolders on all nodes",
+                name.display()
+            )
+        });
+        let kept = self.kept.0.as_ref().map(|path| {
+            format!(
+                "{} differed from the active's data, and was set aside: copy what you need of {KEPT_DIR} to the active, then remove that folder",
+                path.display()
+            )
+        });
+        let all = [
+            (
+                DataProblem::Skipped,
+                self.skipped.values().next().cloned().or(unknown),
+            ),
+            (DataProblem::KeptAside, kept),
+            (DataProblem::Reset, self.reset.message(now())),
+        ];
+        all.into_iter()
+            .filter_map(|(kind, message)| Some((kind, message?)))
+            .collect()
+    }
+
+    fn describe(key: &Key) -> String {
+        match parse(key) {
+            Some((folder, Leaf::File(name))) => folder.join(name).display().to_string(),
+            Some((mailbox, Leaf::Message(_))) => format!("a message of {}", mailbox.display()),
+            None => format!("{key:?}"),
+        }
+    }
+
+    fn count(&self, index: &Index<FileItem>) -> usize {
+        if self.layout.is_voicemail {
+            index.counts().stored_messages
+        } else {
+            index.counts().stored
+        }
+    }
+}
+
+fn token_path(root: &Path, from: usize, to: usize) -> PathBuf {
+    root.join(STAGING_DIR).join(format!("mark-{from}-{to}"))
+}
+
+/// The first by name of all that is below a folder and is no folder.
+fn first_file(folder: &Path) -> Option<PathBuf> {
+    let entries = fs::read_dir(folder).ok()?.flatten();
+    let entries = entries.map(|entry| {
+        (
+            entry.path(),
+            entry.file_type().is_ok_and(|kind| kind.is_dir()),
+        )
+    });
+    let mut entries = entries.collect::<BTreeSet<_>>().into_iter();
+    entries.find_map(|(path, is_folder)| {
+        if is_folder {
+            first_file(&path)
+        } else {
+            Some(path)
+        }
+    })
+}
