@@ -179,8 +179,11 @@ mod extended {
         }
         wait_replicated(&leave_messages(&source, 0..1).unwrap());
         wait_replicated(&early);
-        let log = fs::read_to_string(hosts.folder(active).join("sidecar.log")).unwrap();
-        assert!(log.contains("dictate has more than 200000 files"));
+        wait_until("the problem", WAIT_TIMEOUT, || {
+            let message = hosts.report(active)?.problem.map(|problem| problem.message);
+            Ok(message.is_some_and(|text| text.contains("dictate") && text.contains("200000")))
+        })
+        .unwrap();
         let peak = hosts.sidecar(active).unwrap().memory_kib("VmHWM").unwrap();
         println!("the active's sidecar took {peak} KiB at most");
         assert!(peak < 100_000.0);
@@ -228,8 +231,6 @@ mod extended {
             || Ok(keys(&hosts, full) == 20_000),
         )
         .unwrap();
-        // A new stream avoids the two-minute wait until the files are retried.
-        hosts.sidecar(full).unwrap().signal(Signal::KILL).unwrap();
         wait_until("the files", WAIT_TIMEOUT, || {
             Ok(differing(&source, &spool(&hosts, full), &files) == 0)
         })
@@ -261,7 +262,7 @@ mod extended {
         let log = hosts.folder(standby).join("sidecar.log");
         wait_until("a rollback to be noticed", WAIT_TIMEOUT, || {
             query("ROLLBACK;BEGIN")?;
-            let is_noticed = fs::read_to_string(&log)?.contains("is not copied for now");
+            let is_noticed = fs::read_to_string(&log)?.contains("cannot replicate AstDB");
             Ok(is_noticed || own("/N/")? == 0)
         })
         .unwrap();

@@ -278,31 +278,81 @@ fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
 }
 
 #[test]
-fn unreplicated_voicemail_is_kept_on_the_crashed_node() {
-    let mut hosts = BareHosts::start_with(voicemail_settings("vmkept")).unwrap();
+fn crashed_nodes_last_message_and_key_are_merged_when_it_returns() {
+    let mut hosts = BareHosts::start_with(voicemail_settings("vmmerge")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
     wait_voicemail_replicated(&hosts, active, 1, SHORT_TIMEOUT);
-    hosts.leave_message(active, "msg0001.txt").unwrap();
     hosts.crash(active).unwrap();
+    // What its Asterisk saved in its last moment, which the sidecar never saw.
+    let inbox = hosts.voicemail(active).join(INBOX);
+    let first = std::fs::read_to_string(inbox.join("msg0000.txt")).unwrap();
+    let last = first.replace("msg_id=", "msg_id=9");
+    std::fs::copy(inbox.join("msg0000.wav"), inbox.join("msg0001.wav")).unwrap();
+    std::fs::write(inbox.join("msg0001.txt"), &last).unwrap();
+    let keys = "REPLACE INTO astdb VALUES('/CF/100','200'),('/CF/101','old active')";
+    let database = rusqlite::Connection::open(hosts.astdb(active)).unwrap();
+    database.execute_batch(keys).unwrap();
+    drop(database);
     let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    assert_eq!(
-        hosts.new_messages(successor).unwrap(),
-        "1",
-        "the second was never copied"
-    );
+    assert_eq!(hosts.new_messages(successor).unwrap(), "1");
     hosts.leave_message(successor, "msg0001.txt").unwrap();
-    let lost =
-        std::fs::read_to_string(hosts.voicemail(active).join(INBOX).join("msg0001.txt")).unwrap();
+    hosts
+        .console(successor, "database put CF 101 successor")
+        .unwrap();
+    wait_until("the successor to see its key", SHORT_TIMEOUT, || {
+        Ok(hosts.metric(successor, "pbxha_astdb_keys")? > 0.0)
+    })
+    .unwrap();
 
     hosts.boot(active).unwrap();
     hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    wait_voicemail_replicated(&hosts, successor, 2, WAIT_TIMEOUT);
-    let times = std::fs::read_dir(hosts.voicemail(active).join("pbx-ha-kept")).unwrap();
-    let kept: Vec<_> = times
-        .map(|time| messages(&time.unwrap().path().join(INBOX)))
-        .collect();
-    assert_eq!(kept, [[lost]]);
+    wait_voicemail_replicated(&hosts, successor, 3, WAIT_TIMEOUT);
+    assert_eq!(hosts.new_messages(successor).unwrap(), "3");
+    let appended = hosts.voicemail(successor).join(INBOX).join("msg0002.txt");
+    assert_eq!(std::fs::read_to_string(appended).unwrap(), last);
+    assert!(!hosts.voicemail(active).join("pbx-ha-kept").exists());
+    wait_astdb_keys(&hosts, 2, SHORT_TIMEOUT);
+    let value = |index, key| {
+        hosts
+            .console(index, &format!("database get {key}"))
+            .unwrap()
+    };
+    for index in 0..hosts.count() {
+        assert!(value(index, "CF 100").contains("Value: 200"));
+        assert!(value(index, "CF 101").contains("Value: successor"));
+    }
+    assert!(value(active, "pbx-ha-kept CF/101").contains("Value: old active"));
+    let problem = hosts.report(active).unwrap().problem.unwrap();
+    assert!(
+        problem.message.contains("/pbx-ha-kept/CF/101"),
+        "{problem:?}"
+    );
+}
+
+#[test]
+fn keys_removed_on_a_standby_or_with_a_database_come_back() {
+    let mut hosts = BareHosts::start_with(astdb_settings("repair")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    hosts.dial(active, "601").unwrap();
+    wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
+    for index in (0..hosts.count()).filter(|index| *index != active) {
+        hosts.console(index, "database deltree CF").unwrap();
+    }
+    hosts.crash(active).unwrap();
+    std::fs::remove_file(hosts.astdb(active)).unwrap();
+    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    hosts.boot(active).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    for index in 0..hosts.count() {
+        let has_all = || Ok(hosts.dial(index, "602").is_ok());
+        wait_until("a node to have all again", WAIT_TIMEOUT, has_all).unwrap();
+    }
+    let problem = hosts.report(active).unwrap().problem.unwrap();
+    assert!(
+        problem.message.contains("astdb.sqlite3 was deleted"),
+        "{problem:?}"
+    );
 }
 
 /// 8… records the call, 9… a greeting, as Debian's sounds have it: `recordings` is a link to /var/lib/asterisk/sounds/custom.
@@ -398,51 +448,52 @@ fn recordings_survive_failover_and_deleted_one_stays_deleted() {
         SHORT_TIMEOUT,
     );
     let _cut_off = hosts.talk(active, "803").unwrap();
-    let before = files(&hosts, active, MONITOR_DIR);
+    wait_for_audio(&calls.join("2026/803.wav"));
     hosts.kill_asterisk(active).unwrap();
 
     let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
-    assert_eq!(files(&hosts, successor, MONITOR_DIR), before[..1]);
     hosts.talk(successor, "804").unwrap().hang_up().unwrap();
     hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    wait_same_files(
-        &hosts,
-        successor,
-        (&["2026/802.wav", "2026/804.wav"], &["901.wav"]),
-        SHORT_TIMEOUT,
-    );
-    let kept = files(&hosts, active, MONITOR_DIR);
-    let is_cut_off =
-        |name: &str| name.starts_with("pbx-ha-kept") && name.ends_with("-cut-off/2026/803.wav");
-    assert!(kept.iter().any(|(name, _)| is_cut_off(name)));
-    assert_eq!(kept.len(), 3);
+    let all = ["2026/802.wav", "2026/803.wav", "2026/804.wav"];
+    wait_same_files(&hosts, successor, (&all, &["901.wav"]), SHORT_TIMEOUT);
+    assert_playable(&files(&hosts, active, MONITOR_DIR), all.len());
+}
+
+/// Asterisk writes a recording in blocks.
+fn wait_for_audio(path: &Path) {
+    let has_audio = || Ok(std::fs::metadata(path).is_ok_and(|file| file.len() > 1000));
+    wait_until("audio in the recording", SHORT_TIMEOUT, has_audio).unwrap();
+}
+
+/// There are `count` files, and the header of each names all its audio.
+fn assert_playable(recordings: &[(String, Vec<u8>)], count: usize) {
+    assert_eq!(recordings.len(), count);
+    for (name, bytes) in recordings {
+        let audio = u32::from_le_bytes(bytes[40..44].try_into().unwrap());
+        assert_eq!(audio as usize, bytes.len() - 44, "{name}");
+    }
 }
 
 #[test]
-fn unreplicated_recording_is_replicated_once_its_node_is_active_again() {
+fn recording_cut_off_by_a_power_failure_is_repaired_and_copied() {
     let mut hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts.talk(active, "801").unwrap().hang_up().unwrap();
-    wait_same_files(&hosts, active, (&["2026/801.wav"], &[]), SHORT_TIMEOUT);
     let call = hosts.talk(active, "802").unwrap();
+    wait_for_audio(
+        &hosts
+            .voicemail(active)
+            .with_file_name("monitor/2026/802.wav"),
+    );
     hosts.crash(active).unwrap();
     drop(call);
-    let lost = files(&hosts, active, MONITOR_DIR).pop().unwrap().1;
-    assert!(!lost.is_empty());
+    let cut_off = files(&hosts, active, MONITOR_DIR).pop().unwrap().1;
+    assert_eq!(cut_off[40..44], [0; 4]);
     let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
     hosts.boot(active).unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    hosts
-        .request_switchover(successor, &format!("pbx-{active}"))
-        .unwrap();
-    wait_for_other(&hosts, successor, WAIT_TIMEOUT).unwrap();
-    assert_eq!(hosts.actives(), [active]);
-    let both = files(&hosts, active, MONITOR_DIR);
-    assert_eq!((both.len(), &both[1].1), (2, &lost));
-    wait_until("every host to have both recordings", WAIT_TIMEOUT, || {
-        Ok((0..hosts.count()).all(|index| files(&hosts, index, MONITOR_DIR) == both))
-    })
-    .unwrap();
+    wait_same_files(&hosts, successor, (&["2026/802.wav"], &[]), WAIT_TIMEOUT);
+    let copied = files(&hosts, successor, MONITOR_DIR);
+    assert_playable(&copied, 1);
+    assert_eq!(copied[0].1[44..], cut_off[44..]);
 }
 
 mod timing {

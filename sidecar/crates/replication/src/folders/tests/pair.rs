@@ -1,0 +1,301 @@
+//! Two nodes, each with a real engine, folder and index, connected over loopback.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pbx_peer::stream::{Dialer, Listeners, PeerAddresses, Routes, Service, StreamKey};
+use pbx_support::role::RoleState;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::registry::Registry;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use crate::SyncRequest;
+use crate::engine::streams::{Purpose, route};
+use crate::engine::{self, Node, Store as _};
+use crate::folders::layout::Root;
+use crate::folders::{FolderInputs, FolderStore, Layout};
+use crate::metrics::ReplicationMetrics;
+use crate::status::{DataKind, DataProblem, ProgressReporter};
+use crate::task_queue::TaskQueue;
+use crate::trash::Trash;
+
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+pub const VOICEMAIL: &str = "/var/spool/asterisk/voicemail";
+pub const MONITOR: &str = "/var/spool/asterisk/monitor";
+
+struct Sidecar {
+    role: watch::Sender<RoleState>,
+    is_writing: watch::Sender<bool>,
+    syncs: mpsc::Sender<SyncRequest>,
+    jobs: TaskQueue<Node<FolderStore>>,
+    listener: JoinHandle<()>,
+}
+
+pub struct Pair {
+    name: &'static str,
+    disks: [TempDir; 2],
+    pub roots: [PathBuf; 2],
+    sidecars: [Option<Sidecar>; 2],
+    addresses: watch::Sender<PeerAddresses>,
+    keys: watch::Sender<Vec<StreamKey>>,
+    epoch: u64,
+    pub sent_bytes: Counter,
+}
+
+impl Pair {
+    /// Two nodes that replicate the folder `name`, and are off.
+    pub fn new(name: &'static str) -> Self {
+        let disks = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let roots = [0, 1].map(|seat| disks[seat].path().join(&name[1..]));
+        roots
+            .iter()
+            .for_each(|root| fs::create_dir_all(root).unwrap());
+        Self {
+            name,
+            disks,
+            roots,
+            sidecars: [None, None],
+            addresses: watch::Sender::new(vec![Vec::new(); 2]),
+            keys: watch::Sender::new(vec![StreamKey::new([7; 32])]),
+            epoch: 0,
+            sent_bytes: Counter::default(),
+        }
+    }
+
+    /// Node 0 serves, and node 1 stands by.
+    pub async fn serving(name: &'static str) -> Self {
+        let mut pair = Self::new(name);
+        pair.start(0).await;
+        pair.start(1).await;
+        pair.promote(0).await;
+        pair
+    }
+
+    pub async fn start(&mut self, seat: usize) {
+        let mut routes = Routes::default();
+        let dialer = Dialer::new(
+            self.keys.subscribe(),
+            seat as u8,
+            self.addresses.subscribe(),
+        );
+        let purposes = [Purpose::FilesIndex, Purpose::FilesContents];
+        let [streams, contents] = route(&dialer, routes.subscribe(Service::Data), purposes);
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        self.addresses
+            .send_modify(|all| all[seat] = vec![socket.local_addr().unwrap()]);
+        let listeners = Listeners::new(self.keys.subscribe(), seat as u8, routes, |_| {});
+        let ((syncs, sync_requests), (queue, jobs)) = (mpsc::channel(1), TaskQueue::new());
+        let sidecar = Sidecar {
+            role: watch::Sender::default(),
+            is_writing: watch::Sender::default(),
+            syncs,
+            jobs: queue,
+            listener: tokio::spawn(async move { listeners.serve(socket).await }),
+        };
+        let root = Root {
+            name: self.name.into(),
+            path: self.roots[seat].clone(),
+        };
+        let store = FolderInputs {
+            layout: Layout {
+                roots: vec![root],
+                is_voicemail: self.name == VOICEMAIL,
+            },
+            seat,
+            asterisk: watch::channel(None).1,
+            contents,
+            trash: Trash::in_folder(self.disks[seat].path()),
+            mwi: None,
+            sent_bytes: self.sent_bytes.clone(),
+        };
+        let inputs = engine::Inputs {
+            name: "files",
+            index_path: Some(self.index_path(seat)),
+            holds_data: true,
+            seats: vec![1 - seat],
+            streams,
+            role: sidecar.role.subscribe(),
+            is_writing: sidecar.is_writing.subscribe(),
+            sync_requests,
+            jobs,
+            progress: ProgressReporter::new(&watch::Sender::default(), DataKind::Files),
+            metrics: ReplicationMetrics::new(&mut Registry::default()).files,
+        };
+        engine::spawn(inputs, || FolderStore::new(store));
+        self.sidecars[seat] = Some(sidecar);
+        self.wait(seat, |node| node.replica.is_loaded()).await;
+    }
+
+    pub fn index_path(&self, seat: usize) -> PathBuf {
+        self.disks[seat].path().join("index/files.redb")
+    }
+
+    /// Ends a sidecar without a last scan.
+    pub async fn kill(&mut self, seat: usize) {
+        let Sidecar {
+            syncs,
+            listener,
+            role,
+            ..
+        } = self.sidecars[seat].take().unwrap();
+        listener.abort();
+        drop(role);
+        syncs.closed().await;
+    }
+
+    fn sidecar(&self, seat: usize) -> &Sidecar {
+        self.sidecars[seat].as_ref().unwrap()
+    }
+
+    /// The other node, if it served, drains until [`Self::end_drain`].
+    pub async fn promote(&mut self, seat: usize) {
+        self.epoch += 1;
+        for other in [1 - seat, seat] {
+            let Some(sidecar) = &self.sidecars[other] else {
+                continue;
+            };
+            sidecar
+                .role
+                .send_modify(|role| (role.is_active, role.epoch) = (other == seat, self.epoch));
+        }
+        self.sidecar(seat).is_writing.send_replace(true);
+        self.wait(seat, |node| {
+            node.replica.index.is_active() && !node.replica.needs_scan()
+        })
+        .await;
+    }
+
+    pub async fn end_drain(&self, seat: usize) {
+        self.sidecar(seat).is_writing.send_replace(false);
+        self.wait(seat, |node| !node.replica.index.header.is_writing)
+            .await;
+    }
+
+    pub async fn wait(&self, seat: usize, holds: fn(&mut Node<FolderStore>) -> bool) {
+        let wait = async {
+            while self.sidecar(seat).jobs.run(holds).await != Some(true) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, wait).await.unwrap();
+    }
+
+    /// Has a node scan, and waits until the other, if it runs, has stored all.
+    pub async fn sync_from(&self, seat: usize) {
+        if self.sidecars[1 - seat].is_some() {
+            self.wait(seat, |node| !node.replica.sources().is_empty())
+                .await;
+        }
+        let (done, answer) = oneshot::channel();
+        let to = Some(1 - seat);
+        self.sidecar(seat)
+            .syncs
+            .send(SyncRequest { to, done })
+            .await
+            .unwrap();
+        timeout(WAIT_TIMEOUT, answer).await.unwrap().unwrap();
+    }
+
+    /// Waits until both nodes have exactly these files.
+    pub async fn expect(&self, files: &[(&str, &str)]) {
+        let wanted: BTreeMap<String, String> = files
+            .iter()
+            .map(|(name, text)| ((*name).into(), (*text).into()))
+            .collect();
+        let wait = async {
+            while self.files(0) != wanted || self.files(1) != wanted {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        let result = timeout(WAIT_TIMEOUT, wait).await;
+        assert!(
+            result.is_ok(),
+            "{:?} and {:?} are not {wanted:?}",
+            self.files(0),
+            self.files(1)
+        );
+        // Whatever would undo this has had its turn.
+        for seat in [0, 1, 0] {
+            self.sync_from(seat).await;
+        }
+        assert_eq!([self.files(0), self.files(1)], [wanted.clone(), wanted]);
+    }
+
+    pub async fn problem(&self, seat: usize, kind: DataProblem) -> Option<String> {
+        let problems = self
+            .sidecar(seat)
+            .jobs
+            .run(|node| node.store.problems())
+            .await
+            .unwrap();
+        problems
+            .into_iter()
+            .find(|(found, _)| *found == kind)
+            .map(|(_, message)| message)
+    }
+
+    pub fn path(&self, seat: usize, name: &str) -> PathBuf {
+        self.roots[seat].join(name)
+    }
+
+    pub fn write(&self, seat: usize, name: &str, text: &str) {
+        let path = self.path(seat, name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    pub fn files(&self, seat: usize) -> BTreeMap<String, String> {
+        let mut files = tree(&self.roots[seat]);
+        files.retain(|name, _| !name.starts_with("pbx-ha-"));
+        files
+    }
+
+    /// The contents of what a node has set aside.
+    pub fn kept(&self, seat: usize) -> Vec<String> {
+        tree(&self.path(seat, "pbx-ha-kept"))
+            .into_values()
+            .collect()
+    }
+
+    pub fn trash(&self, seat: usize) -> Vec<String> {
+        let mut texts: Vec<String> = tree(&self.roots[seat].with_file_name("pbx-ha-trash"))
+            .into_values()
+            .collect();
+        // The trash notes the folder that they came from.
+        texts.retain(|text| !text.starts_with(self.name));
+        texts.sort();
+        texts
+    }
+}
+
+/// The text of each file, and the target of each link.
+fn tree(root: &Path) -> BTreeMap<String, String> {
+    let (mut files, mut folders) = (BTreeMap::new(), vec![root.to_owned()]);
+    while let Some(folder) = folders.pop() {
+        for path in fs::read_dir(folder)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+        {
+            let name = path.strip_prefix(root).unwrap().display().to_string();
+            if let Ok(target) = fs::read_link(&path) {
+                files.insert(name, format!("-> {}", target.display()));
+            } else if path.is_dir() {
+                folders.push(path);
+            } else if path.is_file() {
+                files.insert(
+                    name,
+                    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into(),
+                );
+            }
+        }
+    }
+    files
+}

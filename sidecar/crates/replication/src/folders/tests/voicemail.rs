@@ -1,0 +1,232 @@
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::time::{Duration, SystemTime};
+
+use super::pair::{Pair, VOICEMAIL};
+use crate::engine::Store as _;
+use crate::status::DataProblem;
+
+const INBOX_0: &str = "default/100/INBOX/msg0000";
+const INBOX_1: &str = "default/100/INBOX/msg0001";
+const INBOX_2: &str = "default/100/INBOX/msg0002";
+const OLD_0: &str = "default/100/Old/msg0000";
+
+fn files_of(name: &str, text: &str) -> [(String, String); 2] {
+    [
+        (format!("{name}.wav"), format!("sound of {text}")),
+        (format!("{name}.txt"), text.into()),
+    ]
+}
+
+impl Pair {
+    fn leave(&self, seat: usize, name: &str, text: &str) {
+        for (name, text) in files_of(name, text) {
+            self.write(seat, &name, &text);
+        }
+    }
+
+    fn remove(&self, seat: usize, name: &str) {
+        for (name, _) in files_of(name, "") {
+            fs::remove_file(self.path(seat, &name)).unwrap();
+        }
+    }
+
+    fn rename(&self, seat: usize, from: &str, to: &str) {
+        fs::create_dir_all(self.path(seat, to).parent().unwrap()).unwrap();
+        for ((from, _), (to, _)) in files_of(from, "").into_iter().zip(files_of(to, "")) {
+            fs::rename(self.path(seat, &from), self.path(seat, &to)).unwrap();
+        }
+    }
+
+    async fn expect_messages(&self, messages: &[(&str, &str)]) {
+        let files: Vec<_> = messages
+            .iter()
+            .flat_map(|(name, text)| files_of(name, text))
+            .collect();
+        self.expect(
+            &files
+                .iter()
+                .map(|(name, text)| (&**name, &**text))
+                .collect::<Vec<_>>(),
+        )
+        .await;
+        assert_eq!([self.kept(0), self.kept(1)], [[""; 0]; 2]);
+    }
+
+    /// Node 1 takes over with the data that it has now, after node 0 has done `last_changes`.
+    async fn diverge(&mut self, last_changes: impl FnOnce(&Self)) {
+        self.kill(1).await;
+        last_changes(self);
+        self.sync_from(0).await;
+        self.kill(0).await;
+        self.start(1).await;
+        self.promote(1).await;
+    }
+}
+
+#[tokio::test]
+async fn moved_and_renumbered_messages_are_not_sent_again() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    let three = [(INBOX_0, "one"), (INBOX_1, "two"), (INBOX_2, "three")];
+    three
+        .iter()
+        .for_each(|(name, text)| pair.leave(0, name, text));
+    pair.expect_messages(&three).await;
+    let sent = pair.sent_bytes.get();
+    pair.remove(0, INBOX_0);
+    pair.rename(0, INBOX_1, OLD_0);
+    pair.rename(0, INBOX_2, INBOX_0);
+    pair.expect_messages(&[(OLD_0, "two"), (INBOX_0, "three")])
+        .await;
+    assert_eq!(pair.sent_bytes.get(), sent);
+    assert_eq!(pair.trash(1), ["one", "sound of one"]);
+}
+
+#[tokio::test]
+async fn returning_nodes_message_is_appended_to_the_serving_mailbox() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.diverge(|pair| pair.leave(0, INBOX_0, "before the crash"))
+        .await;
+    pair.leave(1, INBOX_0, "after the crash");
+    pair.sync_from(1).await;
+    pair.start(0).await;
+    pair.expect_messages(&[(INBOX_0, "after the crash"), (INBOX_1, "before the crash")])
+        .await;
+}
+
+#[tokio::test]
+async fn deletion_beats_a_move_and_renumbering_undoes_no_move() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "deleted");
+    pair.leave(0, INBOX_1, "heard");
+    pair.sync_from(0).await;
+    pair.diverge(|pair| {
+        pair.remove(0, INBOX_0);
+        pair.rename(0, INBOX_1, OLD_0);
+    })
+    .await;
+    pair.rename(1, INBOX_0, "default/100/Work/msg0000");
+    pair.rename(1, INBOX_1, INBOX_0);
+    pair.sync_from(1).await;
+    pair.start(0).await;
+    pair.expect_messages(&[(OLD_0, "heard")]).await;
+}
+
+#[tokio::test]
+async fn messages_with_equal_texts_stay_two() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "forwarded");
+    pair.leave(0, INBOX_1, "forwarded");
+    pair.expect_messages(&[(INBOX_0, "forwarded"), (INBOX_1, "forwarded")])
+        .await;
+    pair.rename(0, INBOX_0, OLD_0);
+    pair.rename(0, INBOX_1, INBOX_0);
+    pair.expect_messages(&[(INBOX_0, "forwarded"), (OLD_0, "forwarded")])
+        .await;
+    pair.remove(0, INBOX_0);
+    pair.expect_messages(&[(OLD_0, "forwarded")]).await;
+}
+
+#[tokio::test]
+async fn message_left_during_a_drain_reaches_the_new_active() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.promote(1).await;
+    pair.leave(1, INBOX_0, "new");
+    pair.sync_from(1).await;
+    pair.leave(0, INBOX_1, "during the drain");
+    pair.end_drain(0).await;
+    pair.expect_messages(&[(INBOX_0, "new"), (INBOX_1, "during the drain")])
+        .await;
+}
+
+#[tokio::test]
+async fn messages_without_versions_are_not_merged() {
+    let mut pair = Pair::new(VOICEMAIL);
+    pair.leave(0, INBOX_0, "base");
+    pair.leave(1, INBOX_0, "other");
+    pair.start(0).await;
+    pair.promote(0).await;
+    pair.start(1).await;
+    let base = files_of(INBOX_0, "base");
+    pair.expect(&base.each_ref().map(|(name, text)| (&**name, &**text)))
+        .await;
+    assert_eq!(pair.kept(1), ["other", "sound of other"]);
+}
+
+#[tokio::test]
+async fn truncated_message_is_repaired_at_the_start_of_the_active() {
+    let mut pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "one");
+    pair.sync_from(0).await;
+    pair.kill(0).await;
+    pair.write(0, &format!("{INBOX_0}.wav"), "sou");
+    pair.start(0).await;
+    pair.promote(0).await;
+    let whole = files_of(INBOX_0, "one");
+    pair.expect(&whole.each_ref().map(|(name, text)| (&**name, &**text)))
+        .await;
+}
+
+#[tokio::test]
+async fn locked_mailbox_waits_and_only_a_stale_lock_is_removed() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    pair.write(0, "default/100/INBOX/.lock", "");
+    let lock = File::open(pair.path(0, "default/100/INBOX/.lock")).unwrap();
+    lock.set_modified(SystemTime::now() + Duration::from_secs(1))
+        .unwrap();
+    pair.leave(0, INBOX_0, "one");
+    pair.sync_from(0).await;
+    assert_eq!((pair.files(0).len(), pair.files(1).len()), (3, 0));
+    lock.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    pair.expect_messages(&[(INBOX_0, "one")]).await;
+}
+
+#[tokio::test]
+async fn mailbox_on_another_disk_is_followed_and_its_absence_deletes_nothing() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, "../disk/100/INBOX/msg0000", "one");
+    for (link, target) in [
+        ("default/100", "../../disk/100"),
+        ("device/100", "../default/100"),
+    ] {
+        fs::create_dir_all(pair.path(0, link).parent().unwrap()).unwrap();
+        symlink(target, pair.path(0, link)).unwrap();
+    }
+    pair.sync_from(0).await;
+    let copied = pair.files(1);
+    assert_eq!(copied[&format!("{INBOX_0}.txt")], "one");
+    assert_eq!(
+        (copied.len(), &*copied["device/100"]),
+        (3, "-> ../default/100")
+    );
+
+    fs::rename(pair.path(0, "../disk/100"), pair.path(0, "../disk/away")).unwrap();
+    pair.sync_from(0).await;
+    assert!(
+        pair.problem(0, DataProblem::Skipped)
+            .await
+            .unwrap()
+            .contains("default/100")
+    );
+    assert_eq!(pair.files(1), copied);
+}
+
+#[tokio::test]
+async fn shared_volume_is_left_to_the_active() {
+    let mut pair = Pair::new(VOICEMAIL);
+    pair.roots[1] = pair.roots[0].clone();
+    pair.leave(0, INBOX_0, "one");
+    pair.start(0).await;
+    pair.start(1).await;
+    pair.promote(0).await;
+    pair.wait(1, |node| node.store.why_not_replicated().is_some())
+        .await;
+    pair.leave(0, INBOX_1, "two");
+    pair.expect_messages(&[(INBOX_0, "one"), (INBOX_1, "two")])
+        .await;
+    pair.promote(1).await;
+    pair.end_drain(0).await;
+    pair.remove(1, INBOX_1);
+    pair.expect_messages(&[(INBOX_0, "one")]).await;
+    assert_eq!(pair.sent_bytes.get(), 0);
+}
