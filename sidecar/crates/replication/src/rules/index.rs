@@ -209,7 +209,9 @@ impl<V: Value> Index<V> {
             Some(entry) if entry.item.has_version() || is_pending => {
                 let was_deleted =
                     |found: &V| entry.item.is_deleted && found.resembles(&entry.item.value);
+                // What was to be kept aside still is, in its new form.
                 let keeps = is_own
+                    || !V::IS_INLINE && !entry.to_keep().is_empty()
                     || is_newer
                         && origin != Origin::Rollback
                         && !found.as_ref().is_some_and(was_deleted);

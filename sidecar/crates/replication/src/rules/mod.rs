@@ -21,6 +21,8 @@ mod merge;
 mod message;
 mod replica;
 #[cfg(test)]
+mod sample_tests;
+#[cfg(test)]
 mod simulation;
 #[cfg(test)]
 mod tests;

@@ -20,8 +20,8 @@ struct Peer {
     subscription: Option<Subscription>,
     /// The subscription has had its last batch.
     is_caught_up: bool,
-    /// The difference of the digests for which a full listing was last asked.
-    compared: Option<u64>,
+    /// The difference of the digests for which a full listing was last asked, and the position then: at another, conflicts may be decided differently.
+    compared: Option<(u64, Position)>,
     /// The summary that it was last sent on the present stream.
     sent: Option<Summary>,
     /// Serves its subscription.
@@ -46,6 +46,8 @@ pub struct Replica<V> {
     /// Changes that peers are known to have.
     heard: Position,
     last_subscription: (u64, u64),
+    /// Unavailable items that the peers are asked for a last time.
+    asked_again: BTreeSet<Key>,
 }
 
 impl<V: Value> Replica<V> {
@@ -62,6 +64,7 @@ impl<V: Value> Replica<V> {
             is_base: false,
             heard: Position::default(),
             last_subscription: (instance, 0),
+            asked_again: BTreeSet::new(),
         }
     }
 
@@ -177,7 +180,9 @@ impl<V: Value> Replica<V> {
             };
             let difference = summary.digest ^ digest;
             let differs = peer.is_caught_up && summary.position == *position && difference != 0;
-            let compares = differs && peer.compared.replace(difference) != Some(difference);
+            let comparison = differs.then(|| (difference, position.clone()));
+            let compares =
+                differs && std::mem::replace(&mut peer.compared, comparison.clone()) != comparison;
             if peer.subscription.is_none() || compares {
                 has_new_source = true;
                 self.last_subscription.1 += 1;
@@ -316,7 +321,9 @@ impl<V: Value> Replica<V> {
         let own = &self.index.header.position;
         self.active().is_some_and(|(seat, active)| {
             let differs = *own == active.position && self.index.digest() != active.digest;
-            self.peers[&seat].is_caught_up && own.includes(&active.position) && !differs
+            // An active that does not hear this node sends it no items.
+            let is_served = self.peers[&seat].is_caught_up && active.subscription.is_some();
+            is_served && own.includes(&active.position) && !differs
         })
     }
 
@@ -327,8 +334,10 @@ impl<V: Value> Replica<V> {
     }
 
     /// On the active, gives up on contents that no node has, once all were asked: what the disk has takes their place. Items of which it has nothing are
-    /// deleted only with `deletes`, since their disks may come back.
+    /// deleted only with `deletes`, since their disks may come back. A standby may have stored a content after it was asked, so this takes two calls: the
+    /// first has them asked again.
     pub fn give_up_unavailable(&mut self, deletes: bool) {
+        let asked_again = std::mem::take(&mut self.asked_again);
         if !self.index.is_active() || self.unheard().next().is_some() {
             return;
         }
@@ -339,8 +348,14 @@ impl<V: Value> Replica<V> {
                 .get(&key)
                 .and_then(|entry| entry.stored())
                 .cloned();
-            if stored.is_some() || deletes {
+            if stored.is_none() && !deletes {
+                continue;
+            }
+            if asked_again.contains(&key) {
                 self.index.write(&key, stored);
+            } else {
+                self.index.backlog.push(key.clone());
+                self.asked_again.insert(key);
             }
         }
     }

@@ -145,6 +145,15 @@ fn a_standby_is_durable_once_it_has_stored_the_content() {
 }
 
 #[test]
+fn a_standby_that_the_active_does_not_hear_is_not_level() {
+    let [mut a, mut b, _] = nodes_with_item(Kind::Files);
+    exchange(&mut a, &mut b);
+    a.replica.on_stream_ended(b.seat);
+    a.send(&mut b);
+    assert!(!b.replica.is_level_with_active());
+}
+
+#[test]
 fn what_a_returning_node_alone_has_reaches_all_through_the_active() {
     let [mut a, mut b, mut c] = nodes(Kind::Voicemail);
     a.find(0, Some(1));
@@ -276,14 +285,34 @@ fn a_full_listing_goes_on_while_old_tombstones_are_dropped() {
     assert!(b.replica.is_level_with_active());
 }
 
-#[test]
-fn a_comparison_that_was_cut_off_is_made_again() {
-    let [mut a, mut b, _] = nodes_with_item(Kind::Files);
-    b.replica.index = Index::new(b.replica.index.header.clone(), 0);
-    // The same position with other items, as after two actives have decided a conflict differently.
+/// The same position with other items, as after two actives have decided a conflict differently.
+fn nodes_that_differ() -> [Node; 2] {
+    let [a, mut b, _] = nodes_with_item(Kind::Files);
     let mut other = a.replica.index.get(&key(0)).unwrap().clone();
     other.item.is_deleted = true;
     b.replica.index.load(&key(0), other);
+    [a, b]
+}
+
+#[test]
+fn a_comparison_that_changed_nothing_is_made_again_at_the_next_position() {
+    let [mut a, mut b] = nodes_that_differ();
+    while let Some(mut message) = b.next_message(&a) {
+        if let Some(batch) = &mut message.batch {
+            (batch.items, batch.range) = (Vec::new(), None);
+        }
+        a.replica.on_message(b.seat, message);
+        a.send(&mut b);
+    }
+    assert_ne!(a.wanted(0), b.wanted(0));
+    a.find(1, Some(3));
+    exchange(&mut a, &mut b);
+    assert_eq!(a.wanted(0), b.wanted(0));
+}
+
+#[test]
+fn a_comparison_that_was_cut_off_is_made_again() {
+    let [mut a, mut b] = nodes_that_differ();
     let compares = |message: &Message<Value>| {
         let subscription = message.summary.subscription.as_ref();
         subscription.is_some_and(|subscription| subscription.since.is_none())
@@ -335,6 +364,16 @@ fn without_versions_a_standbys_message_is_set_aside_and_its_file_stays() {
         exchange(&mut a, &mut b);
         assert_eq!((a.wanted(0), b.wanted(0), b.kept), (None, wanted, kept));
     }
+}
+
+#[test]
+fn a_message_that_is_moved_before_it_is_set_aside_is_still_kept() {
+    let [mut a, mut b, _] = nodes(Kind::Voicemail);
+    b.find(0, Some(1));
+    exchange_indexes(&mut a, &mut b);
+    b.find(0, Some(2));
+    b.apply();
+    assert_eq!(b.kept, [2]);
 }
 
 #[test]
@@ -394,16 +433,20 @@ fn a_node_is_not_durable_to_a_peer_that_it_has_not_asked_for_a_content() {
 }
 
 #[test]
-fn the_active_gives_up_on_a_content_only_with_all_nodes_present() {
+fn the_active_gives_up_on_a_content_only_after_asking_all_nodes_again() {
     let [mut a, mut b, mut c] = nodes_with_item(Kind::Files);
     a.find_as(0, None, Origin::Damage);
     exchange_indexes(&mut a, &mut b);
-    a.fail_to_fetch();
-    a.replica.give_up_unavailable(true);
-    assert_eq!(a.wanted(0), Some(1));
+    for _ in 0..2 {
+        a.fail_to_fetch();
+        a.replica.give_up_unavailable(true);
+    }
     exchange_indexes(&mut a, &mut c);
-    a.fail_to_fetch();
-    a.replica.give_up_unavailable(true);
+    for _ in 0..2 {
+        assert_eq!(a.wanted(0), Some(1));
+        a.fail_to_fetch();
+        a.replica.give_up_unavailable(true);
+    }
     assert_eq!(a.wanted(0), None);
 }
 

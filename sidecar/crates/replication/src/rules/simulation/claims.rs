@@ -1,7 +1,7 @@
 //! Compares what a node says of its peers with their real state at the time of their last message.
 
 use super::content::{Content, ITEMS, Indexed, item_of, key};
-use super::disk::Writer;
+use super::disk::{Place, Writer};
 use super::ledger::{Exemption, Ledger, Promise, Set};
 use super::node::Node;
 use crate::rules::item::Item;
@@ -37,9 +37,12 @@ impl Truth {
             })
         };
         let is_unseen = |item: &usize| {
-            let place = node.disk.flushed.places[*item];
-            matches!(place.writer, Writer::Asterisk(write) if !ledger.committed.has(write))
-                && place.content != node.disk.data.places[*item].content
+            let places = [
+                node.disk.flushed.places[*item],
+                node.disk.data.places[*item],
+            ];
+            let is_new = |place: &Place| matches!(place.writer, Writer::Asterisk(write) if !ledger.committed.has(write));
+            places[0].content != places[1].content && places.iter().any(is_new)
         };
         Self {
             items: std::array::from_fn(held),
@@ -121,7 +124,7 @@ fn check_has(
     what: impl FnOnce() -> String,
 ) {
     if truth.is_behind(item, version, ledger) {
-        let exemption = ledger.why_undone(item, version, truth.live(item));
+        let exemption = ledger.why_undone(item, version);
         ledger.excuse(exemption, Promise::ClaimsAreTrue, what);
     }
 }

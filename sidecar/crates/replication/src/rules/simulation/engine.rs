@@ -6,9 +6,9 @@ use super::disk::{Place, Writer};
 use super::ledger::{Exemption, Promise};
 use super::mutation::{Rule, holds};
 use super::network::{Event, State};
-use super::node::Phase;
+use super::node::{Fetch, Phase};
 use super::world::World;
-use crate::rules::{Entry, Obstacle, StoreState};
+use crate::rules::{Entry, Key, Obstacle, StoreState};
 
 impl<const IS_INLINE: bool> World<IS_INLINE> {
     /// Runs a node's next phase, with at most `budget` messages of each peer, or items. Returns whether it did anything.
@@ -19,8 +19,11 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             Phase::Receive if node.holds_data => (Phase::Scan, self.receive(seat, budget)),
             Phase::Receive => (Phase::Send, self.receive(seat, budget)),
             Phase::Scan => {
-                node.scan(&mut self.ledger);
-                (Phase::FlushScanned, false)
+                let is_resumed = !node.sidecar().unread.is_empty();
+                (
+                    Phase::FlushScanned,
+                    node.scan(budget, &mut self.ledger) || is_resumed,
+                )
             }
             Phase::FlushScanned => {
                 node.flush(&mut self.ledger);
@@ -58,7 +61,12 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let is_writing = node.is_writing;
         node.sidecar().saw_writing = is_writing;
         let drains = is_writing && holds(Rule::DrainOriginates);
-        node.sidecar().replica.on_role(epoch, drains, timeline);
+        let sidecar = node.sidecar();
+        let was_writing = sidecar.replica.is_writing();
+        sidecar.replica.on_role(epoch, drains, timeline);
+        if was_writing != sidecar.replica.is_writing() {
+            sidecar.unread.clear();
+        }
         node.record_base(ledger);
         let mut is_busy = false;
         for (from, streams) in self.streams.iter_mut().enumerate() {
@@ -92,34 +100,82 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
     }
 
     fn apply(&mut self, seat: usize, budget: usize) -> bool {
-        let backlog = &mut self.nodes[seat].sidecar().replica.index.backlog;
-        backlog.retry(Obstacle::Failed);
-        let keys = std::iter::from_fn(|| backlog.pop()).take(budget);
-        let items: Vec<usize> = keys.map(|key| item_of(&key)).collect();
-        for item in &items {
-            self.apply_item(seat, *item);
+        let sidecar = self.nodes[seat].sidecar();
+        if !sidecar.replica.is_loaded() {
+            return false;
         }
-        !items.is_empty()
+        sidecar.replica.index.backlog.retry(Obstacle::Failed);
+        let fetches = std::mem::take(&mut sidecar.fetches);
+        for fetch in &fetches {
+            self.install(seat, fetch);
+        }
+        let backlog = &mut self.nodes[seat].sidecar().replica.index.backlog;
+        let keys: Vec<Key> = std::iter::from_fn(|| backlog.pop()).take(budget).collect();
+        for key in &keys {
+            let entry = self.nodes[seat]
+                .index()
+                .get(key)
+                .expect("a pending item has an entry");
+            let is_here = |wanted: &Content| {
+                entry
+                    .stored()
+                    .is_some_and(|stored| stored.0.supplies(*wanted))
+            };
+            let wanted = entry.wanted().map(|wanted| wanted.0);
+            match wanted.filter(|wanted| !IS_INLINE && !is_here(wanted)) {
+                Some(content) => self.fetch(seat, item_of(key), content),
+                None => self.store(seat, item_of(key)),
+            }
+        }
+        !keys.is_empty() || !fetches.is_empty()
     }
 
-    fn apply_item(&mut self, seat: usize, item: usize) {
+    fn fetch(&mut self, seat: usize, item: usize, content: Content) {
+        let sources = self.nodes[seat].sidecar().replica.sources();
+        let answers = |source: &usize| self.can_connect(seat, *source);
+        let supplies = |source: &usize| answers(source) && self.supplies(*source, item, content);
+        let answer = if sources.iter().any(supplies) {
+            Ok(())
+        } else if sources.iter().all(answers) {
+            Err(Obstacle::Unavailable)
+        } else {
+            Err(Obstacle::Failed)
+        };
+        self.ledger
+            .note(|| format!("{seat} asks {sources:?} for {content:?}: {answer:?}"));
+        self.nodes[seat].sidecar().fetches.push(Fetch {
+            item,
+            content,
+            sources: sources.into_iter().collect(),
+            answer,
+        });
+    }
+
+    fn install(&mut self, seat: usize, fetch: &Fetch) {
+        let (sidecar, key) = (self.nodes[seat].sidecar(), key(fetch.item));
+        let index = &mut sidecar.replica.index;
+        let pending = index.get(&key).filter(|entry| entry.is_pending());
+        if pending.and_then(Entry::wanted) != Some(&Indexed(fetch.content)) {
+            return;
+        }
+        if let Err(obstacle) = fetch.answer {
+            sidecar.asked[fetch.item] = fetch.sources;
+            return index.defer(&key, obstacle);
+        }
+        sidecar.fetched += u64::from(index.is_active());
+        self.store(seat, fetch.item);
+    }
+
+    /// Makes the disk match a pending item, unless it has changed since the scan.
+    fn store(&mut self, seat: usize, item: usize) {
         let (node, key) = (&mut self.nodes[seat], key(item));
         let entry = node.index().get(&key).expect("a pending item has an entry");
         let (stored, wanted) = (entry.stored().copied(), entry.wanted().copied());
-        let to_keep = entry.to_keep().to_vec();
-        // A store looks at an item before it replaces it.
+        let (to_keep, content) = (entry.to_keep().to_vec(), wanted.map(|wanted| wanted.0));
         if node.disk.data.places[item].content.map(Indexed) != stored {
             let origin = node.sidecar().replica.origin();
             return node.observe(item, origin, &mut self.ledger);
         }
-        let is_here = |wanted: Content| stored.is_some_and(|stored| stored.0.supplies(wanted));
-        if let Some(Indexed(content)) = wanted.filter(|wanted| !IS_INLINE && !is_here(wanted.0))
-            && let Err(obstacle) = self.fetch(seat, item, content)
-        {
-            let index = &mut self.nodes[seat].sidecar().replica.index;
-            return index.defer(&key, obstacle);
-        }
-        let (node, content) = (&mut self.nodes[seat], wanted.map(|wanted| wanted.0));
         if holds(Rule::KeepOnConflict) {
             let whole = to_keep.iter().filter(|value| !value.0.is_truncated);
             node.disk.data.kept |= whole.map(|value| value.0.write).collect();
@@ -131,25 +187,6 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         index.on_written(&key, wanted, &to_keep);
         let note = || format!("{seat} stores {key:?} = {content:?}, and keeps {to_keep:?}");
         self.ledger.note(note);
-    }
-
-    fn fetch(&mut self, seat: usize, item: usize, wanted: Content) -> Result<(), Obstacle> {
-        let sources = self.nodes[seat].sidecar().replica.sources();
-        let answers = |source: &usize| self.can_connect(seat, *source);
-        let mut answering = sources.iter().copied().filter(answers);
-        let is_supplied = answering.any(|source| self.supplies(source, item, wanted));
-        if !is_supplied && !sources.iter().all(answers) {
-            return Err(Obstacle::Failed);
-        }
-        let sidecar = self.nodes[seat].sidecar();
-        if is_supplied {
-            sidecar.fetched += u64::from(sidecar.replica.index.is_active());
-            return Ok(());
-        }
-        sidecar.asked[item] = sources.iter().copied().collect();
-        let note = || format!("{seat} asks {sources:?} for {wanted:?} in vain");
-        self.ledger.note(note);
-        Err(Obstacle::Unavailable)
     }
 
     fn supplies(&self, seat: usize, item: usize, wanted: Content) -> bool {
@@ -178,8 +215,14 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         truth.is_some()
     }
 
-    /// The engine gives up only when all peers have been connected for a while, so this waits until nothing else happens.
+    /// The first call has the peers asked again.
     pub fn give_up(&mut self, deletes: bool) {
+        self.call_give_up(deletes);
+        self.call_give_up(deletes);
+    }
+
+    /// The engine gives up only when all peers have been connected for a while, so this waits until nothing else happens.
+    fn call_give_up(&mut self, deletes: bool) {
         let seats = 0..self.nodes.len();
         let is_connected = |active: &usize| {
             let mut peers = seats.clone().filter(|peer| peer != active);

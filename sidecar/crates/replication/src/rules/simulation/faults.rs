@@ -157,7 +157,9 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         // Where Asterisk may have written since the last scan, nobody can tell damage from a write. Only files that are missing at a start are repaired.
         let committed = node.disk.index.as_ref().map(|file| &file.header);
         let was_writing = committed.is_some_and(|header| header.is_writing);
-        let is_watched = node.sidecar.is_some() && node.index().header.is_writing;
+        let is_watched = node.sidecar.as_ref().is_some_and(|sidecar| {
+            sidecar.replica.is_writing() || sidecar.replica.index.header.is_writing
+        });
         if node.is_writing || is_watched || IS_INLINE && was_writing {
             return;
         }
@@ -239,6 +241,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             node.sidecar().replica.forget_versions(trusts_disk);
             node.disk.forget(Exemption::NoVersions);
             node.has_forgotten = true;
+            node.sidecar().unread.clear();
             // What a drain writes around that time is data without versions.
             let sidecar = node.sidecar();
             (sidecar.instance, sidecar.is_watching) = (self.random.u64(..), false);

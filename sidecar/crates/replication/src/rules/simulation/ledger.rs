@@ -225,25 +225,25 @@ impl Ledger {
         versions.filter(|(_, made)| made.is_committed)
     }
 
-    /// Why a version may have given way to one that it was made from: to `ancestor`, or with `None` to a deletion.
-    pub fn why_undone(&self, item: usize, at: usize, ancestor: Option<usize>) -> Option<Exemption> {
-        let (versions, made) = (&self.versions[item], &self.versions[item][at]);
-        let is_rival = |(other, rival): (usize, &Made)| {
-            other != at && !made.ancestors.has(other) && !rival.ancestors.has(at)
+    /// Whether another version was made apart from this one: neither from it, nor before it.
+    pub fn has_rival(&self, item: usize, at: usize) -> bool {
+        let ancestors = self.versions[item][at].ancestors;
+        let mut others = self.committed(item).filter(|(other, _)| *other != at);
+        others.any(|(other, made)| !ancestors.has(other) && !made.ancestors.has(at))
+    }
+
+    /// Why a version, or a later one that stood for it, may have given way to one that it was made from.
+    pub fn why_undone(&self, item: usize, at: usize) -> Option<Exemption> {
+        let versions = &self.versions[item];
+        let has_forgotten = |made: &Made| {
+            let mut ancestors = (0..at).filter(|other| made.ancestors.has(*other));
+            ancestors.any(|other| !made.version.descends_from(&versions[other].version))
         };
-        let is_forgotten = |other: usize| {
-            let is_meant =
-                ancestor.map_or(versions[other].content.is_none(), |meant| meant == other);
-            is_meant
-                && made.ancestors.has(other)
-                && !made.version.descends_from(&versions[other].version)
-        };
-        if self.committed(item).any(is_rival) {
-            Some(Exemption::ConflictLost)
-        } else {
-            (0..at)
-                .any(is_forgotten)
-                .then_some(Exemption::AncestorForgotten)
+        if self.has_rival(item, at) {
+            return Some(Exemption::ConflictLost);
         }
+        let later = versions.iter().filter(|made| made.ancestors.has(at));
+        let is_forgotten = later.chain([&versions[at]]).any(has_forgotten);
+        is_forgotten.then_some(Exemption::AncestorForgotten)
     }
 }

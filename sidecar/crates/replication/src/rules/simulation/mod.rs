@@ -25,12 +25,12 @@
 //! | `DisksGone` | A write is lost | Each disk that had flushed it was emptied, damaged or restored |
 //! | `ReplacedBeforeStored` | A write is lost | A later version was made from it, on a node whose index knew it before its disk did |
 //! | `MessageDeleted` | A move or restore is lost | Another node deleted the message, and a deletion wins |
-//! | `LoserOfPrunedDeletion` | The loser of a conflict is deleted, not kept | The winner's tombstone was dropped after the active had decided and before the loser's node heard of it |
+//! | `LoserOfPrunedDeletion` | The loser of a conflict is deleted, not kept | The item's tombstone was dropped after the active had decided and before the loser's node heard of it |
 //! | `WrittenOnRollback` | A write is lost | It went into restored data before the first scan, which cannot tell it from the snapshot |
 //! | `NeverCommitted` | What was deleted or overwritten returns | No index committed that change: it looks like damage, or its disk is gone |
 //! | `IndexesGone` | The same | Each index that knew the change was lost, restored or forgot its versions |
 //! | `ConflictLost` | The same | The change lost against one made apart from it, and different actives decided differently |
-//! | `AncestorForgotten` | The same | The new version does not name the old one (too many timelines, or a dropped tombstone), and came without a position: a conflict |
+//! | `AncestorForgotten` | The same | The new version does not name an old one (too many timelines, or a dropped tombstone), and came without a position: a conflict |
 //! | `MoveAfterPruning` | A deleted message returns | It was moved on another node, which came back after the tombstone was dropped |
 //! | `MessageRestored` | The same | It was restored on a node that did not know this deletion |
 //! | `NoVersions` | Old data gets a new version | A node without versions served, and its data is the base |

@@ -33,14 +33,15 @@ pub fn holds(rule: Rule) -> bool {
     DROPPED.get() != Some(rule)
 }
 
+/// The search begins at a seed that has shown it before, which only saves time.
 #[track_caller]
-fn assert_breaks(rule: Rule, promise: Promise) {
+fn assert_breaks(rule: Rule, promise: Promise, first_seed: u64) {
     DROPPED.set(Some(rule));
     let breaks = |seed: &u64| {
         let violations = world::run(*seed, false).violations;
         violations.iter().any(|(broken, _)| *broken == promise)
     };
-    let seed = (0..2_000).find(breaks);
+    let seed = (first_seed..first_seed + 10_000).find(breaks);
     DROPPED.set(None);
     let seed = seed.unwrap_or_else(|| panic!("{rule:?} can be dropped unnoticed"));
     println!("without {rule:?}, seed {seed} breaks {promise:?}");
@@ -49,50 +50,50 @@ fn assert_breaks(rule: Rule, promise: Promise) {
 
 #[test]
 fn without_merging_a_demoted_nodes_writes_are_missing() {
-    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect);
+    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect, 5);
 }
 
 #[test]
 fn without_versions_for_a_drain_its_writes_are_missing() {
-    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect);
+    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect, 1);
 }
 
 #[test]
 fn with_epochs_as_timelines_writes_are_lost() {
-    assert_breaks(Rule::FreshTimelines, Promise::NothingLost);
+    assert_breaks(Rule::FreshTimelines, Promise::NothingLost, 63);
 }
 
 #[test]
 fn without_inferred_deletions_items_return() {
-    assert_breaks(Rule::InferDeletions, Promise::NothingReturns);
+    assert_breaks(Rule::InferDeletions, Promise::NothingReturns, 222);
 }
 
 #[test]
 fn if_a_standby_may_delete_its_damage_spreads() {
-    assert_breaks(Rule::OnlyServingNodesDelete, Promise::OnlyWritesTravel);
+    assert_breaks(Rule::OnlyServingNodesDelete, Promise::OnlyWritesTravel, 4);
 }
 
 #[test]
 fn without_repair_a_standby_stays_different() {
-    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual);
+    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual, 2);
 }
 
 #[test]
 fn without_the_marker_a_restored_snapshot_spreads() {
-    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel);
+    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 44);
 }
 
 #[test]
 fn without_flushing_a_standby_is_not_durable() {
-    assert_breaks(Rule::FlushBeforeCommit, Promise::ClaimsAreTrue);
+    assert_breaks(Rule::FlushBeforeCommit, Promise::ClaimsAreTrue, 0);
 }
 
 #[test]
 fn without_keeping_a_conflict_loses_a_write() {
-    assert_breaks(Rule::KeepOnConflict, Promise::NothingLost);
+    assert_breaks(Rule::KeepOnConflict, Promise::NothingLost, 2);
 }
 
 #[test]
 fn if_a_move_may_win_a_deleted_message_returns() {
-    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns);
+    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns, 833);
 }

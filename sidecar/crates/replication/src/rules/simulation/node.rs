@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::claims::Truth;
-use super::content::{ITEMS, Indexed, key};
+use super::content::{Content, ITEMS, Indexed, key};
 use super::disk::{Disk, IndexFile, Writer};
 use super::ledger::{Exemption, Ledger, Promise, Set};
 use super::mutation::{Rule, holds};
 use crate::rules::index::Limits;
-use crate::rules::{Entry, Header, Index, Key, Origin, Replica};
+use crate::rules::{Entry, Header, Index, Key, Obstacle, Origin, Replica};
 
 /// What the engine does next. Asterisk can write, and the node can crash, between any two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,14 @@ pub enum Phase {
     Send,
 }
 
+/// A content that the sources were asked for.
+pub struct Fetch {
+    pub item: usize,
+    pub content: Content,
+    pub sources: Set,
+    pub answer: Result<(), Obstacle>,
+}
+
 pub struct Sidecar<const IS_INLINE: bool> {
     pub instance: u64,
     pub replica: Replica<Indexed<IS_INLINE>>,
@@ -37,6 +45,12 @@ pub struct Sidecar<const IS_INLINE: bool> {
     pub is_watching: bool,
     /// Items that others have changed since the last scan.
     pub unscanned: Set,
+    /// Items that the present scan has yet to read.
+    pub unread: Vec<usize>,
+    /// How far the first scan may trust the data.
+    first_origin: Option<Origin>,
+    /// The answers are taken in the next loop.
+    pub fetches: Vec<Fetch>,
     pub fetched: u64,
     /// For each item, the seats that were last asked for its content in vain.
     pub asked: [Set; ITEMS],
@@ -87,6 +101,9 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             saw_writing: false,
             is_watching: false,
             unscanned: Set::default(),
+            unread: Vec::new(),
+            first_origin: None,
+            fetches: Vec::new(),
             fetched: 0,
             asked: Default::default(),
             heard: BTreeMap::new(),
@@ -100,7 +117,6 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         }
     }
 
-    /// How far the first scan may trust the data.
     fn read_marker(&mut self) -> Origin {
         let marker = self.disk.data.marker;
         let header = &mut self.sidecar().replica.index.header;
@@ -124,19 +140,39 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         }
     }
 
-    pub fn scan(&mut self, ledger: &mut Ledger) {
-        let mut origin = self.sidecar().replica.origin();
-        if !self.sidecar().replica.is_loaded() {
-            origin = origin.min(self.read_marker());
-        }
-        if origin != Origin::Damage || holds(Rule::RepairOnStandby) {
-            (0..ITEMS).for_each(|item| self.observe(item, origin, ledger));
+    /// Reads up to `budget` items; returns whether the scan has to go on.
+    pub fn scan(&mut self, budget: usize, ledger: &mut Ledger) -> bool {
+        if self.sidecar().first_origin.is_none() {
+            self.sidecar().first_origin = Some(self.read_marker());
         }
         let sidecar = self.sidecar();
+        let limit = sidecar
+            .first_origin
+            .filter(|_| !sidecar.replica.is_loaded());
+        let origin = sidecar
+            .replica
+            .origin()
+            .min(limit.unwrap_or(Origin::Service));
+        if sidecar.unread.is_empty() {
+            sidecar.unread.extend(0..ITEMS);
+        }
+        for _ in 0..budget {
+            let Some(item) = self.sidecar().unread.pop() else {
+                break;
+            };
+            if origin != Origin::Damage || holds(Rule::RepairOnStandby) {
+                self.observe(item, origin, ledger);
+            }
+            self.sidecar().unscanned.remove(item);
+        }
+        let sidecar = self.sidecar();
+        if !sidecar.unread.is_empty() {
+            return true;
+        }
         sidecar.replica.on_scanned(true);
         sidecar.is_watching = sidecar.saw_writing;
-        sidecar.unscanned = Set::default();
         self.record_base(ledger);
+        false
     }
 
     /// Gives the index what the disk has, and checks that exactly Asterisk's writes get versions.
@@ -255,7 +291,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
     /// Returns whether anything had changed.
     pub fn commit(&mut self, ledger: &mut Ledger) -> bool {
         let sidecar = self.sidecar.as_mut().expect("the sidecar runs");
-        sidecar.may_mark = true;
+        sidecar.may_mark = sidecar.replica.is_loaded();
         let index = &mut sidecar.replica.index;
         let is_current = |file: &IndexFile<IS_INLINE>| file.header == index.header;
         if index.uncommitted().len() == 0 && self.disk.index.as_ref().is_some_and(is_current) {

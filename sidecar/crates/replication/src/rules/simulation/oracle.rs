@@ -82,7 +82,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
                 Err(exemption) if !made.ancestors.has(last) => Some(exemption),
                 // An index that was lost had given the same write another version.
                 Ok(_) if !made.ancestors.has(last) => Some(Exemption::NoVersions),
-                _ => ledger.why_undone(item, at, Some(last)),
+                _ => ledger.why_undone(item, at),
             })
             .collect();
         if verdicts.is_empty()
@@ -160,7 +160,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         };
         if writes().next().is_some() && deletions().all(|(at, _)| is_followed(at)) {
             let was_deleted = deletions().next().is_some();
-            let exemption = writes().find_map(|(at, _)| ledger.why_undone(item, at, None));
+            let exemption = writes().find_map(|(at, _)| ledger.why_undone(item, at));
             let what = || format!("{:?} is absent", key(item));
             self.ledger.excuse(
                 exemption.filter(|_| was_deleted),
@@ -207,13 +207,16 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let others = || ledger.committed(item).filter(|(at, _)| !own.has(*at));
         let deletions =
             || others().filter(|(_, made)| made.content.is_none() && !is_followed(made));
+        let is_loser = ledger
+            .committed(item)
+            .any(|(at, _)| own.has(at) && ledger.has_rival(item, at));
         if !owed.has(write) {
             Some(Exemption::DisksGone)
         } else if others().any(|(_, made)| made.ancestors & own != Set::default()) {
             Some(Exemption::ReplacedBeforeStored)
         } else if self.kind == Kind::Voicemail && deletions().next().is_some() {
             Some(Exemption::MessageDeleted)
-        } else if own != Set::default() && deletions().any(|(_, made)| made.is_pruned) {
+        } else if is_loser && others().any(|(_, made)| made.is_pruned) {
             Some(Exemption::LoserOfPrunedDeletion)
         } else {
             ledger

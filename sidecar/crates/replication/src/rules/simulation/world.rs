@@ -25,12 +25,15 @@ pub struct World<const IS_INLINE: bool> {
     pub epoch: u64,
     pub ledger: Ledger,
     limits: Limits,
+    deletion_percent: u8,
+    /// Whether an item is made more than once. A message is only by a restore.
+    recreates: bool,
 }
 
 /// Runs the history of a seed.
 pub fn run(seed: u64, is_traced: bool) -> Ledger {
-    let mut random = Rng::with_seed(seed);
-    match [Kind::AstDb, Kind::Files, Kind::Voicemail][random.usize(..3)] {
+    let random = Rng::with_seed(seed);
+    match [Kind::AstDb, Kind::Files, Kind::Voicemail][(seed % 3) as usize] {
         Kind::AstDb => World::<true>::new(random, Kind::AstDb, is_traced).run(),
         kind => World::<false>::new(random, kind, is_traced).run(),
     }
@@ -69,6 +72,8 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             .note(|| format!("{kind:?} on {count} nodes, of which {voters} only vote; {limits:?}"));
         let streams = |_| (0..count).map(|_| Stream::default()).collect();
         Self {
+            deletion_percent: random.u8(15..50),
+            recreates: kind != Kind::Voicemail || random.u8(..3) == 0,
             random,
             kind,
             nodes: (0..count).map(node).collect(),
@@ -106,7 +111,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
     fn step(&mut self) {
         let (seat, other) = (self.any_seat(), self.any_seat());
         let is_running = self.nodes[seat].sidecar.is_some();
-        let budget = self.random.usize(1..=ITEMS);
+        let budget = self.random.usize(1..=2 * ITEMS);
         match self.random.u8(..100) {
             0..16 => self.write(self.active.unwrap_or(seat)),
             16..22 => self.write(seat),
@@ -150,11 +155,9 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
     fn write(&mut self, seat: usize) {
         let (node, item) = (&self.nodes[seat], self.random.usize(..ITEMS));
         let before = node.disk.data.places[item].content;
-        // A message exists once; it is made again only by a restore.
-        let is_restore = self.kind == Kind::Voicemail
-            && before.is_none()
-            && self.ledger.writes.iter().any(|write| write.item == item);
-        if !node.is_writing || is_restore && self.random.u8(..4) > 0 {
+        let is_again =
+            before.is_none() && self.ledger.writes.iter().any(|write| write.item == item);
+        if !node.is_writing || is_again && !self.recreates {
             return;
         }
         let is_unseen_creation = |old: Content| {
@@ -169,7 +172,8 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         }) else {
             return;
         };
-        let content = (before.is_none() || self.random.u8(..5) < 3).then_some(new);
+        let content =
+            (before.is_none() || self.random.u8(..100) >= self.deletion_percent).then_some(new);
         self.nodes[seat].disk.data.overwritten |= before.iter().map(|old| old.write).collect();
         self.change(seat, item, Place::new(content, Writer::Asterisk(new.write)));
         self.ledger.note(|| {
