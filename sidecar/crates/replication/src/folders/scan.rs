@@ -238,8 +238,13 @@ impl FolderStore {
         if is_due(self.schedule.full_scan_at, UNWATCHED_SCAN_INTERVAL)
             && self.schedule.background.is_empty()
         {
+            let interval = if self.schedule.is_unwatched {
+                UNWATCHED_SCAN_INTERVAL
+            } else {
+                FULL_SCAN_INTERVAL
+            };
             (self.schedule.full_scan_at, self.schedule.full_scan_cost) =
-                (now.after(FULL_SCAN_INTERVAL), Duration::ZERO);
+                (now.after(interval), Duration::ZERO);
             for root in 0..self.roots.len() {
                 if self.roots[root].max_origin == Origin::Service {
                     self.renew_marker(index, root);
