@@ -248,7 +248,7 @@ impl Store {
             return Err(ErrorKind::CrossesDevices.into());
         }
         let space = self.disk_space();
-        if space.is_some_and(|space| space.free_bytes < space.reserve() + cost) {
+        if space.is_some_and(|space| space.free_bytes < MIN_FREE_BYTES + cost) {
             return Err(ErrorKind::StorageFull.into());
         }
         self.copied = (minute, copied);
