@@ -1,6 +1,7 @@
 //! Registrations, AstDB, voicemail and recordings outlive their node.
 
 mod backup;
+mod backup_folders;
 mod call_records;
 mod damage;
 mod moves;
@@ -8,3 +9,4 @@ mod pins;
 mod replication;
 mod runtime_state;
 mod status;
+mod trash;
