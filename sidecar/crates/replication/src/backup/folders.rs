@@ -9,7 +9,7 @@ use pbx_crds::sidecar_config::AsteriskConfig;
 
 use super::entry::{DANGLING_LINK, Entry, why_unreadable};
 use super::format::{LeftOut, SPOOL_DIR};
-use crate::disk::is_reserved;
+use crate::disk::{KEPT_DIR, is_reserved};
 
 /// Announcements, music and scripts are here, and are small. What grows with the calls is in the spool or among the logs.
 const LIB_DIR: &str = "/var/lib/asterisk";
@@ -19,8 +19,6 @@ const ALL: &str = "all";
 const MAX_NAMES: usize = 64;
 /// Folders of the spool that are in every archive anyway, or whose files Asterisk consumes at once.
 const EXCLUDED_FOLDERS: [&str; 3] = ["voicemail", "outgoing", "tmp"];
-/// Where replication puts what it has set aside.
-const KEPT_DIR: &str = "pbx-ha-kept";
 
 /// Parses a comma-separated list of names and absolute paths; none if one is not allowed.
 pub fn parse_include(names: &str) -> Option<Vec<String>> {

@@ -25,12 +25,6 @@ pub enum StoreError {
     /// The file changed during the operation.
     #[error("{} was changed while it was read", .0.display())]
     Changed(PathBuf),
-    /// The peer sent invalid data.
-    #[error("a peer sent a mailbox with invalid paths: run the same version on all nodes")]
-    InvalidPath,
-    /// This node is active, so its files must not be replaced.
-    #[error("this node serves by now")]
-    IsActive,
     /// Nothing is written through a link within the voicemail folder.
     #[error("{} is a link to another mailbox or context: remove it, and restore again", .0.display())]
     Alias(PathBuf),
