@@ -5,6 +5,7 @@ use std::net::SocketAddrV4;
 use std::thread::sleep;
 use std::time::Duration;
 
+use pbx_crds::copies::DATA_RESET;
 use pbx_crds::status::AsteriskState;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
@@ -156,4 +157,24 @@ fn phone_that_moved_is_called_once_the_node_that_knows_it_returns() {
     })
     .unwrap();
     hosts.wait_metrics(&everywhere, SHORT_TIMEOUT).unwrap();
+}
+
+#[test]
+fn node_whose_astdb_was_deleted_reports_that_and_is_ready() {
+    let mut hosts = BareHosts::start_with(settings("dbreset")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let (standby, _) = others(active);
+    forward(&hosts, active, "saved");
+    wait_forward(&hosts, standby, "saved");
+    hosts.shut_down(standby).unwrap();
+    fs::remove_file(hosts.astdb(standby)).unwrap();
+    hosts.boot(standby).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let report = hosts.report(standby).unwrap();
+    let problems = report.data_problems.iter();
+    let problems: Vec<_> = problems.map(|one| (&*one.name, &*one.reason)).collect();
+    assert_eq!(problems, [("astdb", DATA_RESET)]);
+    assert_eq!(report.problem.unwrap().reason, DATA_RESET);
+    let metrics = hosts.metrics(standby).unwrap();
+    assert!(metrics.contains("pbxha_data_problems{reason=\"DataReset\"} 1"));
 }
