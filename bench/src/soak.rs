@@ -127,13 +127,13 @@ fn monitor(hosts: &BareHosts, length: Duration) -> Result<(Counters, u64)> {
 }
 
 /// One busy-looping thread per core.
-struct Load {
+pub(crate) struct Load {
     is_over: Arc<AtomicBool>,
     workers: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let is_over = Arc::new(AtomicBool::new(false));
         let workers = (0..cores).map(|_| {
@@ -150,7 +150,7 @@ impl Load {
         }
     }
 
-    fn end(self) {
+    pub(crate) fn end(self) {
         self.is_over.store(true, Ordering::Relaxed);
         for worker in self.workers {
             worker.join().expect("a loop does not panic");

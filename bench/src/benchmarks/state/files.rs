@@ -1,14 +1,16 @@
 //! Voicemail and recordings.
 
 use std::fs::{self, File};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::Result;
 use pbx_tests::bare_hosts::{BareHosts, TEN_THOUSAND_KEYS};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::failover::cost::processor_time;
 use pbx_tests::measure::median;
 use pbx_tests::packages::{self, PackageSet};
 use pbx_tests::progress::output_of;
@@ -17,6 +19,7 @@ use pbx_tests::spool::{differing, leave_messages, noise, record, spool};
 use super::WAIT_TIMEOUT;
 use super::hosts::start;
 use crate::benchmarks::measured::{Values, count};
+use crate::soak::Load;
 
 const RSYNC: PackageSet = PackageSet {
     purpose: "rsync, to compare with",
@@ -81,6 +84,81 @@ pub(super) fn changed() -> Result<Values> {
             sent / rsync(&source, &beside, "--compress")?,
         ),
         ("state.files.differing", count(wrong.sum())),
+    ])
+}
+
+pub(super) fn durable() -> Result<Values> {
+    let (hosts, active) = start(0)?;
+    let idle = longest_flush(&hosts, active, 0..10)?;
+    let load = Load::begin();
+    let busy = longest_flush(&hosts, active, 10..20);
+    load.end();
+    Ok(vec![
+        ("state.durable.idle_s", idle),
+        ("state.durable.busy_s", busy?),
+    ])
+}
+
+/// A standby's lag is 0, with the new counts, only once its files and its index are flushed.
+fn longest_flush(hosts: &BareHosts, active: usize, numbers: Range<usize>) -> Result<f64> {
+    let (source, mut longest) = (spool(hosts, active), 0.0_f64);
+    for number in numbers {
+        // The rate limit allows 2 MiB in this time.
+        std::thread::sleep(Duration::from_millis(600));
+        let before = hosts.metric(active, "pbxha_files")?;
+        record(&source, number..number + 1)?;
+        leave_messages(&source, number..number + 1)?;
+        let written_at = Instant::now();
+        let lines = [
+            &format!("pbxha_files {}", before + 1.0),
+            &format!("pbxha_voicemail_messages {}", number + 1),
+            "pbxha_files_lag_seconds 0.0",
+            "pbxha_voicemail_lag_seconds 0.0",
+        ];
+        hosts.wait_metrics(&lines, WAIT_TIMEOUT)?;
+        longest = longest.max(written_at.elapsed().as_secs_f64());
+    }
+    Ok(longest)
+}
+
+pub(super) fn many() -> Result<Values> {
+    // The images' own files count towards the limit.
+    const FILES: usize = 199_900;
+    const FULL_SCAN_INTERVAL: Duration = Duration::from_mins(5);
+    let (mut hosts, _) = start(0)?;
+    for index in 0..hosts.count() {
+        hosts.crash(index)?;
+        fs::remove_dir_all(hosts.astdb(index).with_file_name("pbx-ha-index"))?;
+        for number in 0..FILES {
+            let folder = spool(&hosts, index).join(format!("monitor/2026/{:03}", number / 1000));
+            if number % 1000 == 0 {
+                fs::create_dir_all(&folder)?;
+            }
+            let name = format!("external-100-4930123456-20261201-{number:06}-1796112000.1234.wav");
+            File::create(folder.join(name))?.set_modified(UNIX_EPOCH + FULL_SCAN_INTERVAL)?;
+        }
+    }
+    rustix::fs::sync();
+    let booted_at = Instant::now();
+    (0..hosts.count()).try_for_each(|index| hosts.boot(index))?;
+    let active = hosts.wait_healthy(WAIT_TIMEOUT * 3)?;
+    let took = booted_at.elapsed();
+    hosts.wait_metrics(&["pbxha_files_lag_seconds 0.0"], WAIT_TIMEOUT)?;
+    let sidecar = hosts.sidecar(active)?;
+    let before = processor_time(&sidecar);
+    std::thread::sleep(FULL_SCAN_INTERVAL);
+    let share = processor_time(&sidecar)
+        .saturating_sub(before)
+        .div_duration_f64(FULL_SCAN_INTERVAL);
+    let peaks = (0..hosts.count()).map(|index| hosts.sidecar(index)?.memory_kib("VmHWM"));
+    let peak = peaks
+        .collect::<Result<Vec<_>>>()?
+        .into_iter()
+        .fold(0.0, f64::max);
+    Ok(vec![
+        ("state.many_files.ready_s", took.as_secs_f64()),
+        ("state.many_files.mib", peak / 1024.0),
+        ("state.many_files.cpu", 100.0 * share),
     ])
 }
 

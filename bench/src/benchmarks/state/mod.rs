@@ -16,15 +16,17 @@ mod registrations;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 type Group = (&'static str, fn() -> Result<Values>);
-const GROUPS: [Group; 6] = [
+const GROUPS: [Group; 8] = [
     ("phones", registrations::thousand),
     ("phones_10k", registrations::ten_thousand),
     ("astdb", astdb::under_writes),
     ("files", files::changed),
+    ("durable", files::durable),
+    ("many_files", files::many),
     ("return", files::after_absence),
     ("failover", hosts::failover),
 ];
-const FIGURES: [Definition; 17] = [
+const FIGURES: [Definition; 22] = [
     figure(
         "state.phones.callable",
         "1,000 phones with `qualify_frequency=60`, `kill -9` of the active: called through the successor, with the right device state",
@@ -90,6 +92,36 @@ const FIGURES: [Definition; 17] = [
         "… files that differ afterwards",
         "files",
         Goal::Max(0.0),
+    ),
+    figure(
+        "state.durable.idle_s",
+        "a message and a recording of 1 MiB each → both standbys have flushed them: longest of ten",
+        "s",
+        Goal::Max(2.0),
+    ),
+    figure(
+        "state.durable.busy_s",
+        "… with a busy loop on every processor",
+        "s",
+        Goal::Max(2.0),
+    ),
+    figure(
+        "state.many_files.ready_s",
+        "200,000 empty files in 200 folders, on all hosts, without an index: boot → all are ready",
+        "s",
+        Goal::None,
+    ),
+    figure(
+        "state.many_files.mib",
+        "… peak memory of the largest sidecar",
+        "MiB",
+        Goal::None,
+    ),
+    figure(
+        "state.many_files.cpu",
+        "… idle, over five minutes with one full scan: the active sidecar's share of a core",
+        "%",
+        Goal::None,
     ),
     figure(
         "state.return.missing",
