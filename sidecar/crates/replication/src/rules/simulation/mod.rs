@@ -23,7 +23,7 @@
 //! | [`Exemption`](ledger::Exemption) | what happens | why it must |
 //! |---|---|---|
 //! | `DisksGone` | A write is lost | Each disk that had flushed it was emptied, damaged or restored |
-//! | `ReplacedBeforeStored` | A write is lost | A later version was made from it, on a node whose index knew it before its disk did |
+//! | `ReplacedBeforeStored` | A write is lost | A later version was made from it, on a node whose index knew it while its disk had something else |
 //! | `MessageDeleted` | A move or restore is lost | Another node deleted the message, and a deletion wins |
 //! | `LoserOfPrunedDeletion` | The loser of a conflict is deleted, not kept | The item's tombstone was dropped after the active had decided and before the loser's node heard of it |
 //! | `WrittenOnRollback` | A write is lost | It went into restored data before the first scan, which cannot tell it from the snapshot |

@@ -210,9 +210,18 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let is_loser = ledger
             .committed(item)
             .any(|(at, _)| own.has(at) && ledger.has_rival(item, at));
+        // A timeline's later change also follows its own earlier one that had lost a conflict.
+        let replaces = |later: &Made| {
+            let mut known = ledger
+                .committed(item)
+                .filter(|(at, _)| (own & later.known).has(*at));
+            known.any(|(at, made)| {
+                later.ancestors.has(at) || later.version.descends_from(&made.version)
+            })
+        };
         if !owed.has(write) {
             Some(Exemption::DisksGone)
-        } else if others().any(|(_, made)| made.ancestors & own != Set::default()) {
+        } else if others().any(|(_, made)| replaces(made)) {
             Some(Exemption::ReplacedBeforeStored)
         } else if self.kind == Kind::Voicemail && deletions().next().is_some() {
             Some(Exemption::MessageDeleted)
