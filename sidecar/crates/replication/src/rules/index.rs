@@ -199,19 +199,20 @@ impl<V: Value> Index<V> {
         let deletes_message = found.is_none() && stored.is_some_and(V::is_message);
         // On any other node a pending item is a change of the active's, which wins.
         let may_replace = self.is_active || !is_pending || deletes_message;
-        let moves_deleted = stored.is_some_and(V::is_message)
-            && entry.is_some_and(|entry| entry.item.is_deleted && entry.item.has_version());
+        // What was to be kept aside still is, in its new form.
+        let is_to_keep = !V::IS_INLINE && entry.is_some_and(|entry| !entry.to_keep().is_empty());
+        let moves_deleted =
+            stored.is_some_and(V::is_message) && entry.is_some_and(|entry| entry.item.is_deleted);
         match entry {
             Some(entry) if entry.wanted() == found.as_ref() || moves_deleted => {
-                self.set_stored(key, found, false);
+                self.set_stored(key, found, is_to_keep);
             }
             _ if is_own && may_replace => self.originate(key, found.clone(), found),
             Some(entry) if entry.item.has_version() || is_pending => {
                 let was_deleted =
                     |found: &V| entry.item.is_deleted && found.resembles(&entry.item.value);
-                // What was to be kept aside still is, in its new form.
                 let keeps = is_own
-                    || !V::IS_INLINE && !entry.to_keep().is_empty()
+                    || is_to_keep
                     || is_newer
                         && origin != Origin::Rollback
                         && !found.as_ref().is_some_and(was_deleted);
@@ -314,20 +315,13 @@ impl<V: Value> Index<V> {
         }
     }
 
-    /// A peer has no entry for this key: if it has known this node's version, the item was deleted.
+    /// A peer has no entry for this key: if it has known this node's version, the item was deleted. No tombstone stays, since the deletion's version is
+    /// not known, and one with this node's would give way to any later version that was deleted too.
     pub(super) fn merge_absence(&mut self, key: &Key, peer_position: &Position) {
         let item = self.get(key).map(|entry| &entry.item);
-        let Some(item) =
-            item.filter(|item| !item.is_deleted && peer_position.covers(&item.version))
-        else {
-            return;
-        };
-        let tombstone = Item {
-            version: item.version.clone(),
-            value: item.value.as_deleted(),
-            is_deleted: true,
-        };
-        self.replace(key, tombstone, false);
+        if item.is_some_and(|item| !item.is_deleted && peer_position.covers(&item.version)) {
+            self.replace_unversioned(key, None, false);
+        }
     }
 
     /// Decides on the items without a version. They are the base if this node serves and knows no better; otherwise they are set aside.
@@ -432,7 +426,7 @@ impl<V: Value> Index<V> {
             }
         }
         if !entry.item.has_version() {
-            self.has_new_unversioned = true;
+            self.has_new_unversioned |= !entry.item.is_deleted;
         } else if before.is_none_or(|before| before.item != entry.item) {
             self.log.push_back(key.clone());
             if self.log.len() > self.limits.logged_changes {

@@ -35,9 +35,7 @@ pub fn decide<V: Value>(own: Option<&Item<V>>, peer: &Item<V>, sides: Sides<'_>)
         };
     };
     if own.version.descends_from(&peer.version) {
-        // A tombstone that was inferred from a position has the version of the item that it ends.
-        let ends_own = peer.is_deleted && !own.is_deleted && own.version == peer.version;
-        return replace_if(ends_own);
+        return Decision::Ignore;
     }
     if peer.version.descends_from(&own.version) {
         return Decision::Replace;
@@ -50,17 +48,9 @@ pub fn decide<V: Value>(own: Option<&Item<V>>, peer: &Item<V>, sides: Sides<'_>)
         _ if is_deleted_message => peer.is_deleted,
         _ => !sides.is_active,
     };
-    if peer_wins && !is_deleted_message {
-        Decision::ReplaceAndKeep
-    } else {
-        replace_if(peer_wins)
-    }
-}
-
-fn replace_if(replaces: bool) -> Decision {
-    if replaces {
-        Decision::Replace
-    } else {
-        Decision::Ignore
+    match (peer_wins, is_deleted_message) {
+        (false, _) => Decision::Ignore,
+        (true, true) => Decision::Replace,
+        (true, false) => Decision::ReplaceAndKeep,
     }
 }

@@ -234,6 +234,21 @@ fn a_stale_active_learns_of_a_deletion_whose_tombstone_is_gone() {
 }
 
 #[test]
+fn an_inferred_deletion_also_ends_a_later_version_on_a_third_node() {
+    let [mut a, mut b, mut c] = nodes_with_item(Kind::Voicemail);
+    a.find(0, Some(2));
+    exchange(&mut a, &mut c);
+    disconnect(&mut a, &mut c);
+    a.replica.index.limits.tombstones = 0;
+    a.find(0, None);
+    a.demote();
+    b.promote();
+    exchange(&mut a, &mut b);
+    exchange(&mut b, &mut c);
+    assert_eq!((b.wanted(0), c.wanted(0)), (None, None));
+}
+
+#[test]
 fn an_item_of_an_unfinished_listing_stays_deleted() {
     for timelines in [1, 16] {
         let [mut a, mut b, _] = nodes(Kind::Files);
@@ -288,9 +303,8 @@ fn a_full_listing_goes_on_while_old_tombstones_are_dropped() {
 /// The same position with other items, as after two actives have decided a conflict differently.
 fn nodes_that_differ() -> [Node; 2] {
     let [a, mut b, _] = nodes_with_item(Kind::Files);
-    let mut other = a.replica.index.get(&key(0)).unwrap().clone();
-    other.item.is_deleted = true;
-    b.replica.index.load(&key(0), other);
+    b.replica.index.replace_unversioned(&key(0), None, false);
+    b.apply();
     [a, b]
 }
 

@@ -26,7 +26,7 @@
 //! | `ReplacedBeforeStored` | A write is lost | A later version was made from it, on a node whose index knew it while its disk had something else |
 //! | `MessageDeleted` | A move or restore is lost | Another node deleted the message, and a deletion wins |
 //! | `LoserOfPrunedDeletion` | The loser of a conflict is deleted, not kept | The item's tombstone was dropped after the active had decided and before the loser's node heard of it |
-//! | `WrittenOnRollback` | A write is lost | It went into restored data before the first scan, which cannot tell it from the snapshot |
+//! | `WrittenOnRollback` | A write is lost | It is in restored data and not in the index, so the first scan cannot tell it from what was replaced since |
 //! | `NeverCommitted` | What was deleted or overwritten returns | No index committed that change: it looks like damage, or its disk is gone |
 //! | `IndexesGone` | The same | Each index that knew the change was lost, restored or forgot its versions |
 //! | `ConflictLost` | The same | The change lost against one made apart from it, and different actives decided differently |

@@ -50,37 +50,37 @@ fn assert_breaks(rule: Rule, promise: Promise, first_seed: u64) {
 
 #[test]
 fn without_merging_a_demoted_nodes_writes_are_missing() {
-    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect, 5);
+    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect, 10);
 }
 
 #[test]
 fn without_versions_for_a_drain_its_writes_are_missing() {
-    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect, 1);
+    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect, 15);
 }
 
 #[test]
 fn with_epochs_as_timelines_writes_are_lost() {
-    assert_breaks(Rule::FreshTimelines, Promise::NothingLost, 63);
+    assert_breaks(Rule::FreshTimelines, Promise::NothingLost, 164);
 }
 
 #[test]
 fn without_inferred_deletions_items_return() {
-    assert_breaks(Rule::InferDeletions, Promise::NothingReturns, 222);
+    assert_breaks(Rule::InferDeletions, Promise::NothingReturns, 232);
 }
 
 #[test]
 fn if_a_standby_may_delete_its_damage_spreads() {
-    assert_breaks(Rule::OnlyServingNodesDelete, Promise::OnlyWritesTravel, 4);
+    assert_breaks(Rule::OnlyServingNodesDelete, Promise::OnlyWritesTravel, 8);
 }
 
 #[test]
 fn without_repair_a_standby_stays_different() {
-    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual, 2);
+    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual, 9);
 }
 
 #[test]
 fn without_the_marker_a_restored_snapshot_spreads() {
-    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 44);
+    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 56);
 }
 
 #[test]
@@ -95,5 +95,5 @@ fn without_keeping_a_conflict_loses_a_write() {
 
 #[test]
 fn if_a_move_may_win_a_deleted_message_returns() {
-    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns, 833);
+    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns, 1139);
 }

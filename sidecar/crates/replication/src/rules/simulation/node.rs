@@ -202,12 +202,11 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             .or(is_stray.then_some(Exemption::FoundUnwatched));
         let instance = sidecar.instance;
         let is_made = self.record(item, parent, write.ok_or(exemption), ledger);
-        let Some(write) = write.filter(|_| !is_made) else {
-            return;
-        };
         if origin == Origin::Rollback {
-            ledger.rolled_back.add(write);
-        } else if ledger.writes[write].watched_by == Some(instance) && !was_pending {
+            ledger.rolled_back |= found.iter().map(|found| found.0.write).collect();
+        } else if let Some(write) = write.filter(|_| !is_made && !was_pending)
+            && ledger.writes[write].watched_by == Some(instance)
+        {
             let what = format!("w{write} gets no version on {seat}");
             ledger.fail(Promise::WritesTakeEffect, what);
         }

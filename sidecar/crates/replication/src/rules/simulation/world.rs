@@ -196,7 +196,10 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
     pub fn start(&mut self, seat: usize) {
         self.ledger.note(|| format!("{seat} starts"));
         let count = self.nodes.len();
-        self.nodes[seat].start(count, self.limits, &mut self.random);
+        // Nodes do not drop the same tombstones at the same time.
+        let mut limits = self.limits;
+        limits.tombstones += [0, 0, 100][self.random.usize(..3)];
+        self.nodes[seat].start(count, limits, &mut self.random);
     }
 
     /// Any node with data may serve, however stale or empty it is. The previous active drains.
