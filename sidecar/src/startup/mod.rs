@@ -130,7 +130,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         let vip = start_vips(&config, fence_watch, announcers)?;
         let (controller, task_events) =
             Controller::start(config, objects, vip, channels, jobs, metrics, history);
-        controller.run(task_events, terminate).await;
+        Box::pin(controller.run(task_events, terminate)).await;
         anyhow::Ok(())
     })
 }

@@ -176,7 +176,7 @@ enum Stage {
     },
     /// The successor is being brought up to date.
     Syncing {
-        /// With WhenIdle: until when a call that begins meanwhile is waited for.
+        /// With `WhenIdle`: until when a call that begins meanwhile is waited for.
         waits_until: Option<BootTime>,
     },
     /// The trunks are being unregistered.

@@ -67,8 +67,8 @@ impl AsteriskClient {
         actions: &[Action],
         writes: &[Write<'_>],
     ) -> Result<(), ClientError> {
-        let writer = match self.writer.take() {
-            Some(writer) => writer,
+        let ami = match self.writer.take() {
+            Some(ami) => ami,
             None => self.configured.connect_without_events(AMI_TIMEOUT).await?,
         };
         for write in writes {
@@ -81,11 +81,11 @@ impl AsteriskClient {
         }
         for action in actions {
             if action.name.starts_with("Queue") {
-                self.queue_log.pause(&writer).await;
+                self.queue_log.pause(&ami).await;
             }
             let headers = action.headers.iter();
             let headers: Vec<_> = headers.map(|(name, value)| (*name, &**value)).collect();
-            match writer.action(action.name, &headers).await {
+            match ami.action(action.name, &headers).await {
                 // For example a queue that this node's files lack. The key is in the database regardless.
                 Err(error @ (AmiError::Refused { .. } | AmiError::Protocol { .. })) => {
                     tracing::debug!(action = action.name, error = %chain(&error), "Asterisk refused the AMI action for a replicated key");
@@ -93,13 +93,13 @@ impl AsteriskClient {
                 answer => drop(answer?),
             }
         }
-        self.queue_log.resume(&writer).await;
+        self.queue_log.resume(&ami).await;
         for command in queries::batch(writes, now().0) {
-            if !queries::is_complete(&writer.command(&command).await?) {
+            if !queries::is_complete(&ami.command(&command).await?) {
                 return Err(ClientError::CommandFailed);
             }
         }
-        self.writer = Some(writer);
+        self.writer = Some(ami);
         Ok(())
     }
 }

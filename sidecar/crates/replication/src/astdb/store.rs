@@ -162,12 +162,12 @@ impl AstDbStore {
         {}
         let reading = &session.reader.reading;
         let index = &mut replica.index;
-        let is_new = |(key, value): (&Box<str>, &Option<Box<str>>)| {
+        let has_new_values = reading.values.iter().any(|(key, value)| {
             let stored = index.get(key.as_bytes()).and_then(Entry::stored);
             stored.map(|stored| &stored.0) != value.as_ref()
-        };
-        let has_changes = reading.values.iter().any(is_new)
-            || reading.is_full && vanished(index, &session.reader).next().is_some();
+        });
+        let has_changes =
+            has_new_values || reading.is_full && vanished(index, &session.reader).next().is_some();
         let marker = reading.marker;
         // Asterisk shows what it has not committed yet. Were it killed before that, the older values would look like new ones.
         let commits = has_changes && marker.lineage(&index.header) == Lineage::Same;
@@ -272,7 +272,9 @@ impl AstDbStore {
             Err(error) => {
                 // Any part of the batch may have been written.
                 session.reader.position = ReadPosition::START;
-                keys.iter().for_each(|key| index.backlog.push(key.clone()));
+                for key in &keys {
+                    index.backlog.push(key.clone());
+                }
                 return Err(error);
             }
         }

@@ -242,7 +242,7 @@ impl Extended {
             EntryType::GNULongName => self.path = long_path()?,
             EntryType::GNULongLink => self.link = long_path()?,
             EntryType::XHeader => {
-                self.read_pax(&read_limited(entry, name, MAX_EXTENSION_BYTES)?, name)?
+                self.read_pax(&read_limited(entry, name, MAX_EXTENSION_BYTES)?, name)?;
             }
             EntryType::XGlobalHeader => drop(read_limited(entry, name, MAX_EXTENSION_BYTES)?),
             _ => return Ok(false),

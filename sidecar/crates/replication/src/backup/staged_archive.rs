@@ -115,7 +115,7 @@ impl StagedArchive {
             report.add_skipped("voicemail", chain(&error));
         }
         folders.commit(is_active, |path, outcome| {
-            report.add(|it| &mut it.files, path, outcome)
+            report.add(|it| &mut it.files, path, outcome);
         });
         report
     }

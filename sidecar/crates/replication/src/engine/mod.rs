@@ -82,7 +82,7 @@ pub struct Node<S: Store> {
 pub fn spawn<S: Store>(inputs: Inputs<S>, store: impl FnOnce() -> S + Send + 'static) {
     let name = inputs.name;
     let started = disk::spawn_runtime(name, move || async move {
-        Engine::new(inputs, store()).run().await
+        Engine::new(inputs, store()).run().await;
     });
     if let Err(error) = started {
         tracing::error!(%error, data = name, "cannot start a thread: this data is not replicated");
@@ -114,7 +114,9 @@ impl<S: Store> Engine<S> {
         let (file, index) = match inputs.index_path.filter(|_| inputs.holds_data) {
             Some(path) => {
                 let (file, index, error) = IndexFile::load(path);
-                error.into_iter().for_each(|why| reset.set(now(), why));
+                if let Some(why) = error {
+                    reset.set(now(), why);
+                }
                 (Some(file), index)
             }
             None => (None, new_index()),
@@ -334,12 +336,12 @@ impl<S: Store> Node<S> {
             return;
         }
         let index = &mut self.replica.index;
-        let committed = self.store.flush(index).and_then(|()| match &mut self.file {
-            Some(file) => file.commit(index),
-            None => {
-                index.on_committed();
-                Ok(())
+        let committed = self.store.flush(index).and_then(|()| {
+            if let Some(file) = &mut self.file {
+                return file.commit(index);
             }
+            index.on_committed();
+            Ok(())
         });
         if let (Err(error), None) = (&committed, &self.commit_error) {
             tracing::error!(error, "cannot flush replicated data: retrying");

@@ -21,7 +21,7 @@ use super::transfer::{Fetch, Locator, Outcome};
 use crate::disk::{
     self, DiskError, KEPT_DIR, STAGING_DIR, create_dirs, inherit_owner, io_error_at,
 };
-use crate::rules::{Entry, Index, Key, Obstacle, Replica};
+use crate::rules::{Entry, Index, Key, Obstacle, Replica, Value as _};
 
 /// Items that share their flushes. A new change waits for at most one batch.
 const BATCH_ITEMS: usize = 256;
@@ -225,7 +225,7 @@ impl FolderStore {
             let key = change.key.clone();
             match self.layout.place(&key) {
                 Some((mailbox, Leaf::Message(_))) => {
-                    mailboxes.entry(mailbox).or_default().push(change)
+                    mailboxes.entry(mailbox).or_default().push(change);
                 }
                 Some((folder, Leaf::File(name))) => {
                     let result = self.write_file(&folder, name, &change);
@@ -329,9 +329,12 @@ impl FolderStore {
         // An image's own music has another time on each node.
         let is_same = files.len() == change.staged.len()
             && pairs.all(|(file, staged)| are_equal(&path.join(file), staged).unwrap_or_default());
+        // A message without its audio, or a truncated file, is as good as deleted.
+        let both = change.entry.wanted().zip(change.entry.stored());
+        let is_lost = both.is_none_or(|(wanted, stored)| wanted.is_shorter_than(stored));
         if !change.entry.to_keep().is_empty() && !is_same {
             self.set_aside(folder, files)
-        } else if change.entry.wanted().is_none() {
+        } else if is_lost {
             let files: Vec<_> = files
                 .iter()
                 .map(|file| (path.join(file), name.join(file)))

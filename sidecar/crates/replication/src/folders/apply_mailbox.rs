@@ -82,7 +82,9 @@ impl FolderStore {
             if let Err(error) = self.renumber(index, mailbox, &names) {
                 tracing::debug!(%error, "cannot renumber a mailbox");
             }
-            folders.iter().for_each(|folder| self.remove_empty(folder));
+            for folder in &folders {
+                self.remove_empty(folder);
+            }
         }
         self.schedule.push(Task::Mailbox(mailbox.clone()));
         if let Some(mwi) = &self.mwi {
@@ -138,9 +140,9 @@ impl FolderStore {
         }
         let wanted = change.entry.wanted().and_then(FileItem::message);
         let present = found.map(FoundMessage::paths).unwrap_or_default();
-        present
-            .iter()
-            .for_each(|file| self.touch(mailbox.root, &path.join(file)));
+        for file in &present {
+            self.touch(mailbox.root, &path.join(file));
+        }
         let is_replaced = wanted.is_none() || !change.staged.is_empty();
         if found.is_some() && is_replaced {
             // The text goes first: Asterisk knows a message by it.
@@ -151,9 +153,9 @@ impl FolderStore {
                 staged: change.staged.iter().rev().cloned().collect(),
             };
             self.clear_away(mailbox, &files, &reversed)?;
-            files
-                .iter()
-                .for_each(|file| drop(fs::remove_file(path.join(file))));
+            for file in &files {
+                let _ = fs::remove_file(path.join(file));
+            }
         }
         let Some(wanted) = wanted else { return Ok(()) };
         let number = match found.filter(|found| found.message.folder == wanted.folder) {

@@ -40,6 +40,9 @@ impl Stamp {
     }
 }
 
+/// The files of a message by what follows its number, such as `.wav`.
+pub type MessageFiles = Vec<(Box<[u8]>, Stamp)>;
+
 /// A voicemail message. Its key names its mailbox and the hash of its text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VoicemailMessage {
@@ -47,8 +50,8 @@ pub struct VoicemailMessage {
     pub folder: Box<[u8]>,
     /// Its place in the folder's order. Unlike its number, this stays when Asterisk renumbers after a deletion.
     pub rank: u32,
-    /// Its files by what follows the number, such as `.wav`. The text is last: Asterisk knows a message by it.
-    pub files: Vec<(Box<[u8]>, Stamp)>,
+    /// The text is last: Asterisk knows a message by it.
+    pub files: MessageFiles,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

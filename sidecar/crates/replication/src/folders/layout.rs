@@ -103,11 +103,11 @@ impl Layout {
     /// All other replicated folders, except those nested in another.
     pub fn files(asterisk: &AsteriskConfig) -> Self {
         let always = copied_folders::ALWAYS.map(PathBuf::from);
-        let named = asterisk
+        let chosen = asterisk
             .copied_folders
             .iter()
             .map(|name| name.components().collect());
-        let mut names: Vec<PathBuf> = always.into_iter().chain(named).collect();
+        let mut names: Vec<PathBuf> = always.into_iter().chain(chosen).collect();
         names.retain(|name| !name.iter().any(is_reserved));
         names.sort_unstable();
         names.dedup_by(|name, before| name.starts_with(before));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::item::{FileItem, Stamp, VoicemailMessage};
+use super::item::{FileItem, MessageFiles, Stamp, VoicemailMessage};
 use super::layout::{Folder, Layout, Leaf, is_plain_name};
 use crate::disk::{DiskError, io_error_at, open};
 use crate::rules::{Entry, Index, Key};
@@ -101,7 +101,7 @@ impl Listing {
     }
 
     fn read_folder(&mut self, path: &Path, folder: &OsStr) -> Result<(), DiskError> {
-        let mut by_number: BTreeMap<u32, Vec<(Box<[u8]>, Stamp)>> = BTreeMap::new();
+        let mut by_number: BTreeMap<u32, MessageFiles> = BTreeMap::new();
         for entry in entries(path).map_err(io_error_at(path))? {
             let name = entry.file_name();
             if is_lock(&name) {
@@ -175,8 +175,8 @@ impl Listing {
         };
         let has_content =
             |found: &FoundMessage, known: &FileItem| found.item().has_content_of(known);
-        let tests: [&dyn Fn(&FoundMessage, &FileItem) -> bool; 3] =
-            [&is_in_place, &has_content, &|_, _| true];
+        let tests: [fn(&FoundMessage, &FileItem) -> bool; 3] =
+            [is_in_place, has_content, |_, _| true];
         for test in tests {
             for (found, key) in self
                 .messages

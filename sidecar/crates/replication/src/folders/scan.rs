@@ -346,6 +346,7 @@ impl FolderStore {
         state.volumes = Some(Volumes::new(&path));
         // Without a marker nothing was ever stored here, so all that is here is new.
         state.max_origin = found.unwrap_or(Origin::Unwatched);
+        state.keeps_old_marker = found == Some(Origin::Rollback);
         self.schedule.push(Task::Folder(Folder::root(root)));
     }
 
@@ -652,7 +653,9 @@ impl FolderStore {
                 .and_then(|()| paths.iter().try_for_each(|path| check_closed(path)))
             {
                 Ok(()) => {
-                    paths.iter().for_each(|path| self.touch(mailbox.root, path));
+                    for path in &paths {
+                        self.touch(mailbox.root, path);
+                    }
                     index.observe(&one.key, Some(item), origin);
                 }
                 Err(error) => result = Err(error),

@@ -56,6 +56,8 @@ pub(super) struct RootState {
     /// Less than `Service` until the root has been scanned since the start, or since its disk changed.
     pub max_origin: Origin,
     pub unflushed: Unflushed,
+    /// The old marker must tell of a restored snapshot until all that it brought back is in the index on disk.
+    pub keeps_old_marker: bool,
     /// A peer has the same folder, so the active alone looks after it.
     pub is_shared: bool,
 }
@@ -98,6 +100,7 @@ impl FolderStore {
             volumes: None,
             max_origin: Origin::Damage,
             unflushed: Unflushed::default(),
+            keeps_old_marker: false,
             is_shared: false,
         };
         let inotify = Inotify::new().inspect_err(|error| {
@@ -156,13 +159,13 @@ impl FolderStore {
             .get(&key)
             .map_or(1, |number| number + 1);
         let state = &mut self.roots[root];
-        // The old marker must tell of a restored snapshot until all that it brought back is known. Without a marker, changes are still replicated.
-        let marker = (state.max_origin != Origin::Rollback && path.is_dir())
+        // Without a marker, changes are still replicated.
+        let marker = (!state.keeps_old_marker && path.is_dir())
             .then(|| volumes::write_marker(&path, self.seat, index.header.id, number).ok())
             .flatten();
-        marker
-            .iter()
-            .for_each(|marker| state.unflushed.add(&path, marker));
+        if let Some(marker) = &marker {
+            state.unflushed.add(&path, marker);
+        }
         let other_disks = state.volumes.iter().flat_map(Volumes::other_disks);
         state.unflushed.flush(other_disks.chain([&path]))?;
         if marker.is_some() {
@@ -173,10 +176,8 @@ impl FolderStore {
 
     fn check_kept(&mut self) {
         if self.kept.1.is_some_and(|at| at <= now()) {
-            let own = self.layout.roots.iter();
-            let file = own
-                .filter_map(|root| first_file(&root.path.join(KEPT_DIR)))
-                .next();
+            let mut own = self.layout.roots.iter();
+            let file = own.find_map(|root| first_file(&root.path.join(KEPT_DIR)));
             self.kept = (file.clone(), file.map(|_| now().after(KEPT_CHECK_INTERVAL)));
         }
     }
@@ -226,6 +227,14 @@ impl Store for FolderStore {
 
     fn flush(&mut self, index: &mut Index<FileItem>) -> Result<(), String> {
         for root in 0..self.roots.len() {
+            let state = &mut self.roots[root];
+            if state.keeps_old_marker
+                && state.max_origin != Origin::Rollback
+                && index.uncommitted().len() == 0
+            {
+                state.keeps_old_marker = false;
+                self.touch(root, &self.layout.path(&Folder::root(root)));
+            }
             if !self.roots[root].unflushed.is_empty() {
                 self.flush_root(index, root)
                     .map_err(|error| chain(&error))?;

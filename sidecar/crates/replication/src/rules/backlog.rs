@@ -87,7 +87,9 @@ impl Backlog {
         self.has_new_source |= obstacle == Obstacle::Unavailable;
         let keys: Vec<Key> = self.deferred(obstacle).cloned().collect();
         let count = keys.len();
-        keys.into_iter().for_each(|key| self.push(key));
+        for key in keys {
+            self.push(key);
+        }
         self.stack.rotate_right(count);
     }
 }

@@ -169,7 +169,9 @@ impl Store {
         let is_kept = !self.retention.is_zero()
             && files
                 .chunk_by(|(_, one), (_, next)| one.parent() == next.parent())
-                .fold(true, |is_kept, files| self.keep(files, now) && is_kept);
+                .filter(|files| !self.keep(files, now))
+                .count()
+                == 0;
         if is_kept {
             return Ok(());
         }

@@ -94,8 +94,9 @@ async fn of_two_changes_the_serving_nodes_stays_and_the_other_is_kept() {
 async fn standby_is_repaired_and_keeps_files_of_its_own_until_it_serves() {
     let mut pair = Pair::serving(MONITOR).await;
     let both = [("a.wav", "first"), ("b.wav", "second")];
-    both.iter()
-        .for_each(|(name, text)| pair.write(0, name, text));
+    for (name, text) in &both {
+        pair.write(0, name, text);
+    }
     pair.expect(&both).await;
     fs::remove_file(pair.path(1, "a.wav")).unwrap();
     pair.write(1, "b.wav", "");

@@ -53,9 +53,9 @@ impl Pair {
     pub fn new(name: &'static str) -> Self {
         let disks = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let roots = [0, 1].map(|seat| disks[seat].path().join(&name[1..]));
-        roots
-            .iter()
-            .for_each(|root| fs::create_dir_all(root).unwrap());
+        for root in &roots {
+            fs::create_dir_all(root).unwrap();
+        }
         Self {
             name,
             disks,

@@ -68,9 +68,9 @@ impl Pair {
 async fn moved_and_renumbered_messages_are_not_sent_again() {
     let pair = Pair::serving(VOICEMAIL).await;
     let three = [(INBOX_0, "one"), (INBOX_1, "two"), (INBOX_2, "three")];
-    three
-        .iter()
-        .for_each(|(name, text)| pair.leave(0, name, text));
+    for (name, text) in &three {
+        pair.leave(0, name, text);
+    }
     pair.expect_messages(&three).await;
     let sent = pair.sent_bytes.get();
     pair.remove(0, INBOX_0);
@@ -80,6 +80,22 @@ async fn moved_and_renumbered_messages_are_not_sent_again() {
         .await;
     assert_eq!(pair.sent_bytes.get(), sent);
     assert_eq!(pair.trash(1), ["one", "sound of one"]);
+}
+
+#[tokio::test]
+async fn message_that_loses_its_audio_and_a_truncated_greeting_are_in_the_trash() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    pair.leave(0, INBOX_0, "one");
+    pair.write(0, "default/100/unavail.wav", "greeting");
+    pair.sync_from(0).await;
+    fs::remove_file(pair.path(0, &format!("{INBOX_0}.wav"))).unwrap();
+    pair.write(0, "default/100/unavail.wav", "");
+    pair.expect(&[
+        (&format!("{INBOX_0}.txt"), "one"),
+        ("default/100/unavail.wav", ""),
+    ])
+    .await;
+    assert_eq!(pair.trash(1), ["greeting", "one", "sound of one"]);
 }
 
 #[tokio::test]

@@ -185,8 +185,8 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         }
         let index = &mut node.sidecar().replica.index;
         index.on_written(&key, wanted, &to_keep);
-        let note = || format!("{seat} stores {key:?} = {content:?}, and keeps {to_keep:?}");
-        self.ledger.note(note);
+        let text = || format!("{seat} stores {key:?} = {content:?}, and keeps {to_keep:?}");
+        self.ledger.note(text);
     }
 
     fn supplies(&self, seat: usize, item: usize, wanted: Content) -> bool {

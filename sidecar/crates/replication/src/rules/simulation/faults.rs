@@ -83,7 +83,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             Fault::Damage => self.damage(seat),
             Fault::EmptyDisk | Fault::EmptyData | Fault::LoseIndex => self.erase(seat, fault),
             Fault::RestoreData | Fault::RestoreIndex | Fault::RestoreDisk => {
-                self.restore(seat, fault)
+                self.restore(seat, fault);
             }
             Fault::Downgrade => {
                 self.cut_power(seat);
