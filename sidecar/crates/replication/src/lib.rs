@@ -4,6 +4,7 @@
 //! its stores. `registrations` need no disk, and travel over a `link`. [`status`] and [`metrics`] say how current a standby is. [`trash`] keeps what was
 //! deleted. [`backup`] writes and restores archives; it reaches the replicas through a `task_queue`.
 //! [`call_records`] turns Asterisk's logs of calls into replicated files.
+//! `legacy` speaks with nodes of release 0.1.0.
 //! Not here: calls (`pbx-calls`), Asterisk's configuration.
 
 mod astdb;
@@ -12,6 +13,7 @@ pub mod call_records;
 mod disk;
 mod engine;
 mod folders;
+mod legacy;
 mod link;
 pub mod metrics;
 mod registrations;
@@ -123,6 +125,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         jobs: registration_jobs,
         metrics: metrics.registrations.clone(),
     }));
+    let sent_bytes = metrics.files_sent_bytes.clone();
     let starter = versioned::Starter {
         settings: &settings,
         is_hot,
@@ -135,6 +138,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         syncs: vec![registration_syncs],
     };
     let (engines, syncs) = starter.start(dialer, routes);
+    legacy::start(&engines, &settings, sent_bytes, dialer, routes);
     let records = call_records.clone();
     tokio::spawn(sync::fan_out(
         sync_requests,

@@ -6,7 +6,7 @@ use pbx_asterisk::AsteriskProcess;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
 use prometheus_client::metrics::counter::Counter;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::astdb::{AstDbStore, DatabasePaths};
 use crate::engine::streams::{Purpose, Streams, route};
@@ -64,7 +64,7 @@ impl Starter<'_> {
             database: scratch.with_file_name("astdb.sqlite3"),
             scratch,
         });
-        let astdb = self.spawn(DataKind::AstDb, true, keys, move || {
+        let astdb = self.spawn(DataKind::AstDb, true, keys, None, move || {
             AstDbStore::new(asterisk, paths, is_hot, trash)
         });
         let config = &self.settings.asterisk;
@@ -75,12 +75,17 @@ impl Starter<'_> {
             ..self.folder_inputs(Layout::voicemail(config), messages)
         };
         let files = self.folder_inputs(Layout::files(config), files);
+        let [for_voicemail, for_files] = [(); 2].map(|()| Some(was_downgraded(&astdb)));
         let engines = Engines {
             astdb,
-            voicemail: self.spawn(DataKind::Voicemail, sees_spool, mailboxes, || {
-                FolderStore::new(voicemail)
-            }),
-            files: self.spawn(DataKind::Files, sees_spool, folders, || {
+            voicemail: self.spawn(
+                DataKind::Voicemail,
+                sees_spool,
+                mailboxes,
+                for_voicemail,
+                || FolderStore::new(voicemail),
+            ),
+            files: self.spawn(DataKind::Files, sees_spool, folders, for_files, || {
                 FolderStore::new(files)
             }),
         };
@@ -110,6 +115,7 @@ impl Starter<'_> {
         kind: DataKind,
         can_hold_data: bool,
         streams: Streams,
+        was_downgraded: Option<oneshot::Receiver<bool>>,
         store: impl FnOnce() -> S + Send + 'static,
     ) -> TaskQueue<Node<S>> {
         let (name, metrics) = match kind {
@@ -126,6 +132,7 @@ impl Starter<'_> {
                 .index_dir()
                 .map(|folder| folder.join(format!("{name}.redb"))),
             holds_data: can_hold_data && !self.settings.is_vote_only,
+            was_downgraded,
             seats: self.settings.peer_seats.clone(),
             streams,
             role: self.role.clone(),
@@ -138,4 +145,12 @@ impl Starter<'_> {
         engine::spawn(inputs, store);
         queue
     }
+}
+
+/// Release 0.1.0 leaves no trace in the folders, but its epoch in AstDB. A job runs after the first attempt to read that.
+fn was_downgraded(astdb: &TaskQueue<Node<AstDbStore>>) -> oneshot::Receiver<bool> {
+    let (astdb, (answer, receiver)) = (astdb.clone(), oneshot::channel());
+    let job = |node: &mut Node<AstDbStore>| answer.send(node.store.was_downgraded());
+    tokio::spawn(async move { astdb.run(job).await });
+    receiver
 }

@@ -20,7 +20,8 @@ mod store;
 use serde::{Deserialize, Serialize};
 
 pub use self::archive::RestoreOutcome;
-pub use self::store::{AstDbStore, DatabasePaths};
+pub use self::families::is_replicated;
+pub use self::store::{AstDbStore, DatabasePaths, UNREADABLE_MESSAGE};
 use crate::engine::Node;
 use crate::rules::{Key, Value};
 

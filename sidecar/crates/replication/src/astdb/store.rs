@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const WRITE_BATCH_SIZE: usize = 256;
 /// Asterisk takes this many keys in milliseconds, so a booting node does not wait for them.
 const FEW_KEYS: usize = 64;
-const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
+pub const UNREADABLE_MESSAGE: &str = "the active's Asterisk cannot read its database: see its log, move the role away, and delete its astdb.sqlite3 if that is corrupt";
 const UNWRITABLE_MESSAGE: &str = "Asterisk cannot read or write its database: free its disk, or delete its astdb.sqlite3 if its log calls that corrupt";
 
 /// Where the sidecar sees the database, and a folder for its copy.
@@ -73,6 +73,7 @@ pub struct AstDbStore {
     is_scan_requested: bool,
     /// A hot standby's Asterisk has not had the keys yet.
     awaits_asterisk: bool,
+    was_downgraded: bool,
     /// A key that did not fit into the index.
     refused: Option<Box<str>>,
     reset: Notice,
@@ -94,6 +95,7 @@ impl AstDbStore {
             marker: None,
             is_scan_requested: true,
             awaits_asterisk: is_hot,
+            was_downgraded: false,
             refused: None,
             reset: Notice::default(),
         }
@@ -104,6 +106,11 @@ impl AstDbStore {
         self.session
             .as_ref()
             .is_some_and(|session| session.was_read)
+    }
+
+    /// Whether a release without versions has run on the database since the index was written.
+    pub fn was_downgraded(&self) -> bool {
+        self.was_downgraded
     }
 
     fn follow_asterisk(&mut self) {
@@ -191,6 +198,10 @@ impl AstDbStore {
             _ if self.marker.replace(marker) == Some(marker) => Lineage::Same,
             lineage => lineage,
         };
+        self.was_downgraded |= lineage == Lineage::Downgraded;
+        if lineage != Lineage::Same {
+            replica.index.header.set_old_epoch(marker.old_epoch());
+        }
         match lineage {
             Lineage::Downgraded => replica.forget_versions(true),
             Lineage::Replaced | Lineage::RolledBack => {
@@ -224,8 +235,9 @@ impl AstDbStore {
             .marker
             .is_some_and(|marker| marker.lineage(&index.header) == Lineage::Same);
         // A marker on a replaced database, without the index that knows what it lacks, would turn that into deletions.
-        let may_write =
-            is_marked || index.header.markers.is_empty() || index.uncommitted().len() == 0;
+        let may_write = is_marked
+            || !index.header.markers.contains_key(&Key::default())
+            || index.uncommitted().len() == 0;
         session.was_read
             && session.read_error.is_none()
             && may_write

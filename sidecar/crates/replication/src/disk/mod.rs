@@ -158,22 +158,6 @@ pub fn sync(path: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// Writes a marker that only a node sharing this folder can see.
-pub fn write_marker(root: &Path, seat: usize, marker: &str) -> Result<(), DiskError> {
-    create_dirs(root, Path::new(STAGING_DIR))?;
-    let path = marker_path(root, seat);
-    fs::write(&path, marker).map_err(io_error_at(&path))
-}
-
-/// Whether the node in this seat has the same folder: on a shared volume nothing is replicated.
-pub fn has_marker(root: &Path, seat: usize, marker: &str) -> bool {
-    fs::read_to_string(marker_path(root, seat)).is_ok_and(|found| found == marker)
-}
-
-fn marker_path(root: &Path, seat: usize) -> PathBuf {
-    root.join(STAGING_DIR).join(format!("mark-{seat}"))
-}
-
 /// A timestamp that names a new folder in [`KEPT_DIR`].
 pub fn kept_dir_timestamp() -> String {
     Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ").to_string()

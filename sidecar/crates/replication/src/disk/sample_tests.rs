@@ -4,7 +4,8 @@ use std::path::Path;
 
 use pbx_testkit::samples::assert_has_lines;
 
-use super::{KEPT_DIR, STAGING_DIR, marker_path};
+use super::{KEPT_DIR, STAGING_DIR};
+use crate::legacy::folders::marker_path;
 
 #[test]
 fn names() {

@@ -7,6 +7,7 @@
 //! So the index never claims what a power cut can take away, and a peer hears of a change only once it is durable here.
 
 mod index_file;
+pub mod old_peers;
 mod report;
 mod store;
 pub mod streams;
@@ -19,9 +20,10 @@ use pbx_core::BootTime;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
 use pbx_support::role::RoleState;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use self::index_file::{IndexFile, new_index};
+use self::old_peers::OldPeers;
 pub use self::report::Notice;
 use self::report::{Lag, MISSING_DELAY};
 pub use self::store::{Scan, Store};
@@ -52,6 +54,8 @@ pub struct Inputs<S: Store> {
     /// Where the index is kept; `None`: in memory only.
     pub index_path: Option<PathBuf>,
     pub holds_data: bool,
+    /// Says, before the data is read, whether a release without versions has run on this node since the index was written.
+    pub was_downgraded: Option<oneshot::Receiver<bool>>,
     pub seats: Vec<usize>,
     pub streams: Streams,
     pub role: watch::Receiver<RoleState>,
@@ -69,6 +73,7 @@ pub struct Node<S: Store> {
     pub store: S,
     /// This node has had all of an active's items since its start.
     pub was_level: bool,
+    pub old_peers: OldPeers,
     file: Option<IndexFile>,
     commit_error: Option<String>,
     commit_at: BootTime,
@@ -79,10 +84,17 @@ pub struct Node<S: Store> {
 }
 
 /// Starts the thread, which makes the store and runs as long as the sidecar.
-pub fn spawn<S: Store>(inputs: Inputs<S>, store: impl FnOnce() -> S + Send + 'static) {
+pub fn spawn<S: Store>(mut inputs: Inputs<S>, store: impl FnOnce() -> S + Send + 'static) {
     let name = inputs.name;
     let started = disk::spawn_runtime(name, move || async move {
-        Engine::new(inputs, store()).run().await;
+        let was_downgraded = inputs.was_downgraded.take();
+        let mut engine = Engine::new(inputs, store());
+        if let Some(was_downgraded) = was_downgraded
+            && was_downgraded.await == Ok(true)
+        {
+            engine.node.replica.forget_versions(true);
+        }
+        engine.run().await;
     });
     if let Err(error) = started {
         tracing::error!(%error, data = name, "cannot start a thread: this data is not replicated");
@@ -128,6 +140,7 @@ impl<S: Store> Engine<S> {
                 replica: Replica::new(index, &inputs.seats, inputs.holds_data, random()),
                 store,
                 was_level: false,
+                old_peers: OldPeers::default(),
                 file,
                 commit_error: None,
                 commit_at: now(),
@@ -239,6 +252,8 @@ impl<S: Store> Engine<S> {
         self.node.was_level |= self.node.replica.is_level_with_active();
         self.send();
         self.answer_syncs(scan);
+        let epoch = self.role.borrow().epoch;
+        self.node.update_old_peers(epoch, now(), written_at);
         self.report(written_at)
     }
 
@@ -289,12 +304,16 @@ impl<S: Store> Engine<S> {
     }
 
     fn answer_syncs(&mut self, scan: Scan) {
-        let replica = &self.node.replica;
+        let (node, replica) = (&self.node, &self.node.replica);
         let is_done = |(request, position): &mut (SyncRequest, Option<Position>)| {
             if scan != Scan::Running {
                 position.get_or_insert_with(|| replica.index.header.position.clone());
             }
-            let is_stored = |position| is_stored_at(replica, request.to, position);
+            let is_stored = |position| {
+                node.old_peers.progress.is_some()
+                    || is_stored_at(replica, request.to, position)
+                        && node.is_sent_to_old_standbys(request.to)
+            };
             request.done.is_closed()
                 || !replica.holds_data()
                 || position.as_ref().is_some_and(is_stored)
@@ -313,6 +332,9 @@ impl<S: Store> Engine<S> {
         let lag = self
             .lag
             .since()
+            .into_iter()
+            .chain(node.old_peers.behind_since)
+            .min()
             .map(|since| now().since(since).max(Duration::from_micros(1)));
         self.metrics.lag.set(lag.unwrap_or_default().as_secs_f64());
         let count = node.store.count(index);

@@ -134,6 +134,23 @@ impl FolderStore {
         }
     }
 
+    pub fn layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
+    /// The peer in `seat` has the same root.
+    pub fn on_shared(&mut self, root: usize, seat: usize) {
+        if !std::mem::replace(&mut self.roots[root].is_shared, true) {
+            let folder = self.layout.roots[root].name.display();
+            tracing::info!(%folder, seat, "folder is shared with a peer: not replicating");
+        }
+    }
+
+    /// The peer in `seat` replicates a folder that this node does not.
+    pub fn on_unknown_folder(&mut self, seat: usize, name: &Path) {
+        self.unknown_folders.insert(seat, name.to_owned());
+    }
+
     pub(super) fn skip(&mut self, path: &Path, message: String) {
         if self.skipped.len() < MAX_SKIPPED {
             self.skipped.insert(path.to_owned(), message);
@@ -258,11 +275,10 @@ impl Store for FolderStore {
         if self.peer_tokens.insert(seat, state.token) == Some(state.token) {
             return;
         }
-        for (root, known) in self.layout.roots.iter().zip(&mut self.roots) {
-            let found = fs::read_to_string(token_path(&root.path, seat, self.seat));
-            if !known.is_shared && found.is_ok_and(|found| found == state.token.to_string()) {
-                tracing::info!(folder = %root.name.display(), seat, "folder is shared with a peer: not replicating");
-                known.is_shared = true;
+        for root in 0..self.roots.len() {
+            let path = token_path(&self.layout.roots[root].path, seat, self.seat);
+            if fs::read_to_string(path).is_ok_and(|found| found == state.token.to_string()) {
+                self.on_shared(root, seat);
             }
         }
         let mut names = state

@@ -183,7 +183,10 @@ async fn fetch_from(
 }
 
 /// After an error of the disk the rest is read and dropped, since the peer sends it regardless.
-async fn receive_item(stream: &mut PeerStream, fetch: &Fetch) -> Result<Outcome, PeerStreamError> {
+pub async fn receive_item(
+    stream: &mut PeerStream,
+    fetch: &Fetch,
+) -> Result<Outcome, PeerStreamError> {
     let mut outcome = Outcome::Staged;
     for (number, (stamp, path)) in fetch
         .item

@@ -86,6 +86,8 @@ pub struct Index<V> {
     tombstones: VecDeque<(Key, Change)>,
     /// Entries without a version may have been added.
     has_new_unversioned: bool,
+    /// How often the disk has changed an item without a version, other than by a new file.
+    unversioned_changes: u64,
     pub(super) limits: Limits,
 }
 
@@ -105,6 +107,7 @@ impl<V: Value> Index<V> {
             log_start: 0,
             tombstones: VecDeque::new(),
             has_new_unversioned: false,
+            unversioned_changes: 0,
             limits: LIMITS,
         }
     }
@@ -137,6 +140,10 @@ impl<V: Value> Index<V> {
 
     pub fn counts(&self) -> Counts {
         self.counts
+    }
+
+    pub fn unversioned_changes(&self) -> u64 {
+        self.unversioned_changes
     }
 
     pub(super) fn digest(&self) -> u64 {
@@ -219,6 +226,8 @@ impl<V: Value> Index<V> {
                 self.set_stored(key, found, keeps);
             }
             _ => {
+                let stays = entry.is_none() && found.as_ref().is_some_and(V::stays_on_standby);
+                self.unversioned_changes += u64::from(!stays);
                 let entry = found.map(|found| unversioned(found, origin == Origin::Rollback));
                 self.set(key, entry);
             }
@@ -353,6 +362,7 @@ impl<V: Value> Index<V> {
         self.header.position = Position::default();
         self.header.pruned = Position::default();
         self.header.is_writing = false;
+        self.unversioned_changes += u64::from(trusts_disk);
         // Numbers begin at 1 again, and peers know those of the present timeline.
         self.timeline = self.timeline.wrapping_add(1);
         let keys: Vec<Key> = self.entries.keys().cloned().collect();

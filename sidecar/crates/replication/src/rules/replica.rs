@@ -32,6 +32,10 @@ struct Peer {
 #[derive(Debug)]
 pub struct Replica<V> {
     pub index: Index<V>,
+    /// An active without versions has sent all its items, and is connected.
+    pub is_level_without_versions: bool,
+    /// The last active had no versions. A change of this node's would get one, and the rest would then not count as the base.
+    follows_unversioned: bool,
     peers: BTreeMap<usize, Peer>,
     /// Seats from this one on are not filled.
     node_count: usize,
@@ -55,6 +59,8 @@ impl<V: Value> Replica<V> {
     pub fn new(index: Index<V>, seats: &[usize], holds_data: bool, instance: u64) -> Self {
         Self {
             index,
+            is_level_without_versions: false,
+            follows_unversioned: false,
             peers: seats.iter().map(|seat| (*seat, Peer::default())).collect(),
             node_count: usize::MAX,
             holds_data,
@@ -78,6 +84,7 @@ impl<V: Value> Replica<V> {
             }
         }
         self.active_epoch = active_epoch;
+        self.follows_unversioned &= active_epoch.is_none();
         self.is_writing = is_writing || active_epoch.is_some();
         self.update();
     }
@@ -102,6 +109,7 @@ impl<V: Value> Replica<V> {
     /// What explains the differences that a scan finds now.
     pub fn origin(&self) -> Origin {
         match (self.index.header.is_writing, self.is_writing) {
+            _ if self.follows_unversioned => Origin::Damage,
             (true, _) => Origin::Service,
             // What was removed before the promotion is no deletion.
             (false, true) => Origin::Unwatched,
@@ -127,6 +135,8 @@ impl<V: Value> Replica<V> {
     pub fn forget_versions(&mut self, trusts_disk: bool) {
         self.index.forget_versions(trusts_disk);
         self.is_base = true;
+        self.follows_unversioned = !trusts_disk;
+        self.heard = Position::default();
         for peer in self.peers.values_mut() {
             (peer.subscription, peer.cursor) = (None, None);
         }
@@ -160,7 +170,11 @@ impl<V: Value> Replica<V> {
         if peer.summary.as_ref().map(fetched) != Some(fetched(&summary)) {
             self.index.backlog.retry(Obstacle::Unavailable);
         }
-        self.heard.merge(&summary.position);
+        self.follows_unversioned &= summary.active_epoch.is_none();
+        // The peers are about to forget their versions too.
+        if !self.follows_unversioned {
+            self.heard.merge(&summary.position);
+        }
         if let Some(batch) = batch {
             merge_batch(&mut self.index, batch, &summary);
         }
@@ -319,12 +333,13 @@ impl<V: Value> Replica<V> {
     /// Whether this standby's index has all that the active's has.
     pub fn is_level_with_active(&self) -> bool {
         let own = &self.index.header.position;
-        self.active().is_some_and(|(seat, active)| {
-            let differs = *own == active.position && self.index.digest() != active.digest;
-            // An active that does not hear this node sends it no items.
-            let is_served = self.peers[&seat].is_caught_up && active.subscription.is_some();
-            is_served && own.includes(&active.position) && !differs
-        })
+        self.is_level_without_versions
+            || self.active().is_some_and(|(seat, active)| {
+                let differs = *own == active.position && self.index.digest() != active.digest;
+                // An active that does not hear this node sends it no items.
+                let is_served = self.peers[&seat].is_caught_up && active.subscription.is_some();
+                is_served && own.includes(&active.position) && !differs
+            })
     }
 
     /// Whether a peer has flushed all changes up to `position`; `None` if it is not connected or holds no data.

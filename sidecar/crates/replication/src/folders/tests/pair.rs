@@ -115,6 +115,7 @@ impl Pair {
             sent_bytes: self.sent_bytes.clone(),
         };
         let inputs = engine::Inputs {
+            was_downgraded: None,
             name: "files",
             index_path: Some(self.index_path(seat)),
             holds_data: true,
