@@ -167,9 +167,13 @@ impl PeerLink {
     pub async fn open(&self) -> Result<PeerStream, PeerStreamError> {
         let mut stream = self.dialer.open(self.seat, self.service).await?;
         let greeting = timeout(IO_TIMEOUT, read_message(&mut stream, 0)).await;
-        match greeting.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT)))? {
-            Some(_) => Ok(stream),
-            None => Err(PeerStreamError::UnknownService(self.service.byte())),
+        match greeting.unwrap_or(Err(PeerStreamError::Timeout(IO_TIMEOUT))) {
+            Ok(Some(_)) => Ok(stream),
+            // A listener drops the connection of a service that it lacks, without ending the stream.
+            Ok(None) | Err(PeerStreamError::Transfer(_)) => {
+                Err(PeerStreamError::UnknownService(self.service.byte()))
+            }
+            Err(error) => Err(error),
         }
     }
 }
