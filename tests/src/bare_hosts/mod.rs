@@ -335,9 +335,19 @@ impl BareHosts {
 
     /// Upgrades a host to the working tree: stops both services, Asterisk's last, and restarts them.
     pub fn upgrade(&mut self, index: usize) -> Result<()> {
+        self.restart_with(index, programs::folder(self.settings.profile)?)
+    }
+
+    /// The same, back to the previous release.
+    pub fn downgrade(&mut self, index: usize) -> Result<()> {
+        let programs = build_release(Release::Previous, self.settings.profile)?;
+        self.restart_with(index, programs)
+    }
+
+    fn restart_with(&mut self, index: usize, programs: PathBuf) -> Result<()> {
         let mut services = std::mem::take(&mut self.children[index]);
         services.iter_mut().rev().try_for_each(stop_service)?;
-        self.programs[index] = programs::folder(self.settings.profile)?;
+        self.programs[index] = programs;
         self.start_host(index)
     }
 

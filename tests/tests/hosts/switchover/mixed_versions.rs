@@ -1,7 +1,9 @@
 //! The previous release and the working tree in one cluster, as during a rolling upgrade and its rollback.
 
+use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use pbx_crds::Cause;
@@ -85,14 +87,186 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
     }
 }
 
+#[test]
+fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+    let mut hosts = BareHosts::start_with(BareSettings {
+        release: Release::Previous,
+        upgraded: vec![2],
+        calls: CallsSpec { recover: true },
+        has_vip: true,
+        files: vec![
+            ("voicemail.conf".into(), MAILBOX.into()),
+            ("modules.conf".into(), ONE_VOICEMAIL.into()),
+        ],
+        ..BareSettings::plain("rolling", 3)
+    })
+    .unwrap();
+    if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {
+        switch_over(&hosts, OLD);
+    }
+    let mut data = Data::default();
+    data.change(&hosts, OLD);
+    data.wait_everywhere(&hosts, "the first data");
+    let inodes = Data::inodes(&hosts);
+
+    hosts.upgrade(NEW).unwrap();
+    data.change(&hosts, OLD);
+    data.wait_everywhere(&hosts, "changes of an old active");
+    switch_over(&hosts, NEW);
+    data.wait_everywhere(&hosts, "the move to a new active");
+    data.change(&hosts, NEW);
+    data.wait_everywhere(&hosts, "changes of a new active");
+    hosts.upgrade(OLD).unwrap();
+    data.wait_everywhere(&hosts, "the completed upgrade");
+
+    hosts.downgrade(OLD).unwrap();
+    data.wait_everywhere(&hosts, "the downgrade");
+    data.change(&hosts, NEW);
+    move_role(&hosts, OLD);
+    data.wait_everywhere(&hosts, "changes right before a move to an old node");
+    // The index of the downgraded node still has what is deleted now.
+    for _ in 0..2 {
+        data.change(&hosts, OLD);
+        data.wait_everywhere(&hosts, "changes after the rollback");
+    }
+
+    switch_over(&hosts, NEW);
+    data.wait_everywhere(&hosts, "the second move to a new active");
+    hosts.upgrade(OLD).unwrap();
+    data.wait_everywhere(&hosts, "the second upgrade");
+    switch_over(&hosts, OLD);
+    data.change(&hosts, OLD);
+    data.wait_everywhere(&hosts, "changes after the second upgrade");
+    assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
+}
+
+/// What every node should have: AstDB's family `CF`, and the files of [`Self::FOLDERS`], set-aside ones included.
+#[derive(Debug, Default, PartialEq)]
+struct Data {
+    keys: BTreeMap<String, String>,
+    files: BTreeMap<PathBuf, String>,
+}
+
+impl Data {
+    /// Below the spool.
+    const FOLDERS: [&str; 2] = ["voicemail", "monitor"];
+    const LASTING: [&str; 2] = [
+        "voicemail/default/100/Old/msg0000.wav",
+        "monitor/2026/lasting.wav",
+    ];
+
+    /// Adds a key, a recording and a message, overwrites one of each kind, and deletes those of two rounds ago, which renumbers a message.
+    fn change(&mut self, hosts: &BareHosts, active: usize) {
+        let round = self
+            .keys
+            .get("/CF/round")
+            .map_or(0, |last| last.parse::<u32>().unwrap() + 1);
+        let spool = hosts.voicemail(active).with_file_name("");
+        let message = |number: u32, suffix| format!("voicemail/{INBOX}/msg000{number}.{suffix}");
+        let console = |command: String| hosts.console(active, &command).unwrap();
+        if let Some(old) = round.checked_sub(2) {
+            console(format!("database del CF {old}"));
+            self.keys.remove(&format!("/CF/{old}"));
+            let recording = PathBuf::from(format!("monitor/{old}.wav"));
+            fs::remove_file(spool.join(&recording)).unwrap();
+            self.files.remove(&recording);
+            for suffix in ["wav", "txt"] {
+                let (from, to) = (message(1, suffix), message(0, suffix));
+                fs::rename(spool.join(&from), spool.join(&to)).unwrap();
+                let content = self.files.remove(Path::new(&from)).unwrap();
+                self.files.insert(to.into(), content);
+            }
+        }
+        let mut written = vec![
+            format!("monitor/{round}.wav"),
+            "monitor/overwritten.wav".into(),
+            "voicemail/default/100/unavail.wav".into(),
+            message(round.min(1), "wav"),
+            message(round.min(1), "txt"),
+        ];
+        if round == 0 {
+            written.extend(Self::LASTING.map(String::from));
+            written.push(Self::LASTING[0].replace(".wav", ".txt"));
+        }
+        for name in written {
+            let (path, content) = (spool.join(&name), format!("; {name} of round {round}\n"));
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, &content).unwrap();
+            self.files.insert(name.into(), content);
+        }
+        for key in ["round".into(), round.to_string()] {
+            console(format!("database put CF {key} {round}"));
+            self.keys.insert(format!("/CF/{key}"), round.to_string());
+        }
+    }
+
+    fn of(hosts: &BareHosts, index: usize) -> Self {
+        let shown = hosts.console(index, "database show").unwrap_or_default();
+        let rows = shown.lines().filter(|row| row.contains("/CF/"));
+        let rows = rows.filter_map(|row| row.split_once(':'));
+        let keys = rows.map(|(key, value)| (key.trim().into(), value.trim().into()));
+        let (spool, mut files) = (hosts.voicemail(index).with_file_name(""), BTreeMap::new());
+        let mut paths = Self::FOLDERS.map(PathBuf::from).to_vec();
+        while let Some(path) = paths.pop() {
+            if let Ok(content) = fs::read_to_string(spool.join(&path)) {
+                files.insert(path, content);
+            } else if !path.ends_with("pbx-ha-new") {
+                let entries = fs::read_dir(spool.join(&path)).into_iter().flatten();
+                paths.extend(entries.flatten().map(|entry| path.join(entry.file_name())));
+            }
+        }
+        Self {
+            keys: keys.collect(),
+            files,
+        }
+    }
+
+    /// Waits until all nodes have exactly this, and report it as current and without a problem.
+    fn wait_everywhere(&self, hosts: &BareHosts, what: &str) {
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        for index in 0..hosts.count() {
+            let found = || {
+                let report = hosts.report(index).unwrap();
+                let mut copies = report.copies;
+                copies.retain(|copy| copy.level != CopyLevel::Current);
+                (Self::of(hosts, index), copies, report.data_problems)
+            };
+            let is_right = || {
+                let (data, outdated, problems) = found();
+                Ok(data == *self && outdated.is_empty() && problems.is_empty())
+            };
+            let waited = wait_until(what, TIMEOUT, is_right);
+            assert!(
+                waited.is_ok(),
+                "{what}: host {index} has {:#?}, not {self:#?}",
+                found()
+            );
+        }
+    }
+
+    /// Of the files that never change. A content that is sent again gets a new inode.
+    fn inodes(hosts: &BareHosts) -> Vec<(u64, i64)> {
+        let spools = (0..hosts.count()).map(|index| hosts.voicemail(index).with_file_name(""));
+        let paths = spools.flat_map(|spool| Self::LASTING.map(|name| spool.join(name)));
+        let found = paths.map(|path| fs::metadata(path).unwrap());
+        found
+            .map(|found| (found.ino(), found.mtime_nsec()))
+            .collect()
+    }
+}
+
 fn dial(hosts: &BareHosts, extension: &str) -> Call {
     let caller = hosts.host(hosts.count() + 1);
     Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap()
 }
 
-/// Asks the successor itself, which forwards the action to the active.
 fn switch_over(hosts: &BareHosts, to: usize) {
     hosts.wait_healthy(TIMEOUT).unwrap();
+    move_role(hosts, to);
+}
+
+/// Asks the successor itself, which forwards the action to the active.
+fn move_role(hosts: &BareHosts, to: usize) {
     let details = format!(r#"{{"to":"pbx-{to}","strategy":"Move"}}"#);
     hosts.post_action(to, "switchover", &details).unwrap();
     wait_until("the role to move", TIMEOUT, || Ok(hosts.actives() == [to])).unwrap();
