@@ -119,6 +119,7 @@ impl AstDbStore {
         if number == self.session.as_ref().map(|session| session.number) {
             return;
         }
+        self.is_scan_requested = true;
         self.session = process.map(|process| Session {
             number: process.number,
             client: AsteriskClient::new(process.built_config),
