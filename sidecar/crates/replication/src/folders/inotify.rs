@@ -26,8 +26,8 @@ const MAX_EVENTS: usize = 20_000;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// An entry that is no folder; with `true`, its writer has closed it.
-    File(Folder, OsString, bool),
+    /// An entry that is no folder, and whether a writer has it open now, if the event tells.
+    File(Folder, OsString, Option<bool>),
     /// A folder has come, gone or changed its rights.
     Folder(Folder),
     /// Events were lost.
@@ -103,9 +103,9 @@ impl Inotify {
                         Event::Folder(folder.join(name))
                     }
                     Some(name) => {
-                        let is_closed =
-                            flags.intersects(ReadFlags::CLOSE_WRITE | ReadFlags::MOVED_TO);
-                        Event::File(folder, name.to_owned(), is_closed)
+                        let is_open = flags.contains(ReadFlags::CREATE);
+                        let tells = !flags.contains(ReadFlags::ATTRIB);
+                        Event::File(folder, name.to_owned(), tells.then_some(is_open))
                     }
                     None => Event::Folder(folder),
                 },

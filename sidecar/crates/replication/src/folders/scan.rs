@@ -42,8 +42,10 @@ const CPU_SHARE_DIVISOR: u32 = 50;
 const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// What was open for writing, locked or unreadable is looked at again after this, if no event comes first.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// If the kernel cannot report a file's writers, the file counts as complete after this long without a write.
-const WRITE_IDLE_TIME: Duration = Duration::from_mins(1);
+/// The kernel does not report the writers of another user's file. That counts as complete when it is closed, or after this long without a write.
+const OPEN_IDLE_TIME: Duration = Duration::from_mins(1);
+/// The same if no event has told that it is open, as in a new folder. Should it grow after all, it is copied again.
+const UNKNOWN_IDLE_TIME: Duration = Duration::from_secs(1);
 /// No Asterisk holds a lock for so long; it gives up after five seconds itself.
 const STALE_LOCK_AGE: Duration = Duration::from_mins(1);
 /// Beyond this, whole folders are scanned instead of their files, and further retries are left to the full scan.
@@ -78,8 +80,8 @@ pub struct Schedule {
     /// Each with the origin at its first attempt.
     retries: Tasks,
     retry_at: BootTime,
-    /// Files whose writer is known to have closed them.
-    closed: BTreeSet<Task>,
+    /// Whether files are open for writing, as far as events have told.
+    is_open: BTreeMap<Task, bool>,
     pub events_since: Option<BootTime>,
     pub is_requested: bool,
     full_scan_at: BootTime,
@@ -160,7 +162,10 @@ impl FolderStore {
         if !self.schedule.urgent.is_empty() {
             return Scan::Running;
         }
-        self.schedule.closed.clear();
+        let Schedule {
+            is_open, retries, ..
+        } = &mut self.schedule;
+        is_open.retain(|task, _| retries.contains_key(task));
         for root in 0..self.roots.len() {
             if std::mem::replace(&mut self.roots[root].max_origin, Origin::Service)
                 != Origin::Service
@@ -274,14 +279,15 @@ impl FolderStore {
                     self.schedule.push(Task::Folder(folder));
                 }
             }
-            Event::File(folder, name, is_closed) => match self.mailbox_of(&folder) {
+            Event::File(folder, name, is_open) => match self.mailbox_of(&folder) {
                 Some(mailbox) if is_lock(&name) || parse_name(&name).is_some() => {
                     self.schedule.push(Task::Mailbox(mailbox));
                 }
                 _ => {
                     let task = Task::File(folder, name);
-                    if is_closed && self.schedule.closed.len() < MAX_TASKS {
-                        self.schedule.closed.insert(task.clone());
+                    let known = &mut self.schedule.is_open;
+                    if known.len() < MAX_TASKS || known.contains_key(&task) {
+                        known.extend(is_open.map(|is_open| (task.clone(), is_open)));
                     }
                     self.schedule.push(task);
                 }
@@ -534,6 +540,9 @@ impl FolderStore {
         let found = self.read_entry(folder, name)?;
         let origin = self.checked_origin(index, folder.root, origin);
         let path = self.layout.path(&entry);
+        if let Some(FileItem::Link(_)) = found {
+            self.report_linked_folder(&path);
+        }
         let known = index.get(&key);
         let known = [known.and_then(Entry::stored), known.and_then(Entry::wanted)];
         let mut found = found.map(|found| found.unrounded(known.into_iter().flatten()));
@@ -548,11 +557,13 @@ impl FolderStore {
         }
         if let Some(FileItem::File(stamp)) = &mut found {
             let file = open(&path).map_err(io_error_at(&path))?;
-            let is_closed = self
-                .schedule
-                .closed
-                .contains(&Task::File(folder.clone(), name.to_owned()));
-            if has_writer(&file).unwrap_or_else(|| !is_closed && is_recent(*stamp)) {
+            let task = Task::File(folder.clone(), name.to_owned());
+            let idle_time = match self.schedule.is_open.get(&task) {
+                Some(true) => OPEN_IDLE_TIME,
+                Some(false) => Duration::ZERO,
+                None => UNKNOWN_IDLE_TIME,
+            };
+            if has_writer(&file).unwrap_or_else(|| is_written_within(*stamp, idle_time)) {
                 return Err(ScanError::Unsettled);
             }
             if origin >= Origin::Unwatched && wav::repair(&file, &path).unwrap_or_default() {
@@ -563,6 +574,22 @@ impl FolderStore {
         self.touch(folder.root, &path);
         index.observe(&key, found, origin);
         Ok(tasks)
+    }
+
+    /// Whoever moves a subfolder to another disk and links it back is left with one copy.
+    fn report_linked_folder(&mut self, link: &Path) {
+        let Some(target) = fs::canonicalize(link).ok().filter(|target| target.is_dir()) else {
+            return;
+        };
+        let mut roots = self
+            .layout
+            .roots
+            .iter()
+            .filter_map(|root| fs::canonicalize(&root.path).ok());
+        if !self.layout.is_voicemail && !roots.any(|root| target.starts_with(root)) {
+            let (name, target) = (link.display(), target.display());
+            self.skip(link, format!("{name} is copied as a link, but not the files of {target}: add that folder to asterisk.copiedFolders, or mount it in the link's place"));
+        }
     }
 
     /// What an entry of a folder is; `None` if it is missing or a folder.
@@ -745,9 +772,9 @@ fn check_closed(path: &Path) -> Result<(), ScanError> {
 }
 
 /// A modification time in the future comes from another clock.
-fn is_recent(stamp: Stamp) -> bool {
+fn is_written_within(stamp: Stamp, time: Duration) -> bool {
     let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(stamp.modified_ns);
-    modified.elapsed().is_ok_and(|age| age < WRITE_IDLE_TIME)
+    modified.elapsed().is_ok_and(|age| age < time)
 }
 
 /// A lock left by a killed Asterisk would block the folder for every later Asterisk.

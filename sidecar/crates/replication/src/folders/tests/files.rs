@@ -186,6 +186,9 @@ async fn links_are_copied_as_links_and_nothing_is_written_through_one() {
     pair.expect(&[("link", &format!("-> {}", outside.path().display()))])
         .await;
 
+    let problem = pair.problem(0, DataProblem::Skipped).await.unwrap();
+    assert!(problem.contains("link is copied as a link"), "{problem}");
+
     // On the active the link becomes a folder.
     fs::remove_file(pair.path(0, "link")).unwrap();
     pair.write(0, "link/secret", "other");
@@ -194,6 +197,23 @@ async fn links_are_copied_as_links_and_nothing_is_written_through_one() {
         fs::read_to_string(outside.path().join("secret")).unwrap(),
         "secret"
     );
+}
+
+#[tokio::test]
+async fn replicated_folder_may_be_a_link_to_another_disk() {
+    let mut pair = Pair::new(MONITOR);
+    for root in &pair.roots {
+        fs::rename(root, root.with_file_name("disk")).unwrap();
+        symlink("disk", root).unwrap();
+    }
+    pair.start(0).await;
+    pair.start(1).await;
+    pair.promote(0).await;
+    pair.write(0, "2026/a.wav", "first");
+    pair.expect(&[("2026/a.wav", "first")]).await;
+    assert!(pair.roots[1].is_symlink());
+    fs::remove_file(pair.path(0, "2026/a.wav")).unwrap();
+    pair.expect(&[]).await;
 }
 
 #[tokio::test]
