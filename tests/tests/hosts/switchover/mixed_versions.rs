@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use pbx_crds::Cause;
 use pbx_crds::calls::CallsSpec;
+use pbx_crds::cluster::StandbyMode;
 use pbx_crds::copies::CopyLevel;
+use pbx_crds::report::ReportedRole;
 use pbx_crds::status::LinkState;
 use pbx_tests::bare_hosts::{
     BareHosts, BareSettings, INBOX, MAILBOX, ONE_VOICEMAIL, PBX, Release, phone_section,
@@ -18,6 +20,8 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::phone::Phone;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
+/// An active reports an item whose content no node has after ten seconds.
+const MISSING_DELAY: Duration = Duration::from_secs(11);
 const OLD: usize = 0;
 const NEW: usize = 1;
 /// 70N saves a key and a recording with the number N, and leaves a voicemail.
@@ -89,7 +93,35 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
 
 #[test]
 fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+    let (mut hosts, mut data, inodes) = upgrade_and_roll_back("rolling", StandbyMode::Hot);
+    // The index of the downgraded node still has what is deleted now.
+    for _ in 0..2 {
+        data.change(&hosts, OLD);
+        data.wait_everywhere(&hosts, "changes after the rollback");
+    }
+
+    switch_over(&hosts, NEW);
+    data.wait_everywhere(&hosts, "the second move to a new active");
+    hosts.upgrade(OLD).unwrap();
+    data.wait_everywhere(&hosts, "the second upgrade");
+    std::thread::sleep(MISSING_DELAY);
+    data.wait_everywhere(&hosts, "no item of the outdated index to be missed");
+    switch_over(&hosts, OLD);
+    data.wait_everywhere(&hosts, "the move to the upgraded node");
+    data.change(&hosts, OLD);
+    data.wait_everywhere(&hosts, "changes after the second upgrade");
+    assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
+}
+
+#[test]
+fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
+    upgrade_and_roll_back("rollcold", StandbyMode::Cold);
+}
+
+/// Ends with the active on the previous release again. Also returns [`Data::inodes`] from before the upgrade.
+fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, Vec<(u64, i64)>) {
     let mut hosts = BareHosts::start_with(BareSettings {
+        standby,
         release: Release::Previous,
         upgraded: vec![2],
         calls: CallsSpec { recover: true },
@@ -98,13 +130,14 @@ fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_ba
             ("voicemail.conf".into(), MAILBOX.into()),
             ("modules.conf".into(), ONE_VOICEMAIL.into()),
         ],
-        ..BareSettings::plain("rolling", 3)
+        ..BareSettings::plain(name, 3)
     })
     .unwrap();
     if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {
         switch_over(&hosts, OLD);
     }
     let mut data = Data::default();
+    data.wait_everywhere(&hosts, "the start");
     data.change(&hosts, OLD);
     data.wait_everywhere(&hosts, "the first data");
     let inodes = Data::inodes(&hosts);
@@ -124,20 +157,7 @@ fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_ba
     data.change(&hosts, NEW);
     move_role(&hosts, OLD);
     data.wait_everywhere(&hosts, "changes right before a move to an old node");
-    // The index of the downgraded node still has what is deleted now.
-    for _ in 0..2 {
-        data.change(&hosts, OLD);
-        data.wait_everywhere(&hosts, "changes after the rollback");
-    }
-
-    switch_over(&hosts, NEW);
-    data.wait_everywhere(&hosts, "the second move to a new active");
-    hosts.upgrade(OLD).unwrap();
-    data.wait_everywhere(&hosts, "the second upgrade");
-    switch_over(&hosts, OLD);
-    data.change(&hosts, OLD);
-    data.wait_everywhere(&hosts, "changes after the second upgrade");
-    assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
+    (hosts, data, inodes)
 }
 
 /// What every node should have: AstDB's family `CF`, and the files of [`Self::FOLDERS`], set-aside ones included.
@@ -229,7 +249,15 @@ impl Data {
                 let report = hosts.report(index).unwrap();
                 let mut copies = report.copies;
                 copies.retain(|copy| copy.level != CopyLevel::Current);
-                (Self::of(hosts, index), copies, report.data_problems)
+                let mut data = Self::of(hosts, index);
+                // A cold standby has no Asterisk to ask, so its keys are only counted.
+                if report.role == ReportedRole::Standby && hosts.asterisk(index).is_err() {
+                    let metrics = hosts.metrics(index).unwrap();
+                    if metrics.contains(&format!("pbxha_astdb_keys {}\n", self.keys.len())) {
+                        data.keys.clone_from(&self.keys);
+                    }
+                }
+                (data, copies, report.data_problems)
             };
             let is_right = || {
                 let (data, outdated, problems) = found();
