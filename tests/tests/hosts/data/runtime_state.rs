@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, ONE_VOICEMAIL};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::progress::output_of;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
@@ -59,4 +60,28 @@ fn dial_groups_and_device_states_of_ari_take_effect_on_standbys() {
         wait_everywhere(&hosts, "DIALGROUP(sales)", members);
         wait_everywhere(&hosts, "EXTENSION_STATE(lamp@default)", state);
     }
+}
+
+#[test]
+fn queue_members_after_a_comma_survive_a_start_of_asterisk() {
+    let queues = "[general]\npersistentmembers=yes\n[sales]\nstrategy=ringall\n";
+    let hosts = BareHosts::start_with(BareSettings {
+        files: vec![("queues.conf".into(), queues.into())],
+        ..BareSettings::plain("comma", 3)
+    });
+    let hosts = hosts.unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    for member in ["Local/1@default", "Local/2@default", "Local/3@default"] {
+        for command in [
+            format!("queue add member {member} to sales"),
+            format!("queue pause member {member} queue sales reason lunch,late"),
+        ] {
+            hosts.console(active, &command).unwrap();
+        }
+    }
+    wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
+    hosts.kill_asterisk(active).unwrap();
+    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    wait_everywhere(&hosts, "QUEUE_MEMBER(sales,count)", "3");
 }

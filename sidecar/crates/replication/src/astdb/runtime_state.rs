@@ -4,6 +4,8 @@
 
 use super::queue_members;
 
+const QUEUE_MEMBERS: &str = "/Queue/PersistentMembers/";
+
 /// An action of AMI.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Action {
@@ -15,7 +17,7 @@ pub struct Action {
 ///
 /// Send them before the key is written: most write it themselves, in their own spelling. Asterisk refuses those of a module that is not loaded.
 pub fn actions(key: &str, before: Option<&str>, value: Option<&str>) -> Vec<Action> {
-    if let Some(queue) = key.strip_prefix("/Queue/PersistentMembers/") {
+    if let Some(queue) = key.strip_prefix(QUEUE_MEMBERS) {
         return queue_members::changes(
             queue,
             before.unwrap_or_default(),
@@ -35,6 +37,18 @@ pub fn actions(key: &str, before: Option<&str>, value: Option<&str>) -> Vec<Acti
         None
     };
     action.into_iter().collect()
+}
+
+/// The part of a value that Asterisk is sure to have loaded at its start. `app_queue` takes a comma in a member's name or pause reason for a separator,
+/// and then drops the rest of the queue (`reload_queue_members`).
+pub fn loaded_part<'a>(key: &str, value: &'a str) -> &'a str {
+    match value
+        .split_once(',')
+        .filter(|_| key.starts_with(QUEUE_MEMBERS))
+    {
+        Some((before, _)) => before.rsplit_once('|').map_or("", |(members, _)| members),
+        None => value,
+    }
 }
 
 /// The device whose state an ARI application keeps in `key`. No action of AMI sets it: use `Ari::set_device_state`, likewise before the write.

@@ -1,5 +1,6 @@
 //! AstDB as a [`Store`]. The index holds the values, so a node without a running Asterisk has them too, and a damaged database is repaired from it.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::families::KEPT_FAMILY;
 use super::marker::{Lineage, Marker};
 use super::queries::{MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
 use super::reader::Reader;
-use super::runtime_state::{Action, actions};
+use super::runtime_state::{Action, actions, loaded_part};
 use super::{KeyValue, MAX_KEYS, database_file, key_text};
 use crate::engine::{Notice, Scan, Store};
 use crate::rules::{Entry, Index, Key, Origin, Replica, StoreState};
@@ -54,6 +55,8 @@ struct Session {
     /// The last query succeeded, and nothing has been written since.
     is_fresh: bool,
     was_read: bool,
+    /// Keys of which this Asterisk has loaded only a part.
+    partly_loaded: BTreeSet<Key>,
     read_error: Option<ClientError>,
     write_error: Option<ClientError>,
     polled_at: BootTime,
@@ -126,6 +129,7 @@ impl AstDbStore {
             reader: Reader::default(),
             is_fresh: false,
             was_read: false,
+            partly_loaded: BTreeSet::new(),
             read_error: None,
             write_error: None,
             polled_at: now(),
@@ -188,6 +192,12 @@ impl AstDbStore {
             session.reader.reading.marker = written;
         }
         self.observe(replica, &mut session.reader);
+        if !session.was_read {
+            session.partly_loaded = partly_loaded(&replica.index);
+            for key in &session.partly_loaded {
+                replica.index.backlog.push(key.clone());
+            }
+        }
         (session.was_read, session.is_fresh, session.polled_at) = (true, true, started_at);
         Ok(())
     }
@@ -259,8 +269,16 @@ impl AstDbStore {
         let entries: Vec<(&Key, Entry<KeyValue>)> = entries.collect();
         let (mut all_actions, mut kept, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
         for (key, entry) in &entries {
+            let is_partly_loaded = session.partly_loaded.remove(*key);
             let (key, stored, wanted) = (key_text(key), text(entry.stored()), text(entry.wanted()));
-            all_actions.extend(actions(key, stored, wanted));
+            let loaded = stored.map(|stored| {
+                if is_partly_loaded {
+                    loaded_part(key, stored)
+                } else {
+                    stored
+                }
+            });
+            all_actions.extend(actions(key, loaded, wanted));
             for (number, KeyValue(value)) in entry.to_keep().iter().enumerate() {
                 kept.push((kept_key(key, value, number == 0, &session.reader), &**value));
             }
@@ -468,6 +486,13 @@ fn vanished<'a>(index: &'a Index<KeyValue>, reader: &'a Reader) -> impl Iterator
     stored
         .map(|(key, _)| key)
         .filter(|key| !reader.has(key_text(key)))
+}
+
+fn partly_loaded(index: &Index<KeyValue>) -> BTreeSet<Key> {
+    let entries = index.with_prefix(b"").filter(|(key, entry)| {
+        text(entry.stored()).is_some_and(|value| loaded_part(key_text(key), value) != value)
+    });
+    entries.map(|(key, _)| key.clone()).collect()
 }
 
 /// Where a value is set aside. It never replaces another that is there.

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use pbx_crds::copied_folders::CALL_RECORDS;
+
 use super::archive_reader::{ArchiveError, Content};
 use super::folders::Folder;
 use super::placing::{Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder};
@@ -108,7 +110,7 @@ impl FolderImport {
             let committed = staging.flush().and_then(|()| {
                 for_each_staged(staging.path(), |staged, relative| {
                     let outcome = if is_active() {
-                        put(&mut staging, staged, relative, self.replaces)
+                        put(&mut staging, staged, &name, relative, self.replaces)
                     } else {
                         Ok(ImportOutcome::Skipped(NOT_ACTIVE.into()))
                     };
@@ -144,6 +146,7 @@ fn for_each_staged(staged: PathBuf, mut visit: impl FnMut(&Path, &Path)) -> Resu
 fn put(
     staging: &mut StagingFolder,
     staged: &Path,
+    folder: &Path,
     relative: &Path,
     replaces: bool,
 ) -> Result<ImportOutcome, DiskError> {
@@ -151,7 +154,10 @@ fn put(
     let to = staging.root().join(relative);
     if fs::symlink_metadata(&to).is_ok() {
         let content = ContentId::of(staged).map_err(io_error_at(staged))?;
-        if ContentId::of(&to).ok() == Some(content) {
+        // A segment of call records only grows, so a longer one has all that the archive's has.
+        let bytes = |path| fs::symlink_metadata(path).map(|found| found.len()).ok();
+        let has_grown = folder == Path::new(CALL_RECORDS) && bytes(&*to) > bytes(staged);
+        if has_grown || ContentId::of(&to).ok() == Some(content) {
             return Ok(ImportOutcome::Present);
         }
         if !replaces {

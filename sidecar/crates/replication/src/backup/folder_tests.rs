@@ -184,6 +184,19 @@ fn a_changed_file_is_replaced_only_on_request() {
 }
 
 #[test]
+fn call_records_written_since_the_backup_are_never_replaced() {
+    let (node, segment) = (
+        Node::new(),
+        "/var/spool/asterisk/call-records/2026-12-01/a.v1",
+    );
+    node.write(segment, "first\n");
+    let archive = node.save("all");
+    node.write(segment, "first\nsecond\n");
+    assert_eq!(counts(node.restore(&archive, true).files), [0, 1, 0]);
+    assert_eq!(node.read(segment), "first\nsecond\n");
+}
+
+#[test]
 fn links_come_back_as_links() {
     let (old, new) = (Node::new(), Node::new());
     old.write("/etc/secret", "secret");

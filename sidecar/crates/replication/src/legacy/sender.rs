@@ -77,7 +77,7 @@ async fn forget<S: Store>(engine: &TaskQueue<Node<S>>, seat: usize) {
 
 /// Keys whose items, or deletions, the standby may lack.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Keys {
+pub struct Unsent {
     pub keys: BTreeSet<Key>,
     /// A list of all keys begins, or ends, with these.
     pub begins_list: bool,
@@ -94,8 +94,8 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn next<V: Value>(&mut self, index: &Index<V>) -> Option<Keys> {
-        let (logged, mut batch) = (index.logged(), Keys::default());
+    fn next<V: Value>(&mut self, index: &Index<V>) -> Option<Unsent> {
+        let (logged, mut batch) = (index.logged(), Unsent::default());
         let mut bytes = 0;
         let mut add = |key: &Key| {
             bytes += key.len() + index.get(key).map_or(0, |entry| entry.item.value.size());
@@ -172,7 +172,7 @@ impl<S: Store> Sender<S> {
     }
 
     /// The next keys, once the previous ones have been sent; `None` if there are no more for now.
-    pub async fn next_keys(&mut self) -> Result<Option<Keys>> {
+    pub async fn next_keys(&mut self) -> Result<Option<Unsent>> {
         self.outline.mark_unchanged();
         let (seat, mut cursor) = (self.seat, self.cursor.clone());
         let has_failed = !self.unsent.is_empty();
@@ -189,9 +189,9 @@ impl<S: Store> Sender<S> {
         (batch, self.cursor) = self.run(next).await?;
         if batch.is_none() && !self.retries.is_empty() {
             let rest = self.retries.len().saturating_sub(BATCH_KEYS);
-            batch = Some(Keys {
+            batch = Some(Unsent {
                 keys: self.retries.drain(rest..).collect(),
-                ..Keys::default()
+                ..Unsent::default()
             });
         }
         for key in batch.iter().flat_map(|batch| &batch.keys) {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::receiver::Receiver;
-use super::sender::{Keys, Sender};
+use super::sender::{Sender, Unsent};
 use super::{Protocol, Result, parse_json, send_json};
 use crate::astdb::{
     AstDbReplica, AstDbStore, KeyValue, UNREADABLE_MESSAGE, is_replicated, key_text,
@@ -105,7 +105,7 @@ impl Protocol for AstDb {
     }
 }
 
-fn batch_of(node: &AstDbReplica, keys: Keys) -> Batch {
+fn batch_of(node: &AstDbReplica, keys: Unsent) -> Batch {
     let outline = node.old_peers.outline().borrow().clone();
     let mut batch = Batch {
         epoch: outline.epoch,

@@ -390,13 +390,13 @@ async fn receive_file(
             let outdated = replaced.remove(&fetch.key);
             let put = move |node: &mut FolderNode| {
                 let stored = node.replica.index.get(&fetch.key).and_then(Entry::stored);
-                let received = Received {
+                let arrived = Received {
                     keeps: stored != outdated.as_ref(),
                     key: fetch.key,
                     item: fetch.item,
                     staged: fetch.staged,
                 };
-                install(node, vec![received]).map_err(Some)
+                install(node, vec![arrived]).map_err(Some)
             };
             return receiver.run(put).await;
         }

@@ -444,11 +444,11 @@ async fn receive_mailbox(
         Err(error) => return Ok(Err(error.into())),
     };
     send_json(&mut receiver.stream, &Response::Missing(missing)).await?;
-    let (mut received, mut failure) = (Vec::new(), None);
+    let (mut contents, mut failure) = (Vec::new(), None);
     for (file, path) in files.iter().zip(&staged.0) {
         match receive_content(&mut receiver.stream, file, path).await? {
             None => return Ok(Err(Unstored::Changed)),
-            Some(Ok(content)) => received.push(content),
+            Some(Ok(content)) => contents.push(content),
             Some(Err(error)) => failure = Some(io_error_at(path)(error)),
         }
     }
@@ -458,7 +458,7 @@ async fn receive_mailbox(
     remote
         .removed
         .extend(remote.files.iter().map(|file| file.digest));
-    let apply = move |node: &mut FolderNode| apply(node, &folder, &remote, &own, &received);
+    let apply = move |node: &mut FolderNode| apply(node, &folder, &remote, &own, &contents);
     receiver.run(apply).await
 }
 
