@@ -15,7 +15,8 @@ use pbx_support::clock::now;
 use super::flush::Unflushed;
 use super::item::{FileItem, Stamp};
 use super::layout::{Folder, Leaf};
-use super::scan::{ScanError, Task};
+use super::scan::ScanError;
+use super::schedule::Task;
 use super::store::FolderStore;
 use super::transfer::{Fetch, Locator, Outcome};
 use crate::disk::{

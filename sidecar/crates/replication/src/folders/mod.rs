@@ -1,8 +1,8 @@
 //! Folders as a store of the [engine](crate::engine): one for voicemail, one for recordings, sounds and the folders that the user names.
 //!
 //! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
-//! and the loop's entry points); [`scan`] with [`inotify`], [`volumes`] and [`wav`] (reading); [`apply`] and [`apply_mailbox`] with [`transfer`] and [`delta`]
-//! (writing); [`flush`].
+//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] and [`wav`] (reading);
+//! [`apply`] and [`apply_mailbox`] with [`transfer`] and [`delta`] (writing); [`flush`].
 
 mod apply;
 mod apply_mailbox;
@@ -13,6 +13,8 @@ pub mod item;
 pub mod layout;
 pub mod mailbox;
 mod scan;
+mod scan_mailbox;
+mod schedule;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use super::flush::Unflushed;
 use super::inotify::Inotify;
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf, parse};
-use super::scan::Schedule;
+use super::schedule::Schedule;
 use super::transfer::{self, Fetch, Fetcher};
 use super::volumes::{self, Volumes};
 use crate::disk::{DiskError, KEPT_DIR, STAGING_DIR, create_dirs};

@@ -1,0 +1,143 @@
+//! Compares the messages of a mailbox with the index.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs::{self};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use pbx_guard::writers::has_writer;
+
+use super::item::FileItem;
+use super::layout::{Folder, Leaf};
+use super::mailbox::{Identified, Listing};
+use super::scan::{ScanError, check_limit, is_gone};
+use super::store::FolderStore;
+use crate::disk::{io_error_at, open};
+use crate::rules::{Entry, Index, Key, Origin};
+
+/// No Asterisk holds a lock for so long; it gives up after five seconds itself.
+const STALE_LOCK_AGE: Duration = Duration::from_mins(1);
+
+impl FolderStore {
+    pub(super) fn scan_mailbox(
+        &mut self,
+        index: &mut Index<FileItem>,
+        mailbox: &Folder,
+        origin: Origin,
+    ) -> Result<(), ScanError> {
+        let path = self.layout.path(mailbox);
+        let read = || match self.layout.enter(mailbox, false) {
+            Err(error) if is_gone(&error) => self.check_link(mailbox).map(|()| Listing::default()),
+            path => Ok(Listing::read(&path?)?),
+        };
+        let listing = read()?;
+        let stale_before = self.died_at.max(SystemTime::now() - STALE_LOCK_AGE);
+        listing
+            .locks
+            .iter()
+            .for_each(|lock| remove_stale_lock(lock, stale_before));
+        let (identified, prefix) = (
+            listing.identify(&self.layout, mailbox, index),
+            self.layout.key(mailbox, Leaf::Message(b"")),
+        );
+        let present: BTreeSet<&Key> = identified.iter().map(|one| &one.key).collect();
+        let stored = index
+            .with_prefix(&prefix)
+            .filter(|(key, entry)| entry.stored().is_some() && !present.contains(key));
+        let gone: Vec<(Key, Option<FileItem>)> =
+            stored.map(|(key, _)| (key.clone(), None)).collect();
+        // A draining Asterisk's order is of no account: it would be argued with the active's for ever.
+        let keeps_order = index.is_active() || origin < Origin::Service;
+        let found = ranked(&identified, index, keeps_order);
+        let is_changed = |(one, item): &(&Identified, FileItem)| {
+            index.get(&one.key).and_then(Entry::stored) != Some(item)
+        };
+        let changed: Vec<_> = identified.iter().zip(found).filter(is_changed).collect();
+        if !listing.locks.is_empty() {
+            return Err(ScanError::Unsettled);
+        }
+        if changed.is_empty() && gone.is_empty() {
+            return Ok(());
+        }
+        // Asterisk renames the files of a message one after the other.
+        if read()? != listing {
+            return Err(ScanError::Unsettled);
+        }
+        let origin = self.checked_origin(index, mailbox.root, origin);
+        let mut result = Ok(());
+        for (one, item) in changed {
+            let paths: Vec<_> = one
+                .found
+                .paths()
+                .iter()
+                .map(|file| path.join(file))
+                .collect();
+            match check_limit(index, &one.key, &path)
+                .and_then(|()| paths.iter().try_for_each(|path| check_closed(path)))
+            {
+                Ok(()) => {
+                    for path in &paths {
+                        self.touch(mailbox.root, path);
+                    }
+                    index.observe(&one.key, Some(item), origin);
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        for (key, found) in gone {
+            let stored = index
+                .get(&key)
+                .and_then(Entry::stored)
+                .and_then(FileItem::message);
+            let folder = stored.map(|message| path.join(OsStr::from_bytes(&message.folder)));
+            self.touch(mailbox.root, &folder.unwrap_or_default());
+            index.observe(&key, found, origin);
+        }
+        result
+    }
+}
+
+/// The messages as items. A new one gets the next rank of its folder; with `keeps_order`, so does one whose known rank does not fit its number.
+fn ranked(identified: &[Identified], index: &Index<FileItem>, keeps_order: bool) -> Vec<FileItem> {
+    let mut items = Vec::with_capacity(identified.len());
+    for folder in
+        identified.chunk_by(|one, next| one.found.message.folder == next.found.message.folder)
+    {
+        let mut last: Option<(u32, &Key)> = None;
+        for one in folder {
+            // On a standby two messages have one rank until both changes have arrived.
+            let follows = |rank: &u32| {
+                last.is_none_or(|last| {
+                    *rank > last.0 || !index.is_active() && (*rank, &one.key) > last
+                })
+            };
+            let rank = one.rank.filter(|rank| !keeps_order || follows(rank));
+            let rank = rank.unwrap_or_else(|| last.map_or(0, |(last, _)| last.saturating_add(1)));
+            last = last.max(Some((rank, &one.key)));
+            let mut found = one.found.clone();
+            found.message.rank = rank;
+            let known = index.get(&one.key);
+            let known = [known.and_then(Entry::stored), known.and_then(Entry::wanted)];
+            items.push(found.item().unrounded(known.into_iter().flatten()));
+        }
+    }
+    items
+}
+
+/// Fails if a file of a message is unreadable or still being written.
+fn check_closed(path: &Path) -> Result<(), ScanError> {
+    match has_writer(&open(path).map_err(io_error_at(path))?) {
+        Some(true) => Err(ScanError::Unsettled),
+        _ => Ok(()),
+    }
+}
+
+/// A lock left by a killed Asterisk would block the folder for every later Asterisk.
+fn remove_stale_lock(lock: &Path, stale_before: SystemTime) {
+    let locked_at = fs::symlink_metadata(lock).and_then(|metadata| metadata.modified());
+    if locked_at.is_ok_and(|locked_at| locked_at < stale_before) && fs::remove_file(lock).is_ok() {
+        tracing::info!(lock = %lock.display(), "removed a stale mailbox lock");
+    }
+}
