@@ -1,6 +1,6 @@
 //! Requests to bring a peer up to date at once, before a planned move and before a node ends.
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot};
 
 /// A node makes one move at a time; the rest is for requests whose caller has given up.
@@ -23,14 +23,14 @@ pub(crate) async fn fan_out(
 ) {
     while let Some(SyncRequest { to, mut done }) = requests.recv().await {
         prepare().await;
-        let answers = try_join_all(loops.iter().map(|queue| async move {
+        let answers = join_all(loops.iter().map(|queue| async move {
             let (done, answer) = oneshot::channel();
             // A loop that has ended drops the request, which fails the answer.
             let _ = queue.send(SyncRequest { to, done }).await;
             answer.await
         }));
         let is_synced = tokio::select! {
-            answers = answers => answers.is_ok(),
+            answers = answers => answers.iter().all(Result::is_ok),
             () = done.closed() => false,
         };
         if is_synced {

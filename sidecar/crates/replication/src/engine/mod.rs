@@ -318,8 +318,11 @@ impl<S: Store> Engine<S> {
                 || !replica.holds_data()
                 || position.as_ref().is_some_and(is_stored)
         };
-        for (request, _) in self.syncs.extract_if(.., is_done) {
-            let _ = request.done.send(());
+        for (request, position) in self.syncs.extract_if(.., is_done) {
+            // Without an answer the caller reports that the successor lacks something.
+            if !position.is_some_and(|position| is_lacking_at(replica, request.to, &position)) {
+                let _ = request.done.send(());
+            }
         }
     }
 
@@ -386,4 +389,12 @@ fn is_stored_at<V: Value>(replica: &Replica<V>, to: Option<usize>, position: &Po
     peers.all(|(seat, summary)| {
         summary.store.has_failed || replica.has_stored(seat, position) == Some(true)
     })
+}
+
+/// Whether there are peers that a [`SyncRequest`] names, and none of them has stored `position`.
+fn is_lacking_at<V: Value>(replica: &Replica<V>, to: Option<usize>, position: &Position) -> bool {
+    let to = to.or(replica.active().map(|(seat, _)| seat));
+    let seats = replica.data_peers().map(|(seat, _)| seat);
+    let seats = seats.filter(|seat| to.is_none_or(|to| to == *seat));
+    seats.map(|seat| replica.has_stored(seat, position)).max() == Some(Some(false))
 }

@@ -333,7 +333,14 @@ impl FolderStore {
         // A message without its audio, or a truncated file, is as good as deleted.
         let both = change.entry.wanted().zip(change.entry.stored());
         let is_lost = both.is_none_or(|(wanted, stored)| wanted.is_shorter_than(stored));
-        if !change.entry.to_keep().is_empty() && !is_same {
+        let item = &change.entry.item;
+        let is_deleted_content = item.is_deleted
+            && item.has_version()
+            && change
+                .entry
+                .stored()
+                .is_some_and(|stored| stored.has_content_of(&item.value));
+        if !change.entry.to_keep().is_empty() && !is_same && !is_deleted_content {
             self.set_aside(folder, files)
         } else if is_lost {
             let files: Vec<_> = files

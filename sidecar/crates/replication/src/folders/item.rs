@@ -138,7 +138,15 @@ impl Value for FileItem {
         self.is_message() || self.bytes() == tombstone.bytes()
     }
 
+    /// Other permissions alone are no write: FreePBX and kubelet set them at each start.
     fn is_newer_than(&self, other: &Self) -> bool {
+        let place = |item: &Self| {
+            item.message()
+                .map(|message| (message.folder.clone(), message.rank))
+        };
+        if self.has_content_of(other) && place(self) == place(other) {
+            return false;
+        }
         let times = self.modified_ns().zip(other.modified_ns());
         times.is_none_or(|(own, other)| own >= other && self.bytes() > 0)
     }

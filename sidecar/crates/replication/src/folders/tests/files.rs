@@ -69,6 +69,39 @@ async fn deletions_outlive_restarts_of_both_nodes() {
 }
 
 #[tokio::test]
+async fn other_permissions_on_a_returning_node_keep_nothing_from_its_deletion() {
+    for is_seen_in_service in [false, true] {
+        let mut pair = Pair::serving(MONITOR).await;
+        pair.write(0, "a.wav", "private");
+        pair.sync_from(0).await;
+        pair.kill(1).await;
+        if !is_seen_in_service {
+            pair.kill(0).await;
+        }
+        fs::set_permissions(pair.path(0, "a.wav"), Permissions::from_mode(0o666)).unwrap();
+        if is_seen_in_service {
+            pair.sync_from(0).await;
+            pair.kill(0).await;
+        }
+        pair.start(1).await;
+        pair.promote(1).await;
+        fs::remove_file(pair.path(1, "a.wav")).unwrap();
+        pair.sync_from(1).await;
+        pair.start(0).await;
+        pair.expect(&[]).await;
+        assert_eq!(pair.kept(0), [""; 0]);
+    }
+}
+
+#[tokio::test]
+async fn successor_that_cannot_store_a_file_is_not_called_up_to_date() {
+    let pair = Pair::serving(MONITOR).await;
+    pair.write(1, "2026", "a file in the way of a folder");
+    pair.write(0, "2026/a.wav", "first");
+    assert!(!pair.try_sync_from(0).await);
+}
+
+#[tokio::test]
 async fn of_two_changes_the_serving_nodes_stays_and_the_other_is_kept() {
     let mut pair = Pair::serving(MONITOR).await;
     pair.kill(1).await;

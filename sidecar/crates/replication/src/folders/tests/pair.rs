@@ -189,6 +189,10 @@ impl Pair {
 
     /// Has a node scan, and waits until the other, if it runs, has stored all.
     pub async fn sync_from(&self, seat: usize) {
+        assert!(self.try_sync_from(seat).await);
+    }
+
+    pub async fn try_sync_from(&self, seat: usize) -> bool {
         if self.sidecars[1 - seat].is_some() {
             self.wait(seat, |node| !node.replica.sources().is_empty())
                 .await;
@@ -200,7 +204,7 @@ impl Pair {
             .send(SyncRequest { to, done })
             .await
             .unwrap();
-        timeout(WAIT_TIMEOUT, answer).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, answer).await.unwrap().is_ok()
     }
 
     /// Waits until both nodes have exactly these files.
