@@ -29,11 +29,11 @@ impl Controller {
         let is_waiting = !self.config.file.vote_only
             && self.candidacy.is_waiting(now(), &view, nodes, &position);
         if std::mem::replace(&mut self.awaits_newer_data, is_waiting) != is_waiting {
-            tracing::info!(
-                is_waiting,
-                ?position,
-                "whether to wait with a bid for a node with newer data"
-            );
+            if is_waiting {
+                tracing::info!("waiting with a bid: another node may have newer data");
+            } else {
+                tracing::info!("no longer waiting for a node with newer data");
+            }
         }
     }
 

@@ -114,7 +114,6 @@ fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {
         peer_seats: config.possible_peer_seats().collect(),
         is_vote_only: config.file.vote_only,
         asterisk: config.file.asterisk.clone(),
-        record_dir: config.file.record_dir.clone(),
     }
 }
 

@@ -25,7 +25,6 @@ pub mod trash;
 mod versioned;
 mod voicemail;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -61,8 +60,6 @@ pub struct Settings {
     pub is_vote_only: bool,
     /// The section `asterisk` of the sidecar's file.
     pub asterisk: AsteriskConfig,
-    /// The folder of what outlives a restart of the sidecar, but no reboot.
-    pub record_dir: PathBuf,
 }
 
 /// What replication follows, and where it reports.

@@ -5,11 +5,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Replication begins this long after a promotion. Its handshakes and lists would take the processor from the move of the traffic and from the first
+/// Streams that the active opens begin this long after its promotion. Their handshakes and lists would take the processor from the move of the traffic and the first
 /// calls: 8 ms on two processors.
 pub const REPLICATION_DELAY: Duration = Duration::from_millis(250);
-/// The database and the folders are read in full this long after a promotion, when the recovered calls are back too.
-pub const SCAN_DELAY: Duration = Duration::from_secs(1);
 
 /// The part of the core's state that the libraries follow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -30,6 +30,21 @@ fn the_curl_commands_of_the_manual_work() {
         Ok(hash.is_some())
     })
     .unwrap();
+    // The commands of the trash need a deletion, and are for a standby.
+    let standby = (active + 1) % 3;
+    for (command, metric) in [
+        ("put CF 100 200", "pbxha_astdb_keys"),
+        ("del CF 100", "pbxha_trash_keys"),
+    ] {
+        hosts
+            .console(active, &format!("database {command}"))
+            .unwrap();
+        wait_until("the standby to follow", WAIT_TIMEOUT, || {
+            Ok(hosts.metric(standby, metric)? > 0.0
+                && hosts.metric(standby, "pbxha_astdb_lag_seconds")? <= 0.0)
+        })
+        .unwrap();
+    }
     let folder = tempfile::tempdir().unwrap();
     let mut transaction = 0;
     for line in commands_of("curl").unwrap() {
@@ -37,8 +52,13 @@ fn the_curl_commands_of_the_manual_work() {
             .replace("HASH", hash.as_ref().unwrap())
             .replace("office-2026-12-01T08-00-00Z", "*")
             .replace("actions/7", &format!("actions/{transaction}"))
-            .replace("office-1", &format!("pbx-{}", (active + 1) % 3));
-        let mut shell = hosts.host(active).command("bash");
+            .replace("office-1", &format!("pbx-{standby}"));
+        let asked = if line.contains("/v1/trash") {
+            standby
+        } else {
+            active
+        };
+        let mut shell = hosts.host(asked).command("bash");
         let answer = output_of(
             shell
                 .args(["-c", &format!("{CURL}{line}")])

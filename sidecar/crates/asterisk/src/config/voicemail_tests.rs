@@ -1,3 +1,5 @@
+//! How voicemail.conf is built, and when a PIN that was changed by phone is kept.
+
 use super::*;
 
 const MAILBOX: &str = "[general]\nformat=wav\n[default]\n100 => 1111,Anna\n";

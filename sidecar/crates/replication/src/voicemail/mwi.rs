@@ -5,7 +5,7 @@ use std::time::Duration;
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::ami_client::{AmiError, SequentialAmi};
 use pbx_support::clock::coalescing_timer::{sleep, timeout};
-use pbx_support::role::{RoleState, SCAN_DELAY};
+use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 
 use crate::disk::RawPath;
@@ -13,6 +13,8 @@ use crate::disk::RawPath;
 /// Asterisk counts all mailboxes before it answers.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// All mailboxes are recounted this long after a promotion, when the recovered calls are back.
+const PROMOTION_DELAY: Duration = Duration::from_secs(1);
 /// Mailboxes that wait to be recounted.
 const QUEUE_CAPACITY: usize = 64;
 
@@ -42,7 +44,7 @@ async fn refresh_after_promotion(
     requests: mpsc::Sender<MwiRefresh>,
 ) {
     while role.wait_for(|role| role.is_active).await.is_ok() {
-        sleep(SCAN_DELAY).await;
+        sleep(PROMOTION_DELAY).await;
         let _ = requests.send(MwiRefresh::All).await;
         if role.wait_for(|role| !role.is_active).await.is_err() {
             return;

@@ -1,3 +1,5 @@
+//! Files and links between two nodes.
+
 use std::fs::{self, File, Permissions};
 use std::io::Write as _;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

@@ -1,3 +1,5 @@
+//! Mailboxes between two nodes.
+
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::time::{Duration, SystemTime};
