@@ -24,6 +24,8 @@ pub struct Reader {
     /// The row of each replicated or kept key; 0 if the sidecar has written it since.
     rows: BTreeMap<Box<str>, i64>,
     too_long: BTreeSet<Box<str>>,
+    /// The values of the kept keys, as they were read.
+    kept: BTreeMap<Box<str>, String>,
     pub reading: Reading,
 }
 
@@ -33,6 +35,7 @@ impl Default for Reader {
             position: ReadPosition::START,
             rows: BTreeMap::new(),
             too_long: BTreeSet::new(),
+            kept: BTreeMap::new(),
             reading: Reading {
                 marker: Marker::None,
                 values: BTreeMap::new(),
@@ -75,6 +78,7 @@ impl Reader {
         }
         for (key, _) in self.rows.extract_if(.., |_, row| !unchanged.contains(row)) {
             self.too_long.remove(&key);
+            self.kept.remove(&key);
             if is_replicated(&key) {
                 self.reading.values.insert(key, None);
             }
@@ -91,7 +95,9 @@ impl Reader {
                 self.reading.values.remove(&key);
                 self.too_long.insert(key.clone());
             }
-        } else if !key.starts_with(KEPT_FAMILY) {
+        } else if key.starts_with(KEPT_FAMILY) {
+            self.kept.insert(key.clone(), row.value.unwrap_or_default());
+        } else {
             return;
         }
         self.rows.insert(key, row.row_id);
@@ -104,6 +110,11 @@ impl Reader {
 
     pub fn has(&self, key: &str) -> bool {
         self.rows.contains_key(key)
+    }
+
+    /// Whether this key of the kept family is free, or has this value from a batch that failed in part.
+    pub fn can_keep(&self, key: &str, value: &str) -> bool {
+        !self.has(key) || self.kept.get(key).is_some_and(|kept| kept == value)
     }
 
     pub fn first_too_long(&self) -> Option<&str> {

@@ -498,7 +498,7 @@ fn partly_loaded(index: &Index<KeyValue>) -> BTreeSet<Key> {
 /// Where a value is set aside. It never replaces another that is there.
 fn kept_key(key: &str, value: &str, is_first: bool, reader: &Reader) -> String {
     let plain = format!("{KEPT_FAMILY}{key}");
-    if is_first && !reader.has(&plain) {
+    if is_first && reader.can_keep(&plain, value) {
         return plain;
     }
     format!("{plain}~{:.8x}", Sha256::digest(value))
