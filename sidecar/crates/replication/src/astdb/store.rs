@@ -416,7 +416,10 @@ impl Store for AstDbStore {
     }
 
     fn is_applied(&self, index: &Index<KeyValue>) -> bool {
+        // Only a reading shows whether the database still has what the index says.
+        let is_unread = self.awaits_asterisk && self.marker.is_none();
         match &self.session {
+            _ if is_unread && index.counts().live > FEW_KEYS => false,
             Some(_) => index.is_applied(),
             None => !self.awaits_asterisk || index.counts().pending <= FEW_KEYS,
         }
