@@ -298,6 +298,11 @@ fn move_role(hosts: &BareHosts, to: usize) {
     let details = format!(r#"{{"to":"pbx-{to}","strategy":"Move"}}"#);
     hosts.post_action(to, "switchover", &details).unwrap();
     wait_until("the role to move", TIMEOUT, || Ok(hosts.actives() == [to])).unwrap();
+    // A cold standby starts its Asterisk after the promotion.
+    wait_until("the active's Asterisk", TIMEOUT, || {
+        Ok(hosts.console(to, "core waitfullybooted").is_ok())
+    })
+    .unwrap();
 }
 
 /// Waits until `to` has the data saved on `from` in this round, and reports that.
