@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, Release};
 use pbx_tests::clock::Moment;
 use pbx_tests::measure::median;
 use pbx_tests::spool::{record, spool};
@@ -27,6 +28,8 @@ exten => 611,1,Answer()
  same => n,Goto(next)
 ";
 const KILLS: usize = 7;
+/// The release that all groups measure, unless it is the working tree.
+pub(super) static RELEASE: OnceLock<Release> = OnceLock::new();
 
 /// Starts three hosts with a thousand endpoints, which get an OPTIONS every `qualify` seconds. Also returns the active host.
 pub(super) fn start(qualify: u32) -> Result<(BareHosts, usize)> {
@@ -37,6 +40,7 @@ pub(super) fn start(qualify: u32) -> Result<(BareHosts, usize)> {
         writeln!(phones, "[{number}](line)\naors={number}\n[{number}](place)")?;
     }
     let hosts = BareHosts::start_with(BareSettings {
+        release: RELEASE.get().copied().unwrap_or(Release::Present),
         clients: 2,
         has_ami_hub: false,
         files: vec![

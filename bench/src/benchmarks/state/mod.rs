@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use pbx_tests::bare_hosts::Release;
 use pbx_tests::measure::Goal;
 
 use super::measured::{Definition, Measured, Values, chosen, figure};
@@ -15,6 +16,8 @@ mod hosts;
 mod registrations;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
+/// This group takes seven minutes, so it runs once.
+const MANY_FILES: &str = "many_files";
 type Group = (&'static str, fn() -> Result<Values>);
 const GROUPS: [Group; 8] = [
     ("phones", registrations::thousand),
@@ -22,9 +25,9 @@ const GROUPS: [Group; 8] = [
     ("astdb", astdb::under_writes),
     ("files", files::changed),
     ("durable", files::durable),
-    ("many_files", files::many),
     ("return", files::after_absence),
     ("failover", hosts::failover),
+    (MANY_FILES, files::many),
 ];
 const FIGURES: [Definition; 22] = [
     figure(
@@ -166,13 +169,24 @@ pub(crate) struct Arguments {
     /// Runs of each group
     #[arg(long, default_value_t = 3)]
     runs: usize,
+    /// Measure release 0.1.0, for comparison
+    #[arg(long, conflicts_with = "docs")]
+    previous_release: bool,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    if arguments.previous_release {
+        hosts::RELEASE.get_or_init(|| Release::Previous);
+    }
     let mut measured = Measured::default();
     for (name, measure) in chosen(&GROUPS, &arguments.only, |group| group.0)? {
-        measured.repeat(&FIGURES, &format!("state.{name}."), arguments.runs, measure);
+        let runs = if *name == MANY_FILES {
+            1
+        } else {
+            arguments.runs
+        };
+        measured.repeat(&FIGURES, &format!("state.{name}."), runs, measure);
     }
     arguments
         .output
