@@ -67,7 +67,7 @@ pub struct QueryResult {
     pub marker: String,
     /// Rows of a page, or those that are new.
     pub rows: Vec<AstDbRow>,
-    /// The IDs of all rows, if [some were deleted](ReadPosition::has_deletions).
+    /// The IDs of all rows but those that are never read, if [some were deleted](ReadPosition::has_deletions).
     pub row_ids: Vec<i64>,
 }
 
@@ -84,26 +84,24 @@ impl ReadPosition {
             "SELECT n||' '||hex(key)||' '||CASE WHEN length(hex(value))>{} THEN '-' ELSE hex(value) END AS r FROM",
             2 * MAX_VALUE_BYTES
         );
+        let wanted = NEVER_READ.map(|family| {
+            // `0` follows `/` in ASCII.
+            let end = family.trim_end_matches('/');
+            format!("NOT(key>'{family}' AND key<'{end}0')")
+        });
+        let wanted = wanted.join(" AND ");
         match self {
-            Self::FullScan(after, _) | Self::Incremental(after, _) => {
-                let excluded = NEVER_READ.map(|family| {
-                    // `0` follows `/` in ASCII.
-                    let end = family.trim_end_matches('/');
-                    format!(" AND NOT(key>'{family}' AND key<'{end}0')")
-                });
-                query(&format!(
-                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}){} ORDER BY rowid LIMIT {PAGE_ROWS});",
-                    excluded.concat()
-                ))
-            }
+            Self::FullScan(after, _) | Self::Incremental(after, _) => query(&format!(
+                "{counts};{row}(SELECT rowid AS n,key,value FROM astdb WHERE rowid>({after}) AND {wanted} ORDER BY rowid LIMIT {PAGE_ROWS});"
+            )),
             Self::Complete(Counts {
                 changes,
                 max_row_id,
             }) => {
                 let new = format!("(total_changes()-({changes}))");
                 query(&format!(
-                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE_ROWS},abs{new}));\
-                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({max_row_id}) GROUP BY rowid/{ROW_IDS_PER_LINE};"
+                    "{counts};{row}(SELECT rowid AS n,key,value FROM astdb ORDER BY rowid DESC LIMIT min({PAGE_ROWS},abs{new})) WHERE {wanted};\
+                     SELECT group_concat(rowid,' ') AS l FROM astdb WHERE {new}<>(SELECT max(rowid) FROM astdb)-({max_row_id}) AND {wanted} GROUP BY rowid/{ROW_IDS_PER_LINE};"
                 ))
             }
         }

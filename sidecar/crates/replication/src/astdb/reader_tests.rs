@@ -125,3 +125,17 @@ proptest! {
         prop_assert_eq!(known, database.replicated());
     }
 }
+
+#[test]
+fn registrations_are_not_read_and_one_in_a_deleted_row_does_not_hide_the_deletion() {
+    let (database, mut reader, mut known) = (Database::new(), Reader::default(), BTreeMap::new());
+    database.put("/CF/100", "101");
+    while !read_once(&database, &mut reader, &mut known) {}
+    database.delete("/CF/100");
+    database.put("/registrar/contact/100", "{}");
+    let command = reader.position.command();
+    assert!(command.len() < 980, "{command}");
+    assert_eq!(queries::answer(&database.run(&command)).unwrap().rows, []);
+    assert!(read_once(&database, &mut reader, &mut known));
+    assert_eq!(known, BTreeMap::new());
+}
