@@ -19,8 +19,9 @@ use std::time::Duration;
 use pbx_core::BootTime;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
-use pbx_support::role::RoleState;
+use pbx_support::role::{REPLICATION_DELAY, RoleState};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::sleep;
 
 use self::index_file::{IndexFile, new_index};
 use self::old_peers::OldPeers;
@@ -118,6 +119,10 @@ struct Engine<S: Store> {
     unavailable_retry_at: BootTime,
     /// Since when all peers have been connected.
     all_heard_since: Option<BootTime>,
+    /// The epoch of the last active.
+    epoch: u64,
+    /// After a promotion, no node sends anything until then. The scan does not wait: a deletion counts only once the first scan has ended.
+    send_at: Option<BootTime>,
 }
 
 impl<S: Store> Engine<S> {
@@ -160,6 +165,8 @@ impl<S: Store> Engine<S> {
             retry_at: now(),
             unavailable_retry_at: now(),
             all_heard_since: None,
+            epoch: 0,
+            send_at: None,
         }
     }
 
@@ -167,6 +174,7 @@ impl<S: Store> Engine<S> {
         self.on_role();
         loop {
             let has_timers = self.step().await;
+            let send_in = self.send_at.map(|at| at.since(now()));
             let Node { replica, store, .. } = &mut self.node;
             let is_alive = tokio::select! {
                 changed = self.role.changed() => changed.is_ok(),
@@ -180,6 +188,7 @@ impl<S: Store> Engine<S> {
                 }
                 () = store.ready(replica), if replica.holds_data() => true,
                 () = sleep_coalesced(TICK_INTERVAL), if has_timers => true,
+                () = sleep(send_in.unwrap_or_default()), if send_in.is_some() => true,
             };
             if !is_alive {
                 return;
@@ -200,6 +209,9 @@ impl<S: Store> Engine<S> {
         let is_writing = *self.is_writing.borrow_and_update();
         let Node { replica, store, .. } = &mut self.node;
         let was_writing = replica.is_writing();
+        if role.has_active && std::mem::replace(&mut self.epoch, role.epoch) != role.epoch {
+            self.send_at = Some(now().after(REPLICATION_DELAY));
+        }
         replica.set_node_count(role.node_count.unwrap_or(usize::MAX));
         replica.on_role(role.is_active.then_some(role.epoch), is_writing, random());
         if was_writing != replica.is_writing() {
@@ -289,6 +301,10 @@ impl<S: Store> Engine<S> {
     }
 
     fn send(&mut self) {
+        self.send_at = self.send_at.filter(|at| now() < *at);
+        if self.send_at.is_some() {
+            return;
+        }
         let (is_durable, has_failed) = (self.node.is_durable(), self.node.failure().is_some());
         self.outgoing.retain(|_, sender| !sender.is_closed());
         for (seat, sender) in &self.outgoing {
@@ -311,7 +327,7 @@ impl<S: Store> Engine<S> {
             }
             let is_stored = |position| {
                 node.old_peers.progress.is_some()
-                    || is_stored_at(replica, request.to, position)
+                    || is_stored_at(replica, request.to, position).is_some()
                         && node.is_sent_to_old_standbys(request.to)
             };
             request.done.is_closed()
@@ -320,7 +336,9 @@ impl<S: Store> Engine<S> {
         };
         for (request, position) in self.syncs.extract_if(.., is_done) {
             // Without an answer the caller reports that the successor lacks something.
-            if !position.is_some_and(|position| is_lacking_at(replica, request.to, &position)) {
+            if position.and_then(|position| is_stored_at(replica, request.to, &position))
+                != Some(false)
+            {
                 let _ = request.done.send(());
             }
         }
@@ -376,25 +394,23 @@ impl<S: Store> Node<S> {
     }
 }
 
-/// Whether the peers that a [`SyncRequest`] names have stored `position`. One that is not connected or cannot write is not waited for.
-fn is_stored_at<V: Value>(replica: &Replica<V>, to: Option<usize>, position: &Position) -> bool {
+/// Whether the peers that a [`SyncRequest`] names have stored `position`. `None`: it is too early to say. One that is not connected is not waited for,
+/// and neither is one that cannot write; the answer is no only if none has stored it.
+fn is_stored_at<V: Value>(
+    replica: &Replica<V>,
+    to: Option<usize>,
+    position: &Position,
+) -> Option<bool> {
     let to = to.or(replica.active().map(|(seat, _)| seat));
-    let mut peers = replica
-        .data_peers()
-        .filter(|(seat, _)| to.is_none_or(|to| to == *seat));
-    if to.is_none() && !replica.index.is_active() {
-        // The successor is about to say that it serves.
-        return peers.next().is_none();
-    }
-    peers.all(|(seat, summary)| {
-        summary.store.has_failed || replica.has_stored(seat, position) == Some(true)
-    })
-}
-
-/// Whether there are peers that a [`SyncRequest`] names, and none of them has stored `position`.
-fn is_lacking_at<V: Value>(replica: &Replica<V>, to: Option<usize>, position: &Position) -> bool {
-    let to = to.or(replica.active().map(|(seat, _)| seat));
-    let seats = replica.data_peers().map(|(seat, _)| seat);
-    let seats = seats.filter(|seat| to.is_none_or(|to| to == *seat));
-    seats.map(|seat| replica.has_stored(seat, position)).max() == Some(Some(false))
+    let peers = || {
+        let named = replica
+            .data_peers()
+            .filter(|(seat, _)| to.is_none_or(|to| to == *seat));
+        named.map(|(seat, summary)| (replica.has_stored(seat, position), summary.store.has_failed))
+    };
+    // The successor is about to say that it serves.
+    let awaits_successor = to.is_none() && !replica.index.is_active();
+    let is_settled = peers()
+        .all(|(stored, has_failed)| !awaits_successor && (has_failed || stored == Some(true)));
+    is_settled.then(|| peers().map(|(stored, _)| stored).max() != Some(Some(false)))
 }
