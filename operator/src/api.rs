@@ -1,5 +1,8 @@
 //! The operator's API client: every call has a timeout, and failed watches are retried quickly.
+//!
+//! kube repeats a call that is answered with 429, 503 or 504, after the server's `Retry-After` or a backoff with jitter, until that timeout.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use kube::client::ClientBuilder;
@@ -29,7 +32,13 @@ pub enum ApiError {
 
 /// A client from the pod's `ServiceAccount` or the kubeconfig.
 pub async fn client() -> Result<Client, ApiError> {
-    let mut config = Config::infer().await.map_err(ApiError::Infer)?;
+    client_of(Config::infer().await.map_err(ApiError::Infer)?)
+}
+
+fn client_of(mut config: Config) -> Result<Client, ApiError> {
+    config.default_retry = true;
+    // Idle time must not count against the read timeout of the next request.
+    config.reset_reader_on_write = true;
     config.connect_timeout = Some(CONNECT_TIMEOUT);
     config.read_timeout = Some(READ_TIMEOUT);
     let builder = ClientBuilder::try_from(config).map_err(ApiError::Client)?;
@@ -38,7 +47,14 @@ pub async fn client() -> Result<Client, ApiError> {
         .build())
 }
 
-/// Backoff of a failed watch: doubles up to three seconds. kube's default goes up to thirty, during which the status would miss a failover although
+/// Between 75 and 125 % of `delay`, so that what failed together is not retried together.
+pub fn jittered(delay: Duration) -> Duration {
+    // Each `RandomState` has keys of its own.
+    let percent = 75 + (RandomState::new().hash_one(()) % 51) as u32;
+    delay * percent / 100
+}
+
+/// Backoff of a failed watch: doubles up to about three seconds. kube's default goes up to thirty, during which the status would miss a failover although
 /// the API server is back. A handful of watches is no burden on the API server.
 #[derive(Clone, Debug)]
 pub struct WatchRetry {
@@ -59,7 +75,7 @@ impl Iterator for WatchRetry {
     fn next(&mut self) -> Option<Duration> {
         let delay = self.next;
         self.next = (delay * 2).min(MAX_RETRY_DELAY);
-        Some(delay)
+        Some(jittered(delay))
     }
 }
 
@@ -73,12 +89,45 @@ impl Backoff for WatchRetry {
 mod tests {
     use super::*;
 
+    fn is_about(delay: Option<Duration>, millis: u128) -> bool {
+        (millis * 3 / 4..=millis * 5 / 4).contains(&delay.unwrap().as_millis())
+    }
+
     #[test]
-    fn a_watch_is_tried_again_within_three_seconds_and_soon_after_it_worked() {
+    fn a_watch_is_tried_again_in_about_three_seconds_and_soon_after_it_worked() {
         let mut retry = WatchRetry::default();
-        let delays: Vec<u128> = retry.by_ref().take(5).map(|one| one.as_millis()).collect();
-        assert_eq!(delays, [400, 800, 1600, 3000, 3000]);
+        for millis in [400, 800, 1600, 3000, 3000] {
+            assert!(is_about(retry.next(), millis), "{millis}");
+        }
+        let first = retry.next();
+        assert!(retry.by_ref().take(50).any(|delay| Some(delay) != first));
         retry.reset();
-        assert_eq!(retry.next(), Some(MIN_RETRY_DELAY));
+        assert!(is_about(retry.next(), 400));
+    }
+
+    #[tokio::test]
+    async fn call_answered_with_429_is_repeated_after_the_time_that_the_server_asks_for() {
+        rustls::crypto::ring::default_provider()
+            .install_default()
+            .ok();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let open_at = std::time::Instant::now() + Duration::from_secs(1);
+        let (answers, mut answered) = tokio::sync::mpsc::channel(64);
+        let answer = move || async move {
+            let is_open = std::time::Instant::now() >= open_at;
+            let code = if is_open { 200 } else { 429 };
+            answers.send(code).await.unwrap();
+            let code = hyper::StatusCode::from_u16(code).unwrap();
+            (code, [("retry-after", "1")], "")
+        };
+        let router = axum::Router::new().fallback(answer);
+        tokio::spawn(axum::serve(listener, router).into_future());
+        let client = client_of(Config::new(url.parse().unwrap())).unwrap();
+        let request = hyper::Request::get("/").body(Vec::new()).unwrap();
+        client.request_text(request).await.unwrap();
+        let mut codes = Vec::new();
+        answered.recv_many(&mut codes, 64).await;
+        assert!(codes == [429, 200] || codes == [200], "{codes:?}");
     }
 }

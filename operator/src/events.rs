@@ -1,5 +1,6 @@
 //! Publishes Events about clusters (`kubectl describe pbx`). Delivery is best effort and never blocks the caller: Events wait in a bounded queue, are
-//! retried a few times with backoff, and are then dropped and logged.
+//! retried a few times with backoff, and are then dropped and logged. Several are published at a time, and retries have permits of their own, so an
+//! Event that fails delays no other.
 //!
 //! They are created in the core API group, not in events.k8s.io as by kube's `Recorder`: that group refuses `lastTimestamp`, by which users sort
 //! Events. A repeat within a few minutes increments the count of the first Event.
@@ -7,6 +8,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -19,8 +21,14 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::api::jittered;
+use crate::concurrency::{Permits, Work};
+
 const COMPONENT: &str = "pbxha.dev/operator";
-const QUEUE_CAPACITY: usize = 256;
+/// Room for a few Events of each of a thousand clusters, as after the loss of a zone.
+const QUEUE_CAPACITY: usize = 4096;
+/// Events that are being published or wait for a retry.
+const MAX_UNFINISHED: usize = 256;
 const TRIES: u32 = 6;
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -47,12 +55,12 @@ pub struct EventRecorder(mpsc::Sender<(ObjectReference, ClusterEvent)>);
 
 impl EventRecorder {
     /// Starts the publishing task; `instance` is this operator's pod.
-    pub fn start(client: Client, instance: String) -> Self {
+    pub fn start(client: Client, permits: Permits, instance: String) -> Self {
         let (sender, queue) = mpsc::channel(QUEUE_CAPACITY);
         let publisher = Publisher {
             client,
+            permits,
             instance,
-            published: VecDeque::new(),
         };
         tokio::spawn(publisher.run(queue));
         Self(sender)
@@ -69,29 +77,38 @@ impl EventRecorder {
 
 struct Publisher {
     client: Client,
+    permits: Permits,
     instance: String,
-    /// The newest last.
-    published: VecDeque<Event>,
 }
 
 impl Publisher {
-    async fn run(mut self, mut queue: mpsc::Receiver<(ObjectReference, ClusterEvent)>) {
-        while let Some((involved_object, cluster_event)) = queue.recv().await {
-            let now = Timestamp::now();
-            let event = event(&involved_object, &cluster_event, &self.instance, now);
-            let event = aggregate(&mut self.published, event, now);
-            self.publish(&event).await;
-            if self.published.len() == MAX_RECENT_EVENTS {
-                self.published.pop_front();
-            }
-            self.published.push_back(event);
-        }
+    async fn run(self, mut queue: mpsc::Receiver<(ObjectReference, ClusterEvent)>) {
+        // The newest last.
+        let mut published = VecDeque::new();
+        let publisher = &self;
+        futures::stream::poll_fn(|context| queue.poll_recv(context))
+            .for_each_concurrent(MAX_UNFINISHED, |(involved_object, cluster_event)| {
+                let now = Timestamp::now();
+                let event = event(&involved_object, &cluster_event, &self.instance, now);
+                let event = aggregate(&mut published, event, now);
+                if published.len() == MAX_RECENT_EVENTS {
+                    published.pop_front();
+                }
+                published.push_back(event.clone());
+                async move { publisher.publish(&event).await }
+            })
+            .await;
     }
 
     async fn publish(&self, event: &Event) {
         let mut pause = FIRST_RETRY_DELAY;
+        let mut work = Work::Event;
         for _ in 0..TRIES {
-            match timeout(CALL_TIMEOUT, self.write(event)).await {
+            let permit = self.permits.acquire(work).await;
+            let written = timeout(CALL_TIMEOUT, Box::pin(self.write(event))).await;
+            drop(permit);
+            work = Work::EventRetry;
+            match written {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) if is_final(&error) => {
                     tracing::warn!(reason = event.reason, error = %chain(&error), "event dropped: the API server refuses it");
@@ -102,7 +119,7 @@ impl Publisher {
                 }
                 Err(_) => tracing::debug!("event not yet published: no answer"),
             }
-            sleep(pause).await;
+            sleep(jittered(pause)).await;
             pause *= 2;
         }
         tracing::warn!(
@@ -131,8 +148,7 @@ impl Publisher {
     }
 }
 
-/// Whether the API server would refuse the Event again, as it does in a namespace that is being deleted (403) or gone (404). All clusters share
-/// the queue, so retries would delay their Events by half a minute for each such Event.
+/// Whether the API server would refuse the Event again, as it does in a namespace that is being deleted (403) or gone (404).
 fn is_final(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 422))
 }
@@ -210,6 +226,31 @@ mod tests {
         };
         assert!([403, 404].map(refusal).iter().all(is_final));
         assert!(![401, 429, 500, 503].map(refusal).iter().any(is_final));
+    }
+
+    #[tokio::test]
+    async fn events_that_get_500_do_not_delay_that_of_another_cluster() {
+        let (sender, mut requests) = mpsc::channel(1024);
+        let service = tower::service_fn(move |request: hyper::Request<kube::client::Body>| {
+            sender.try_send(request.uri().path().to_owned()).unwrap();
+            let response = hyper::Response::builder().status(500);
+            std::future::ready(response.body(kube::client::Body::empty()))
+        });
+        let client = Client::new(service, "default");
+        let recorder = EventRecorder::start(client, Permits::default(), "operator".into());
+        let mut cluster = crate::testing::cluster("{asterisk: {config: {configMap: a}}}");
+        for namespace in ["failing"; 20].into_iter().chain(["other"]) {
+            cluster.metadata.namespace = Some(namespace.into());
+            let cluster_event = ClusterEvent {
+                type_: EventType::Normal,
+                reason: "Startup".into(),
+                message: "office-0 became active".into(),
+                action: "Observe".into(),
+            };
+            recorder.record(&cluster, cluster_event);
+        }
+        let other = async { while !requests.recv().await.unwrap().contains("/other/") {} };
+        timeout(Duration::from_secs(10), other).await.unwrap();
     }
 
     #[test]

@@ -13,6 +13,8 @@ use kube::api::{Api, PostParams};
 use pbx_crds::error_chain::chain;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::api::jittered;
+
 /// A holder that has not renewed for this long has lost the Lease.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_INTERVAL: Duration = Duration::from_secs(5);
@@ -77,7 +79,7 @@ impl LeaderElector {
                     tracing::warn!(error = %chain(&error), "cannot acquire leadership");
                 }
             }
-            sleep(RETRY_INTERVAL).await;
+            sleep(jittered(RETRY_INTERVAL)).await;
         }
     }
 

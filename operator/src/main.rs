@@ -3,15 +3,18 @@
 //! - [`cluster`]: the objects of a cluster, step by step.
 //! - [`observe`]: report streams, status, labels, rollouts and seats.
 //! - [`scope`]: which namespaces, and the watches in them.
-//! - [`api`]: the API client, and the backoff of watches.
+//! - [`cache`]: the objects that the watches have shown.
+//! - [`api`]: the API client, and the backoff of watches; [`concurrency`]: how many calls at a time, and which first.
 //! - [`cluster_key`]: the key that identifies a cluster.
 //! - [`leader_election`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
 //!
 //! It takes no part in a failover: without it, only the status is stale.
 
 mod api;
+mod cache;
 mod cluster;
 mod cluster_key;
+mod concurrency;
 mod events;
 mod http;
 mod leader_election;
@@ -31,14 +34,21 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use clap::Parser as _;
 use pbx_crds::error_chain::chain;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
+use crate::concurrency::Permits;
 use crate::events::EventRecorder;
 use crate::leader_election::{LeaderElector, LeaderError};
 use crate::metrics::Metrics;
 use crate::scope::Shared;
 use crate::settings::Settings;
+
+/// As large as a main thread's.
+const WORKER_STACK_BYTES: usize = 8 << 20;
 
 /// Why the work ends without an error.
 enum ExitReason {
@@ -55,11 +65,8 @@ fn main() -> anyhow::Result<()> {
         .install_default()
         .ok()
         .context("a TLS provider is installed already")?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot make a runtime")?;
-    match runtime.block_on(run(settings))? {
+    raise_open_files_limit();
+    match runtime()?.block_on(run(settings))? {
         ExitReason::Terminated => Ok(()),
         ExitReason::LeadershipLost(why) => {
             tracing::warn!(
@@ -82,8 +89,25 @@ fn re_exec() -> anyhow::Error {
     anyhow::Error::new(failed).context("cannot re-execute the operator")
 }
 
+fn runtime() -> anyhow::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder
+        .enable_all()
+        .build()
+        .context("cannot make a runtime")
+}
+
+/// Each pod's report stream takes a file descriptor, and a container may start with a soft limit of 1,024.
+fn raise_open_files_limit() {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
+}
+
+/// Holds the Lease on this thread, with a connection of its own, so that no amount of work delays a renewal. The worker ends with the process.
 async fn run(settings: Arc<Settings>) -> anyhow::Result<ExitReason> {
-    let metrics = Metrics::new();
     let leader = LeaderElector::new(
         api::client().await?,
         &settings.lease_namespace,
@@ -91,35 +115,56 @@ async fn run(settings: Arc<Settings>) -> anyhow::Result<ExitReason> {
         &settings.identity,
     );
     let mut terminate = signal(SignalKind::terminate()).context("cannot catch SIGTERM")?;
-    let served = http::serve(settings.listen, metrics.clone());
+    let (elect, elected) = oneshot::channel();
+    let (fail, failed) = oneshot::channel();
+    std::thread::Builder::new()
+        .name("worker".into())
+        .stack_size(WORKER_STACK_BYTES)
+        .spawn(move || fail.send(runtime().and_then(|own| own.block_on(work(settings, elected)))))
+        .context("cannot start a thread")?;
+    let lead = async {
+        leader.acquire().await;
+        elect.send(()).ok();
+        leader.renew_until_lost().await
+    };
     tokio::select! {
-        result = served => result.map(|()| ExitReason::Terminated).context("the operator's HTTP failed"),
-        result = run_as_leader(&leader, settings.clone(), metrics) => result.map(ExitReason::LeadershipLost),
+        result = failed => result.context("the worker panicked")?.map(|()| ExitReason::Terminated),
+        lost = lead => Ok(ExitReason::LeadershipLost(lost)),
         _ = terminate.recv() => release(&leader).await.map(|()| ExitReason::Terminated),
     }
 }
 
-/// Waits for leadership, works as long as it lasts, and says why it was lost.
+/// Serves HTTP, and works on the clusters once `elected`. The probes are answered on this thread, so they fail if it hangs.
+async fn work(settings: Arc<Settings>, elected: oneshot::Receiver<()>) -> anyhow::Result<()> {
+    let metrics = Metrics::new();
+    tokio::select! {
+        result = http::serve(settings.listen, metrics.clone()) => result.context("the operator's HTTP failed"),
+        result = run_as_leader(settings.clone(), metrics, elected) => result,
+    }
+}
+
 async fn run_as_leader(
-    leader: &LeaderElector,
     settings: Arc<Settings>,
     metrics: Metrics,
-) -> anyhow::Result<LeaderError> {
-    leader.acquire().await;
+    elected: oneshot::Receiver<()>,
+) -> anyhow::Result<()> {
+    if elected.await.is_err() {
+        // The process is ending.
+        return Ok(());
+    }
     tracing::info!(identity = %settings.identity, "leading");
     let client = api::client().await?;
+    let permits = Permits::default();
     let shared = Shared {
-        announcer: EventRecorder::start(client.clone(), settings.identity.clone()),
+        announcer: EventRecorder::start(client.clone(), permits.clone(), settings.identity.clone()),
         client,
         metrics,
+        permits,
         settings: Arc::clone(&settings),
     };
     let scopes = settings.scopes().into_iter();
-    let running = scopes.map(|namespace| scope::run(shared.clone(), namespace));
-    tokio::select! {
-        _ = futures::future::join_all(running) => anyhow::bail!("all watches ended"),
-        lost = leader.renew_until_lost() => Ok(lost),
-    }
+    futures::future::join_all(scopes.map(|namespace| scope::run(shared.clone(), namespace))).await;
+    anyhow::bail!("all watches ended")
 }
 
 async fn release(leader: &LeaderElector) -> anyhow::Result<()> {

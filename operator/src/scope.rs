@@ -1,12 +1,15 @@
 //! One watched scope (a namespace, or all): its watches, its observers and its controller.
 //!
-//! Each kind is watched once. Clusters, pods, `StatefulSet`s, Leases and `EndpointSlice`s are kept, since observers read them; of the other
-//! objects only the metadata is seen, as a trigger.
+//! The watches fill the caches ([`crate::cache`]). An event wakes its cluster's observer and may start a reconcile of that cluster, at a cost that
+//! does not depend on the number of clusters. Only a new list, after a watch has lost its place, concerns them all.
 
+use std::any::TypeId;
+use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt as _};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
@@ -15,24 +18,34 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::api::{Api, PartialObjectMeta};
 use kube::core::NamespaceResourceScope;
-use kube::runtime::controller::Controller;
-use kube::runtime::reflector::{self, ObjectRef, Store};
+use kube::runtime::controller::{self, Controller};
+use kube::runtime::reflector::{self, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::runtime::{PredicateConfig, WatchStreamExt as _};
 use kube::{Client, Resource, ResourceExt};
 use pbx_crds::{PbxCluster, names};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 
 use crate::api::WatchRetry;
+use crate::cache::{self, Caches};
 use crate::cluster;
+use crate::cluster::config_maps::UserConfigMaps;
 use crate::cluster::context::Context;
 use crate::cluster::key_attempts::KeyCreationAttempts;
 use crate::cluster::last_seats::LastSeats;
 use crate::cluster_key::ClusterKey;
+use crate::concurrency::{self, Permits};
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
 use crate::observe::{ObserverContext, Observers, Stores};
 use crate::settings::Settings;
+
+/// A page of a list is in memory at once, as Rust types: 100 pods take a few MiB.
+const PAGE_SIZE: u32 = 100;
+/// `kubectl apply` keeps a copy of the whole object here.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The state that all scopes share.
 #[derive(Clone)]
@@ -41,163 +54,254 @@ pub struct Shared {
     pub settings: Arc<Settings>,
     pub metrics: Metrics,
     pub announcer: EventRecorder,
+    pub permits: Permits,
 }
+
+/// The clusters to reconcile, as one watch finds them.
+type Triggers = BoxStream<'static, ClusterKey>;
 
 /// Works on the clusters in `namespace` (`None`: all), for ever.
 pub async fn run(shared: Shared, namespace: Option<String>) {
     let (clusters, cluster_writer) = reflector::store();
-    let (pods, pod_writer) = reflector::store();
-    let (stateful_sets, set_writer) = reflector::store();
-    let (leases, lease_writer) = reflector::store();
-    let (slices, slice_writer) = reflector::store();
-    let stores = Stores {
-        clusters: clusters.clone(),
-        pods,
-        stateful_sets,
-        leases: leases.clone(),
-        slices,
-    };
+    let caches = Arc::new(Caches::default());
     let observers = Arc::new(Observers::new(ObserverContext {
         client: shared.client.clone(),
-        stores,
+        stores: Stores {
+            clusters: clusters.clone(),
+            caches: Arc::clone(&caches),
+        },
         metrics: shared.metrics.clone(),
         announcer: shared.announcer.clone(),
+        permits: shared.permits.clone(),
     }));
     let scope = Scope {
-        client: shared.client.clone(),
         namespace,
-        observers: Arc::clone(&observers),
+        clusters: clusters.clone(),
+        context: Arc::new(Context {
+            client: shared.client,
+            settings: shared.settings,
+            metrics: shared.metrics,
+            permits: shared.permits,
+            caches,
+            unlisted_kinds: watch::Sender::new(0),
+            config_maps: UserConfigMaps::default(),
+            observers,
+            key_attempts: KeyCreationAttempts::default(),
+            last_seats: LastSeats::default(),
+        }),
     };
-    let clusters_changed = scope
-        .cached_watch::<PbxCluster>(watcher::Config::default(), cluster_writer, cluster_key)
-        .predicate_filter(generation_and_uid, PredicateConfig::default());
-    let sets_changed =
-        scope.cached_watch::<StatefulSet>(labelled(), set_writer, ClusterKey::of_labelled);
-    let pods_changed = scope.cached_watch::<Pod>(labelled(), pod_writer, ClusterKey::of_labelled);
-    let slices_changed =
-        scope.cached_watch::<EndpointSlice>(labelled(), slice_writer, ClusterKey::of_labelled);
-    let last_seats = Arc::new(LastSeats::default());
-    let seen = Arc::clone(&last_seats);
-    let known = Arc::clone(&observers);
-    let leases_lost = scope
-        .cached_watch::<Lease>(labelled(), lease_writer, ClusterKey::of_labelled)
-        .inspect_ok(move |lease| seen.record(lease, |uid| known.has(uid)))
-        .try_filter(move |lease| {
-            let is_lost = leases.get(&ObjectRef::from_obj(lease)).is_none();
-            std::future::ready(is_lost)
-        });
-    let config_maps = scope.metadata::<ConfigMap>(watcher::Config::default());
-    let by_config_map = clusters.clone();
-    let context = Arc::new(Context {
-        client: shared.client,
-        settings: shared.settings,
-        metrics: shared.metrics,
-        observers,
-        key_attempts: KeyCreationAttempts::default(),
-        last_seats,
-    });
-    let controller = Controller::for_stream(clusters_changed, clusters)
-        .owns_stream(sets_changed)
-        .owns_stream(scope.metadata::<Service>(labelled()))
-        .owns_stream(scope.metadata::<ServiceAccount>(labelled()))
-        .owns_stream(slices_changed)
-        .owns_stream(scope.metadata::<PodDisruptionBudget>(labelled()))
-        .owns_stream(scope.metadata::<Role>(labelled()))
-        .owns_stream(scope.metadata::<RoleBinding>(labelled()))
-        .owns_stream(leases_lost)
-        .watches_stream(config_maps, move |map| users_of(&by_config_map, &map))
-        .run(cluster::reconcile, cluster::on_error, context);
-    let pods_watched = pods_changed.for_each(|_| std::future::ready(()));
-    tokio::join!(
-        controller.for_each(|_| std::future::ready(())),
-        pods_watched
-    );
+    let triggers = stream::select_all([
+        scope.pods(),
+        scope.leases(),
+        scope.user_config_maps(),
+        scope.owned::<StatefulSet>(),
+        scope.owned::<EndpointSlice>(),
+        scope.owned::<Service>(),
+        scope.owned::<ServiceAccount>(),
+        scope.owned::<ConfigMap>(),
+        scope.owned::<PodDisruptionBudget>(),
+        scope.owned::<Role>(),
+        scope.owned::<RoleBinding>(),
+    ]);
+    Controller::for_stream(scope.changed_specs(cluster_writer), clusters)
+        .with_config(controller::Config::default().concurrency(concurrency::RECONCILES))
+        .reconcile_on(triggers.map(|key| key.object_ref()))
+        .run(cluster::reconcile, cluster::on_error, scope.context)
+        .for_each(|_| std::future::ready(()))
+        .await;
 }
 
 struct Scope {
-    client: Client,
     namespace: Option<String>,
-    observers: Arc<Observers>,
+    clusters: Store<PbxCluster>,
+    context: Arc<Context>,
 }
 
 impl Scope {
-    fn api<K>(&self) -> Api<K>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>,
-    {
-        match &self.namespace {
-            Some(namespace) => Api::namespaced(self.client.clone(), namespace),
-            None => Api::all(self.client.clone()),
-        }
-    }
-
-    /// A watch whose objects are kept, and whose changes wake the observer of their cluster.
-    fn cached_watch<K>(
+    /// Keeps the clusters and an observer for each, and yields those whose spec has changed.
+    fn changed_specs(
         &self,
-        config: watcher::Config,
-        writer: reflector::store::Writer<K>,
-        key_of: fn(&K) -> Option<ClusterKey>,
-    ) -> impl Stream<Item = Result<K, watcher::Error>> + Send + use<K>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + DeserializeOwned
-            + Send
-            + Sync
-            + 'static,
-    {
-        let observers = Arc::clone(&self.observers);
-        watcher(self.api::<K>(), config)
-            .backoff(WatchRetry::default())
-            .modify(|object| object.managed_fields_mut().clear())
+        writer: reflector::store::Writer<PbxCluster>,
+    ) -> impl Stream<Item = Result<PbxCluster, watcher::Error>> + Send + use<> {
+        let (context, clusters) = (Arc::clone(&self.context), self.clusters.clone());
+        self.watch::<PbxCluster>(watcher::Config::default().page_size(PAGE_SIZE))
+            .map(|event| {
+                Ok(event.modify(|cluster| drop(cluster.annotations_mut().remove(LAST_APPLIED))))
+            })
             .reflect(writer)
-            .inspect_ok(move |event| match event {
-                Event::Apply(object) | Event::Delete(object) => {
-                    if let Some(key) = key_of(object) {
-                        observers.wake(&key);
+            .inspect(move |event| {
+                let keys = match event {
+                    Ok(Event::Apply(one) | Event::Delete(one)) => vec![ClusterKey::of(one)],
+                    Ok(Event::InitDone) => context.observers.keys(),
+                    _ => Vec::new(),
+                };
+                for key in keys {
+                    if let Some(uid) = context.observers.follow(&key) {
+                        context.forget_cluster(&key, &uid);
                     }
                 }
-                Event::Init | Event::InitApply(_) => {}
-                Event::InitDone => observers.wake_all(),
             })
-            .touched_objects()
-            .filter(is_watch_ok)
+            // A listed cluster reaches the store only with the last page, and an earlier reconcile would not find it.
+            .flat_map(move |event| {
+                let changed = match event {
+                    Ok(Event::Apply(one)) => vec![Arc::new(one)],
+                    Ok(Event::InitDone) => clusters.state(),
+                    _ => Vec::new(),
+                };
+                stream::iter(changed).map(|one| Ok(Arc::unwrap_or_clone(one)))
+            })
+            .predicate_filter(generation_and_uid, PredicateConfig::default())
     }
 
-    /// A watch of metadata alone.
-    fn metadata<K>(
+    /// A kind that reconciles write. A change by anybody else starts a reconcile.
+    fn owned<K: Watched + Serialize>(&self) -> Triggers {
+        self.triggers::<K>(labelled(), |context, event| {
+            let is_own_write = context.caches.on_event(event);
+            wake(context, event, !is_own_write)
+        })
+    }
+
+    /// A pod that does not start may lack the heartbeat key.
+    fn pods(&self) -> Triggers {
+        self.triggers::<Pod>(labelled(), |context, event| {
+            context.caches.on_pod_event(event);
+            let is_pending = matches!(event, Event::Apply(pod) if cache::is_pending(pod));
+            wake(context, event, is_pending)
+        })
+    }
+
+    /// The content of a Lease is the sidecars', so only its loss starts a reconcile.
+    fn leases(&self) -> Triggers {
+        let clusters = self.clusters.clone();
+        self.triggers::<Lease>(labelled(), move |context, event| {
+            context.caches.on_event(event);
+            if let Event::Apply(lease) | Event::InitApply(lease) | Event::Delete(lease) = event {
+                context.last_seats.record(lease);
+            }
+            if let Event::Delete(lease) = event
+                && *context.unlisted_kinds.borrow() == 0
+            {
+                let key = ClusterKey::of_labelled(lease);
+                let present = key.and_then(|key| clusters.get(&key.object_ref())?.uid());
+                let owners = lease.owner_references().iter();
+                for gone in owners.filter(|owner| Some(&owner.uid) != present.as_ref()) {
+                    context.last_seats.forget(&gone.uid);
+                }
+            }
+            wake(context, event, matches!(event, Event::Delete(_)))
+        })
+    }
+
+    /// The user's ConfigMaps have no label of ours, so the metadata of all is watched, and none is kept.
+    fn user_config_maps(&self) -> Triggers {
+        let all = watcher::Config::default().page_size(PAGE_SIZE);
+        self.triggers::<PartialObjectMeta<ConfigMap>>(all, |context, event| match event {
+            Event::Apply(map) | Event::Delete(map) => {
+                let namespace = map.namespace().unwrap_or_default();
+                context.config_maps.on_change(namespace, map.name_any())
+            }
+            Event::InitDone => {
+                context.config_maps.clear();
+                Vec::new()
+            }
+            Event::Init | Event::InitApply(_) => Vec::new(),
+        })
+    }
+
+    /// Yields the clusters that `on_event` names, and after each list all: anything may have changed while the watch was down.
+    fn triggers<K: Watched>(
         &self,
         config: watcher::Config,
-    ) -> impl Stream<Item = Result<PartialObjectMeta<K>, watcher::Error>> + Send + use<K>
-    where
-        K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + std::fmt::Debug
-            + DeserializeOwned
-            + Send
-            + 'static,
-    {
-        watcher(self.api::<PartialObjectMeta<K>>(), config)
+        on_event: impl Fn(&Context, &Event<K>) -> Vec<ClusterKey> + Send + 'static,
+    ) -> Triggers {
+        let context = Arc::clone(&self.context);
+        self.watch::<K>(config)
+            .flat_map(move |event| {
+                let mut keys = on_event(&context, &event);
+                if matches!(event, Event::InitDone) {
+                    keys = context.observers.keys();
+                    for key in &keys {
+                        context.observers.wake(key);
+                    }
+                }
+                stream::iter(keys)
+            })
+            .boxed()
+    }
+
+    /// The events of one kind; it counts as unlisted until its first list is complete. A kind that no observer reads is not awaited if
+    /// the operator may not list it, as with an older chart: its objects are then read one by one.
+    ///
+    /// Errors are hidden from the controller, which would pause all its watches for up to 30 s per error: an outage that failed a dozen watches was
+    /// seen to stop it for minutes. Each watch has its own backoff instead.
+    fn watch<K: Watched>(
+        &self,
+        config: watcher::Config,
+    ) -> impl Stream<Item = Event<K>> + Send + use<K> {
+        let client = self.context.client.clone();
+        let api = match &self.namespace {
+            Some(namespace) => Api::<K>::namespaced(client, namespace),
+            None => Api::all(client),
+        };
+        let unlisted = self.context.unlisted_kinds.clone();
+        unlisted.send_modify(|count| *count += 1);
+        let mut is_listed = false;
+        let is_optional = [
+            TypeId::of::<PbxCluster>(),
+            TypeId::of::<Pod>(),
+            TypeId::of::<StatefulSet>(),
+            TypeId::of::<Lease>(),
+            TypeId::of::<EndpointSlice>(),
+        ]
+        .iter()
+        .all(|observed| *observed != TypeId::of::<K>());
+        watcher(api, config)
             .backoff(WatchRetry::default())
-            .touched_objects()
-            .filter(is_watch_ok)
+            .modify(|object| object.meta_mut().managed_fields = None)
+            .filter_map(move |event| {
+                let is_forbidden = matches!(&event, Err(watcher::Error::InitialListFailed(kube::Error::Api(status))) if status.is_forbidden());
+                if !is_listed && (matches!(event, Ok(Event::InitDone)) || is_optional && is_forbidden) {
+                    is_listed = true;
+                    unlisted.send_modify(|count| *count -= 1);
+                }
+                std::future::ready(event.ok())
+            })
     }
 }
 
-/// Hides watch errors from the controller, which would pause all its watches for up to 30 s per error: an outage that failed a dozen watches was seen
-/// to stop it for minutes. Each watch has its own backoff instead.
-fn is_watch_ok<K>(touched: &Result<K, watcher::Error>) -> std::future::Ready<bool> {
-    std::future::ready(touched.is_ok())
+/// A namespaced kind that can be watched.
+trait Watched:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + 'static
+{
+}
+
+impl<K> Watched for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + 'static
+{
+}
+
+/// Wakes the observer of the cluster whose object has changed. Returns that cluster if it `needs_reconcile`.
+fn wake<K: Watched>(context: &Context, event: &Event<K>, needs_reconcile: bool) -> Vec<ClusterKey> {
+    let (Event::Apply(object) | Event::Delete(object)) = event else {
+        return Vec::new();
+    };
+    let key = ClusterKey::of_labelled(object).inspect(|key| context.observers.wake(key));
+    key.filter(|_| needs_reconcile).into_iter().collect()
 }
 
 fn labelled() -> watcher::Config {
-    watcher::Config::default().labels(names::CLUSTER_LABEL)
-}
-
-#[allow(clippy::unnecessary_wraps, reason = "one of two ways to find a key")]
-fn cluster_key(cluster: &PbxCluster) -> Option<ClusterKey> {
-    Some(ClusterKey::of(cluster))
+    let config = watcher::Config::default().page_size(PAGE_SIZE);
+    config.labels(names::CLUSTER_LABEL)
 }
 
 /// A change of the spec, or another cluster of the same name; not a change of the status.
@@ -210,25 +314,4 @@ fn generation_and_uid(cluster: &PbxCluster) -> Option<u64> {
     cluster.uid().hash(&mut hasher);
     cluster.metadata.generation.hash(&mut hasher);
     Some(hasher.finish())
-}
-
-/// The clusters that a ConfigMap concerns: its owner, and those whose files it holds.
-fn users_of(
-    clusters: &Store<PbxCluster>,
-    map: &PartialObjectMeta<ConfigMap>,
-) -> Vec<ObjectRef<PbxCluster>> {
-    let name = map.name_any();
-    let namespace = map.namespace();
-    let owner = map.labels().get(names::CLUSTER_LABEL);
-    clusters
-        .state()
-        .iter()
-        .filter(|cluster| cluster.namespace() == namespace)
-        .filter(|cluster| {
-            let config = &cluster.spec.asterisk.config;
-            let is_used = config.config_maps().any(|(used, _)| used == name);
-            is_used || owner == Some(&cluster.name_any())
-        })
-        .map(|cluster| ObjectRef::from_obj(&**cluster))
-        .collect()
 }

@@ -9,6 +9,8 @@ use pbx_crds::PbxCluster;
 use pbx_crds::files::FileItem;
 use sha2::{Digest, Sha256};
 
+use super::context::Context;
+
 /// The cluster, and what it refers to.
 #[derive(Debug)]
 pub struct Dereferenced<'a> {
@@ -81,11 +83,21 @@ impl DereferenceError {
     }
 }
 
-/// Reads the user's ConfigMaps. Secrets are not read: the operator has no right to.
+/// Reads the user's ConfigMaps, unless they are known to be unchanged. Secrets are not read: the operator has no right to.
 pub async fn dereference<'a>(
-    client: &Client,
+    context: &Context,
     cluster: &'a PbxCluster,
 ) -> Result<Dereferenced<'a>, DereferenceError> {
+    let found = context.config_maps.found(cluster);
+    let read = || read_config(&context.client, cluster);
+    let config = found.get_or_try_init(read).await?.clone();
+    Ok(Dereferenced { cluster, config })
+}
+
+async fn read_config(
+    client: &Client,
+    cluster: &PbxCluster,
+) -> Result<ConfigFound, DereferenceError> {
     let namespace = cluster.namespace().unwrap_or_default();
     let mut hashes = Vec::new();
     let referenced: Vec<_> = cluster.spec.asterisk.config.config_maps().collect();
@@ -93,14 +105,10 @@ pub async fn dereference<'a>(
         let found = read_config_map(client, &namespace, name).await?;
         match check(&format!("{namespace}/{name}"), found.as_ref(), items) {
             Ok(hash) => hashes.push(hash),
-            Err(missing) => {
-                let config = ConfigFound::Missing(missing);
-                return Ok(Dereferenced { cluster, config });
-            }
+            Err(missing) => return Ok(ConfigFound::Missing(missing)),
         }
     }
-    let config = combine_hashes(hashes).map_or(ConfigFound::NotSpecified, ConfigFound::Hash);
-    Ok(Dereferenced { cluster, config })
+    Ok(combine_hashes(hashes).map_or(ConfigFound::NotSpecified, ConfigFound::Hash))
 }
 
 /// The hash of a ConfigMap that has all `items`.

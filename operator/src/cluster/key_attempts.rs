@@ -20,11 +20,15 @@ impl KeyCreationAttempts {
         }
     }
 
-    /// Records an attempt, and forgets the clusters that are gone.
-    pub fn record(&self, uid: &str, now: Instant, is_present: impl Fn(&str) -> bool) {
+    pub fn record(&self, uid: &str, now: Instant) {
         let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        tried.retain(|known, _| is_present(known));
         tried.insert(uid.to_owned(), now);
+    }
+
+    /// Forgets a cluster that is gone.
+    pub fn forget(&self, uid: &str) {
+        let mut tried = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        tried.remove(uid);
     }
 }
 
@@ -37,11 +41,11 @@ mod tests {
         let attempts = KeyCreationAttempts::default();
         let start = Instant::now();
         assert!(attempts.is_due("u", false, start));
-        attempts.record("u", start, |_| true);
+        attempts.record("u", start);
         assert!(!attempts.is_due("u", false, start + KEY_RETRY * 100));
         assert!(!attempts.is_due("u", true, start + KEY_RETRY / 2));
         assert!(attempts.is_due("u", true, start + KEY_RETRY));
-        attempts.record("v", start, |_| false);
+        attempts.forget("u");
         assert!(attempts.is_due("u", false, start));
     }
 }

@@ -15,16 +15,21 @@ use crate::observe::seats;
 pub struct LastSeats(Mutex<HashMap<String, SeatsRecord>>);
 
 impl LastSeats {
-    /// Records the seats of `lease`, and forgets the clusters that are gone.
-    pub fn record(&self, lease: &Lease, is_present: impl Fn(&str) -> bool) {
+    /// Records the seats of `lease`.
+    pub fn record(&self, lease: &Lease) {
         let Some(record) = seats::record_of(lease) else {
             return;
         };
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|uid, _| is_present(uid));
         for owner in lease.owner_references() {
             known.insert(owner.uid.clone(), record.seats.clone());
         }
+    }
+
+    /// Forgets a cluster that is gone.
+    pub fn forget(&self, uid: &str) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        known.remove(uid);
     }
 
     /// Updates `seats`, taken from the status, with the last seen occupants. The seat count is kept, because the status gets a new count first.
@@ -73,7 +78,7 @@ mod tests {
     #[test]
     fn r13_pod_seated_after_the_last_status_write_keeps_its_seat_in_a_recreated_lease() {
         let last = LastSeats::default();
-        last.record(&lease_of("c", seats(["a", "b"], [false, true])), |_| true);
+        last.record(&lease_of("c", seats(["a", "b"], [false, true])));
         let mut copy = seats(["a", ""], [true, false]);
         last.update_occupants("c", &mut copy);
         assert_eq!(copy, seats(["a", "b"], [true, true]));
@@ -85,9 +90,7 @@ mod tests {
     #[test]
     fn a_request_is_for_the_occupant_that_it_named() {
         let last = LastSeats::default();
-        last.record(&lease_of("c", seats(["new", "b"], [false, false])), |_| {
-            true
-        });
+        last.record(&lease_of("c", seats(["new", "b"], [false, false])));
         let mut copy = seats(["old", "b"], [true, false]);
         last.update_occupants("c", &mut copy);
         assert_eq!(copy, seats(["new", "b"], [false, false]));
@@ -96,10 +99,8 @@ mod tests {
     #[test]
     fn seats_of_clusters_that_are_gone_are_forgotten() {
         let last = LastSeats::default();
-        last.record(&lease_of("gone", seats(["a", ""], [false; 2])), |_| true);
-        last.record(&lease_of("c", seats(["b", ""], [false; 2])), |uid| {
-            uid == "c"
-        });
+        last.record(&lease_of("gone", seats(["a", ""], [false; 2])));
+        last.forget("gone");
         let mut copy = seats(["", ""], [false; 2]);
         last.update_occupants("gone", &mut copy);
         assert_eq!(copy, seats(["", ""], [false; 2]));

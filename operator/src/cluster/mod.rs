@@ -5,6 +5,7 @@
 
 pub mod apply;
 pub mod build;
+pub mod config_maps;
 pub mod context;
 pub mod dereference;
 pub mod key_attempts;
@@ -23,7 +24,9 @@ use pbx_crds::PbxCluster;
 use pbx_crds::error_chain::chain;
 
 use self::context::Context;
+use crate::api::jittered;
 use crate::cluster_key::ClusterKey;
+use crate::concurrency::Work;
 
 /// Why a run failed: one variant per step.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +59,7 @@ impl ReconcileError {
     }
 }
 
-/// Brings the objects of `cluster` to what its spec asks for. In a steady state it only reads.
+/// Brings the objects of `cluster` to what its spec asks for. In a steady state it only reads the caches.
 pub async fn reconcile(
     cluster: Arc<PbxCluster>,
     context: Arc<Context>,
@@ -64,6 +67,10 @@ pub async fn reconcile(
     if cluster.meta().deletion_timestamp.is_some() {
         return Ok(Action::await_change());
     }
+    let mut unlisted_kinds = context.unlisted_kinds.subscribe();
+    // The sender is part of the context, so this cannot fail.
+    drop(unlisted_kinds.wait_for(|count| *count == 0).await);
+    let _permit = context.permits.acquire(Work::Reconcile).await;
     context.metrics.reconciles.inc();
     let result = Box::pin(run_steps(&cluster, &context)).await;
     update_status::update_status(&context, &cluster, &result);
@@ -77,7 +84,7 @@ async fn run_steps(
     cluster: &PbxCluster,
     context: &Context,
 ) -> Result<apply::Applied, ReconcileError> {
-    let ownership_result = ownership::check(&context.client, cluster, &context.settings).await;
+    let ownership_result = ownership::check(context, cluster).await;
     match &ownership_result {
         Ok(()) => context.observers.set_ours(&ClusterKey::of(cluster), true),
         Err(ownership::OwnershipError::OtherOperator { .. }) => {
@@ -87,7 +94,7 @@ async fn run_steps(
         Err(_) => {}
     }
     ownership_result.map_err(ReconcileError::Ownership)?;
-    let dereferenced = dereference::dereference(&context.client, cluster)
+    let dereferenced = dereference::dereference(context, cluster)
         .await
         .map_err(ReconcileError::Dereference)?;
     let validated =
@@ -98,7 +105,7 @@ async fn run_steps(
         .map_err(ReconcileError::Apply)
 }
 
-/// Schedules the retry of a failed run: after 1 s, doubling up to 60 s, per cluster.
+/// Schedules the retry of a failed run: after about 1 s, doubling up to about 60 s, per cluster.
 #[allow(
     clippy::needless_pass_by_value,
     reason = "the controller calls it with these types"
@@ -106,7 +113,7 @@ async fn run_steps(
 pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<Context>) -> Action {
     // Not a failure; an Event reports it once.
     if let ReconcileError::Ownership(ownership::OwnershipError::OtherOperator { .. }) = error {
-        return Action::requeue(OWNERSHIP_RETRY);
+        return Action::requeue(jittered(OWNERSHIP_RETRY));
     }
     context.metrics.reconcile_failed(error.reason());
     tracing::warn!(
@@ -120,7 +127,7 @@ pub fn on_error(cluster: Arc<PbxCluster>, error: &ReconcileError, context: Arc<C
         return Action::await_change();
     }
     let failures = context.observers.failures(&ClusterKey::of(&cluster));
-    Action::requeue(backoff(failures))
+    Action::requeue(jittered(backoff(failures)))
 }
 
 /// How soon a cluster is taken over after its operator has gone.

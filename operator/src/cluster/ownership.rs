@@ -7,10 +7,11 @@
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::rbac::v1::RoleBinding;
+use kube::ResourceExt;
 use kube::api::Api;
-use kube::{Client, ResourceExt};
 use pbx_crds::{PbxCluster, names};
 
+use super::context::Context;
 use crate::leader_election;
 use crate::settings::Settings;
 
@@ -104,16 +105,17 @@ impl Operator {
 }
 
 /// Fails if another operator leads `cluster`.
-pub async fn check(
-    client: &Client,
-    cluster: &PbxCluster,
-    settings: &Settings,
-) -> Result<(), OwnershipError> {
+pub async fn check(context: &Context, cluster: &PbxCluster) -> Result<(), OwnershipError> {
+    let (client, settings) = (&context.client, &context.settings);
     let namespace = cluster.namespace().unwrap_or_default();
     let name = names::heartbeat_binding(&cluster.name_any());
-    let bindings = Api::<RoleBinding>::namespaced(client.clone(), &namespace);
-    let found = bindings.get_opt(&name).await;
-    let binding = found.map_err(|source| OwnershipError::GetBinding { name, source })?;
+    let uid = cluster.uid().unwrap_or_default();
+    let mut binding = context.caches.get_owned(&namespace, &name, &uid);
+    if binding.is_none() {
+        let bindings = Api::<RoleBinding>::namespaced(client.clone(), &namespace);
+        let found = bindings.get_opt(&name).await;
+        binding = found.map_err(|source| OwnershipError::GetBinding { name, source })?;
+    }
     let own = Operator::own(settings);
     let leading = binding.as_ref().and_then(Operator::of);
     let Some(other) = leading.filter(|leading| *leading != own) else {

@@ -213,7 +213,13 @@ fn blocked_path(observed: &Observed) -> Option<Problem> {
 }
 
 fn is_path_problem(problem: &Problem) -> bool {
-    [HEARTBEATS_BLOCKED, HEARS_NOBODY, SIDECAR_UNREACHABLE].contains(&problem.reason.as_str())
+    [
+        HEARTBEATS_BLOCKED,
+        HEARS_NOBODY,
+        SIDECAR_UNREACHABLE,
+        network_paths::REPORT_UNREADABLE,
+    ]
+    .contains(&problem.reason.as_str())
 }
 
 fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {

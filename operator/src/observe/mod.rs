@@ -6,6 +6,7 @@
 //! - [`seats`]: the seat map of the witness Lease.
 //! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
 //! - [`report_stream`]: the report stream of one sidecar.
+//! - `restart`: what a new operator waits for before it writes.
 //! - [`observer`]: the loop of one cluster; [`write`], [`status_patch`]: its calls to the API.
 //!
 //! Here: which clusters have an observer, and what wakes it.
@@ -21,27 +22,26 @@ pub mod placement;
 pub mod pod_refusal;
 mod readiness;
 pub mod report_stream;
+mod restart;
 pub mod rollout;
 pub mod seats;
 pub mod status;
 pub mod status_patch;
 pub mod write;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::runtime::reflector::Store;
 use kube::{Client, ResourceExt};
 use pbx_crds::PbxCluster;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use crate::cache::{Caches, lock};
 use crate::cluster_key::ClusterKey;
+use crate::concurrency::Permits;
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
 pub use facts::ObjectsState;
@@ -51,11 +51,8 @@ use observer::Observer;
 #[derive(Clone)]
 pub struct Stores {
     pub clusters: Store<PbxCluster>,
-    pub pods: Store<Pod>,
-    pub stateful_sets: Store<StatefulSet>,
-    /// The witness Leases.
-    pub leases: Store<Lease>,
-    pub slices: Store<EndpointSlice>,
+    /// Their objects and pods.
+    pub caches: Arc<Caches>,
 }
 
 /// An observer's dependencies.
@@ -66,6 +63,7 @@ pub struct ObserverContext {
     pub stores: Stores,
     pub metrics: Metrics,
     pub announcer: EventRecorder,
+    pub permits: Permits,
 }
 
 /// The observers of all clusters.
@@ -119,36 +117,41 @@ impl Observers {
         }
     }
 
-    /// Wakes the cluster's observer. Starts the observer if there is none, and stops it if the cluster is gone.
-    pub fn wake(&self, key: &ClusterKey) {
+    /// Starts, wakes or stops the observer, as the store has the cluster. Returns the UID of a cluster that has gone.
+    pub fn follow(&self, key: &ClusterKey) -> Option<String> {
         let cluster = self.context.stores.clusters.get(&key.object_ref());
+        let uid = cluster.as_ref().and_then(|cluster| cluster.uid());
         let mut running = lock(&self.running);
-        let Some(cluster) = cluster else {
-            if running.remove(key).is_some() {
-                self.context.metrics.forget_cluster(key);
-            }
-            return;
-        };
-        let uid = cluster.uid();
-        if running.get(key).is_none_or(|one| one.uid != uid) {
-            running.insert(key.clone(), self.start(key, uid));
+        if let Some(same) = running.get(key).filter(|one| one.uid == uid) {
+            same.mailbox.wake.notify_one();
+            return None;
         }
-        running[key].mailbox.wake.notify_one();
+        let gone = if cluster.is_some() {
+            running.insert(key.clone(), self.start(key, uid))
+        } else {
+            running.remove(key)
+        }?;
+        self.context.metrics.forget_cluster(key);
+        gone.uid.clone()
     }
 
-    /// Wakes all observers: after a watch restarts, anything may have changed.
-    pub fn wake_all(&self) {
-        let stored = self.context.stores.clusters.state();
-        let mut keys: Vec<_> = stored.iter().map(|one| ClusterKey::of(one)).collect();
-        keys.extend(lock(&self.running).keys().cloned());
-        for key in keys {
-            self.wake(&key);
+    /// Wakes the cluster's observer, if there is one.
+    pub fn wake(&self, key: &ClusterKey) {
+        if let Some(one) = lock(&self.running).get(key) {
+            one.mailbox.wake.notify_one();
         }
+    }
+
+    /// All clusters that are in the store or have an observer.
+    pub fn keys(&self) -> Vec<ClusterKey> {
+        let stored = self.context.stores.clusters.state();
+        let mut keys: HashSet<_> = stored.iter().map(|one| ClusterKey::of(one)).collect();
+        keys.extend(lock(&self.running).keys().cloned());
+        keys.into_iter().collect()
     }
 
     /// Passes the result of a reconcile to the observer.
     pub fn set_objects(&self, key: &ClusterKey, state: ObjectsState) {
-        self.wake(key);
         let running = lock(&self.running);
         let Some(one) = running.get(key) else { return };
         let mut kept = lock(&one.mailbox.state);
@@ -163,7 +166,6 @@ impl Observers {
 
     /// Whether this operator leads the cluster, or another one.
     pub fn set_ours(&self, key: &ClusterKey, is_ours: bool) {
-        self.wake(key);
         let running = lock(&self.running);
         let Some(one) = running.get(key) else { return };
         let was_ours = one.mailbox.is_ours.load(Ordering::Relaxed);
@@ -178,12 +180,6 @@ impl Observers {
         one.mailbox.wake.notify_one();
     }
 
-    /// Whether a cluster of this UID exists.
-    pub fn has(&self, uid: &str) -> bool {
-        let running = lock(&self.running);
-        running.values().any(|one| one.uid.as_deref() == Some(uid))
-    }
-
     /// How many reconciles in a row failed.
     pub fn failures(&self, key: &ClusterKey) -> u32 {
         let running = lock(&self.running);
@@ -192,13 +188,8 @@ impl Observers {
 
     /// Whether a pod of the cluster has not started yet.
     pub fn has_waiting_pod(&self, key: &ClusterKey) -> bool {
-        self.context.stores.pods.state().iter().any(|pod| {
-            let phase = pod
-                .status
-                .as_ref()
-                .and_then(|status| status.phase.as_deref());
-            phase == Some("Pending") && ClusterKey::of_labelled(&**pod).as_ref() == Some(key)
-        })
+        let pods = self.context.stores.caches.pods(key);
+        pods.iter().any(|pod| pod.is_pending)
     }
 
     fn start(&self, key: &ClusterKey, uid: Option<String>) -> Running {
@@ -210,9 +201,4 @@ impl Observers {
             task: tokio::spawn(observer.run()),
         }
     }
-}
-
-/// Ignores poisoning: no code panics while holding these locks, and the value would be consistent even then.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,6 +15,9 @@ use super::facts::Observed;
 /// Messages and attempts in flight when the suspicion arose prove nothing; a connection attempt takes up to two seconds.
 const EVIDENCE_DELAY: SignedDuration = SignedDuration::from_secs(2);
 
+/// Problem reason: a live sidecar answers the operator, but not with a report that it can parse.
+pub const REPORT_UNREADABLE: &str = "ReportUnreadable";
+
 /// A network path that may be blocked.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NetworkPath {
@@ -27,6 +30,13 @@ pub enum NetworkPath {
     },
     /// The operator's connection to this node's sidecar.
     Reports(String),
+    /// The same connection, if it is open and carries no valid report.
+    UnreadableReports {
+        /// The node whose sidecar answers.
+        node: String,
+        /// What is wrong with the answer.
+        error: String,
+    },
 }
 
 /// Suspected paths, and the evidence about them.
@@ -35,6 +45,8 @@ pub struct BlockedPathDetector {
     suspected: BTreeMap<NetworkPath, Timestamp>,
     last_seen_at: BTreeMap<String, Timestamp>,
     failed_at: BTreeMap<String, Timestamp>,
+    /// Why the answer to the last attempt was no report, if there was an answer.
+    unreadable: BTreeMap<String, String>,
 }
 
 impl BlockedPathDetector {
@@ -46,6 +58,13 @@ impl BlockedPathDetector {
     /// A connection attempt to this pod's sidecar failed.
     pub fn on_failure(&mut self, uid: &str, now: Timestamp) {
         self.failed_at.insert(uid.to_owned(), now);
+        self.unreadable.remove(uid);
+    }
+
+    /// This pod's sidecar answered with something other than a valid report.
+    pub fn on_unreadable(&mut self, uid: &str, now: Timestamp, error: String) {
+        self.failed_at.insert(uid.to_owned(), now);
+        self.unreadable.insert(uid.to_owned(), error);
     }
 
     /// Whether a further sign of life, or failure, may prove something.
@@ -63,17 +82,33 @@ impl BlockedPathDetector {
         let is_present = |uid: &String| observed.pods.values().any(|pod| pod.uid == *uid);
         self.last_seen_at.retain(|uid, _| is_present(uid));
         self.failed_at.retain(|uid, _| is_present(uid));
+        self.unreadable.retain(|uid, _| is_present(uid));
         let proven = self.suspected.iter().filter(|(path, since)| {
             let evidence_at = self.evidence_at(observed, path);
             evidence_at.is_some_and(|at| at >= **since + EVIDENCE_DELAY)
         });
-        proven.map(|(path, _)| path.clone()).collect()
+        proven
+            .map(|(path, _)| self.with_cause(observed, path))
+            .collect()
+    }
+
+    fn with_cause(&self, observed: &Observed, path: &NetworkPath) -> NetworkPath {
+        if let NetworkPath::Reports(node) = path
+            && let Some(pod) = observed.pods.get(node)
+            && let Some(error) = self.unreadable.get(&pod.uid)
+        {
+            let (node, error) = (node.clone(), error.clone());
+            return NetworkPath::UnreadableReports { node, error };
+        }
+        path.clone()
     }
 
     fn evidence_at(&self, observed: &Observed, path: &NetworkPath) -> Option<Timestamp> {
         let (times, node) = match path {
             NetworkPath::Heartbeats { sender, .. } => (&self.last_seen_at, sender),
-            NetworkPath::Reports(node) => (&self.failed_at, node),
+            NetworkPath::Reports(node) | NetworkPath::UnreadableReports { node, .. } => {
+                (&self.failed_at, node)
+            }
         };
         times.get(&observed.pods.get(node)?.uid).copied()
     }
@@ -124,11 +159,11 @@ fn is_unreached(observed: &Observed, name: &str) -> bool {
 }
 
 impl Observed {
-    /// Whether we cannot reach the sidecar of this living node.
+    /// Whether we get no reports from the sidecar of this living node.
     pub fn is_unreachable(&self, name: &str) -> bool {
         self.blocked
             .iter()
-            .any(|path| matches!(path, NetworkPath::Reports(node) if node == name))
+            .any(|path| matches!(path, NetworkPath::Reports(node) | NetworkPath::UnreadableReports { node, .. } if node == name))
     }
 
     /// Whether heartbeats from or to this node are blocked.
@@ -139,8 +174,21 @@ impl Observed {
     }
 }
 
-/// The problem to report if the operator cannot reach this node, or heartbeats to it are blocked.
+/// The problem to report if the operator gets no reports from this node, or heartbeats to it are blocked.
 pub fn problem_of(observed: &Observed, name: &str) -> Option<Problem> {
+    for path in &observed.blocked {
+        if let NetworkPath::UnreadableReports { node, error } = path
+            && node == name
+        {
+            return Some(Problem {
+                reason: REPORT_UNREADABLE.into(),
+                message: format!(
+                    "{name} answers on TCP {HTTP_PORT}, but operator {} cannot read its report ({error}): upgrade the operator to the sidecar's release, or check that no proxy or other program answers on that port",
+                    env!("CARGO_PKG_VERSION")
+                ),
+            });
+        }
+    }
     if observed.is_unreachable(name) {
         return Some(Problem {
             reason: SIDECAR_UNREACHABLE.into(),

@@ -72,3 +72,19 @@ fn pod_readiness_decides_without_peer_reports() {
     let blocked = paths.blocked(&observed, ago(10));
     assert_eq!(blocked, [NetworkPath::Reports("office-0".into())].into());
 }
+
+#[test]
+fn sidecar_whose_report_is_unreadable_is_not_called_a_blocked_port() {
+    let (mut observed, mut paths) = (observed(), BlockedPathDetector::default());
+    report_mut(&mut observed, "office-1").is_connected = false;
+    paths.blocked(&observed, ago(20));
+    paths.on_unreadable(&uid("office-1"), ago(17), "missing field `role`".into());
+    observed.blocked = paths.blocked(&observed, ago(17));
+    let problem = problem_of(&observed, "office-1").unwrap();
+    assert_eq!(problem.reason, "ReportUnreadable");
+    assert!(problem.message.contains("(missing field `role`): upgrade"));
+    paths.on_failure(&uid("office-1"), ago(10));
+    observed.blocked = paths.blocked(&observed, ago(10));
+    let problem = problem_of(&observed, "office-1").unwrap();
+    assert_eq!(problem.reason, "SidecarUnreachable");
+}

@@ -1,6 +1,7 @@
 //! The loop of one cluster: wait for a sidecar's message, a wake-up or a timer; observe; derive; write the changes. One owner, no locks.
 //!
-//! The status is written first and waits for nothing else. Messages that arrive during a write are batched into the next turn.
+//! The status is written first. A turn that gets no permit for its calls ends, and is repeated with the newest facts when the permit comes.
+//! Messages that arrive during a write are batched into the next turn.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -9,10 +10,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
-use kube::runtime::reflector::ObjectRef;
 use pbx_crds::error_chain::chain;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
+use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
@@ -22,12 +24,15 @@ use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts};
 use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
 use super::report_stream::{self, StreamEvent};
+use super::restart::Restart;
 use super::rollout::Rollout;
 use super::seats::SeatReconciler;
 use super::status_patch::StatusPatcher;
 use super::write::Writer;
 use super::{Mailbox, ObserverContext, missing_pods, status};
+use crate::api::jittered;
 use crate::cluster_key::ClusterKey;
+use crate::concurrency::{PermitRequest, Work};
 
 /// Capacity of the message queue; a full queue applies backpressure to the report streams.
 const QUEUE_CAPACITY: usize = 64;
@@ -55,6 +60,9 @@ pub struct Observer {
     paths: BlockedPathDetector,
     seats: SeatReconciler,
     refusals: RefusalWatch,
+    restart: Restart,
+    failover_permit: PermitRequest,
+    permit: PermitRequest,
     /// Pods that were deleted here and may still be in the cache.
     deleted: HashSet<String>,
     retry: Duration,
@@ -82,6 +90,9 @@ impl Observer {
             writer: Writer::new(context.client.clone(), key.clone(), status.clone()),
             seats: SeatReconciler::new(context.client.clone(), key.clone(), status),
             refusals: RefusalWatch::new(context.client.clone(), key.clone()),
+            restart: Restart::default(),
+            failover_permit: PermitRequest::new(context.permits.clone(), Work::FailoverStatus),
+            permit: PermitRequest::new(context.permits.clone(), Work::Observation),
             key,
             context,
             mailbox,
@@ -102,17 +113,21 @@ impl Observer {
     pub async fn run(mut self) {
         let mut next_sync: Option<Instant> = None;
         loop {
-            let at = next_sync.unwrap_or_else(|| Instant::now() + Duration::from_hours(1));
             let mut needs_sync = tokio::select! {
                 () = self.mailbox.woken() => true,
                 Some(event) = self.stream_events.recv() => self.on_stream_event(event),
-                () = sleep_until(at) => true,
+                () = self.failover_permit.granted() => true,
+                () = self.permit.granted() => true,
+                () = sleep_until_due(next_sync) => true,
             };
             while let Ok(event) = self.stream_events.try_recv() {
                 needs_sync |= self.on_stream_event(event);
             }
             if needs_sync {
-                next_sync = self.sync().await;
+                // Boxed, so that an idle observer does not hold the memory of a turn.
+                next_sync = Box::pin(self.sync()).await;
+                self.failover_permit.release();
+                self.permit.release();
             }
         }
     }
@@ -140,6 +155,10 @@ impl Observer {
                 }
                 true
             }
+            StreamEvent::Unreadable(error) => {
+                self.paths.on_unreadable(&uid, now, error);
+                self.paths.has_suspicion()
+            }
             StreamEvent::ConnectFailed => {
                 self.paths.on_failure(&uid, now);
                 self.paths.has_suspicion()
@@ -165,28 +184,46 @@ impl Observer {
         let now = Timestamp::now();
         observed.blocked = self.paths.blocked(&observed, now);
         let (status, rollout) = status::status_of(&observed, now);
+        if let Some(until) = self.restart.waits_until(&observed, &status, Instant::now()) {
+            let has_permit = self.permit.try_acquire();
+            let refusals = if has_permit {
+                self.refusals.sync(&observed).await
+            } else {
+                None
+            };
+            return Some(refusals.map_or(until, |at| at.min(until)));
+        }
         if let Some(until) = self.debounce_until(&observed, &status) {
             return Some(until);
         }
+        let is_failover =
+            (&status.active, status.epoch) != (&observed.status.active, observed.status.epoch);
+        let permit = if is_failover {
+            &mut self.failover_permit
+        } else {
+            &mut self.permit
+        };
+        if !permit.try_acquire() {
+            return None;
+        }
         let mut retry = self.write_status(&cluster, &observed, &status).await;
+        self.failover_permit.release();
         self.context
             .metrics
             .set_cluster_gauges(&self.key, observed.node_names(), &status);
+        if !self.permit.try_acquire() {
+            return None;
+        }
         retry |= self.label_pods(&observed, &status).await;
         retry |= self.roll(&rollout).await;
         retry |= self.create_missing_pod(&observed).await;
         // A recreated cluster starts with empty seats, so ignore its predecessor's Lease, which may exist for a moment longer.
-        let is_own = |lease: &Arc<Lease>| {
+        let is_own = |lease: &Lease| {
             let mut owners = lease.owner_references().iter();
             owners.any(|owner| cluster.uid().as_ref() == Some(&owner.uid))
         };
-        let lease = self
-            .context
-            .stores
-            .leases
-            .get(&self.lease_ref())
-            .filter(is_own);
-        let seats_recheck_at = self.seats.sync(&cluster, &observed, lease.as_deref()).await;
+        let lease = self.cached(&names::lease(&self.key.name)).filter(is_own);
+        let seats_recheck_at = self.seats.sync(&cluster, &observed, lease.as_ref()).await;
         self.publish_problem_events(&cluster, &observed);
         if let Some(redundancy_event) = self.redundancy.due_event(&status, now) {
             self.context.announcer.record(&cluster, redundancy_event);
@@ -196,7 +233,7 @@ impl Observer {
             .into_iter()
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
-        let retry = retry.then(|| Instant::now() + self.retry);
+        let retry = retry.then(|| Instant::now() + jittered(self.retry));
         [change, retry, seats_recheck_at, refusals]
             .into_iter()
             .flatten()
@@ -205,7 +242,8 @@ impl Observer {
 
     /// Publishes Events for new problems. If another operator leads the cluster, that is the only problem reported.
     fn publish_problem_events(&mut self, cluster: &PbxCluster, observed: &Observed) {
-        for cluster_event in self.reported_problems.due_events(observed) {
+        let due = self.reported_problems.due_events(observed);
+        for cluster_event in self.restart.without_announced(due) {
             self.context.announcer.record(cluster, cluster_event);
         }
     }
@@ -233,11 +271,10 @@ impl Observer {
     }
 
     fn pods(&self, cluster: &PbxCluster) -> BTreeMap<String, PodFacts> {
-        let pods = self.context.stores.pods.state();
+        let pods = self.context.stores.caches.pods(&self.key);
         let began_at = created_at(cluster);
-        pods.iter()
-            .filter(|pod| ClusterKey::of_labelled(&***pod).as_ref() == Some(&self.key))
-            .filter_map(|pod| PodFacts::of(pod))
+        pods.into_iter()
+            .map(|pod| pod.facts)
             .filter(|pod| pod.belongs_to_cluster_created_at(began_at))
             .map(|mut pod| {
                 pod.is_terminating |= self.deleted.contains(&pod.uid);
@@ -248,12 +285,7 @@ impl Observer {
 
     fn observe(&self, cluster: &PbxCluster, pods: BTreeMap<String, PodFacts>) -> Observed {
         let set = self.stateful_set();
-        let slice_ref = ObjectRef::new(&names::endpoint_slice(&self.key.name));
-        let slice = self
-            .context
-            .stores
-            .slices
-            .get(&slice_ref.within(&self.key.namespace));
+        let slice: Option<EndpointSlice> = self.cached(&names::endpoint_slice(&self.key.name));
         Observed {
             name: self.key.name.clone(),
             created_at: created_at(cluster),
@@ -386,13 +418,19 @@ impl Observer {
         }
     }
 
-    fn stateful_set(&self) -> Option<Arc<StatefulSet>> {
-        let set = ObjectRef::new(&self.key.name).within(&self.key.namespace);
-        self.context.stores.stateful_sets.get(&set)
+    fn stateful_set(&self) -> Option<StatefulSet> {
+        self.cached(&self.key.name)
     }
 
-    fn lease_ref(&self) -> ObjectRef<k8s_openapi::api::coordination::v1::Lease> {
-        ObjectRef::new(&names::lease(&self.key.name)).within(&self.key.namespace)
+    fn cached<K: DeserializeOwned + 'static>(&self, name: &str) -> Option<K> {
+        self.context.stores.caches.get(&self.key.namespace, name)
+    }
+}
+
+async fn sleep_until_due(due: Option<Instant>) {
+    match due {
+        Some(at) => sleep_until(at).await,
+        None => std::future::pending().await,
     }
 }
 

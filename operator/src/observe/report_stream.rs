@@ -17,11 +17,15 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::api::jittered;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Sidecars send a keepalive every three seconds, older releases every five. A late keepalive only causes a reconnect. A firewall that drops our
 /// packets lets one more keepalive through, so a blocked port is detected within 13 s.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(6500);
 const MAX_LINE_BYTES: usize = 256 * 1024;
+/// Holds most reports at once. hyper's own buffer begins with 8 KiB, which adds up over thousands of streams.
+const READ_BUFFER_BYTES: usize = 2048;
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A killed sidecar is back within this time and keeps its role, so a shorter gap is not reported.
@@ -38,6 +42,8 @@ pub enum StreamEvent {
     Disconnected,
     /// Another connection attempt failed.
     ConnectFailed,
+    /// Another attempt reached the port, and this is why its answer was no report.
+    Unreadable(String),
 }
 
 /// Why a stream broke.
@@ -63,6 +69,22 @@ pub enum StreamError {
     Closed,
 }
 
+impl StreamError {
+    /// The event for an attempt that brought no report.
+    fn to_event(&self) -> StreamEvent {
+        const MAX_CHARS: usize = 200;
+        let text = match self {
+            Self::NoReport(error) => error.to_string(),
+            Self::Status(_) | Self::LineTooLong => self.to_string(),
+            Self::Request(error) if error.is_parse() => error.to_string(),
+            _ => return StreamEvent::ConnectFailed,
+        };
+        // The position differs from report to report, and each new message would be a write of the status.
+        let text = text.rsplit_once(" at line ").map_or(&*text, |(why, _)| why);
+        StreamEvent::Unreadable(text.chars().take(MAX_CHARS).collect())
+    }
+}
+
 /// Forwards the reports of the sidecar at `address` to `events`, tagged with `uid`, until the receiver is dropped.
 pub async fn follow(address: IpAddr, uid: String, events: mpsc::Sender<(String, StreamEvent)>) {
     let mut backoff = FIRST_BACKOFF;
@@ -80,14 +102,10 @@ pub async fn follow(address: IpAddr, uid: String, events: mpsc::Sender<(String, 
             broken_at = Some(Instant::now());
         }
         let Some(since) = broken_at else {
-            if events
-                .send((uid.clone(), StreamEvent::ConnectFailed))
-                .await
-                .is_err()
-            {
+            if events.send((uid.clone(), error.to_event())).await.is_err() {
                 return;
             }
-            sleep(backoff).await;
+            sleep(jittered(backoff)).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
             continue;
         };
@@ -164,7 +182,9 @@ pub async fn open(target: SocketAddr, path: &str) -> Result<hyper::body::Incomin
         .await
         .map_err(|elapsed| StreamError::Connect(elapsed.into()))?
         .map_err(StreamError::Connect)?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(connection))
+    let (mut sender, connection) = http1::Builder::new()
+        .read_buf_exact_size(Some(READ_BUFFER_BYTES))
+        .handshake(TokioIo::new(connection))
         .await
         .map_err(StreamError::Request)?;
     tokio::spawn(connection);
@@ -224,6 +244,25 @@ mod tests {
     fn empty_line_is_a_keepalive() {
         assert!(matches!(parse_line(b"\r"), Ok(StreamEvent::Keepalive)));
         assert!(matches!(parse_line(b"{}"), Err(StreamError::NoReport(_))));
+    }
+
+    #[test]
+    fn invalid_report_is_unreadable_with_a_message_that_does_not_vary() {
+        for line in [
+            &b"{\"role\":\"voter\"}"[..],
+            b"{\"epoch\":17,\"role\":\"voter\"}",
+        ] {
+            let event = parse_line(line).unwrap_err().to_event();
+            let expected = "unknown variant `voter`, expected `active` or `standby`";
+            assert!(
+                matches!(&event, StreamEvent::Unreadable(why) if why == expected),
+                "{event:?}"
+            );
+        }
+        assert!(matches!(
+            StreamError::Silent.to_event(),
+            StreamEvent::ConnectFailed
+        ));
     }
 
     #[test]

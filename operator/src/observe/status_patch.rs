@@ -13,6 +13,7 @@ use pbx_crds::{PbxCluster, names};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use crate::cache::version_of;
 use crate::cluster_key::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,12 +114,6 @@ async fn with_timeout<T>(call: impl Future<Output = T>) -> Result<T, StatusError
     timeout(CALL_TIMEOUT, call)
         .await
         .map_err(|_| StatusError::Timeout)
-}
-
-/// Resource versions of one kind increase and may be compared (Kubernetes 1.35). A non-numeric version counts as the oldest.
-pub fn version_of(cluster: &PbxCluster) -> u64 {
-    let version = cluster.resource_version();
-    version.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::facts::PodFacts;
-use super::status_patch::{StatusError, StatusPatcher, version_of};
+use super::status_patch::{StatusError, StatusPatcher};
+use crate::cache::version_of;
 use crate::cluster_key::ClusterKey;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -31,8 +31,7 @@ impl Objects<'_> {
         }
         self.create_secret(&self.key_secret()?).await?;
         self.create_secret(&self.last_good_secret()).await?;
-        let observers = &self.context.observers;
-        attempts.record(&self.cluster.uid, Instant::now(), |uid| observers.has(uid));
+        attempts.record(&self.cluster.uid, Instant::now());
         Ok(())
     }
 

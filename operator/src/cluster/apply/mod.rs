@@ -2,6 +2,10 @@
 //!
 //! Objects are read, compared ([`compare`]), and only then applied, server-side, under one field manager. Three are
 //! created once and left alone: the heartbeat key ([`heartbeat_key`]), the last good configuration ([`last_good`]) and the witness Lease ([`witness`]).
+//!
+//! The cache answers a read only with an object that this cluster owns. Whether an object is missing or foreign is always asked of the API server.
+//! A write is conditional on the cached version, and after a conflict everything is read from the API server. So a stale cache can delay a repair
+//! until the watch catches up, but cannot cause a wrong write.
 
 mod claims;
 mod compare;
@@ -29,11 +33,15 @@ use super::build::{Resources, merge_ports};
 use super::context::Context;
 use super::key_attempts::KEY_RETRY;
 use super::validate::{Config, ValidatedCluster};
+use crate::cache::version_of;
 use crate::cluster_key::ClusterKey;
 use crate::observe::status_patch::StatusError;
 
-/// A sidecar writes the slice once at a failover.
-const SLICE_TRIES: u32 = 3;
+/// Uncached passes after a conflict. A sidecar writes the slice once at a failover.
+const CONFLICT_RETRIES: u32 = 3;
+/// Annotation of the detour Lease: the release that has created the cluster's Secrets. The operator may not read them, and would otherwise try to
+/// create them after each of its starts.
+const SECRETS_ANNOTATION: &str = "pbxha.dev/secrets-created-by";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
@@ -121,13 +129,36 @@ impl ApplyError {
     }
 }
 
-/// Applies all objects, in dependency order.
+/// Applies all objects.
 pub async fn apply(
     context: &Context,
     cluster: &ValidatedCluster,
-    resources: Resources,
+    mut resources: Resources,
 ) -> Result<Applied, ApplyError> {
-    let objects = Objects { context, cluster };
+    let annotations = resources.detour.annotations_mut();
+    annotations.insert(SECRETS_ANNOTATION.into(), env!("CARGO_PKG_VERSION").into());
+    let mut objects = Objects {
+        context,
+        cluster,
+        reads_cache: true,
+    };
+    let mut retries = 0..CONFLICT_RETRIES;
+    loop {
+        match apply_in_order(&objects, &resources).await {
+            Err(error) if error.is_conflict() && retries.next().is_some() => {
+                objects.reads_cache = false;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// One pass, in dependency order.
+async fn apply_in_order(
+    objects: &Objects<'_>,
+    resources: &Resources,
+) -> Result<Applied, ApplyError> {
+    let (context, cluster) = (objects.context, objects.cluster);
     objects.claim_ownership().await?;
     objects.apply(&resources.service_account).await?;
     objects.apply(&resources.role).await?;
@@ -143,7 +174,9 @@ pub async fn apply(
         namespace: cluster.namespace.clone(),
         name: cluster.name.clone(),
     });
-    objects.ensure_key(is_waiting).await?;
+    if is_waiting || !objects.is_cached_as_applied(&resources.detour) {
+        objects.ensure_key(is_waiting).await?;
+    }
     objects.apply_last_good(&resources.last_good).await?;
     objects.ensure_lease().await?;
     objects.apply(&resources.detour).await?;
@@ -186,6 +219,8 @@ fn missing_config_map(cluster: &ValidatedCluster) -> Option<Problem> {
 struct Objects<'a> {
     context: &'a Context,
     cluster: &'a ValidatedCluster,
+    /// False after a conflict.
+    reads_cache: bool,
 }
 
 impl Objects<'_> {
@@ -221,21 +256,20 @@ impl Objects<'_> {
     }
 
     /// The slice's endpoints are required at creation; afterwards they belong to the sidecars, as do its port numbers. A sidecar may write them
-    /// between our read and our write, so a conflict is retried.
+    /// between our read and our write, so the write is always conditional.
     async fn apply_slice(&self, desired: &EndpointSlice) -> Result<(), ApplyError> {
-        let name = desired.name_any();
-        let mut tries = 1..=SLICE_TRIES;
-        loop {
-            let live = match self.get(&name).await? {
-                Some(live) => live,
-                None => self.create(desired).await?,
-            };
-            let body = slice_body(desired, &live);
-            match self.apply_hashed(Some(&live), desired, body).await {
-                Err(error) if error.is_conflict() && tries.next().is_some() => {}
-                result => return result,
-            }
-        }
+        let live = match self.get(&desired.name_any()).await? {
+            Some(live) => live,
+            None => self.create(desired).await?,
+        };
+        let body = slice_body(desired, &live);
+        self.apply_hashed(Some(&live), desired, body).await
+    }
+
+    fn is_cached_as_applied<K: Object>(&self, desired: &K) -> bool {
+        let body = compare::with_hash(to_json(desired));
+        let cached = self.cached::<K>(&desired.name_any());
+        cached.is_some_and(|cached| compare::is_applied(&body, &to_json(&cached)))
     }
 
     async fn apply_if_changed<K: Object>(
@@ -252,32 +286,63 @@ impl Objects<'_> {
         &self,
         live: Option<&K>,
         desired: &K,
-        body: Value,
+        mut body: Value,
     ) -> Result<(), ApplyError> {
         if let Some(live) = live {
             self.check_owner(live)?;
             if compare::is_applied(&body, &to_json(live)) {
                 return Ok(());
             }
+            if self.reads_cache {
+                // With a UID the API server does not create a deleted object again.
+                body["metadata"]["uid"] = to_json(&live.uid());
+                body["metadata"]["resourceVersion"] = to_json(&live.resource_version());
+            }
         }
-        let name = desired.name_any();
+        let (api, name) = (self.api::<K>(), desired.name_any());
         let params = PatchParams::apply(names::OPERATOR_MANAGER).force();
         let patch = Patch::Apply(&body);
-        let result = self.api::<K>().patch(&name, &params, &patch).await;
-        match result {
-            Ok(_) => {
-                tracing::info!(kind = %K::kind(&()), name, namespace = %self.cluster.namespace, "applied");
-                Ok(())
-            }
-            Err(source) => Err(ApplyError::Write {
-                kind: K::kind(&()).into_owned(),
-                name,
-                source,
-            }),
-        }
+        let call = api.patch(&name, &params, &patch);
+        self.write(&name, live, call).await?;
+        tracing::info!(kind = %K::kind(&()), name, namespace = %self.cluster.namespace, "applied");
+        Ok(())
     }
 
+    /// Makes a call that replaces `live`, such that its watch event starts no reconcile.
+    async fn write<K: Object>(
+        &self,
+        name: &str,
+        live: Option<&K>,
+        call: impl Future<Output = kube::Result<K>>,
+    ) -> Result<K, ApplyError> {
+        let (caches, namespace) = (&self.context.caches, &self.cluster.namespace);
+        let base = live.map_or(0, version_of);
+        caches.expect_own_write::<K>(namespace, name, base);
+        let written = call.await;
+        if !written.as_ref().is_ok_and(|new| version_of(new) > base) {
+            caches.cancel_own_write::<K>(namespace, name);
+        }
+        written.map_err(|source| ApplyError::Write {
+            kind: K::kind(&()).into_owned(),
+            name: name.into(),
+            source,
+        })
+    }
+
+    /// The object, if the cache has it as this cluster's. Claims, Secrets, pods and the cluster itself are never found here.
+    fn cached<K: Object>(&self, name: &str) -> Option<K> {
+        let cluster = self.cluster;
+        let caches = &self.context.caches;
+        caches.get_owned(&cluster.namespace, name, &cluster.uid)
+    }
+
+    /// The object from the cache, or else from the API server.
     async fn get<K: Object>(&self, name: &str) -> Result<Option<K>, ApplyError> {
+        if self.reads_cache
+            && let Some(cached) = self.cached(name)
+        {
+            return Ok(Some(cached));
+        }
         self.api::<K>()
             .get_opt(name)
             .await
@@ -293,14 +358,8 @@ impl Objects<'_> {
             field_manager: Some(names::OPERATOR_MANAGER.into()),
             dry_run: false,
         };
-        self.api::<K>()
-            .create(&params, object)
-            .await
-            .map_err(|source| ApplyError::Write {
-                kind: K::kind(&()).into_owned(),
-                name: object.name_any(),
-                source,
-            })
+        let (api, name) = (self.api::<K>(), object.name_any());
+        self.write(&name, None, api.create(&params, object)).await
     }
 
     /// Deletes the object with this UID. Succeeds if it is already gone.
@@ -362,6 +421,7 @@ trait Object:
     + Debug
     + Serialize
     + DeserializeOwned
+    + 'static
 {
 }
 
@@ -371,6 +431,7 @@ impl<K> Object for K where
         + Debug
         + Serialize
         + DeserializeOwned
+        + 'static
 {
 }
 

@@ -1,0 +1,115 @@
+//! Which clusters use which of the user's ConfigMaps, and what each cluster found in them. They are read again only after they or the spec change.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, Mutex};
+
+use kube::ResourceExt as _;
+use pbx_crds::PbxCluster;
+use tokio::sync::OnceCell;
+
+use super::dereference::ConfigFound;
+use crate::cache::lock;
+use crate::cluster_key::ClusterKey;
+
+#[derive(Default)]
+pub struct UserConfigMaps(Mutex<Index>);
+
+#[derive(Default)]
+struct Index {
+    /// By namespace and name of the ConfigMap.
+    users: HashMap<(String, String), HashSet<ClusterKey>>,
+    clusters: HashMap<ClusterKey, Entry>,
+}
+
+struct Entry {
+    /// UID and generation of the cluster.
+    spec: (Option<String>, Option<i64>),
+    names: Vec<String>,
+    found: Arc<OnceCell<ConfigFound>>,
+}
+
+impl UserConfigMaps {
+    /// The cell for what `cluster` finds. A change drops the cell, so a read that it overtakes is not remembered.
+    pub fn found(&self, cluster: &PbxCluster) -> Arc<OnceCell<ConfigFound>> {
+        let key = ClusterKey::of(cluster);
+        let spec = (cluster.uid(), cluster.metadata.generation);
+        let mut index = lock(&self.0);
+        if let Some(entry) = index.clusters.get(&key).filter(|entry| entry.spec == spec) {
+            return Arc::clone(&entry.found);
+        }
+        index.remove(&key);
+        let used = cluster.spec.asterisk.config.config_maps();
+        let names: Vec<String> = used.map(|(name, _)| name.to_owned()).collect();
+        for name in &names {
+            let users = index.users.entry((key.namespace.clone(), name.clone()));
+            users.or_default().insert(key.clone());
+        }
+        let found = Arc::default();
+        let entry = Entry {
+            spec,
+            names,
+            found: Arc::clone(&found),
+        };
+        index.clusters.insert(key, entry);
+        found
+    }
+
+    /// This ConfigMap was created, changed or deleted. Returns the clusters that must read it again.
+    pub fn on_change(&self, namespace: String, name: String) -> Vec<ClusterKey> {
+        let mut index = lock(&self.0);
+        let users = index.users.remove(&(namespace, name)).unwrap_or_default();
+        for key in &users {
+            index.remove(key);
+        }
+        users.into_iter().collect()
+    }
+
+    /// Forgets a cluster that is gone.
+    pub fn forget(&self, key: &ClusterKey) {
+        lock(&self.0).remove(key);
+    }
+
+    /// Any ConfigMap may have changed.
+    pub fn clear(&self) {
+        *lock(&self.0) = Index::default();
+    }
+}
+
+impl Index {
+    fn remove(&mut self, key: &ClusterKey) {
+        let entry = self.clusters.remove(key);
+        for name in entry.into_iter().flat_map(|entry| entry.names) {
+            let map = (key.namespace.clone(), name);
+            let Some(users) = self.users.get_mut(&map) else {
+                continue;
+            };
+            users.remove(key);
+            if users.is_empty() {
+                self.users.remove(&map);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn config_map_is_read_again_only_after_it_or_the_spec_has_changed() {
+        let mut cluster = testing::cluster("asterisk: {config: {configMap: a}}");
+        let maps = UserConfigMaps::default();
+        let change = |name: &str| maps.on_change("default".into(), name.into());
+        let overtaken = maps.found(&cluster);
+        assert_eq!(change("a"), [ClusterKey::of(&cluster)]);
+        overtaken.set(ConfigFound::NotSpecified).unwrap();
+        maps.found(&cluster).set(ConfigFound::NotSpecified).unwrap();
+        assert_eq!(change("b"), []);
+        assert!(maps.found(&cluster).initialized());
+        cluster.metadata.generation = Some(2);
+        assert!(!maps.found(&cluster).initialized());
+        maps.forget(&ClusterKey::of(&cluster));
+        assert_eq!(change("a"), []);
+    }
+}
