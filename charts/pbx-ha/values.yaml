@@ -64,3 +64,12 @@ metrics:
     # A Service for /metrics, annotated for Prometheus.
     enabled: true
     port: 8080
+  # For the Prometheus Operator, whose CRDs must be installed.
+  podMonitor:
+    # PodMonitors for the operator and for all sidecars.
+    enabled: false
+  prometheusRule:
+    # The alerts of files/alerts.yaml.
+    enabled: false
+  # Labels by which your Prometheus selects these objects, such as release: kube-prometheus-stack.
+  labels: {}

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, EnvVar, LocalObjectReference, ResourceRequirements, Toleration,
-    TopologySpreadConstraint, Volume, VolumeMount,
+    Affinity, Container, EnvVar, LocalObjectReference, PodSecurityContext, ResourceRequirements,
+    Toleration, TopologySpreadConstraint, Volume, VolumeMount,
 };
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::copied_folders;
 use crate::duration::ShortDuration;
 use crate::files::ConfigSource;
+use crate::metadata::MetadataSpec;
 use crate::pod_parts;
 use crate::storage::{self, StorageSpec};
 
@@ -72,9 +73,25 @@ pub struct AsteriskSpec {
     /// write a podAntiAffinity that selects the pods themselves, or an empty one (`{}`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
-    /// How the pods spread over zones and machines.
+    /// How the pods spread over racks or other domains. Each constraint needs a labelSelector, such as pbxha.dev/cluster: office.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
+    /// Spreads the pods evenly over zones (topology.kubernetes.io/zone). Preferred: where that is possible. Required: over two zones or more, or
+    /// a pod waits. Default: as the scheduler likes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zones: Option<ZoneSpread>,
+    /// Labels and annotations of the pods. A change replaces the pods one after the other.
+    #[serde(default, skip_serializing_if = "MetadataSpec::is_empty")]
+    pub pod_metadata: MetadataSpec,
+    /// Labels and annotations of the pods' ServiceAccount, such as a cloud's workload identity.
+    #[serde(default, skip_serializing_if = "MetadataSpec::is_empty")]
+    pub service_account_metadata: MetadataSpec,
+    /// The pods' securityContext, in place of user and group 101. `{}` leaves the user to the platform, as OpenShift needs. Unless they are
+    /// set, fsGroup is runAsUser, supplementalGroups is [101] (which may read the image's files), runAsNonRoot is true, and seccompProfile is
+    /// RuntimeDefault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(transform = pod_parts::brief)]
+    pub pod_security_context: Option<PodSecurityContext>,
     /// A volume claim for each node, so that what Asterisk writes outlives the pods: /var/lib/asterisk (its database, sounds) and
     /// /var/spool/asterisk (voicemail, recordings). It can be set, changed and taken away while the cluster serves. Default: none, and these
     /// folders end with their pod.
@@ -119,11 +136,20 @@ pub struct AsteriskSpec {
     /// Further containers of the pods, which Asterisk reaches at 127.0.0.1, such as a FastAGI server. With `restartPolicy: Always` one starts
     /// before Asterisk and ends after its last call; without it, it ends as soon as the pod is told to. Beside `volumes` they can mount
     /// asterisk-lib, asterisk-log, asterisk-spool and run-asterisk. Without a securityContext they get one that Pod Security `restricted`
-    /// allows; they run as user 101, like Asterisk.
+    /// allows; they run as the same user as Asterisk.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8), transform = pod_parts::brief, transform = pod_parts::short_names)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub containers: Vec<Container>,
+}
+
+/// How strictly the pods are spread over zones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ZoneSpread {
+    /// Where that is possible.
+    Preferred,
+    /// A pod waits rather than run in the same zone.
+    Required,
 }
 
 /// When an image is pulled.

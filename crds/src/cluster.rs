@@ -4,13 +4,14 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::asterisk::{AsteriskSpec, PullPolicy, StandbyMode, TrunkPolicy};
+pub use crate::asterisk::{AsteriskSpec, PullPolicy, StandbyMode, TrunkPolicy, ZoneSpread};
 use crate::calls::CallsSpec;
 use crate::doors::DoorsSpec;
 use crate::duration::ShortDuration;
 pub use crate::files::ConfigSource;
 use crate::health::HealthSpec;
 use crate::network::{FenceSpec, NetworkMode, VipSpec};
+use crate::network_policy::NetworkPolicySpec;
 pub use crate::service::{PortSpec, Protocol, ServiceSpec, ServiceType, TrafficPolicy};
 use crate::status::PbxClusterStatus;
 use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, SwitchoverSpec};
@@ -30,7 +31,7 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     category = "all",
     namespaced,
     status = "PbxClusterStatus",
-    scale(spec_replicas_path = ".spec.nodes", status_replicas_path = ".status.replicas"),
+    scale(spec_replicas_path = ".spec.nodes", status_replicas_path = ".status.replicas", label_selector_path = ".status.selector"),
     derive = "PartialEq",
     doc = "A highly available Asterisk: one active node, the others standing by.",
     validation = Rule::new("self.metadata.name.size() <= 40").message("the name is longer than 40 characters: shorten it, since the names of pods and objects are made from it"),
@@ -39,6 +40,7 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')").message("with an even number of nodes deadtime must be at least 350ms above warntime, the time to take the witness: raise deadtime, lower warntime, or use 3 or 5 nodes"),
     validation = Rule::new("self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')").message("deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime"),
     validation = Rule::new("(has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy"),
+    validation = Rule::new("self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)").message("with network.mode Host the sidecar must know Asterisk's user: set asterisk.podSecurityContext.runAsUser"),
     printcolumn(name = "Active", type_ = "string", json_path = ".status.active", description = "The node that serves"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", description = "Standbys that could take over, of those configured"),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", description = "Grows with every promotion"),
@@ -48,7 +50,8 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Health", type_ = "string", json_path = ".status.health", priority = "1", description = "Level of the active node's health"),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version", priority = "1", description = "Asterisk's version on the active"),
-    printcolumn(name = "Since", type_ = "date", json_path = ".status.activeSince", priority = "1", description = "How long this node has been active")
+    printcolumn(name = "Since", type_ = "date", json_path = ".status.activeSince", priority = "1", description = "How long this node has been active"),
+    printcolumn(name = "Problem", type_ = "string", json_path = ".status.problem", description = "What is wrong or awaited, in a word")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct PbxClusterSpec {
@@ -113,7 +116,8 @@ fn default_nodes() -> u8 {
 #[x_kube(
     validation = Rule::new("self.mode == oldSelf.mode").message("network.mode cannot be changed: make a new PbxCluster with the new mode and move the phones to it"),
     validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0)").message("mode Host has no floating address: add vip with an address and an interface, or use mode Pod"),
-    validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out")
+    validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out"),
+    validation = Rule::new("self.mode != 'Host' || !has(self.policy)").message("a NetworkPolicy does not apply to pods on their machine's network: leave policy out with mode Host, and use the machines' firewall")
 )]
 pub struct NetworkSpec {
     /// Pod: phones use the Service. Host: phones use floating addresses on the nodes' own network. It cannot be changed once the
@@ -130,6 +134,10 @@ pub struct NetworkSpec {
     /// Ports that a standby's machine answers at none of its addresses. Mode Host only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceSpec>,
+    /// A NetworkPolicy that closes the ports of pbx-ha itself (heartbeats, HTTP, AMI) to strangers; `{}` turns it on. SIP, RTP and all other
+    /// ports stay open. A change is applied at once. Mode Pod only. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<NetworkPolicySpec>,
 }
 
 /// When a standby takes over. The times have the names of Linux-HA's.

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
         .message("webrtc.tlsPort needs a certificate: set tlsSecret, or remove webrtc.tlsPort")
 )]
 pub struct DoorsSpec {
-    /// Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Without it there
-    /// are no actions over TCP. Read again when it changes.
+    /// Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Read again when it
+    /// changes. Default: actions and backups take the token that the operator has made, in the Secret NAME-heartbeat, and SysAdm needs none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub token_secret: Option<String>,

@@ -1,6 +1,6 @@
 //! The resource that users write, the status that they read, and the types that the parts of pbx-ha exchange.
 //!
-//! - [`cluster`]: the `PbxCluster` resource and its spec; [`asterisk`], [`copied_folders`], [`files`], [`pod_parts`], [`storage`] and [`service`] are parts of it.
+//! - [`cluster`]: the `PbxCluster` resource and its spec; [`asterisk`], [`copied_folders`], [`files`], [`metadata`], [`pod_parts`], [`storage`] and [`service`] are parts of it.
 //! - [`calls`]: what becomes of calls whose Asterisk has died.
 //! - [`copies`]: how current a node's copies of the active's data are.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
@@ -12,7 +12,7 @@
 //! - [`switchover`]: planned moves, drills, hooks.
 //! - [`last_good`]: the Secret with the last configuration that served.
 //! - [`ledger`]: history and counts, merged by epoch so that nothing is counted twice.
-//! - [`network`]: floating addresses.
+//! - [`network`]: floating addresses; [`network_policy`]: who reaches the ports of pbx-ha.
 //! - [`quorum`]: what stands in the witness Lease.
 //! - [`report`]: what a sidecar tells the operator and its peers.
 //! - [`sidecar_config`]: the YAML file of a sidecar, written by the operator or by the owner of a bare host.
@@ -37,8 +37,10 @@ pub mod files;
 pub mod health;
 pub mod last_good;
 pub mod ledger;
+pub mod metadata;
 pub mod names;
 pub mod network;
+pub mod network_policy;
 pub mod pod_parts;
 pub mod quorum;
 pub mod report;

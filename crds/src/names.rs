@@ -43,6 +43,10 @@ pub const USER_CONFIG_ANNOTATION: &str = "pbxha.dev/user-config";
 pub const CONFIG_HASH_ANNOTATION: &str = "pbxha.dev/config-hash";
 /// Annotation of the RoleBinding for the heartbeat key: namespace and Lease of the operator that leads the cluster.
 pub const OPERATOR_ANNOTATION: &str = "pbxha.dev/operator";
+/// Annotation of a volume claim: the labels and annotations that it has from the spec, as JSON.
+pub const CLAIM_METADATA_ANNOTATION: &str = "pbxha.dev/claim-metadata";
+/// Entry of the [`heartbeat_secret`] with the token that counts unless the spec names another.
+pub const TOKEN_ENTRY: &str = "token";
 /// UDP port of the heartbeats.
 pub const HEARTBEAT_PORT: u16 = 6940;
 /// The largest supported cluster.
@@ -98,6 +102,11 @@ pub fn sidecar_config_map(cluster: &str) -> String {
 /// Name of the ServiceAccount, Role and RoleBinding of the sidecars of `cluster`.
 pub fn sidecar_account(cluster: &str) -> String {
     format!("{cluster}-sidecar")
+}
+
+/// Name of the NetworkPolicy of `cluster`.
+pub fn network_policy(cluster: &str) -> String {
+    format!("{cluster}-pbx-ha")
 }
 
 /// Name of the pod in `seat` of `cluster`.

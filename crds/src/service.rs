@@ -16,6 +16,10 @@ use serde::{Deserialize, Serialize};
         .message("nodePort needs type NodePort or LoadBalancer: change the type, or leave it out"),
     validation = Rule::new("self.type == 'LoadBalancer' || !(has(self.loadBalancerIP) || has(self.loadBalancerClass))")
         .message("loadBalancerIP and loadBalancerClass need type LoadBalancer: change the type, or leave them out"),
+    validation = Rule::new("self.type == 'LoadBalancer' || !has(self.loadBalancerSourceRanges) || self.loadBalancerSourceRanges.size() == 0")
+        .message("loadBalancerSourceRanges needs type LoadBalancer: change the type, or leave it out"),
+    validation = Rule::new("!has(self.loadBalancerSourceRanges) || self.loadBalancerSourceRanges.all(range, isCIDR(range) && cidr(range) == cidr(range).masked())")
+        .message("loadBalancerSourceRanges has an entry that is no network: write it as 192.0.2.0/24, or one address as 192.0.2.7/32"),
     validation = Rule::new("!has(self.clusterIP) || (isIP(self.clusterIP) && ip(self.clusterIP).family() == 4)")
         .message("clusterIP is no IPv4 address: write a free one of the range that the Kubernetes cluster has for Services, such as 10.96.0.50, or leave it out")
 )]
@@ -53,6 +57,10 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 317))]
     pub load_balancer_class: Option<String>,
+    /// The networks that may use the load balancer, such as 192.0.2.0/24. Type LoadBalancer only. Default: all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256), inner(length(max = 49)))]
+    pub load_balancer_source_ranges: Vec<String>,
 }
 
 impl Default for ServiceSpec {
@@ -65,6 +73,7 @@ impl Default for ServiceSpec {
             cluster_ip: None,
             load_balancer_ip: None,
             load_balancer_class: None,
+            load_balancer_source_ranges: Vec::new(),
         }
     }
 }

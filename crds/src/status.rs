@@ -13,8 +13,10 @@ use crate::switchover::SwitchoverStatus;
 /// The cluster's state, as the operator has observed it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
+// kstatus takes a resource without a status for finished, so the API server supplies one that is about no generation.
+#[schemars(extend("default" = {"observedGeneration": 0}))]
 pub struct PbxClusterStatus {
-    /// The generation of the spec that this status is about.
+    /// The generation of the spec that this status is about; 0 until the operator has seen the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// The node that serves; empty while none does.
@@ -32,6 +34,12 @@ pub struct PbxClusterStatus {
     /// Nodes that have a pod, as `kubectl scale` and autoscalers count them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<i32>,
+    /// The label selector of the pods, for the scale subresource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
+    /// What is wrong or awaited, in a word: why the cluster is not Ready, or else a warning. Empty while all is well.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
     /// Why the active changed last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_cause: Option<Cause>,
@@ -48,6 +56,7 @@ pub struct PbxClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
     /// Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
+    /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

@@ -5,6 +5,8 @@ use kube::KubeSchema;
 use kube::core::{Message, Rule};
 use serde::{Deserialize, Serialize};
 
+use crate::metadata::MetadataSpec;
+
 /// The pod volume for `/var/lib/asterisk` and `/var/spool/asterisk` when storage is set; also the prefix of the claims' names.
 pub const VOLUME: &str = "asterisk-data";
 
@@ -23,6 +25,9 @@ pub struct StorageSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
+    /// Labels and annotations of the claims, also of those that exist. A change replaces no pod.
+    #[serde(default, skip_serializing_if = "MetadataSpec::is_empty")]
+    pub claim_metadata: MetadataSpec,
 }
 
 /// Validation of `spec.asterisk`: `volumes` must not use the storage volume's name.

@@ -14,6 +14,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::api::{Api, PartialObjectMeta};
@@ -94,6 +95,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         scope.pods(),
         scope.leases(),
         scope.user_config_maps(),
+        scope.network_policies(),
         scope.owned::<StatefulSet>(),
         scope.owned::<EndpointSlice>(),
         scope.owned::<Service>(),
@@ -158,6 +160,14 @@ impl Scope {
         self.triggers::<K>(labelled(), |context, event| {
             let is_own_write = context.caches.on_event(event);
             wake(context, event, !is_own_write)
+        })
+    }
+
+    /// The operator's own write starts a reconcile too: the spec may have dropped the policy while the cache did not have it yet.
+    fn network_policies(&self) -> Triggers {
+        self.triggers::<NetworkPolicy>(labelled(), |context, event| {
+            context.caches.on_event(event);
+            wake(context, event, true)
         })
     }
 

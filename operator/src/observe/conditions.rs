@@ -1,5 +1,5 @@
 //! The conditions: Available (a node serves), Redundant (a standby could take over), Progressing (something is being
-//! made or rolled), and while the heartbeat key is changed how far that is. Pure. Messages name the object and what to do.
+//! made or rolled), and while the heartbeat key is changed how far that is; [`summary`] derives those of kstatus. Pure. Messages name the object and what to do.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -20,6 +20,9 @@ use super::readiness::{node_problem, ready_standbys};
 use super::rollout::Rollout;
 use super::seats;
 
+#[path = "conditions_summary.rs"]
+pub mod summary;
+
 /// The conditions at `now`. A transition's time moves only with the status of its condition.
 pub fn conditions_of(
     observed: &Observed,
@@ -32,8 +35,10 @@ pub fn conditions_of(
         redundant(observed, status),
         progressing(observed, rollout),
     ];
+    let summary = summary::verdicts(observed, status, &verdicts, now);
     verdicts
         .into_iter()
+        .chain(summary)
         .chain(key_rotated(observed))
         .map(|verdict| condition(observed, status, verdict, now))
         .collect()

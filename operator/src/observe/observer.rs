@@ -284,7 +284,10 @@ impl Observer {
     }
 
     fn observe(&self, cluster: &PbxCluster, pods: BTreeMap<String, PodFacts>) -> Observed {
-        let set = self.stateful_set();
+        // None while the cache lacks the last write: by the old template, a new generation would look rolled out, and Ready.
+        let (caches, uid) = (&self.context.stores.caches, cluster.uid());
+        let set: Option<StatefulSet> =
+            uid.and_then(|uid| caches.get_owned(&self.key.namespace, &self.key.name, &uid));
         let slice: Option<EndpointSlice> = self.cached(&names::endpoint_slice(&self.key.name));
         Observed {
             name: self.key.name.clone(),

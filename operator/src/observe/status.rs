@@ -3,14 +3,14 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use pbx_crds::PbxClusterStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, ReportedRole};
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::switchover::SwitchoverStatus;
+use pbx_crds::{PbxClusterStatus, names};
 
 use super::cluster_events;
-use super::conditions;
+use super::conditions::{self, summary};
 use super::facts::{Observed, PodFacts};
 use super::readiness::{is_successor, ready_standbys};
 use super::rollout::{self, Rollout};
@@ -35,6 +35,8 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         epoch,
         ready: Some(ready(observed, active_name.as_deref(), epoch)),
         replicas: Some(existing_pod_count(observed)),
+        selector: Some(format!("{}={}", names::CLUSTER_LABEL, observed.name)),
+        problem: None,
         last_cause: history.first().map(|record| record.cause),
         version: serving.and_then(|report| report.asterisk.version.clone()),
         config_hash: serving
@@ -51,6 +53,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
     };
     let rollout = rollout::decide(observed, status.active.as_deref(), now);
     status.conditions = conditions::conditions_of(observed, &status, &rollout, now);
+    status.problem = summary::problem(observed, &status);
     (status, rollout)
 }
 
@@ -94,7 +97,9 @@ pub fn next_change(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     let creation = observed.created_at + initdead(observed);
     let pods = observed.pods.values();
     let proofs = pods.map(|pod| pod.created_at + rollout::MIN_POD_AGE);
+    let never_ready = observed.pods.values().filter(|pod| pod.was_never_ready);
     starts
+        .chain(never_ready.map(|pod| pod.created_at + summary::PROGRESS_DEADLINE))
         .chain(proofs)
         .chain([creation])
         .filter(|at| *at > now)

@@ -53,7 +53,24 @@ pub fn open(
         open_webrtc(inputs, interface);
     }
     let ami = ami_hub::open(inputs, api, routes);
+    let token = generated_token(inputs).unwrap_or(token);
     open_http(inputs, api, (token, stored_data), (sysadm, droonga, ami));
+}
+
+/// The token that the operator has put beside the heartbeat key, in a pod whose resource names no other. Only HTTP takes it: SysAdm's clients
+/// need no token unless one is configured.
+fn generated_token(inputs: &ListenerInputs) -> Option<Token> {
+    let file = &inputs.config.file;
+    let is_in_pod = inputs.config.resource_namespace().is_some();
+    (is_in_pod && file.doors.token_file.is_none()).then(|| {
+        let path = file
+            .heartbeat
+            .key_file
+            .with_file_name(pbx_crds::names::TOKEN_ENTRY);
+        let (token, reread) = Token::load_and_watch(Some(path));
+        tokio::spawn(reread);
+        token
+    })
 }
 
 fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, interface: &HaastDoor) {

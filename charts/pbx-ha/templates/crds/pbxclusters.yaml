@@ -64,6 +64,10 @@ spec:
       name: Since
       priority: 1
       type: date
+    - description: What is wrong or awaited, in a word
+      jsonPath: .status.problem
+      name: Problem
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -680,7 +684,7 @@ spec:
                       Further containers of the pods, which Asterisk reaches at 127.0.0.1, such as a FastAGI server. With `restartPolicy: Always` one starts
                       before Asterisk and ends after its last call; without it, it ends as soon as the pod is told to. Beside `volumes` they can mount
                       asterisk-lib, asterisk-log, asterisk-spool and run-asterisk. Without a securityContext they get one that Pod Security `restricted`
-                      allows; they run as user 101, like Asterisk.
+                      allows; they run as the same user as Asterisk.
                     items:
                       description: A single application container that you want to run within a pod.
                       properties:
@@ -1710,6 +1714,137 @@ spec:
                       type: string
                     description: Only Kubernetes nodes with these labels run the pods.
                     type: object
+                  podMetadata:
+                    description: Labels and annotations of the pods. A change replaces the pods one after the other.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Annotations.
+                        maxProperties: 64
+                        type: object
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Labels.
+                        maxProperties: 64
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'labels has a key that pbx-ha sets itself (app.kubernetes.io/name, /instance, /managed-by, or one that begins with pbxha.dev/): remove it'
+                      rule: '!has(self.labels) || !self.labels.exists(key, key.startsWith(''pbxha.dev/'') || key in [''app.kubernetes.io/name'', ''app.kubernetes.io/instance'', ''app.kubernetes.io/managed-by''])'
+                    - message: 'annotations has a key that begins with pbxha.dev/, which pbx-ha sets itself: remove it'
+                      rule: '!has(self.annotations) || !self.annotations.exists(key, key.startsWith(''pbxha.dev/''))'
+                  podSecurityContext:
+                    description: |-
+                      The pods' securityContext, in place of user and group 101. `{}` leaves the user to the platform, as OpenShift needs. Unless they are
+                      set, fsGroup is runAsUser, supplementalGroups is [101] (which may read the image's files), runAsNonRoot is true, and seccompProfile is
+                      RuntimeDefault.
+                    nullable: true
+                    properties:
+                      appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
+                        properties:
+                          localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
+                            type: string
+                          type:
+                            description: type indicates which kind of AppArmor profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
+                        format: int64
+                        type: integer
+                      fsGroupChangePolicy:
+                        description: fsGroupChangePolicy defines behavior of changing ownership and permission of the volume before being exposed inside Pod.
+                        type: string
+                      runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
+                        type: boolean
+                      runAsUser:
+                        description: The UID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      seLinuxChangePolicy:
+                        description: seLinuxChangePolicy defines how the container's SELinux label is applied to all volumes used by the Pod.
+                        type: string
+                      seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
+                        properties:
+                          level:
+                            description: Level is SELinux level label that applies to the container.
+                            type: string
+                          role:
+                            description: Role is a SELinux role label that applies to the container.
+                            type: string
+                          type:
+                            description: Type is a SELinux type label that applies to the container.
+                            type: string
+                          user:
+                            description: User is a SELinux user label that applies to the container.
+                            type: string
+                        type: object
+                      seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
+                        properties:
+                          localhostProfile:
+                            description: localhostProfile indicates a profile defined in a file on the node should be used.
+                            type: string
+                          type:
+                            description: type indicates which kind of seccomp profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      supplementalGroups:
+                        description: A list of groups applied to the first process run in each container, in addition to the container's primary GID and fsGroup (if specified).  If the SupplementalGroupsPolicy feature is enabled, the supplementalGroupsPolicy field determines whether these are in addition to or instead of any group memberships defined in the container image.
+                        items:
+                          format: int64
+                          type: integer
+                        type: array
+                      supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
+                        type: string
+                      sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
+                        items:
+                          description: Sysctl defines a kernel parameter to be set
+                          properties:
+                            name:
+                              description: Name of a property to set
+                              type: string
+                            value:
+                              description: Value of a property to set
+                              type: string
+                          required:
+                          - name
+                          - value
+                          type: object
+                        type: array
+                      windowsOptions:
+                        description: The Windows specific settings applied to all containers.
+                        properties:
+                          gmsaCredentialSpec:
+                            description: GMSACredentialSpec is where the GMSA admission webhook (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named by the GMSACredentialSpecName field.
+                            type: string
+                          gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            type: string
+                          hostProcess:
+                            description: HostProcess determines if a container should be run as a 'Host Process' container.
+                            type: boolean
+                          runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
+                            type: string
+                        type: object
+                    type: object
                   priorityClassName:
                     description: 'Name of the PriorityClass of the pods, so that others give way when a machine is full. Default: that of the Kubernetes cluster.'
                     maxLength: 253
@@ -1792,6 +1927,27 @@ spec:
                         description: 'Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/'
                         type: object
                     type: object
+                  serviceAccountMetadata:
+                    description: Labels and annotations of the pods' ServiceAccount, such as a cloud's workload identity.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Annotations.
+                        maxProperties: 64
+                        type: object
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Labels.
+                        maxProperties: 64
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'labels has a key that pbx-ha sets itself (app.kubernetes.io/name, /instance, /managed-by, or one that begins with pbxha.dev/): remove it'
+                      rule: '!has(self.labels) || !self.labels.exists(key, key.startsWith(''pbxha.dev/'') || key in [''app.kubernetes.io/name'', ''app.kubernetes.io/instance'', ''app.kubernetes.io/managed-by''])'
+                    - message: 'annotations has a key that begins with pbxha.dev/, which pbx-ha sets itself: remove it'
+                      rule: '!has(self.annotations) || !self.annotations.exists(key, key.startsWith(''pbxha.dev/''))'
                   sidecarResources:
                     description: 'CPU and memory of the container `sidecar`, over its defaults: an amount that is named here replaces the default, the others stay.'
                     nullable: true
@@ -1843,6 +1999,27 @@ spec:
                       folders end with their pod.
                     nullable: true
                     properties:
+                      claimMetadata:
+                        description: Labels and annotations of the claims, also of those that exist. A change replaces no pod.
+                        properties:
+                          annotations:
+                            additionalProperties:
+                              type: string
+                            description: Annotations.
+                            maxProperties: 64
+                            type: object
+                          labels:
+                            additionalProperties:
+                              type: string
+                            description: Labels.
+                            maxProperties: 64
+                            type: object
+                        type: object
+                        x-kubernetes-validations:
+                        - message: 'labels has a key that pbx-ha sets itself (app.kubernetes.io/name, /instance, /managed-by, or one that begins with pbxha.dev/): remove it'
+                          rule: '!has(self.labels) || !self.labels.exists(key, key.startsWith(''pbxha.dev/'') || key in [''app.kubernetes.io/name'', ''app.kubernetes.io/instance'', ''app.kubernetes.io/managed-by''])'
+                        - message: 'annotations has a key that begins with pbxha.dev/, which pbx-ha sets itself: remove it'
+                          rule: '!has(self.annotations) || !self.annotations.exists(key, key.startsWith(''pbxha.dev/''))'
                       size:
                         description: |-
                           Size of each claim, such as 10Gi. A larger size also expands existing claims, if their StorageClass allows it. A smaller size applies to new claims
@@ -1884,7 +2061,7 @@ spec:
                       type: object
                     type: array
                   topologySpreadConstraints:
-                    description: How the pods spread over zones and machines.
+                    description: 'How the pods spread over racks or other domains. Each constraint needs a labelSelector, such as pbxha.dev/cluster: office.'
                     items:
                       description: TopologySpreadConstraint specifies how to spread matching pods among the given topology.
                       properties:
@@ -2817,6 +2994,13 @@ spec:
                     x-kubernetes-list-map-keys:
                     - name
                     x-kubernetes-list-type: map
+                  zones:
+                    description: How strictly the pods are spread over zones.
+                    enum:
+                    - Preferred
+                    - Required
+                    nullable: true
+                    type: string
                 required:
                 - config
                 type: object
@@ -2982,8 +3166,8 @@ spec:
                     type: string
                   tokenSecret:
                     description: |-
-                      Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Without it there
-                      are no actions over TCP. Read again when it changes.
+                      Name of a Secret with the entry `token`. Clients have to show it for actions, and SysAdm's clients for everything. Read again when it
+                      changes. Default: actions and backups take the token that the operator has made, in the Secret NAME-heartbeat, and SysAdm needs none.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -3412,6 +3596,103 @@ spec:
                     - Pod
                     - Host
                     type: string
+                  policy:
+                    description: |-
+                      A NetworkPolicy that closes the ports of pbx-ha itself (heartbeats, HTTP, AMI) to strangers; `{}` turns it on. SIP, RTP and all other
+                      ports stay open. A change is applied at once. Mode Pod only. Default: none.
+                    nullable: true
+                    properties:
+                      allowOtherPorts:
+                        default: true
+                        description: |-
+                          Whether the policy allows everybody all other ports: SIP, RTP, WebRTC, those of your containers. Policies add up, so set it to false
+                          where your own policies decide on these ports. Default: true.
+                        type: boolean
+                      clients:
+                        description: |-
+                          Who may reach HTTP (status, metrics, actions) and the TCP ports of `doors`, such as Prometheus and clients of AMI; written like `from`
+                          of a NetworkPolicy. Default: only the cluster's own pods, and the operator for HTTP.
+                        items:
+                          description: NetworkPolicyPeer describes a peer to allow traffic to/from.
+                          properties:
+                            ipBlock:
+                              description: ipBlock defines policy on a particular IPBlock.
+                              properties:
+                                cidr:
+                                  description: cidr is a string representing the IPBlock Valid examples are "192.168.1.0/24" or "2001:db8::/64"
+                                  type: string
+                                except:
+                                  description: except is a slice of CIDRs that should not be included within an IPBlock Valid examples are "192.168.1.0/24" or "2001:db8::/64" Except values will be rejected if they are outside the cidr range
+                                  items:
+                                    type: string
+                                  type: array
+                              required:
+                              - cidr
+                              type: object
+                            namespaceSelector:
+                              description: namespaceSelector selects namespaces using cluster-scoped labels.
+                              properties:
+                                matchExpressions:
+                                  description: matchExpressions is a list of label selector requirements.
+                                  items:
+                                    description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                    properties:
+                                      key:
+                                        description: key is the label key that the selector applies to.
+                                        type: string
+                                      operator:
+                                        description: operator represents a key's relationship to a set of values.
+                                        type: string
+                                      values:
+                                        description: values is an array of string values.
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: matchLabels is a map of {key,value} pairs.
+                                  type: object
+                              type: object
+                            podSelector:
+                              description: podSelector is a label selector which selects pods.
+                              properties:
+                                matchExpressions:
+                                  description: matchExpressions is a list of label selector requirements.
+                                  items:
+                                    description: A label selector requirement is a selector that contains values, a key, and an operator that relates the key and values.
+                                    properties:
+                                      key:
+                                        description: key is the label key that the selector applies to.
+                                        type: string
+                                      operator:
+                                        description: operator represents a key's relationship to a set of values.
+                                        type: string
+                                      values:
+                                        description: values is an array of string values.
+                                        items:
+                                          type: string
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: matchLabels is a map of {key,value} pairs.
+                                  type: object
+                              type: object
+                          type: object
+                        maxItems: 32
+                        type: array
+                    type: object
                   service:
                     default:
                       ports:
@@ -3460,6 +3741,13 @@ spec:
                         minLength: 1
                         nullable: true
                         type: string
+                      loadBalancerSourceRanges:
+                        description: 'The networks that may use the load balancer, such as 192.0.2.0/24. Type LoadBalancer only. Default: all.'
+                        items:
+                          maxLength: 49
+                          type: string
+                        maxItems: 256
+                        type: array
                       ports:
                         default:
                         - name: sip
@@ -3533,6 +3821,10 @@ spec:
                       rule: self.type != 'ClusterIP' || !self.ports.exists(port, has(port.nodePort))
                     - message: 'loadBalancerIP and loadBalancerClass need type LoadBalancer: change the type, or leave them out'
                       rule: self.type == 'LoadBalancer' || !(has(self.loadBalancerIP) || has(self.loadBalancerClass))
+                    - message: 'loadBalancerSourceRanges needs type LoadBalancer: change the type, or leave it out'
+                      rule: self.type == 'LoadBalancer' || !has(self.loadBalancerSourceRanges) || self.loadBalancerSourceRanges.size() == 0
+                    - message: 'loadBalancerSourceRanges has an entry that is no network: write it as 192.0.2.0/24, or one address as 192.0.2.7/32'
+                      rule: '!has(self.loadBalancerSourceRanges) || self.loadBalancerSourceRanges.all(range, isCIDR(range) && cidr(range) == cidr(range).masked())'
                     - message: 'clusterIP is no IPv4 address: write a free one of the range that the Kubernetes cluster has for Services, such as 10.96.0.50, or leave it out'
                       rule: '!has(self.clusterIP) || (isIP(self.clusterIP) && ip(self.clusterIP).family() == 4)'
                   vip:
@@ -3567,6 +3859,8 @@ spec:
                   rule: self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0)
                 - message: 'vip and fence need mode Host: set mode to Host, or leave them out'
                   rule: self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))
+                - message: 'a NetworkPolicy does not apply to pods on their machine''s network: leave policy out with mode Host, and use the machines'' firewall'
+                  rule: self.mode != 'Host' || !has(self.policy)
               nodes:
                 default: 2
                 description: |-
@@ -3589,6 +3883,8 @@ spec:
             - asterisk
             type: object
           status:
+            default:
+              observedGeneration: 0
             description: The cluster's state, as the operator has observed it.
             nullable: true
             properties:
@@ -3604,6 +3900,7 @@ spec:
               conditions:
                 description: |-
                   Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
+                  Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
@@ -4033,10 +4330,14 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               observedGeneration:
-                description: The generation of the spec that this status is about.
+                description: The generation of the spec that this status is about; 0 until the operator has seen the resource.
                 format: int64
                 nullable: true
                 type: integer
+              problem:
+                description: 'What is wrong or awaited, in a word: why the cluster is not Ready, or else a warning. Empty while all is well.'
+                nullable: true
+                type: string
               ready:
                 description: Standbys that could take over now, of those configured, such as 1/1.
                 nullable: true
@@ -4046,6 +4347,10 @@ spec:
                 format: int32
                 nullable: true
                 type: integer
+              selector:
+                description: The label selector of the pods, for the scale subresource.
+                nullable: true
+                type: string
               switchover:
                 description: The planned move that is under way, or the last one.
                 nullable: true
@@ -4168,10 +4473,13 @@ spec:
           rule: self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')
         - message: 'the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy'
           rule: (has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))
+        - message: 'with network.mode Host the sidecar must know Asterisk''s user: set asterisk.podSecurityContext.runAsUser'
+          rule: self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)
     served: true
     storage: true
     subresources:
       scale:
+        labelSelectorPath: .status.selector
         specReplicasPath: .spec.nodes
         statusReplicasPath: .status.replicas
       status: {}

@@ -1,4 +1,4 @@
-//! The Secret with the cluster's heartbeat key: created once, never read, never changed. People change the key; the sidecars follow.
+//! The Secret with the cluster's heartbeat key and token: created once, never read, never changed. People change the key; the sidecars follow.
 //!
 //! The operator has no cluster-wide permission on Secrets. It may create them through a `ClusterRole` that it binds to itself in each cluster's
 //! namespace, but cannot see whether the Secret exists. So it remembers its attempt, and tries again while a pod is pending, since a deleted key may
@@ -91,15 +91,26 @@ impl Objects<'_> {
     }
 
     fn key_secret(&self) -> Result<Secret, ApplyError> {
-        let mut key = [0_u8; KEY_BYTES];
-        SystemRandom::new()
-            .fill(&mut key)
-            .map_err(|_| ApplyError::Random)?;
+        // Text, for a header of HTTP; and a draw of its own, since clients get to know it.
+        let token = random()?.map(|byte| format!("{byte:02x}")).concat();
+        let entries = [
+            ("key".to_owned(), ByteString(random()?.to_vec())),
+            (
+                names::TOKEN_ENTRY.to_owned(),
+                ByteString(token.into_bytes()),
+            ),
+        ];
         Ok(Secret {
             metadata: build::metadata(self.cluster, names::heartbeat_secret(&self.cluster.name)),
             type_: Some("pbxha.dev/heartbeat-key".into()),
-            data: Some([("key".to_owned(), ByteString(key.to_vec()))].into()),
+            data: Some(entries.into()),
             ..Secret::default()
         })
     }
+}
+
+fn random() -> Result<[u8; KEY_BYTES], ApplyError> {
+    let mut bytes = [0; KEY_BYTES];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map(|()| bytes).map_err(|_| ApplyError::Random)
 }

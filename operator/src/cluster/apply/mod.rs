@@ -7,10 +7,12 @@
 //! A write is conditional on the cached version, and after a conflict everything is read from the API server. So a stale cache can delay a repair
 //! until the watch catches up, but cannot cause a wrong write.
 
+mod claim_metadata;
 mod claims;
 mod compare;
 mod heartbeat_key;
 mod last_good;
+mod network_policy;
 mod service;
 mod stateful_set;
 mod witness;
@@ -170,6 +172,8 @@ async fn apply_in_order(
         objects.apply_slice(&traffic.endpoint_slice).await?;
     }
     objects.apply(&resources.disruption_budget).await?;
+    let policy = resources.network_policy.as_ref();
+    objects.apply_network_policy(policy).await?;
     let is_waiting = context.observers.has_waiting_pod(&ClusterKey {
         namespace: cluster.namespace.clone(),
         name: cluster.name.clone(),

@@ -9,13 +9,14 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions, PropagationPolicy};
+use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::names;
 use pbx_crds::report::Problem;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::claims::{self, ClaimAction};
-use super::{ApplyError, Objects, to_json};
+use super::{ApplyError, Objects, claim_metadata, to_json};
 use crate::cluster::quantity::is_same_amount;
 
 /// Before the StatefulSet disappears, the garbage collector removes the pods' owner references. That takes under a second.
@@ -52,7 +53,7 @@ impl Objects<'_> {
         Ok(problem)
     }
 
-    /// Returns the claim's problem, and whether its creation was refused.
+    /// Returns the claim's problem, and whether its creation or its metadata was refused.
     async fn apply_claim(
         &self,
         desired: &PersistentVolumeClaim,
@@ -70,6 +71,12 @@ impl Objects<'_> {
                 },
             };
         };
+        if let Some(patch) = claim_metadata::patch(desired, &live)
+            && let Err(error) = self.patch_claim(&live, &patch).await
+        {
+            let problem = claims::refusal(&error, None).ok_or(error)?;
+            return Ok(Some((problem, true)));
+        }
         match claims::claim_action(desired, &live) {
             ClaimAction::Nothing => Ok(None),
             ClaimAction::Report(problem) => Ok(Some((problem, false))),
@@ -138,6 +145,7 @@ fn has_same_claim_templates(live: &StatefulSet, desired: &StatefulSet) -> bool {
     let (live, desired) = (templates(live), templates(desired));
     let is_same = |(live, desired): (&ClaimTemplate, &ClaimTemplate)| {
         (&live.name, &live.class, &live.modes) == (&desired.name, &desired.class, &desired.modes)
+            && live.metadata == desired.metadata
             && is_same_amount(&live.size, &desired.size)
     };
     live.len() == desired.len() && live.iter().zip(&desired).all(is_same)
@@ -149,6 +157,7 @@ struct ClaimTemplate {
     class: Option<String>,
     modes: Vec<String>,
     size: String,
+    metadata: MetadataSpec,
 }
 
 fn templates(set: &StatefulSet) -> Vec<ClaimTemplate> {
@@ -165,6 +174,7 @@ fn templates(set: &StatefulSet) -> Vec<ClaimTemplate> {
             class: spec.storage_class_name,
             modes: spec.access_modes.unwrap_or_default(),
             size: size.unwrap_or_default().0,
+            metadata: claim_metadata::recorded(claim),
         }
     };
     templates.into_iter().flatten().map(one).collect()
@@ -198,6 +208,7 @@ mod tests {
         for other in [
             none,
             set(", storage: {size: 2Gi}"),
+            set(", storage: {size: 1Gi, claimMetadata: {labels: {a: b}}}"),
             set(", storage: {size: 1Gi, storageClassName: fast}"),
         ] {
             assert!(!has_same_claim_templates(&stored, &other));

@@ -52,6 +52,12 @@ pub fn ports(doors: &DoorsSpec) -> impl Iterator<Item = (&'static str, u16)> {
         .filter_map(|(name, port)| port.map(|port| (name, port)))
 }
 
+/// Those of the [`ports`] that are for programs, not for phones.
+pub fn client_ports(doors: &DoorsSpec) -> impl Iterator<Item = u16> {
+    let for_programs = ports(doors).filter(|(name, _)| !matches!(*name, "ws" | "wss"));
+    for_programs.map(|(_, port)| port)
+}
+
 /// The section of the sidecars' file.
 pub fn config(doors: &DoorsSpec) -> DoorsConfig {
     let (haast, droonga, ami) = (&doors.haast, &doors.droonga, &doors.ami);

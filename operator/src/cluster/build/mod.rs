@@ -8,6 +8,7 @@ mod disruption_budget;
 mod endpoint_slice;
 mod interfaces;
 mod last_good;
+mod network_policy;
 mod pod;
 mod rbac;
 mod service;
@@ -19,9 +20,11 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::names;
 
 pub use self::endpoint_slice::merge_ports;
@@ -44,6 +47,8 @@ pub struct Resources {
     pub traffic: Option<Traffic>,
     /// Keeps voluntary disruptions to one pod at a time.
     pub disruption_budget: PodDisruptionBudget,
+    /// Closes the ports of pbx-ha, if that is asked for.
+    pub network_policy: Option<NetworkPolicy>,
     /// A volume claim for each node, if they are asked for.
     pub claims: Vec<PersistentVolumeClaim>,
     /// `None` while a ConfigMap is missing, so that running pods are left alone.
@@ -85,6 +90,7 @@ pub fn build(cluster: &ValidatedCluster) -> Resources {
             endpoint_slice: endpoint_slice::build(cluster),
         }),
         disruption_budget: disruption_budget::build(cluster),
+        network_policy: network_policy::build(cluster),
         claims: storage::claims(cluster),
         stateful_set,
     }
@@ -100,6 +106,23 @@ pub fn metadata(cluster: &ValidatedCluster, name: String) -> ObjectMeta {
         ..ObjectMeta::default()
     }
 }
+
+/// Adds the user's labels and annotations to `metadata`. Its own ones stay.
+fn with_users(mut metadata: ObjectMeta, users: &MetadataSpec) -> ObjectMeta {
+    for (own, added) in [
+        (&mut metadata.labels, &users.labels),
+        (&mut metadata.annotations, &users.annotations),
+    ] {
+        for (key, value) in added {
+            let entry = own.get_or_insert_default().entry(key.clone());
+            entry.or_insert_with(|| value.clone());
+        }
+    }
+    metadata
+}
+
+#[cfg(test)]
+mod platform_tests;
 
 #[cfg(test)]
 mod tests {
@@ -164,6 +187,7 @@ network: {mode: Host, vip: [{address: 192.0.2.50/24, interface: eth0}], fence: {
             sidecar_config,
             traffic,
             disruption_budget,
+            network_policy: _,
             claims: _,
             stateful_set,
         } = build(&testing::validated(spec));

@@ -4,11 +4,12 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use k8s_openapi::api::rbac::v1::{PolicyRule, Role, RoleBinding, RoleRef, Subject};
 use pbx_crds::names;
 
-use super::{ValidatedCluster, metadata};
+use super::{ValidatedCluster, metadata, with_users};
 
 pub fn service_account(cluster: &ValidatedCluster) -> ServiceAccount {
+    let own = metadata(cluster, names::sidecar_account(&cluster.name));
     ServiceAccount {
-        metadata: metadata(cluster, names::sidecar_account(&cluster.name)),
+        metadata: with_users(own, &cluster.service_account_metadata),
         automount_service_account_token: Some(false),
         ..ServiceAccount::default()
     }

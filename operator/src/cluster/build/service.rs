@@ -22,6 +22,8 @@ pub fn build(cluster: &ValidatedCluster) -> Service {
             cluster_ip: requested.cluster_ip.clone(),
             load_balancer_ip: requested.load_balancer_ip.clone(),
             load_balancer_class: requested.load_balancer_class.clone(),
+            load_balancer_source_ranges: Some(requested.load_balancer_source_ranges.clone())
+                .filter(|ranges| !ranges.is_empty()),
             ..ServiceSpec::default()
         }),
         ..Service::default()

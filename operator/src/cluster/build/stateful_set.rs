@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use pbx_crds::names;
 
-use super::{ValidatedCluster, metadata, pod, storage};
+use super::{ValidatedCluster, metadata, pod, storage, with_users};
 
 /// The StatefulSet of `cluster`; a change of `config_hash` rolls its pods.
 pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
@@ -16,6 +16,11 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
         names::CONFIG_HASH_ANNOTATION.to_owned(),
         config_hash.to_owned(),
     )];
+    let pod_metadata = ObjectMeta {
+        labels: Some(names::labels(&cluster.name)),
+        annotations: Some(annotations.into()),
+        ..ObjectMeta::default()
+    };
     StatefulSet {
         metadata: metadata(cluster, cluster.name.clone()),
         spec: Some(StatefulSetSpec {
@@ -30,11 +35,7 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
                 ..LabelSelector::default()
             },
             template: PodTemplateSpec {
-                metadata: Some(ObjectMeta {
-                    labels: Some(names::labels(&cluster.name)),
-                    annotations: Some(annotations.into()),
-                    ..ObjectMeta::default()
-                }),
+                metadata: Some(with_users(pod_metadata, &cluster.pod_metadata)),
                 spec: Some(if cluster.storage.is_some() {
                     storage::use_claim(pod::build(cluster))
                 } else {

@@ -1,6 +1,8 @@
 //! `spec.asterisk.storage`: the claims, and the pods that use them. One claim for each node holds two folders of Asterisk's, so that a node has
 //! all of its data or none.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::apps::v1::StatefulSetPersistentVolumeClaimRetentionPolicy;
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, PersistentVolumeClaim, PersistentVolumeClaimSpec, PodSpec, VolumeMount,
@@ -10,8 +12,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use pbx_crds::names;
 use pbx_crds::storage::{StorageSpec, VOLUME};
 
-use super::ValidatedCluster;
-use super::pod::{LIB_DIR, LIB_VOLUME, SEED_DIR, SPOOL_DIR, SPOOL_VOLUME, USER_ID};
+use super::pod::{LIB_DIR, LIB_VOLUME, SEED_DIR, SPOOL_DIR, SPOOL_VOLUME};
+use super::{ValidatedCluster, with_users};
 
 /// For each volume that the claim replaces, its subfolder on the claim.
 const SUB_PATHS: [(&str, &str); 2] = [(LIB_VOLUME, "lib"), (SPOOL_VOLUME, "spool")];
@@ -26,8 +28,7 @@ pub fn claims(cluster: &ValidatedCluster) -> Vec<PersistentVolumeClaim> {
             metadata: ObjectMeta {
                 name: Some(names::claim(&cluster.name, seat)),
                 namespace: Some(cluster.namespace.clone()),
-                labels: Some(names::labels(&cluster.name)),
-                ..ObjectMeta::default()
+                ..claim_metadata(storage, Some(names::labels(&cluster.name)))
             },
             spec: Some(claim(storage)),
             status: None,
@@ -42,7 +43,7 @@ pub fn templates(cluster: &ValidatedCluster) -> Option<Vec<PersistentVolumeClaim
     Some(vec![PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: Some(VOLUME.into()),
-            ..ObjectMeta::default()
+            ..claim_metadata(storage, None)
         },
         spec: Some(claim(storage)),
         status: None,
@@ -59,6 +60,19 @@ pub fn retention(
         when_scaled: retain(),
     };
     cluster.storage.as_ref().map(|_| policy())
+}
+
+/// `labels`, the user's labels and annotations, and the record of these that `apply/claim_metadata.rs` reads.
+fn claim_metadata(storage: &StorageSpec, labels: Option<BTreeMap<String, String>>) -> ObjectMeta {
+    let users = &storage.claim_metadata;
+    let record = serde_json::to_string(users).expect("labels and annotations are texts");
+    let record = [(names::CLAIM_METADATA_ANNOTATION.to_owned(), record)];
+    let own = ObjectMeta {
+        labels,
+        annotations: (!users.is_empty()).then(|| record.into()),
+        ..ObjectMeta::default()
+    };
+    with_users(own, users)
 }
 
 fn claim(storage: &StorageSpec) -> PersistentVolumeClaimSpec {
@@ -80,11 +94,15 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
     if let Some(volumes) = &mut pod.volumes {
         volumes.retain(|volume| !is_moved(&volume.name));
     }
+    let user = pod
+        .security_context
+        .as_ref()
+        .and_then(|pod| pod.run_as_user);
     let before_asterisk = pod.init_containers.iter_mut().flatten();
     for container in before_asterisk.chain(&mut pod.containers) {
         match container.name.as_str() {
             "seed" => set(container, PERSISTENT_VOLUME_VARIABLE, SEED_DIR.into()),
-            "sidecar" => allow_file_replication(container),
+            "sidecar" => allow_file_replication(container, user),
             _ => {}
         }
         for mount in container.volume_mounts.iter_mut().flatten() {
@@ -93,15 +111,17 @@ pub fn use_claim(mut pod: PodSpec) -> PodSpec {
     }
     if let Some(security) = &mut pod.security_context {
         // Change ownership once, not at every start: a spool may hold a million files.
-        security.fs_group_change_policy = Some("OnRootMismatch".into());
+        let policy = &mut security.fs_group_change_policy;
+        policy.get_or_insert_with(|| "OnRootMismatch".into());
     }
     pod
 }
 
 /// With floating addresses the sidecar is root without access to Asterisk's files, so it must switch to Asterisk's user to replicate them.
-fn allow_file_replication(sidecar: &mut Container) {
+fn allow_file_replication(sidecar: &mut Container, asterisk_user: Option<i64>) {
     let security = sidecar.security_context.as_mut();
-    let Some(security) = security.filter(|security| security.run_as_user == Some(0)) else {
+    let security = security.filter(|security| security.run_as_user == Some(0));
+    let Some((security, user)) = security.zip(asterisk_user) else {
         return;
     };
     let capabilities = security.capabilities.get_or_insert_default();
@@ -109,7 +129,7 @@ fn allow_file_replication(sidecar: &mut Container) {
         .add
         .get_or_insert_default()
         .push("SETUID".into());
-    set(sidecar, names::ASTERISK_UID_VARIABLE, USER_ID.to_string());
+    set(sidecar, names::ASTERISK_UID_VARIABLE, user.to_string());
     let folders = [(SPOOL_VOLUME, SPOOL_DIR), (LIB_VOLUME, LIB_DIR)];
     let mounts = folders.map(|(name, path)| VolumeMount {
         name: name.into(),

@@ -7,19 +7,22 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, EnvVar, LocalObjectReference, ResourceRequirements, Toleration,
-    TopologySpreadConstraint, Volume, VolumeMount,
+    Affinity, Container, EnvVar, LocalObjectReference, PodSecurityContext, ResourceRequirements,
+    Toleration, TopologySpreadConstraint, Volume, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::{
-    FailoverSpec, NetworkSpec, PbxClusterSpec, PullPolicy, ServiceSpec, StandbyMode, TrunkPolicy,
+    AsteriskSpec, FailoverSpec, NetworkSpec, PbxClusterSpec, PullPolicy, ServiceSpec, StandbyMode,
+    TrunkPolicy, ZoneSpread,
 };
 use pbx_crds::doors::DoorsSpec;
 use pbx_crds::duration::ShortDuration;
 use pbx_crds::files::ConfigSource;
+use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::network::{NetworkMode, sidecar_network};
+use pbx_crds::network_policy::NetworkPolicySpec;
 use pbx_crds::sidecar_config::NetworkConfig;
 use pbx_crds::storage::StorageSpec;
 use pbx_crds::{PbxCluster, names, timing};
@@ -30,6 +33,9 @@ use crate::settings::Settings;
 mod volume_mounts;
 
 pub use volume_mounts::VolumeMountError;
+
+/// The label of a Kubernetes node that names its zone.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// A cluster that can be built.
 #[derive(Clone, Debug, PartialEq)]
@@ -75,6 +81,14 @@ pub struct ValidatedCluster {
     /// The user's affinity, to which the pods' anti-affinity is added.
     pub affinity: Option<Affinity>,
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
+    pub zones: Option<ZoneSpread>,
+    pub pod_metadata: MetadataSpec,
+    pub service_account_metadata: MetadataSpec,
+    /// Replaces the default user and group.
+    pub pod_security_context: Option<PodSecurityContext>,
+    pub network_policy: Option<NetworkPolicySpec>,
+    /// Where the operator runs, which the policy lets in.
+    pub operator_namespace: String,
     /// A volume claim for each node.
     pub storage: Option<StorageSpec>,
     /// Environment of the Asterisk container.
@@ -141,6 +155,10 @@ pub enum ValidateError {
     Ports(String),
     #[error(transparent)]
     PodParts(#[from] VolumeMountError),
+    #[error(
+        "spec.asterisk.zones and an entry of topologySpreadConstraints both spread the pods by {ZONE_LABEL}: remove one of them"
+    )]
+    Zones,
     #[error("spec.network.vip: {0}")]
     Vip(String),
     #[error(
@@ -166,6 +184,7 @@ impl ValidateError {
             | Self::Timing { .. }
             | Self::Ports(_)
             | Self::PodParts(_)
+            | Self::Zones
             | Self::Vip(_)
             | Self::PreferredNode { .. } => "InvalidSpec",
         }
@@ -186,6 +205,7 @@ pub fn validate(
     check_timing(spec)?;
     check_ports(&spec.network.service)?;
     volume_mounts::check(&spec.asterisk)?;
+    check_zones(&spec.asterisk)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
     let vip_config = vip_config(&spec.network)?;
     let asterisk = spec.asterisk.clone();
@@ -227,6 +247,12 @@ pub fn validate(
         tolerations: asterisk.tolerations,
         affinity: asterisk.affinity,
         topology_spread_constraints: asterisk.topology_spread_constraints,
+        zones: asterisk.zones,
+        pod_metadata: asterisk.pod_metadata,
+        service_account_metadata: asterisk.service_account_metadata,
+        pod_security_context: asterisk.pod_security_context,
+        network_policy: spec.network.policy.clone(),
+        operator_namespace: settings.lease_namespace.clone(),
         storage: asterisk.storage,
         env: asterisk.env,
         volumes: asterisk.volumes,
@@ -301,6 +327,14 @@ fn check_ports(service: &ServiceSpec) -> Result<(), ValidateError> {
                 )));
             }
         }
+    }
+    Ok(())
+}
+
+fn check_zones(asterisk: &AsteriskSpec) -> Result<(), ValidateError> {
+    let mut constraints = asterisk.topology_spread_constraints.iter();
+    if asterisk.zones.is_some() && constraints.any(|one| one.topology_key == ZONE_LABEL) {
+        return Err(ValidateError::Zones);
     }
     Ok(())
 }
@@ -415,6 +449,12 @@ mod tests {
             assert!(message.contains(expected), "{rest}: {message}");
         }
         assert!(message("asterisk: {config: {}}").contains("set configMap"));
+        let by_zone =
+            format!("{{maxSkew: 1, topologyKey: {ZONE_LABEL}, whenUnsatisfiable: DoNotSchedule}}");
+        let twice = format!(
+            "asterisk: {{config: {{configMap: a}}, zones: Required, topologySpreadConstraints: [{by_zone}]}}"
+        );
+        assert!(message(&twice).contains("remove one of them"));
     }
 
     #[test]

@@ -23,12 +23,14 @@ pub struct Token {
 impl Token {
     /// Loads the token at `path`, and also returns the task that reloads it. Without a path every token is rejected.
     pub fn load_and_watch(path: Option<PathBuf>) -> (Self, impl Future<Output = ()>) {
-        let (known, known_rx) = watch::channel(path.as_deref().and_then(read));
+        let mut logged = None;
+        let first = path.as_deref().and_then(|path| read(path, &mut logged));
+        let (known, known_rx) = watch::channel(first);
         let task = async move {
             let Some(path) = path else { return };
             while !known.is_closed() {
                 tokio::time::sleep(RELOAD_INTERVAL).await;
-                let now = read(&path);
+                let now = read(&path, &mut logged);
                 known.send_if_modified(|before| std::mem::replace(before, now) != now);
             }
         };
@@ -56,15 +58,20 @@ impl Token {
     }
 }
 
-fn read(path: &Path) -> Option<[u8; 32]> {
+/// `logged` is the problem of the last read: one that lasts is logged once.
+fn read(path: &Path, logged: &mut Option<String>) -> Option<[u8; 32]> {
     let bytes = read_bounded(path);
     let problem = match &bytes {
         Ok(bytes) if bytes.trim_ascii().len() >= MIN_BYTES => None,
         Ok(_) => Some(format!("it has less than {MIN_BYTES} bytes")),
         Err(error) => Some(error.to_string()),
     };
-    if let Some(problem) = problem {
-        tracing::warn!(path = %path.display(), problem, "cannot use doors.tokenFile: all requests for actions are refused");
+    let is_new = problem != *logged;
+    *logged = problem;
+    if let Some(problem) = logged.as_deref() {
+        if is_new {
+            tracing::warn!(path = %path.display(), problem, "cannot use the token: all requests for actions are refused");
+        }
         return None;
     }
     let digest = digest(&SHA256, bytes.ok()?.trim_ascii());

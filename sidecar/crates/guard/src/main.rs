@@ -43,6 +43,9 @@ fn run(mode: Mode) -> ExitCode {
 
 fn seed_volume(seed: &Seed) -> Result<(), SeedError> {
     let destination = seed.destination.display();
+    if std::env::var_os(seed::SEED_ALL_ENV).is_some() {
+        seed::check_readable(&seed.source)?;
+    }
     let persistent_volume = std::env::var_os(seed::PERSISTENT_VOLUME_ENV);
     match seed::run(seed, seed.is_persistent(persistent_volume.as_deref()))? {
         Some(seeded) => {

@@ -6,6 +6,7 @@ mod support;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -246,6 +247,29 @@ fn a_file_that_cannot_be_copied_is_left_out() {
     let _socket = std::os::unix::net::UnixListener::bind(source.join("socket")).unwrap();
     assert_eq!(seed(&source, &volume), Some(0));
     assert!(volume.join("file").exists() && !volume.join("socket").exists());
+}
+
+#[test]
+fn a_file_that_the_user_may_not_read_fails_a_seeding_of_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    fs::create_dir_all(path("image/keys")).unwrap();
+    fs::write(path("image/keys/own.key"), "").unwrap();
+    for (name, mode) in [("", 0o777), ("image/keys/own.key", 0)] {
+        fs::set_permissions(path(name), Permissions::from_mode(mode)).unwrap();
+    }
+    // Root reads every file, and another user may not reach the build's folder.
+    let install = guard().arg("install").arg(path("")).status().unwrap();
+    assert!(install.success());
+    let mut command = Command::new(path("pbx-guard"));
+    if rustix::process::geteuid().is_root() {
+        command.uid(65534).gid(65534);
+    }
+    command.arg("seed").args(["image", "volume"].map(path));
+    let output = command.env("PBXHA_SEED_ALL", "true").output().unwrap();
+    let log = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!output.status.success(), "{log}");
+    assert!(log.contains("own.key of the image: add the group"), "{log}");
 }
 
 #[test]

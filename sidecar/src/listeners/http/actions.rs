@@ -80,8 +80,7 @@ pub fn refused(
 /// Checks the client's bearer token.
 pub fn authorize(shared: &HttpState, headers: &HeaderMap) -> Result<(), ErrorResponse> {
     if !shared.token.is_set() {
-        let message =
-            "no token is configured: set doors.tokenSecret (in a sidecar's file: doors.tokenFile)";
+        let message = "no token is configured: add the entry token to the cluster's Secret NAME-heartbeat, or set doors.tokenSecret (in a sidecar's file: doors.tokenFile)";
         return Err(refused(StatusCode::FORBIDDEN, "NoToken", message));
     }
     let header = headers.get(header::AUTHORIZATION);

@@ -1,4 +1,5 @@
 //! The chart and the custom resource.
 
 mod chart;
+mod platform;
 mod validation;

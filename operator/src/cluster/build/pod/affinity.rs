@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    Affinity, PodAffinityTerm, PodAntiAffinity, WeightedPodAffinityTerm,
+    Affinity, PodAffinityTerm, PodAntiAffinity, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::{Selector, SelectorExt as _};
+use pbx_crds::cluster::ZoneSpread;
 use pbx_crds::names;
 
 use super::ValidatedCluster;
 use crate::cluster::build::stateful_set;
+use crate::cluster::validate::ZONE_LABEL;
 
 /// The user's affinity plus our anti-affinity. A user's rule about other pods or about machines does not replace ours.
 pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
@@ -24,6 +26,34 @@ pub fn affinity(cluster: &ValidatedCluster) -> Affinity {
         )),
     };
     affinity
+}
+
+/// The user's constraints, and that of `zones`.
+pub fn spread_constraints(cluster: &ValidatedCluster) -> Vec<TopologySpreadConstraint> {
+    let over_zones = cluster.zones.map(|zones| {
+        // Without `minDomains` a single zone would count as an even spread.
+        let (when_unsatisfiable, min_domains) = match zones {
+            ZoneSpread::Preferred => ("ScheduleAnyway", None),
+            ZoneSpread::Required => ("DoNotSchedule", Some(2)),
+        };
+        TopologySpreadConstraint {
+            topology_key: ZONE_LABEL.into(),
+            max_skew: 1,
+            when_unsatisfiable: when_unsatisfiable.into(),
+            min_domains,
+            label_selector: Some(own_pods(cluster)),
+            ..TopologySpreadConstraint::default()
+        }
+    });
+    let users = cluster.topology_spread_constraints.iter().cloned();
+    users.chain(over_zones).collect()
+}
+
+fn own_pods(cluster: &ValidatedCluster) -> LabelSelector {
+    LabelSelector {
+        match_labels: Some(stateful_set::selector(cluster)),
+        ..LabelSelector::default()
+    }
 }
 
 /// An empty rule, or one that selects the cluster's own pods, deliberately overrides ours.
@@ -55,10 +85,7 @@ fn with_default_anti_affinity(
 ) -> PodAntiAffinity {
     let another_node = PodAffinityTerm {
         topology_key: "kubernetes.io/hostname".into(),
-        label_selector: Some(LabelSelector {
-            match_labels: Some(stateful_set::selector(cluster)),
-            ..LabelSelector::default()
-        }),
+        label_selector: Some(own_pods(cluster)),
         ..PodAffinityTerm::default()
     };
     if cluster.vip_config.is_some() {

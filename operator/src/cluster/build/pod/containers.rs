@@ -12,11 +12,23 @@ use super::{ValidatedCluster, grace_seconds, non_empty, resources, volumes};
 use crate::cluster::build::interfaces;
 
 const GUARD: &str = "/pbx-ha/bin/pbx-guard";
+/// An environment variable of the guard; see its `seed/`.
+const SEED_ALL_VARIABLE: &str = "PBXHA_SEED_ALL";
 
-/// Copies the image's files from the folders that volumes will hide.
+/// Copies the image's files from the folders that volumes will hide. Under another user than the image's own it fails on a file that it may not
+/// read: Asterisk would run without it, and nothing would show.
 pub fn seed(cluster: &ValidatedCluster) -> Container {
+    let seed_all = EnvVar {
+        name: SEED_ALL_VARIABLE.into(),
+        value: Some("true".into()),
+        value_from: None,
+    };
     Container {
         name: "seed".into(),
+        env: cluster
+            .pod_security_context
+            .is_some()
+            .then(|| vec![seed_all]),
         command: Some(to_strings(&[
             GUARD,
             "seed",

@@ -5,11 +5,10 @@
 mod affinity;
 mod containers;
 mod resources;
+mod security;
 mod volumes;
 
-use k8s_openapi::api::core::v1::{
-    HostAlias, PodDNSConfig, PodDNSConfigOption, PodSecurityContext, PodSpec, SeccompProfile,
-};
+use k8s_openapi::api::core::v1::{HostAlias, PodDNSConfig, PodDNSConfigOption, PodSpec};
 use pbx_crds::names;
 use pbx_crds::switchover::SwitchoverStrategy;
 
@@ -17,8 +16,6 @@ use super::ValidatedCluster;
 
 pub use self::volumes::{LIB_DIR, LIB_VOLUME, SEED_DIR, SPOOL_DIR, SPOOL_VOLUME};
 
-/// The user and group of everything in the pod: Debian's `asterisk`.
-pub const USER_ID: i64 = 101;
 /// The pod's termination grace period; the guard gets the same value.
 const GRACE_SECONDS: i64 = 30;
 /// The longest that the guard accepts.
@@ -41,7 +38,7 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
         termination_grace_period_seconds: Some(grace_seconds(cluster)),
-        security_context: Some(security_context()),
+        security_context: Some(security::context(cluster)),
         host_network: cluster.vip_config.is_some().then_some(true),
         dns_policy: cluster
             .vip_config
@@ -54,7 +51,7 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
         tolerations: non_empty(&cluster.tolerations),
         affinity: Some(affinity::affinity(cluster)),
         priority_class_name: cluster.priority_class_name.clone(),
-        topology_spread_constraints: non_empty(&cluster.topology_spread_constraints),
+        topology_spread_constraints: non_empty(&affinity::spread_constraints(cluster)),
         ..PodSpec::default()
     }
 }
@@ -72,20 +69,6 @@ pub(super) fn grace_seconds(cluster: &ValidatedCluster) -> i64 {
 
 fn non_empty<T: Clone>(list: &[T]) -> Option<Vec<T>> {
     (!list.is_empty()).then(|| list.to_vec())
-}
-
-fn security_context() -> PodSecurityContext {
-    PodSecurityContext {
-        run_as_non_root: Some(true),
-        run_as_user: Some(USER_ID),
-        run_as_group: Some(USER_ID),
-        fs_group: Some(USER_ID),
-        seccomp_profile: Some(SeccompProfile {
-            type_: "RuntimeDefault".into(),
-            localhost_profile: None,
-        }),
-        ..PodSecurityContext::default()
-    }
 }
 
 /// Asterisk looks up the IPv6 address of its own host name at startup and for every INVITE. Kubelet writes only the IPv4 address into /etc/hosts, so

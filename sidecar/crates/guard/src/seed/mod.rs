@@ -21,6 +21,8 @@ mod persistent_volume;
 /// Environment variable that names the destination which outlives its pods. It is not an argument, so that an older guard ignores it and
 /// still fills an empty volume.
 pub const PERSISTENT_VOLUME_ENV: &str = "PBXHA_LASTING_VOLUME";
+/// Environment variable that asks for [`check_readable`] first. Not an argument, for the same reason.
+pub const SEED_ALL_ENV: &str = "PBXHA_SEED_ALL";
 /// Exists in the destination while it is being filled.
 const MARKER: &str = ".pbx-guard-seeding";
 /// The one entry that a fresh file system may have.
@@ -62,6 +64,17 @@ pub enum SeedError {
         /// The OS error.
         source: io::Error,
     },
+    /// The pod's user may not read something in the image.
+    #[error(
+        "this user may not read {} of the image: add the group of that file to spec.asterisk.podSecurityContext.supplementalGroups, or make it readable for all",
+        path.display()
+    )]
+    Read {
+        /// The file or directory.
+        path: PathBuf,
+        /// The OS error.
+        source: io::Error,
+    },
     /// Something could not be written into the volume.
     #[error("failed to write {}: is the volume full or read-only?", path.display())]
     Write {
@@ -77,6 +90,7 @@ impl SeedError {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::Prepare { .. } => "Prepare",
+            Self::Read { .. } => "Read",
             Self::Write { .. } => "Write",
         }
     }
@@ -104,6 +118,30 @@ pub fn run(seed: &Seed, is_persistent: bool) -> Result<Option<Seeded>, SeedError
     }
     fs::remove_file(&marker).map_err(|source| write_error(&marker, source))?;
     Ok(Some(seeded))
+}
+
+/// Fails on the first file or directory at or below `path` that this user may not read.
+pub fn check_readable(path: &Path) -> Result<(), SeedError> {
+    let entries = fs::symlink_metadata(path).and_then(|metadata| {
+        if metadata.is_dir() {
+            return fs::read_dir(path)?.collect();
+        }
+        if metadata.is_file() {
+            File::open(path)?;
+        }
+        Ok(Vec::<DirEntry>::new())
+    });
+    match entries {
+        Err(source) if source.kind() == io::ErrorKind::PermissionDenied => Err(SeedError::Read {
+            path: path.to_owned(),
+            source,
+        }),
+        // Other errors are not about the user; the copying reports them.
+        entries => {
+            let mut entries = entries.iter().flatten();
+            entries.try_for_each(|entry| check_readable(&entry.path()))
+        }
+    }
 }
 
 /// Whether the directory has content, not counting that of an interrupted seeding.

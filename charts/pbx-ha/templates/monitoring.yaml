@@ -1,0 +1,54 @@
+{{- /* For the Prometheus Operator. The parentheses allow `--reuse-values` from a release without these values. */ -}}
+{{- if (.Values.metrics.podMonitor).enabled }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ include "pbx-ha.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- merge (dict) (.Values.metrics.labels | default dict) (include "pbx-ha.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "pbx-ha.selector" . | nindent 6 }}
+  podMetricsEndpoints:
+    # The label `namespace` of these metrics is a cluster's, not the operator's.
+    - {port: http, honorLabels: true}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ include "pbx-ha.name" . }}-nodes
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- merge (dict) (.Values.metrics.labels | default dict) (include "pbx-ha.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  namespaceSelector:
+    {{- if .Values.watchNamespaces }}
+    matchNames: {{ toJson .Values.watchNamespaces }}
+    {{- else }}
+    any: true
+    {{- end }}
+  selector:
+    matchExpressions:
+      - {key: pbxha.dev/cluster, operator: Exists}
+  podMetricsEndpoints:
+    - port: http
+      relabelings:
+        # A container of the user's may have a port of the same name.
+        - {sourceLabels: [__meta_kubernetes_pod_container_name], regex: sidecar, action: keep}
+        - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: node, action: replace}
+        - {sourceLabels: [__meta_kubernetes_pod_label_pbxha_dev_cluster], targetLabel: cluster, action: replace}
+{{- end }}
+{{- if (.Values.metrics.prometheusRule).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: {{ include "pbx-ha.name" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- merge (dict) (.Values.metrics.labels | default dict) (include "pbx-ha.labels" . | fromYaml) | toYaml | nindent 4 }}
+spec:
+  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+{{- end }}

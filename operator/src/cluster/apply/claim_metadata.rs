@@ -1,0 +1,81 @@
+//! Keeps the user's labels and annotations on a claim that exists. Pure.
+//!
+//! A claim is not applied like other objects: the StatefulSet or the user may have made it. So an annotation records which keys came from the spec.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
+use pbx_crds::metadata::MetadataSpec;
+use pbx_crds::names::CLAIM_METADATA_ANNOTATION;
+use serde_json::{Value, json};
+
+type Entries = BTreeMap<String, String>;
+
+/// What `claim` has of `spec.asterisk.storage.claimMetadata`.
+pub fn recorded(claim: &PersistentVolumeClaim) -> MetadataSpec {
+    let record = claim.annotations().get(CLAIM_METADATA_ANNOTATION);
+    let record = record.and_then(|text| serde_json::from_str(text).ok());
+    record.unwrap_or_default()
+}
+
+/// The merge patch that `live` needs, if any. Keys that others have set stay.
+pub fn patch(desired: &PersistentVolumeClaim, live: &PersistentVolumeClaim) -> Option<Value> {
+    let mut before = recorded(live);
+    let record = (CLAIM_METADATA_ANNOTATION.to_owned(), String::new());
+    before.annotations.extend([record]);
+    let labels = changes(&recorded(desired).labels, &before.labels, live.labels());
+    let annotations = changes(
+        desired.annotations(),
+        &before.annotations,
+        live.annotations(),
+    );
+    (!labels.is_empty() || !annotations.is_empty())
+        .then(|| json!({"metadata": {"labels": labels, "annotations": annotations}}))
+}
+
+/// The new value of each key that differs; `None` removes it.
+fn changes(wanted: &Entries, before: &Entries, live: &Entries) -> BTreeMap<String, Option<String>> {
+    let keys = wanted.keys().chain(before.keys());
+    keys.filter(|key| wanted.get(*key) != live.get(*key))
+        .map(|key| (key.clone(), wanted.get(key).cloned()))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::build::build;
+    use crate::testing;
+
+    fn claim(metadata: &str) -> PersistentVolumeClaim {
+        let storage = format!("storage: {{size: 1Gi, claimMetadata: {metadata}}}");
+        let spec = format!("asterisk: {{config: {{configMap: a}}, {storage}}}");
+        build(&testing::validated(&spec)).claims.remove(0)
+    }
+
+    #[test]
+    fn keys_follow_the_spec_and_those_of_others_stay() {
+        let (plain, labelled) = (claim("{}"), claim("{labels: {backup: daily}}"));
+        assert_eq!(patch(&plain, &PersistentVolumeClaim::default()), None);
+        let added = patch(&labelled, &plain).unwrap();
+        assert_eq!(added["metadata"]["labels"], json!({"backup": "daily"}));
+
+        let mut live = labelled.clone();
+        live.labels_mut().insert("theirs".into(), "x".into());
+        assert_eq!(patch(&labelled, &live), None);
+        let removed =
+            json!({"labels": {"backup": null}, "annotations": {CLAIM_METADATA_ANNOTATION: null}});
+        assert_eq!(patch(&plain, &live).unwrap()["metadata"], removed);
+    }
+
+    /// The record is stored on claims, which outlive every release.
+    #[test]
+    fn the_record_keeps_its_format() {
+        let claim = claim("{labels: {a: b}, annotations: {c: d}}");
+        assert_eq!(
+            claim.annotations()["pbxha.dev/claim-metadata"],
+            r#"{"labels":{"a":"b"},"annotations":{"c":"d"}}"#
+        );
+    }
+}

@@ -1,0 +1,116 @@
+//! What the other conditions add up to: Ready, Reconciling and Stalled as kstatus defines them, by which Helm and Flux judge a resource, and the
+//! one word of the column PROBLEM. Pure.
+//!
+//! These tools give up at once on Stalled. So it is kept for what waiting does not mend, and Reconciling stands for all else that is not ready.
+
+use jiff::{SignedDuration, Timestamp};
+use pbx_crds::PbxClusterStatus;
+
+use super::{Verdict, describe_node, verdict};
+use crate::observe::facts::Observed;
+use crate::observe::readiness::{node_problem, ready_standbys};
+
+/// How long a pod may take to become ready, for a new machine and its images. A Deployment's default `progressDeadlineSeconds`.
+pub const PROGRESS_DEADLINE: SignedDuration = SignedDuration::from_mins(10);
+/// Reasons of Progressing that last until a person acts. Faults in Asterisk's files are not among them: their repair changes no generation, so a
+/// tool would read the old Stalled and give up on the repair.
+const STALLING_REASONS: [&str; 5] = [
+    "InvalidSpec",
+    "ServiceFixed",
+    "ServiceRefused",
+    "VolumeFixed",
+    "VolumeNotGrown",
+];
+/// Reasons of Progressing by which the active does not use the user's files.
+const FILES_NOT_IN_USE: [&str; 3] = ["ConfigInvalid", "ConfigRejected", "ConfigWaiting"];
+const READY: &str = "AllNodesReady";
+/// The reasons by which nothing needs attention.
+const GOOD_REASONS: [&str; 5] = [
+    READY,
+    "NodeServes",
+    "StandbyReady",
+    "Complete",
+    "OldKeyRefused",
+];
+
+/// Ready; while that is False, also either Reconciling or Stalled.
+pub(super) fn verdicts(
+    observed: &Observed,
+    status: &PbxClusterStatus,
+    basic: &[Verdict; 3],
+    now: Timestamp,
+) -> Vec<Verdict> {
+    let Some((reason, message)) = why_not_ready(observed, status, basic) else {
+        let message = "a node serves, and all others could take over".into();
+        return vec![verdict("Ready", true, READY, message)];
+    };
+    let [_, _, progressing] = basic;
+    let abnormal = if is_stalled(observed, progressing, now) {
+        let message = progressing.message.clone();
+        verdict("Stalled", true, &progressing.reason, message)
+    } else {
+        verdict("Reconciling", true, &reason, message.clone())
+    };
+    vec![verdict("Ready", false, &reason, message), abnormal]
+}
+
+/// The reason and message of what matters most.
+fn why_not_ready(
+    observed: &Observed,
+    status: &PbxClusterStatus,
+    [available, redundant, progressing]: &[Verdict; 3],
+) -> Option<(String, String)> {
+    let of = |verdict: &Verdict| Some((verdict.reason.clone(), verdict.message.clone()));
+    if available.is_true != Some(true) {
+        return of(available);
+    }
+    let is_blocked = observed.objects.problem.is_some()
+        || observed.refused.is_some()
+        || FILES_NOT_IN_USE.contains(&progressing.reason.as_str());
+    if is_blocked {
+        return of(progressing);
+    }
+    if let Some(problem) = observed.pods.values().find_map(|pod| pod.problem.clone()) {
+        return Some((problem.reason, problem.message));
+    }
+    if progressing.is_true == Some(true) || progressing.reason == "RolloutStuck" {
+        return of(progressing);
+    }
+    // Not Redundant itself: that is True with one standby of several, and False for good on a Kubernetes of one machine.
+    let ready = ready_standbys(observed, status.active.as_deref(), status.epoch);
+    if ready + 1 >= usize::from(observed.nodes) {
+        return None;
+    }
+    if ready == 0 {
+        return of(redundant);
+    }
+    let nodes: Vec<String> = status.nodes.iter().map(describe_node).collect();
+    Some(("StandbyNotReady".into(), nodes.join(", ")))
+}
+
+fn is_stalled(observed: &Observed, progressing: &Verdict, now: Timestamp) -> bool {
+    let mut never_ready = observed.pods.values().filter(|pod| pod.was_never_ready);
+    STALLING_REASONS.contains(&progressing.reason.as_str())
+        || (progressing.reason == "RolloutStuck"
+            && never_ready.any(|pod| now >= pod.created_at + PROGRESS_DEADLINE))
+}
+
+/// Why the cluster is not ready, or else the first warning of a condition, of a node, or about its data.
+pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String> {
+    let conditions = status.conditions.iter();
+    let ready_first = conditions.clone().filter(|one| one.type_ == "Ready");
+    let of_conditions = ready_first.chain(conditions).map(|one| one.reason.clone());
+    let of_nodes = observed
+        .node_names()
+        .filter_map(|name| Some(node_problem(observed, &name)?.reason));
+    let of_data = status.nodes.iter().flat_map(|node| &node.data_problems);
+    of_conditions
+        .filter(|reason| !GOOD_REASONS.contains(&reason.as_str()))
+        .chain(of_nodes)
+        .chain(of_data.map(|problem| problem.reason.clone()))
+        .next()
+}
+
+#[cfg(test)]
+#[path = "conditions_summary_tests.rs"]
+mod tests;

@@ -1,0 +1,108 @@
+//! What Helm, Flux and the column PROBLEM say of a cluster.
+
+use pbx_crds::report::Problem;
+
+use super::*;
+use crate::observe::status::{next_change, status_of};
+use crate::testing::{self, ago, now, observed, pod_mut, report_mut};
+
+/// The result of kstatus, and the column.
+fn judged(observed: &Observed) -> String {
+    let (status, _) = status_of(observed, now());
+    let is_true = |type_: &str| {
+        let mut conditions = status.conditions.iter();
+        conditions.any(|one| one.type_ == type_ && one.status == "True")
+    };
+    let result = match ["Ready", "Reconciling", "Stalled"].map(is_true) {
+        [true, false, false] => "Current",
+        [false, true, false] => "InProgress",
+        [false, false, true] => "Failed",
+        _ => panic!("{:#?}", status.conditions),
+    };
+    format!("{result} {}", status.problem.as_deref().unwrap_or("-"))
+}
+
+fn a_problem(reason: &str) -> Problem {
+    Problem {
+        reason: reason.into(),
+        message: "what to do".into(),
+    }
+}
+
+fn without_machines_for(seconds: i64) -> Observed {
+    let mut observed = observed();
+    observed.reports.clear();
+    observed.status = PbxClusterStatus::default();
+    observed.traffic = None;
+    for pod in observed.pods.values_mut() {
+        (pod.is_ready, pod.was_never_ready) = (false, true);
+        pod.created_at = ago(seconds);
+        pod.problem = Some(a_problem("Unschedulable"));
+    }
+    observed
+}
+
+#[test]
+fn a_healthy_cluster_is_current_and_has_no_problem() {
+    assert_eq!(judged(&observed()), "Current -");
+}
+
+#[test]
+fn pods_that_do_not_start_are_waited_for_until_the_deadline() {
+    assert_eq!(judged(&without_machines_for(5)), "InProgress Unschedulable");
+    let waiting = without_machines_for(300);
+    assert_eq!(judged(&waiting), "InProgress Unschedulable");
+    assert_eq!(next_change(&waiting, now()), Some(ago(-300)));
+    assert_eq!(judged(&without_machines_for(600)), "Failed Unschedulable");
+}
+
+#[test]
+fn only_what_waiting_does_not_mend_fails_at_once() {
+    for (reason, result) in [
+        ("InvalidSpec", "Failed"),
+        ("ServiceFixed", "Failed"),
+        ("ConfigMapMissing", "InProgress"),
+        ("ObjectNotWritten", "InProgress"),
+    ] {
+        let mut observed = observed();
+        observed.objects.problem = Some(a_problem(reason));
+        assert_eq!(judged(&observed), format!("{result} {reason}"));
+    }
+}
+
+#[test]
+fn a_rollout_is_waited_for() {
+    let mut observed = observed();
+    observed.template.revision = Some("r2".into());
+    assert_eq!(judged(&observed), "InProgress Rolling");
+}
+
+#[test]
+fn every_standby_must_be_ready() {
+    let mut observed = observed();
+    report_mut(&mut observed, "office-1").report.ready = false;
+    assert_eq!(judged(&observed), "InProgress StandbyNotReady");
+    observed.nodes = 3;
+    let name = "office-2";
+    observed.pods.insert(name.into(), testing::pod(name));
+    let report = testing::report(name);
+    observed.reports.insert(testing::uid(name), report);
+    assert_eq!(judged(&observed), "InProgress StandbyNotReady");
+}
+
+#[test]
+fn refused_files_are_not_ready_and_warnings_only_show_in_the_column() {
+    for (reason, result) in [
+        ("ConfigRejected", "InProgress"),
+        ("ConfigIgnored", "Current"),
+        ("LinkTooSlow", "Current"),
+        ("CallRecordsFailed", "Current"),
+    ] {
+        let mut observed = observed();
+        report_mut(&mut observed, "office-1").report.problem = Some(a_problem(reason));
+        assert_eq!(judged(&observed), format!("{result} {reason}"));
+    }
+    let mut observed = observed();
+    pod_mut(&mut observed, "office-1").node_name = Some("kube-0".into());
+    assert_eq!(judged(&observed), "Current OneMachine");
+}
