@@ -110,7 +110,9 @@ impl ValidatedConfig {
 
     /// The settings from which Asterisk's configuration is built.
     pub fn asterisk_settings(&self) -> pbx_asterisk::Settings {
+        let vips = self.vip_plan.iter().flat_map(|plan| &plan.addresses);
         pbx_asterisk::Settings {
+            vips: vips.map(|vip| vip.ip).collect(),
             asterisk: self.file.asterisk.clone(),
             has_webrtc: self.file.doors.webrtc.is_some(),
         }

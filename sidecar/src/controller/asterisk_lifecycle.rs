@@ -364,9 +364,12 @@ impl Controller {
 
     /// Also makes sure that the active's `queue_log` is not paused.
     pub(super) fn register_trunks(&self) {
-        if let Some((built_config, _)) = self.serving_asterisk() {
+        if let Some((built_config, booted)) = self.serving_asterisk() {
             spawn_local(built_config.clone().resume_queue_log());
-            spawn_local(built_config.register_trunks());
+            spawn_local(built_config.clone().register_trunks());
+            spawn_local(
+                built_config.qualify_static_contacts(booted, self.config.file.asterisk.trunks),
+            );
         }
     }
 }

@@ -47,7 +47,7 @@ impl BindAddresses {
 }
 
 /// Tests by binding, as Asterisk will: a tentative or non-local address cannot be bound.
-fn can_bind(address: &IpAddr) -> bool {
+pub(crate) fn can_bind(address: &IpAddr) -> bool {
     UdpSocket::bind((*address, 0)).is_ok()
 }
 

@@ -1,6 +1,6 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
-//! (`trunk_registration.rs`), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
+//! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. The core decides which node serves; the guard owns the process.
 
@@ -11,6 +11,7 @@ pub mod config;
 pub mod config_watch;
 pub mod drain;
 pub mod faults;
+pub mod qualify;
 pub mod queue_log;
 pub mod raw_text;
 pub mod responses;
@@ -22,7 +23,7 @@ pub mod trial;
 mod trunk_registration;
 pub mod voicemail_pins;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +55,8 @@ pub struct Settings {
     pub asterisk: AsteriskConfig,
     /// The sidecar proxies WebRTC phones to Asterisk's HTTP server.
     pub has_webrtc: bool,
+    /// The floating addresses.
+    pub vips: Vec<IpAddr>,
 }
 
 /// A built configuration, with what is needed to talk to the Asterisk that reads it.
@@ -97,6 +100,7 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
         },
         quick_registration: true,
         has_webrtc: settings.has_webrtc,
+        vips: settings.vips.clone(),
         // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
         has_voicemail_folder: std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
             || asterisk

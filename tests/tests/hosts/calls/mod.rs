@@ -3,6 +3,7 @@
 mod after_recovery;
 mod applications;
 mod caller_text;
+mod floating_address;
 mod recovery;
 mod safety;
 mod switchover;

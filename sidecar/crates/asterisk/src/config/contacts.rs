@@ -2,8 +2,8 @@
 //!
 //! A standby's Asterisk has the active's registrations, but must not qualify those phones. The requests would come from a node that does not serve,
 //! and behind a fence they would fail, after which Asterisk does not call the phone (`pjsip_options.c`). The frequency is set on the AOR, not the
-//! contact, so the standby's copy has `qualify_frequency = 0` for each AOR with only registered contacts. AORs with a static `contact`, mostly
-//! trunks, are unchanged, because their sensors rely on qualifying.
+//! contact, so the standby's copy has `qualify_frequency = 0` for each AOR. That includes AORs with a static `contact`, mostly trunks, for the
+//! same reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -49,10 +49,11 @@ pub(super) struct QualifyOverrides {
     pub(super) aors: BTreeSet<String>,
 }
 
-/// Turns off qualifying for the phones' AORs in pjsip.conf.
+/// Turns off qualifying for the AORs in pjsip.conf.
 pub(super) fn disable_qualify_in_pjsip(tree: &Tree) -> QualifyOverrides {
     disable_qualify(tree, "", |section| {
-        (section.is_of_type("aor") && section.values("contact").next().is_none())
+        section
+            .is_of_type("aor")
             .then(|| type_filter(section, "aor"))
     })
 }
@@ -60,10 +61,7 @@ pub(super) fn disable_qualify_in_pjsip(tree: &Tree) -> QualifyOverrides {
 /// The same for `pjsip_wizard.conf`, whose AORs are named after its sections.
 pub(super) fn disable_qualify_in_wizard(tree: &Tree, wizard: &str) -> QualifyOverrides {
     disable_qualify(tree, "aor/", |section| {
-        let is_trunk = ["remote_hosts", "aor/contact"]
-            .iter()
-            .any(|name| section.values(name).next().is_some());
-        (matches(section, wizard) && !is_trunk).then(|| wizard.to_owned())
+        matches(section, wizard).then(|| wizard.to_owned())
     })
 }
 
@@ -119,27 +117,27 @@ mod tests {
     }
 
     #[test]
-    fn standby_qualifies_trunks_but_not_phones() {
+    fn standby_qualifies_neither_phones_nor_trunks() {
         let text = "[phone](!)\ntype=aor\nmax_contacts=2\nqualify_frequency=60\n[100]\ntype=endpoint\naors=100\n[100](phone)\n\
             [still]\ntype=aor\nmax_contacts=1\n[trunk]\ntype=aor\ncontact=sip:provider\nqualify_frequency=30\n";
         let overrides = disable_qualify_in_pjsip(&tree("pjsip.conf", text));
-        assert_eq!(overrides.aors, ["100".to_owned()].into());
+        assert_eq!(overrides.aors, ["100".into(), "trunk".into()].into());
         assert_eq!(
             overrides.text,
-            "[100](+^type$=^aor$)\nqualify_frequency = 0\n"
+            "[100](+^type$=^aor$)\nqualify_frequency = 0\n[trunk](+^type$=^aor$)\nqualify_frequency = 0\n"
         );
     }
 
     #[test]
-    fn standby_does_not_qualify_wizard_phones() {
+    fn standby_does_not_qualify_the_aors_of_the_wizard() {
         let text = "[200]\ntype=wizard\naccepts_registrations=yes\naor/qualify_frequency=30\n\
             [trunk]\ntype=wizard\nremote_hosts=a,b\naor/qualify_frequency=30\n";
         let overrides =
             disable_qualify_in_wizard(&tree("pjsip_wizard.conf", text), "type=^wizard$");
-        assert_eq!(overrides.aors, ["200".to_owned()].into());
+        assert_eq!(overrides.aors, ["200".into(), "trunk".into()].into());
         assert_eq!(
             overrides.text,
-            "[200](+type=^wizard$)\naor/qualify_frequency = 0\n"
+            "[200](+type=^wizard$)\naor/qualify_frequency = 0\n[trunk](+type=^wizard$)\naor/qualify_frequency = 0\n"
         );
     }
 

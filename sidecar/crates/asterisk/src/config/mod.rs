@@ -22,6 +22,7 @@
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot), `error.rs`.
+//! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
@@ -36,6 +37,7 @@ mod extconfig;
 mod hep;
 mod ignored_settings;
 mod invalid_files;
+mod media_address;
 mod overrides;
 mod overwritten;
 mod parser;
@@ -51,10 +53,12 @@ mod sources;
 mod transports;
 mod tree;
 mod trunks;
+mod trunks_static;
 mod verified;
 mod voicemail;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 pub use affected_modules::ChangedFiles;
@@ -75,6 +79,7 @@ pub use source_archive::build_with_sources;
 pub use transports::Transport;
 use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;
+pub(crate) use trunks_static::{StaticAors, has_aors_in_database, static_aors};
 pub use verified::{load_other_verified, record_verified};
 pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
 
@@ -98,6 +103,8 @@ pub struct BuildInputs {
     pub has_webrtc: bool,
     /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
     pub has_voicemail_folder: bool,
+    /// The floating addresses, from which RTP is to leave.
+    pub vips: Vec<IpAddr>,
 }
 
 /// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
@@ -122,6 +129,7 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     warnings.extend(run_user.warning());
     queue_log::overlay(&mut sources.files, &settings.config_dir)?;
     hep::overlay(&mut sources.files);
+    warnings.extend(media_address::overlay(&mut sources.files, &inputs.vips));
     if inputs.has_voicemail_folder {
         voicemail::overlay(&mut sources.files);
     }

@@ -20,7 +20,7 @@ use super::sources::Files;
 use super::tree::{LineKind, LineLocation, OnUnresolved, Section, Tree, matches};
 
 /// The filter by which `res_pjsip_config_wizard` selects its sections.
-const WIZARD: &str = "type=^wizard$";
+pub(super) const WIZARD: &str = "type=^wizard$";
 
 /// Whether trunks are held back from a standby.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -375,7 +375,7 @@ fn globals(tree: &Tree) -> String {
     head.map_or_else(String::new, |head| head + &text)
 }
 
-fn append(files: &mut Files, name: &str, tree: &Tree, addition: &str) {
+pub(super) fn append(files: &mut Files, name: &str, tree: &Tree, addition: &str) {
     if let (Some(text), Some(lines)) = (files.get_mut(name), tree.lines.get(name)) {
         parser::append(text, lines, addition);
     }

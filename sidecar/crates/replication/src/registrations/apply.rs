@@ -12,16 +12,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_asterisk::qualify::{QUALIFY_DELAY, QUALIFY_INTERVAL};
 use pbx_core::BootTime;
 
 use super::backlog::Backlog;
 use super::change_log::{ChangeLog, ContactState, Entry};
 use super::registration::{Registration, aor_of, endpoint_of, is_qualified};
 
-/// Qualifying begins this long after a promotion, which needs the CPU first, as do the node's clients.
-const QUALIFY_DELAY: Duration = Duration::from_secs(10);
-/// Interval between qualifying two AORs: each phone has no state until it responds.
-const QUALIFY_INTERVAL: Duration = Duration::from_millis(20);
 /// Retry delay after a failed request to Asterisk.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

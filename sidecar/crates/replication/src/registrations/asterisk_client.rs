@@ -7,6 +7,7 @@ use std::time::Duration;
 use md5::{Digest as _, Md5};
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::ari::{Ari, AriError};
+use pbx_asterisk::qualify::qualify_aor;
 use pbx_asterisk::{BuiltConfig, raw_text};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::unix_time;
@@ -182,7 +183,7 @@ impl AsteriskClient<'_> {
                 return Ok(());
             }
             ContactRequest::Qualify { aor, endpoint } => {
-                let qualified = qualify(ami, &aor, &endpoint).await;
+                let qualified = qualify_aor(ami, &aor, Some(&endpoint)).await;
                 self.emit(AsteriskEvent::Done(qualified.is_ok())).await;
                 return qualified;
             }
@@ -196,16 +197,8 @@ impl AsteriskClient<'_> {
         Ok(())
     }
 
-    /// Reloads the module that reads AORs without notifying observers; a notification would reset the state of all phones at once.
     async fn reload_aors(&self) -> bool {
-        let wizard_reload = self
-            .configured
-            .reload(&["res_pjsip_config_wizard.so"])
-            .await;
-        let read = match wizard_reload {
-            Err(AmiError::Refused { .. }) => self.configured.reload(&["res_pjsip.so"]).await,
-            answer => answer,
-        };
+        let read = self.configured.reload_aors().await;
         read.inspect_err(|error| {
             tracing::warn!(%error, "cannot reload AORs: contacts are not qualified yet");
         })
@@ -241,24 +234,6 @@ async fn unreachable(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
     Ok(unreachable
         .filter_map(|contact| Some(contact.get("ObjectName")?.to_owned()))
         .collect())
-}
-
-/// Qualifies an AOR's phones at once. Asterisk refreshes only this AOR, whose phones have no state until they respond.
-async fn qualify(ami: &Ami, aor: &str, endpoint: &str) -> Result<(), AmiError> {
-    let command = format!("pjsip reload qualify aor \"{aor}\"");
-    for (action, header) in [
-        ("Command", ("Command", &*command)),
-        ("PJSIPQualify", ("Endpoint", endpoint)),
-    ] {
-        match ami.action(action, &[header]).await {
-            // Gone meanwhile.
-            Err(AmiError::Refused { message, .. }) => {
-                tracing::debug!(aor, why = message, "cannot qualify contacts");
-            }
-            answer => drop(answer?),
-        }
-    }
-    Ok(())
 }
 
 fn contact_id(aor: &str, uri: &str) -> String {

@@ -49,6 +49,7 @@ impl Fixture {
             quick_registration: true,
             has_webrtc: false,
             has_voicemail_folder: true,
+            vips: Vec::new(),
         })
     }
 }
