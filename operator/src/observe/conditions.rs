@@ -116,7 +116,7 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
     if let Some(problem) = own_problem {
         let detail = observed.connected(active).map(|report| &*report.detail);
         // The node is active but does not answer SIP.
-        if matches!(detail, Some("NoSip" | "Restarting")) {
+        if matches!(detail, Some("NoSip" | "Restarting" | "ShuttingDown")) {
             return verdict("Available", false, &problem.reason, problem.message);
         }
         if [SIP_MISSING, FAULT_FOLLOWS].contains(&&*problem.reason) {

@@ -185,6 +185,11 @@ impl<C: ConfigVersion> ConfigState<C> {
         self.rollout.on_peer_verified(now, node, hash);
     }
 
+    /// The peers that run `hash` successfully.
+    pub(super) fn verifiers(&self, hash: &str) -> impl Iterator<Item = &str> {
+        self.rollout.verifiers(hash)
+    }
+
     /// Asterisk has ended.
     pub(super) fn on_exited(&mut self, now: BootTime) {
         self.rollout.on_exited(now);

@@ -2,7 +2,7 @@
 //!
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
-//! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`health_monitor`], [`shutdown`];
+//! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
@@ -22,6 +22,7 @@ mod data;
 mod detour;
 mod endpoint_reconciler;
 mod endpoints;
+mod graceful_stop;
 mod health_monitor;
 mod hooks;
 mod job_completion;
@@ -45,6 +46,7 @@ use std::time::Duration;
 
 use kube::Client;
 use pbx_asterisk::bind_addresses::BindAddresses;
+use pbx_asterisk::drain::ShutdownEvent;
 use pbx_asterisk::rollout::ReloadOutcome;
 use pbx_asterisk::sip_readiness::Inventory;
 use pbx_asterisk::supervisor::Supervisor;
@@ -74,6 +76,7 @@ use self::asterisk_writes::AsteriskWrites;
 use self::candidacy::Candidacy;
 use self::config_state::ConfigState;
 use self::endpoints::EndpointState;
+use self::graceful_stop::GracefulStop;
 use self::health_monitor::HealthState;
 pub use self::last_good::{FallbackConfig, LastGood};
 use self::last_good_writer::LastGoodWriter;
@@ -81,6 +84,7 @@ use self::manual_requests::ManualRequests;
 pub use self::publish::initial_report;
 use self::serving::ServingState;
 use self::shutdown::Shutdown;
+use self::switchover_steps::ConfigSwitchover;
 pub use self::vip_events::VipState;
 use crate::config::ValidatedConfig;
 use crate::controller::hooks::Hooks;
@@ -140,6 +144,8 @@ pub enum TaskEvent {
     TrunksUnregistered,
     /// The peers have acknowledged the calls to take over; `None` if they did not in time.
     CallsReplicated(Option<HandoverForecast>),
+    /// Whether Asterisk is shutting down.
+    Shutdown(ShutdownEvent),
     /// Number of calls left on this node.
     CallCount(u32),
     /// The settings and requests read from the resource.
@@ -226,12 +232,15 @@ pub struct Controller {
     manual_requests: ManualRequests,
     health: HealthState,
     serving: ServingState,
+    graceful_stop: GracefulStop,
     bind_addresses: BindAddresses,
     quorum_diagnosis: QuorumDiagnosis,
     redundancy: Redundancy,
     hooks: Hooks,
     /// The planned move.
     switchover: Switchover,
+    /// The move for a changed configuration, until a successor is ready.
+    config_switchover: Option<ConfigSwitchover>,
     /// Brings its successor up to date.
     sync_task: Option<AbortHandle>,
     switchover_reporter: StatusReporter,
@@ -267,12 +276,14 @@ impl Controller {
             health: HealthState::start(&live_settings.health, &config, &metrics, &task_events),
             hooks: Hooks::start(live_settings.hooks.clone(), metrics.clone()),
             serving: ServingState::new(config.settings.timing.deadtime, is_cold, now()),
+            graceful_stop: GracefulStop::default(),
             bind_addresses: BindAddresses::default(),
             quorum_diagnosis: QuorumDiagnosis::default(),
             redundancy: Redundancy::default(),
             live_settings,
             manual_requests: ManualRequests::default(),
             switchover: Switchover::default(),
+            config_switchover: None,
             sync_task: None,
             switchover_reporter: StatusReporter::default(),
             drills: Drills::default(),
@@ -389,6 +400,7 @@ impl Controller {
             }
             self.tick_replication();
             self.tick_asterisk();
+            self.tick_graceful_stop();
             self.tick_serving();
             self.tick_health();
             self.tick_switchover();
@@ -505,6 +517,7 @@ impl Controller {
             TaskEvent::Delivered => self.shutdown.on_delivered(),
             TaskEvent::TrunksUnregistered => self.on_trunks_unregistered(),
             TaskEvent::CallsReplicated(forecast) => self.on_calls_replicated(forecast),
+            TaskEvent::Shutdown(event) => self.on_shutdown_event(event),
             TaskEvent::CallCount(calls) => self.on_call_count(calls),
             TaskEvent::DesiredState(desired) => self.on_desired_state(*desired),
             TaskEvent::ManualRequest(value) => self.on_request_file(&value),
@@ -555,7 +568,10 @@ impl Controller {
 
     /// Whether this node could take over, or serves as it should.
     fn is_ready(&self) -> bool {
-        self.supervisor.is_ready() && self.is_network_ready() && !self.asterisk_config.is_on_trial()
+        self.supervisor.is_ready()
+            && !self.graceful_stop.refuses_calls()
+            && self.is_network_ready()
+            && !self.asterisk_config.is_on_trial()
     }
 
     fn other_seats(&self) -> Vec<Seat> {

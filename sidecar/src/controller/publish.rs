@@ -122,6 +122,7 @@ impl Controller {
             phase: self.supervisor.phase(),
             is_ready: self.is_ready(),
             sip_readiness: self.serving.sip_readiness(),
+            refuses_calls: self.graceful_stop.refuses_calls(),
             can_win_election,
             is_terminating: self.shutdown.is_started(),
             version: self
@@ -179,6 +180,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         phase: Phase::Stopped,
         is_ready: false,
         sip_readiness: SipReadiness::default(),
+        refuses_calls: false,
         can_win_election: false,
         is_terminating: false,
         version: None,

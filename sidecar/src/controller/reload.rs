@@ -7,7 +7,7 @@ use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT};
-use pbx_core::{Cause, Seat};
+use pbx_core::Seat;
 use pbx_crds::switchover::SwitchoverStrategy;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_local;
@@ -134,6 +134,7 @@ impl Controller {
             has_no_sip,
             is_busy: self.switchover.is_busy()
                 || self.shutdown.is_started()
+                || self.graceful_stop.refuses_calls()
                 || self.asterisk_config.is_reloading(),
             standbys_before: if has_no_sip {
                 0
@@ -181,9 +182,7 @@ impl Controller {
                     None => SwitchoverStrategy::Drain,
                     Some(_) => SwitchoverStrategy::WhenIdle,
                 });
-                let who = format!("configuration {hash}");
-                // A refused switchover is retried later.
-                let _ = self.begin_switchover(None, strategy, Cause::Switchover, &who);
+                self.switch_over_for_config(hash, strategy);
             }
         }
     }

@@ -34,6 +34,8 @@ pub struct ReportInputs<'a> {
     pub is_ready: bool,
     /// How well its Asterisk could serve.
     pub sip_readiness: SipReadiness,
+    /// Its Asterisk was told to stop gracefully, other than for a drain.
+    pub refuses_calls: bool,
     /// The pod is terminating.
     pub is_terminating: bool,
     pub version: Option<&'a str>,
@@ -137,6 +139,7 @@ fn detail(inputs: &ReportInputs<'_>) -> &'static str {
     match (inputs.view.role, inputs.phase) {
         (_, _) if inputs.is_terminating => "Leaving",
         (_, Phase::Draining) => "Draining",
+        (_, _) if inputs.refuses_calls => "ShuttingDown",
         (Role::Active, Phase::Booted) if inputs.sip_readiness == SipReadiness::NoSip => "NoSip",
         (Role::Active, Phase::Booted) => "Serving",
         (Role::Active, _) => "Restarting",

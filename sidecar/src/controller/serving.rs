@@ -271,6 +271,8 @@ impl Controller {
             _ if !is_expected => ServingPhase::Serving,
             _ if !self.supervisor.has_guard() => ServingPhase::GuardMissing,
             Phase::Booted | Phase::Draining => ServingPhase::Serving,
+            // It has calls, which a move for health would cut.
+            _ if self.graceful_stop.refuses_calls() => ServingPhase::Serving,
             _ => ServingPhase::Booting,
         };
         self.serving.watchdog.on_phase(now(), serving_phase);
@@ -284,6 +286,7 @@ impl Controller {
         let due = [
             self.serving.watchdog.next_deadline(at),
             self.serving.faults.next_deadline(),
+            self.graceful_stop.next_deadline(),
             guard_missing_at,
         ];
         due.into_iter().flatten().filter(|due| *due > at).min()
@@ -351,7 +354,10 @@ impl Controller {
         let follows = self
             .active_epoch
             .and_then(|_| self.serving.faults.problem());
-        follows.or_else(|| self.serving.readiness.problem(&self.config.node))
+        let stopping = self.graceful_stop.problem(&self.config.node);
+        stopping
+            .or(follows)
+            .or_else(|| self.serving.readiness.problem(&self.config.node))
     }
 }
 

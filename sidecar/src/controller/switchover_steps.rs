@@ -33,6 +33,17 @@ const CALL_REPLICATION_TIMEOUT: Duration = Duration::from_millis(200);
 /// The part of the grace period reserved for the handover and for leaving the cluster, with a sync of up to 5 s before and one after.
 const SHUTDOWN_RESERVE: Duration = Duration::from_secs(12);
 
+/// A standby announces a configuration as soon as its trial has passed, and its readiness follows with a heartbeat; a cold one stops its Asterisk first.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A move to a standby that runs a changed configuration.
+pub(super) struct ConfigSwitchover {
+    hash: String,
+    strategy: Option<SwitchoverStrategy>,
+    /// Until when such a standby is waited for.
+    until: BootTime,
+}
+
 impl Controller {
     /// Handles a new value of the resource's switchover annotation.
     pub(super) fn on_manual_request(&mut self, value: &str) {
@@ -163,8 +174,46 @@ impl Controller {
         }
     }
 
+    /// Moves the role once a standby that has verified the configuration with this hash is ready.
+    pub(super) fn switch_over_for_config(
+        &mut self,
+        hash: String,
+        strategy: Option<SwitchoverStrategy>,
+    ) {
+        self.config_switchover = Some(ConfigSwitchover {
+            hash,
+            strategy,
+            until: now().after(SUCCESSOR_TIMEOUT),
+        });
+        self.tick_config_switchover();
+    }
+
+    fn tick_config_switchover(&mut self) {
+        let is_active = self.active_epoch.is_some();
+        let Some(pending) = self.config_switchover.take().filter(|_| is_active) else {
+            return;
+        };
+        // Another standby may still count as ready, though it has just begun its own trial.
+        let is_ready = |node: &&str| {
+            self.seat_of(node)
+                .is_ok_and(|seat| self.has_successor(Some(seat)))
+        };
+        let to = self
+            .asterisk_config
+            .verifiers(&pending.hash)
+            .find(is_ready)
+            .map(str::to_owned);
+        if to.is_none() && now() < pending.until {
+            return self.config_switchover = Some(pending);
+        }
+        let who = format!("configuration {}", pending.hash);
+        // A refused switchover is retried later.
+        let _ = self.begin_switchover(to.as_deref(), pending.strategy, Cause::Switchover, &who);
+    }
+
     /// Runs the steps of moves and drills that are due.
     pub(super) fn tick_switchover(&mut self) {
+        self.tick_config_switchover();
         if let Some(step) = self.switchover.on_tick(now()) {
             self.run_switchover_step(step);
         }
@@ -183,7 +232,14 @@ impl Controller {
 
     /// Time until the next step of a move, or the next drill.
     pub(super) fn switchover_wait(&self) -> Option<Duration> {
-        let until_step = self.switchover.next_deadline().map(|due| due.since(now()));
+        let pending = self.config_switchover.as_ref().map(|pending| pending.until);
+        let due = self
+            .switchover
+            .next_deadline()
+            .into_iter()
+            .chain(pending)
+            .min();
+        let until_step = due.map(|due| due.since(now()));
         let until_drill = self.drills.wait(Timestamp::now());
         until_step.into_iter().chain(until_drill).min()
     }
@@ -321,7 +377,8 @@ impl Controller {
             let closed = drain::close(&built_config, CLOSE_TIMEOUT).await;
             let _ = to_core.send(ToCore::Closed(closed.is_ok())).await;
             let mut closed = match closed {
-                Ok(closed) => closed,
+                Ok(Some(closed)) => closed,
+                Ok(None) => return,
                 Err(error) => {
                     tracing::warn!(reason = error.reason(), %error, "cannot drain Asterisk: its calls end now");
                     return;
@@ -393,7 +450,7 @@ impl Controller {
         }
     }
 
-    fn build_switchover_request(
+    pub(super) fn build_switchover_request(
         &self,
         to: Option<Seat>,
         strategy: Option<SwitchoverStrategy>,
@@ -410,10 +467,10 @@ impl Controller {
         }
     }
 
-    fn switchover_preconditions(&self, to: Option<Seat>) -> Preconditions {
+    pub(super) fn switchover_preconditions(&self, to: Option<Seat>) -> Preconditions {
         Preconditions {
             is_serving: self.active_epoch.is_some()
-                && self.supervisor.phase() == Phase::Booted
+                && (self.supervisor.phase() == Phase::Booted || self.graceful_stop.refuses_calls())
                 && !self.shutdown.is_started(),
             is_paused: self.live_settings.paused,
             has_successor: self.has_successor(to),

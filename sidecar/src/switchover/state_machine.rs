@@ -221,6 +221,20 @@ impl Switchover {
         Ok(Some(self.sync(None)))
     }
 
+    /// Like [`Switchover::begin`], but replaces a move that waits for the end of calls.
+    pub fn begin_instead_of_waiting(
+        &mut self,
+        now: BootTime,
+        request: SwitchoverRequest,
+        preconditions: &Preconditions,
+    ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
+        if !self.is_moving() {
+            check_preconditions(&request, preconditions, Stage::Idle)?;
+            self.stage = Stage::Idle;
+        }
+        self.begin(now, request, preconditions)
+    }
+
     /// Calls a waiting move off.
     pub fn cancel(&mut self) -> Result<(), SwitchoverError> {
         let state = self.progress.as_ref().map(|progress| progress.state);
@@ -353,7 +367,8 @@ impl Switchover {
                 .as_ref()
                 .and_then(|progress| progress.calls_left);
             let message = match cut {
-                None | Some(0) => "the role has moved, all calls have ended".to_owned(),
+                None => "the role has moved, and the old Asterisk has ended".to_owned(),
+                Some(0) => "the role has moved, all calls have ended".to_owned(),
                 Some(left) => format!("the role has moved; {left} calls were cut at the timeout"),
             };
             self.end(SwitchoverState::Done, &message);
@@ -390,6 +405,11 @@ impl Switchover {
     /// A move is under way.
     pub fn is_busy(&self) -> bool {
         self.stage != Stage::Idle
+    }
+
+    /// A move is under way, and does not wait for the end of calls.
+    pub fn is_moving(&self) -> bool {
+        !matches!(self.stage, Stage::Idle | Stage::Waiting { .. })
     }
 
     /// Whether the core has been asked to hand over, or calls are draining. No other decision is made meanwhile.

@@ -38,6 +38,23 @@ fn state(switchover: &Switchover) -> SwitchoverState {
 }
 
 #[test]
+fn a_waiting_move_is_replaced_only_by_one_that_can_begin() {
+    let mut switchover = started(SwitchoverStrategy::WhenIdle);
+    let mut replace = |strategy, preconditions: &Preconditions| {
+        switchover.begin_instead_of_waiting(at(1), request(strategy), preconditions)
+    };
+    let without_recovery = Preconditions {
+        recovers_calls: false,
+        ..READY
+    };
+    let refused = replace(SwitchoverStrategy::Move, &without_recovery);
+    assert_eq!(refused, Err(SwitchoverError::CannotMoveCalls));
+    assert_eq!(replace(SwitchoverStrategy::Drain, &READY), Ok(Some(SYNC)));
+    let second = replace(SwitchoverStrategy::Drain, &READY);
+    assert_eq!(second, Err(SwitchoverError::Busy));
+}
+
+#[test]
 fn an_immediate_move_syncs_unregisters_asks_and_is_done_with_the_demotion() {
     let mut switchover = Switchover::default();
     let first = switchover.begin(NOW, request(SwitchoverStrategy::Immediate), &READY);

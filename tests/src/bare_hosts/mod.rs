@@ -458,13 +458,19 @@ impl BareHosts {
 
     /// Runs an Asterisk CLI command on a host and returns the output.
     pub fn console(&self, index: usize, command: &str) -> Result<String> {
+        output_of(&mut self.console_command(index, command))
+    }
+
+    /// The program that runs an Asterisk CLI command on a host, for a command that takes long.
+    pub fn console_command(&self, index: usize, command: &str) -> Command {
         let home = self.home(index);
         let mut asterisk = self.host(index).command("chroot");
         asterisk.arg(home.join("root")).arg("asterisk");
         asterisk
             .arg("-C")
             .arg(home.join("config/current/asterisk.conf"));
-        output_of(asterisk.args(["-rx", command]))
+        asterisk.args(["-rx", command]);
+        asterisk
     }
 
     /// Requests a switchover by writing `what` to the sidecar's request file.

@@ -1,19 +1,24 @@
-//! The calls of this node's Asterisk: how many there are, and how it is closed to new ones.
+//! The calls of this node's Asterisk: how many there are, how it is closed to new ones, and whether somebody else has closed it.
 //!
 //! `core stop gracefully` answers new INVITE and OPTIONS with 503, still takes REGISTER (200; measured with 22.10.1), and ends
 //! Asterisk about 1.5 s after its last call. Its own AMI session gets no answer before that; every other one gets "Asterisk is shutting down", which
-//! confirms that it is closed. Nothing here reopens it.
+//! confirms that it is closed (`ast_shutting_down` in main/manager.c). Nothing here reopens it; only its console can, by `core abort shutdown`.
+//! `core stop when convenient` refuses nothing until the last call has ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::ami_client::{Ami, AmiError, Message};
-use super::{BuiltConfig, responses};
+use super::{AMI_TIMEOUT, BuiltConfig, responses};
 
 const CONFIRM_RETRY: Duration = Duration::from_millis(5);
+/// No event announces a shutdown or its end. Asterisk logs each action that it refuses, and registers its trunks a second after a restart.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const STOP_GRACEFULLY: [(&str, &str); 1] = [("Command", "core stop gracefully")];
 /// Capacity of the queue of `Hangup` events.
 const HANGUP_QUEUE: usize = 1024;
 
@@ -74,14 +79,77 @@ impl Draining {
     }
 }
 
-/// Irreversibly closes Asterisk to new calls, and returns once that is confirmed. After an error its state is unknown, so the caller must stop it.
-pub async fn close(built_config: &BuiltConfig, deadline: Duration) -> Result<Draining, AmiError> {
-    let closing = close_unbounded(built_config, deadline);
-    let in_time = tokio::time::timeout(deadline, closing).await;
-    in_time.unwrap_or(Err(AmiError::TimedOut {
-        action: "core stop gracefully".to_owned(),
-        deadline,
-    }))
+/// What [`watch_shutdown`] has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownEvent {
+    /// Asterisk is not shutting down.
+    TakesCalls,
+    /// It is shutting down.
+    RefusesCalls,
+    /// It has executed itself again (`core restart`), which its guard does not see, and takes calls.
+    Restarted,
+}
+
+/// Irreversibly closes Asterisk to new calls, and returns once that is confirmed; `None` if it was closed before, so that its calls cannot be listed.
+/// After an error its state is unknown, so the caller must stop it.
+pub async fn close(
+    built_config: &BuiltConfig,
+    deadline: Duration,
+) -> Result<Option<Draining>, AmiError> {
+    match tokio::time::timeout(deadline, close_unbounded(built_config, deadline)).await {
+        Ok(Err(error)) if error.is_shutting_down() => Ok(None),
+        Ok(closed) => closed.map(Some),
+        Err(_) => Err(AmiError::TimedOut {
+            action: "core stop gracefully".to_owned(),
+            deadline,
+        }),
+    }
+}
+
+/// Closes a draining Asterisk again when its shutdown was aborted, or was a restart. Drop the future when the process is gone.
+pub async fn keep_closed(built_config: BuiltConfig) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Ok(ami) = built_config.connect_without_events(POLL_INTERVAL).await {
+            tracing::warn!(
+                "the draining Asterisk takes calls again: closing it, since another node serves"
+            );
+            // It is answered when the last call has ended, or never.
+            let _ = ami.action("Command", &STOP_GRACEFULLY).await;
+        }
+    }
+}
+
+/// Reports whether Asterisk is shutting down, at first and at each change. Drop the future when the process is gone.
+pub async fn watch_shutdown<E>(
+    built_config: BuiltConfig,
+    events: mpsc::Sender<E>,
+    wrap: fn(ShutdownEvent) -> E,
+) {
+    let (mut connection, mut last, mut is_gone) = (None::<Ami>, None, false);
+    loop {
+        let answer = if let Some(ami) = &connection {
+            ami.action("Ping", &[]).await.map(drop)
+        } else {
+            let connected = built_config.connect_without_events(AMI_TIMEOUT).await;
+            connected.map(|ami| connection = Some(ami))
+        };
+        let event = match answer {
+            Ok(()) if std::mem::take(&mut is_gone) => Some(ShutdownEvent::Restarted),
+            Ok(()) => Some(ShutdownEvent::TakesCalls),
+            Err(error) if error.is_shutting_down() => Some(ShutdownEvent::RefusesCalls),
+            Err(AmiError::Lost { .. } | AmiError::Connect { .. }) => {
+                (connection, is_gone) = (None, last.is_some());
+                None
+            }
+            // The sensors judge an Asterisk that hangs.
+            Err(_) => None,
+        };
+        if let Some(event) = event.filter(|event| last.replace(*event) != Some(*event)) {
+            let _ = events.send(wrap(event)).await;
+        }
+        sleep_coalesced(POLL_INTERVAL).await;
+    }
 }
 
 /// How many calls there are.
@@ -104,9 +172,8 @@ async fn close_unbounded(
     let closer = built_config.connect_without_events(deadline).await?;
     let calls = list_calls(&ami).await?;
     spawn_local(async move {
-        let command = [("Command", "core stop gracefully")];
         // It is answered when the last call has ended, or never.
-        let _ = closer.action("Command", &command).await;
+        let _ = closer.action("Command", &STOP_GRACEFULLY).await;
     });
     loop {
         match ami.action("Ping", &[]).await {

@@ -184,6 +184,12 @@ impl Rollout {
             .insert(node.to_owned(), (hash.to_owned(), now));
     }
 
+    /// The peers whose last announcement named `hash`.
+    pub fn verifiers(&self, hash: &str) -> impl Iterator<Item = &str> {
+        let all = self.verified_by.iter();
+        all.filter_map(move |(node, (verified, _))| (verified == hash).then_some(node.as_str()))
+    }
+
     /// The candidate is what runs now.
     pub fn on_applied(&mut self) {
         self.candidate = None;
