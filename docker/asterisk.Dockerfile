@@ -11,7 +11,7 @@ RUN groupadd --system --gid 101 asterisk && useradd --system --uid 101 --gid 101
     && apt-get update \
     && apt-get install --yes --no-install-recommends asterisk \
     && rm -rf /var/lib/apt/lists/* /usr/share/doc /usr/share/man
-# Half of Debian's modules and a fifth of its built-in help, and so a third of the time to start.
+# Without the modules that need a file of their own, and with a fifth of the built-in help, Asterisk starts faster.
 COPY asterisk-modules.conf /etc/asterisk/modules.conf
 COPY --from=documentation /core-en_US.xml /usr/share/asterisk/documentation/core-en_US.xml
 USER 101:101

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use sha2::{Digest as _, Sha256};
 
 use crate::images::{FileContent, Image, ImageFile, ImageSpec, build_image};
 use crate::packages::{self, ASTERISK_CHROOT};
@@ -21,9 +22,9 @@ pub const IMAGE: &str = "localhost/pbx-ha/asterisk:22";
 /// Debian's release that carries Asterisk 22.
 const SUITE: &str = "forky";
 const PREFIX: &str = "asterisk-forky-";
-/// Raised when [`TRIMMED`] or the image's settings change.
+/// Raised when the image's settings change. Its files are in the archive's name by their hash.
 const IMAGE_REVISION: u32 = 6;
-/// The modules that a SIP PBX needs; the Dockerfile installs the same file.
+/// The modules that are left out; the Dockerfile installs the same file.
 const MODULES: &[u8] = include_bytes!("../../docker/asterisk-modules.conf");
 /// The XML documentation that Asterisk reads at every start, and the stylesheet that trims it for the image.
 const DOCUMENTATION: &str = "usr/share/asterisk/documentation/core-en_US.xml";
@@ -98,8 +99,12 @@ pub fn image() -> Result<Image> {
         .file_name()
         .and_then(|name| name.to_str()?.strip_prefix(PREFIX))
         .ok_or_else(|| anyhow!("{} is not named after its version", root.display()))?;
+    let trimmed = TRIMMED.join("\n");
+    let files =
+        Sha256::digest([MODULES, DOCUMENTATION_LEFT.as_bytes(), trimmed.as_bytes()].concat());
+    let files = u32::from_be_bytes([files[0], files[1], files[2], files[3]]);
     let archive = cached(
-        &format!("image-asterisk-{version}-{IMAGE_REVISION}.tar"),
+        &format!("image-asterisk-{version}-{IMAGE_REVISION}-{files:08x}.tar"),
         |scratch| {
             let step = Step::begin(format!("Image of Asterisk {version}"), "5 s");
             let archive = scratch.join("image.tar");

@@ -196,6 +196,13 @@ impl Call {
         Ok(())
     }
 
+    /// Sends a request without a body within the call, as trunks do to see that it still exists.
+    pub fn keep_alive(&self, method: &str) -> Result<()> {
+        let (status, _) = self.ask(method, "")?;
+        ensure!(status == 200, "{method} got {status}");
+        Ok(())
+    }
+
     /// Sends a DTMF digit by SIP INFO.
     pub fn send_dtmf(&self, key: char) -> Result<()> {
         let body = format!("Signal={key}\r\nDuration=160\r\n");

@@ -1,7 +1,7 @@
 //! Modules that the image's modules.conf leaves out, and that a file of the user's configures. Pure.
 //!
-//! The supplied image starts Asterisk with half of its modules. A user who supplies `cdr_pgsql.conf` wants `cdr_pgsql.so` and its dependencies
-//! (`.requires` in Asterisk's source). If the user supplies a modules.conf, nothing is turned on.
+//! The supplied image leaves out the modules that need a file of their own; that of release 0.1.0 leaves out more. A user who supplies `cdr_pgsql.conf` wants
+//! `cdr_pgsql.so` and its dependencies (`.requires` in Asterisk's source). If the user supplies a modules.conf, nothing is turned on.
 
 use super::parser::{self, Line, Statement};
 use super::sources::{Files, Sources};
@@ -9,15 +9,17 @@ use super::sources::{Files, Sources};
 const MODULES: &str = "modules.conf";
 
 /// Each file and the modules that read it. A trailing `*` matches any suffix.
-pub(super) const MODULES_BY_FILE: [(&str, &[&str]); 42] = [
+pub(super) const MODULES_BY_FILE: [(&str, &[&str]); 44] = [
+    ("aeap.conf", &["res_aeap", "res_speech_aeap"]),
     ("alarmreceiver.conf", &["app_alarmreceiver"]),
     ("amd.conf", &["app_amd"]),
     (
         "ari.conf",
         &[
-            "app_stasis",
+            "app_stasis*",
             "res_ari*",
             "res_stasis_answer",
+            "res_stasis_broadcast",
             "res_stasis_device_state",
             "res_stasis_playback",
             "res_stasis_recording",
@@ -76,6 +78,7 @@ pub(super) const MODULES_BY_FILE: [(&str, &[&str]); 42] = [
     ("res_odbc.conf", &["res_odbc*"]),
     ("res_pgsql.conf", &["res_config_pgsql"]),
     ("res_snmp.conf", &["res_snmp"]),
+    ("resolver_unbound.conf", &["res_resolver_unbound"]),
     ("smdi.conf", &["res_smdi"]),
     ("sorcery.conf", &["res_sorcery_realtime"]),
     ("statsd.conf", &["res_statsd"]),
@@ -161,6 +164,8 @@ mod tests {
 
     const IMAGE: &str = include_str!("../../../../../docker/asterisk-modules.conf");
 
+    const FIRST_IMAGE: &str = include_str!("tests/modules-0.1.0.conf");
+
     fn with(supplied: &[&str]) -> String {
         let mut sources = Sources::default();
         sources.files.insert(MODULES.into(), IMAGE.into());
@@ -185,10 +190,25 @@ mod tests {
         assert_eq!(with(&[MODULES, "cdr_odbc.conf"]), IMAGE);
     }
 
+    /// Any other would be missed by somebody who has no way to ask for it but a modules.conf.
+    #[test]
+    fn the_image_leaves_out_only_what_a_file_turns_on() {
+        let all = with(&MODULES_BY_FILE.map(|(file, _)| file));
+        let lines = parser::parse(all.as_bytes());
+        let left_out: Vec<&str> = lines.iter().filter_map(noloaded).collect();
+        let unusable = [
+            "cdr_radius",
+            "cel_radius",
+            "app_voicemail_odbc",
+            "res_stasis_test",
+        ];
+        assert_eq!(left_out, unusable);
+    }
+
     /// A misspelt name would turn nothing on.
     #[test]
-    fn every_module_named_here_is_left_out_by_the_image() {
-        let lines = parser::parse(IMAGE.as_bytes());
+    fn every_module_named_here_is_left_out_by_an_image() {
+        let lines = parser::parse([IMAGE, FIRST_IMAGE].concat().as_bytes());
         let noloaded: Vec<&str> = lines.iter().filter_map(noloaded).collect();
         for name in MODULES_BY_FILE.iter().flat_map(|(_, modules)| *modules) {
             let is_known = noloaded.iter().any(|module| matches_pattern(name, module));
