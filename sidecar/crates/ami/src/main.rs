@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
+use clap::Parser;
 use pbx_ami::config::{AmiConfig, Settings, read_secret};
 use pbx_ami::hub::Account;
 use pbx_ami::queue::Queue;
@@ -14,6 +15,13 @@ use pbx_ami::user::Secret;
 use pbx_ami::{http, spool};
 use serde::Deserialize;
 use tokio::sync::watch;
+
+#[derive(Parser)]
+#[command(name = "pbx-ami", version, about)]
+struct Arguments {
+    /// The hub's YAML file.
+    file: String,
+}
 
 /// The configuration file.
 #[derive(Deserialize)]
@@ -35,7 +43,7 @@ struct Asterisk {
 
 fn main() -> ExitCode {
     pbx_support::log::init_json();
-    match start() {
+    match start(&Arguments::parse().file) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("pbx-ami: {error:#}");
@@ -44,13 +52,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn start() -> anyhow::Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [path] = arguments.as_slice() else {
-        bail!("usage: pbx-ami FILE");
-    };
+fn start(path: &str) -> anyhow::Result<()> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    let file: File = serde_yaml::from_str(&text).with_context(|| path.clone())?;
+    let file: File = serde_yaml::from_str(&text).with_context(|| path.to_owned())?;
     let secret_file = &file.asterisk.secret_file;
     let secret = read_secret(secret_file)
         .with_context(|| format!("asterisk.secretFile: {}", secret_file.display()))?;

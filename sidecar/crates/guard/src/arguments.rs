@@ -19,7 +19,10 @@ pub const USAGE: &str = "\
 usage: pbx-guard pbx --socket PATH [--grace SECONDS] -- ASTERISK [ARGUMENT...]
        pbx-guard sidecar -- SIDECAR [ARGUMENT...]
        pbx-guard install DIRECTORY
-       pbx-guard seed SOURCE DESTINATION [SOURCE DESTINATION...]";
+       pbx-guard seed SOURCE DESTINATION [SOURCE DESTINATION...]
+       pbx-guard --help | --version";
+/// The answer to `--version`.
+const VERSION: &str = concat!("pbx-guard ", env!("CARGO_PKG_VERSION"));
 
 /// The mode to run in.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub enum Mode {
     Install(PathBuf),
     /// Fill empty volumes.
     Seed(Vec<Seed>),
+    /// Print this text, for `--help` or `--version`.
+    Print(&'static str),
 }
 
 /// The faults of a command line.
@@ -82,7 +87,12 @@ pub enum ArgumentsError {
 /// Reads the arguments after the program's name.
 pub fn parse(arguments: &[OsString]) -> Result<Mode, ArgumentsError> {
     let (mode, rest) = arguments.split_first().ok_or(ArgumentsError::Mode)?;
+    let is_help = |argument: &OsString| argument == "--help" || argument == "-h";
+    if is_help(mode) || rest.first().is_some_and(is_help) {
+        return Ok(Mode::Print(USAGE));
+    }
     match mode.to_str() {
+        Some("--version" | "-V") => Ok(Mode::Print(VERSION)),
         Some("pbx") => parse_pbx(rest).map(Mode::Pbx),
         Some("leash") => parse_command("leash", rest).map(Mode::Leash),
         Some("sidecar") => parse_command("sidecar", rest).map(Mode::Sidecar),

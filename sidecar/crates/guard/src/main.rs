@@ -38,6 +38,10 @@ fn run(mode: Mode) -> ExitCode {
             exit_code(install::run(&directory), install::InstallError::reason)
         }
         Mode::Seed(seeds) => exit_code(seeds.iter().try_for_each(seed_volume), SeedError::reason),
+        Mode::Print(text) => {
+            let _ = rustix::io::write(std::io::stdout(), format!("{text}\n").as_bytes());
+            ExitCode::SUCCESS
+        }
     }
 }
 

@@ -1,4 +1,5 @@
 //! The manual's commands work as they are printed.
 
+mod arguments;
 mod curl;
 mod systemd;
