@@ -100,6 +100,7 @@ impl Controller {
             && let Some(verified) =
                 pbx_asterisk::load_other_verified(&self.config.file.asterisk, built.as_ref().ok())
         {
+            self.load_checks.trust_config();
             self.set_initial_config(verified, None);
             return self.on_config_built(built);
         }
@@ -185,11 +186,13 @@ impl Controller {
                 self.supervisor.on_exited(now(), quick_exits);
                 self.sent_condition = None;
                 self.asterisk_config.on_exited(now());
+                self.expect_start();
                 self.switchover.on_exited();
                 self.asterisk
                     .on_exited(&self.config.node, quick_exits, status);
             }
             GuardNote::Idle => {
+                self.expect_start();
                 self.clear_boot();
                 self.supervisor.on_exited(now(), 0);
                 self.sent_condition = None;

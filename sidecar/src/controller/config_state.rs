@@ -14,6 +14,8 @@ use pbx_crds::report::Problem;
 /// The state machine's view of a built configuration. Tests implement it without files.
 pub(super) trait ConfigVersion: Clone {
     fn hash(&self) -> &str;
+    /// Whether its owner wants it in spite of its errors.
+    fn is_accepted(&self) -> bool;
     /// Why Asterisk would refuse a file of this configuration that it accepts in `running`.
     fn new_parse_error(&self, running: &Self) -> Option<String>;
     /// A difference from `running` that needs a restart of Asterisk.
@@ -23,6 +25,10 @@ pub(super) trait ConfigVersion: Clone {
 impl ConfigVersion for BuiltConfig {
     fn hash(&self) -> &str {
         &self.snapshot.hash
+    }
+
+    fn is_accepted(&self) -> bool {
+        self.snapshot.is_accepted
     }
 
     fn new_parse_error(&self, running: &Self) -> Option<String> {
@@ -40,8 +46,10 @@ impl ConfigVersion for BuiltConfig {
 pub(super) enum ConfigAction {
     /// The first configuration is available, so Asterisk may start.
     AllowStart,
-    /// This standby's Asterisk starts again, on trial.
+    /// This standby's Asterisk starts again, on trial: with the candidate, or first with the current files for the baseline.
     StartTrial,
+    /// The start for the baseline is over.
+    EndBaseline,
     /// The trial passed: announce that to the other nodes, which are waiting for it.
     Accept,
     /// The trial or reload failed, and the previous configuration is current again.
@@ -69,6 +77,8 @@ pub(super) struct ConfigState<C = BuiltConfig> {
     rollout: Rollout,
     is_reloading: bool,
     problem: Option<Problem>,
+    /// Why the last trial or reload failed. It is the problem again whenever the same files are built.
+    rejection: Option<Problem>,
     /// The active to which the current configuration was last announced, and when.
     last_announced: Option<(Seat, BootTime)>,
 }
@@ -84,6 +94,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             rollout: Rollout::default(),
             is_reloading: false,
             problem: None,
+            rejection: None,
             last_announced: None,
         }
     }
@@ -104,6 +115,11 @@ impl<C: ConfigVersion> ConfigState<C> {
     pub(super) fn settled(&self) -> Option<&C> {
         let is_settled = !self.is_on_trial() && !self.is_reloading;
         self.current.as_ref().filter(|_| is_settled)
+    }
+
+    /// The configuration to which a failed trial or reload returns.
+    pub(super) fn previous(&self) -> Option<&C> {
+        self.previous.as_ref()
     }
 
     /// The previous and the current configuration, during a standby's trial.
@@ -170,6 +186,12 @@ impl<C: ConfigVersion> ConfigState<C> {
         }
         tracing::info!(hash, running, "the configuration has changed");
         self.rollout.on_files(now, hash, running);
+        let was_accepted = self.candidate.as_ref().is_some_and(C::is_accepted);
+        if built.is_accepted() && !was_accepted {
+            self.rollout.forget_rejection();
+        } else if self.rollout.is_rejected(hash) {
+            self.problem.clone_from(&self.rejection);
+        }
         self.candidate = Some(built);
         None
     }
@@ -247,6 +269,13 @@ impl<C: ConfigVersion> ConfigState<C> {
             None => {}
         }
         match self.rollout.on_tick(now, state) {
+            Some(RolloutAction::StartBaseline) => {
+                tracing::info!(
+                    "this standby starts with the current configuration, to compare the new one with it"
+                );
+                Some(ConfigAction::StartTrial)
+            }
+            Some(RolloutAction::EndBaseline) => Some(ConfigAction::EndBaseline),
             Some(RolloutAction::StartTrial) => {
                 let candidate = self.candidate.clone()?;
                 let hash = candidate.hash();
@@ -348,7 +377,8 @@ impl<C: ConfigVersion> ConfigState<C> {
             "{why}; see Asterisk's log on {}, and mend the files",
             self.node
         );
-        self.problem = Some(rejected(hash, &why));
+        self.rejection = Some(rejected(hash, &why));
+        self.problem.clone_from(&self.rejection);
         self.rollout.on_failed();
         true
     }
@@ -391,13 +421,17 @@ mod tests {
     const STANDBY: RolloutInputs = RolloutInputs::STANDBY;
     const ACTIVE: RolloutInputs = RolloutInputs::ACTIVE;
 
-    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start.
+    /// A configuration by its name; `!` at the end: a file is refused, `^`: it needs a start, `+`: it is accepted.
     #[derive(Clone, Debug, PartialEq, Eq)]
     struct FakeConfig(&'static str);
 
     impl ConfigVersion for FakeConfig {
         fn hash(&self) -> &str {
-            self.0
+            self.0.trim_end_matches('+')
+        }
+
+        fn is_accepted(&self) -> bool {
+            self.0.ends_with('+')
         }
 
         fn new_parse_error(&self, _running: &Self) -> Option<String> {
@@ -501,6 +535,20 @@ mod tests {
         configs.on_built(at(1), FakeConfig("new"));
         configs.on_peer_verified(at(31), "pbx-b", "new");
         assert_eq!(configs.on_tick(at(31), ACTIVE, None), None);
+    }
+
+    #[test]
+    fn rejected_files_stay_reported_until_their_owner_accepts_them() {
+        let mut configs = reloading();
+        configs.on_reload_finished(&ReloadOutcome::Refused("no such thing".into()), true);
+        configs.on_built(at(1), FakeConfig("new"));
+        assert_eq!(reason(&configs), Some("ConfigRejected"));
+        configs.on_built(at(2), FakeConfig("new+"));
+        assert_eq!(configs.problem(), None);
+        assert_eq!(
+            configs.on_tick(at(2), ACTIVE, None),
+            Some(ConfigAction::Reload)
+        );
     }
 
     #[test]

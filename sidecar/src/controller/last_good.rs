@@ -38,7 +38,7 @@ pub struct LastGood {
 pub struct FallbackConfig {
     /// Its origin, worded as the end of a message.
     from: String,
-    built_config: BuiltConfig,
+    pub(super) built_config: BuiltConfig,
 }
 
 impl LastGood {
@@ -70,31 +70,11 @@ impl Controller {
 
     fn fetch_from_peers(&mut self, wait: Duration) {
         self.channels.last_good.is_fetching = true;
-        let (fetch_requests, task_events) = (
-            self.channels.last_good.fetch_requests.clone(),
-            self.task_events.clone(),
-        );
-        let (config, names) = (self.config.clone(), self.config.names.clone());
+        let (config, task_events) = (self.config.clone(), self.task_events.clone());
+        let of_peers = self.config_of_peers();
         spawn_local(async move {
             sleep(wait).await;
-            let (reply, answer) = oneshot::channel();
-            let _ = fetch_requests.send(reply).await;
-            let fallback = match answer.await {
-                Ok(Some((seat, bundle))) => {
-                    let unpacked = unpack_received(&config.file.asterisk, bundle).await;
-                    unpacked
-                        .inspect_err(|error: &ConfigError| {
-                            tracing::warn!(seat, %error, "a peer's configuration cannot be used");
-                        })
-                        .ok()
-                        .map(|built_config| FallbackConfig {
-                            from: format!("of {}", names[seat]),
-                            built_config,
-                        })
-                }
-                _ => None,
-            };
-            let fallback = match fallback {
+            let fallback = match of_peers.await {
                 None if config.resource_namespace().is_some() => saved(&config).await,
                 fallback => fallback,
             };
@@ -102,6 +82,25 @@ impl Controller {
                 .send(TaskEvent::LastGood(fallback.map(Box::new)))
                 .await;
         });
+    }
+
+    /// Fetches the configuration of the first peer that offers one.
+    pub(super) fn config_of_peers(&self) -> impl Future<Output = Option<FallbackConfig>> + use<> {
+        let fetch_requests = self.channels.last_good.fetch_requests.clone();
+        let config = self.config.clone();
+        async move {
+            let (reply, answer) = oneshot::channel();
+            let _ = fetch_requests.send(reply).await;
+            let (seat, bundle) = answer.await.ok()??;
+            let unpacked = unpack_received(&config.file.asterisk, bundle).await;
+            let unpacked = unpacked.inspect_err(|error: &ConfigError| {
+                tracing::warn!(seat, %error, "a peer's configuration cannot be used");
+            });
+            Some(FallbackConfig {
+                from: format!("of {}", config.names[seat]),
+                built_config: unpacked.ok()?,
+            })
+        }
     }
 
     /// Handles the result of the search for a last good configuration.
@@ -135,6 +134,7 @@ impl Controller {
                         self.config.node, fallback.from
                     ),
                 };
+                self.load_checks.trust_config();
                 self.set_initial_config(fallback.built_config, Some(problem));
             }
             (None, Some(invalid_local)) => self.set_initial_config(invalid_local, None),
@@ -145,7 +145,8 @@ impl Controller {
     /// The running configuration, if Asterisk lacks no transport or module and refuses none of the files.
     pub(super) fn good_configuration(&self) -> Option<&BuiltConfig> {
         let is_good = self.supervisor.phase() == Phase::Booted
-            && self.serving.sip_readiness() == SipReadiness::Complete;
+            && self.serving.sip_readiness() == SipReadiness::Complete
+            && self.load_checks.is_config_trusted();
         let built_config = self.asterisk_config.settled().filter(|_| is_good)?;
         built_config
             .snapshot

@@ -3,7 +3,7 @@
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
 //! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`shutdown`];
-//! - its configuration: [`config_state`], [`reload`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
+//! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
 //! - the API server: [`api_watch`], [`settings`], [`detour`];
@@ -28,6 +28,7 @@ mod hooks;
 mod job_completion;
 mod last_good;
 mod last_good_writer;
+mod load_checks;
 mod manual_requests;
 mod notices;
 mod publish;
@@ -80,6 +81,7 @@ use self::graceful_stop::GracefulStop;
 use self::health_monitor::HealthState;
 pub use self::last_good::{FallbackConfig, LastGood};
 use self::last_good_writer::LastGoodWriter;
+use self::load_checks::LoadChecks;
 use self::manual_requests::ManualRequests;
 pub use self::publish::initial_report;
 use self::serving::ServingState;
@@ -128,6 +130,8 @@ pub enum TaskEvent {
     Booted(BootedAsterisk),
     /// Asterisk's transports and modules after a reload.
     InventoryRead(Option<Inventory>),
+    /// A check of the files that Asterisk has loaded is done.
+    LoadChecked(Box<load_checks::LoadEvent>),
     /// The fault, if any, of the files that this standby's Asterisk started with.
     TrialChecked(Option<String>),
     /// The history read from the resource's status.
@@ -214,6 +218,7 @@ pub struct Controller {
     lockout: Lockout,
     /// The configurations of Asterisk.
     asterisk_config: ConfigState,
+    load_checks: LoadChecks,
     asterisk: AsteriskLifecycle,
     asterisk_writes: AsteriskWrites,
     /// The epoch this node serves under.
@@ -289,6 +294,7 @@ impl Controller {
             drills: Drills::default(),
             last_good_writer: LastGoodWriter::default(),
             asterisk_config: ConfigState::new(&config.node),
+            load_checks: LoadChecks::default(),
             asterisk: AsteriskLifecycle::default(),
             asterisk_writes: AsteriskWrites::default(),
             detour: detour::open(objects.as_ref(), &config, &channels),
@@ -493,7 +499,7 @@ impl Controller {
             TaskEvent::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
             TaskEvent::Booted(booted) => {
                 self.record_boot();
-                self.check_trial(&booted);
+                self.check_start(&booted);
                 self.on_inventory(booted.inventory.clone());
                 self.asterisk.on_booted(booted);
                 self.supervisor.on_booted();
@@ -504,7 +510,8 @@ impl Controller {
                 self.on_ports(None);
             }
             TaskEvent::InventoryRead(inventory) => self.on_inventory(inventory),
-            TaskEvent::TrialChecked(fault) => self.serving.on_trial_checked(fault),
+            TaskEvent::LoadChecked(event) => self.on_load_event(*event),
+            TaskEvent::TrialChecked(fault) => self.on_trial_checked(fault),
             TaskEvent::History(ledger) => {
                 if self.history.merge(&ledger) {
                     self.update_ledger_metrics();
@@ -572,6 +579,7 @@ impl Controller {
             && !self.graceful_stop.refuses_calls()
             && self.is_network_ready()
             && !self.asterisk_config.is_on_trial()
+            && !self.load_checks.is_asking_peers()
     }
 
     fn other_seats(&self) -> Vec<Seat> {

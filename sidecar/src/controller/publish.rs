@@ -90,10 +90,7 @@ impl Controller {
         let switchover = self.switchover_status();
         let has_asterisk = !self.config.file.vote_only;
         let serving = self.serving_problem().filter(|_| has_asterisk);
-        let ignored = self
-            .asterisk_config
-            .current()
-            .and_then(|built_config| built_config.snapshot.problem());
+        let ignored = self.ignored_problem();
         let not_saved = self.last_good_problem();
         let mut replication = self.channels.replication.borrow().status(now());
         replication.retain(|_| has_asterisk);

@@ -6,7 +6,7 @@ use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT};
+use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT, trial};
 use pbx_core::Seat;
 use pbx_crds::switchover::SwitchoverStrategy;
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,7 @@ impl Controller {
 
     /// Runs the rollout step that is due.
     pub(super) fn tick_rollout(&mut self) {
+        self.tick_first_config();
         self.announce_config();
         let state = self.rollout_state();
         let action = self
@@ -84,12 +85,19 @@ impl Controller {
             .unwrap_or(&built_config)
             .clone();
         self.update_sensor_reloading(true);
+        built_config.snapshot.log_channel().mark_load();
+        let check = self.check_reload(&booted, &before, &built_config);
         let task_events = self.task_events.clone();
         spawn_local(async move {
             let reload = built_config.reload_all(&before);
             let outcome = match tokio::time::timeout(RELOAD_TIMEOUT, reload).await {
                 Ok(ReloadOutcome::Read) => {
+                    let new_errors = check.await;
                     let refused = built_config.refused_trunks(&booted, &before).await;
+                    // A standby has judged all other errors.
+                    let refused = refused.and_then(|fault| {
+                        trial::refusal(&built_config.snapshot, &new_errors, Some(fault))
+                    });
                     refused.map_or(ReloadOutcome::Read, ReloadOutcome::Refused)
                 }
                 Ok(outcome) => outcome,
@@ -100,7 +108,7 @@ impl Controller {
     }
 
     /// Asterisk reads the present configuration from now on: as an active, or as a standby.
-    fn link_config(&mut self, is_active: bool) {
+    pub(super) fn link_config(&mut self, is_active: bool) {
         if let Some(built_config) = self.asterisk_config.current() {
             built_config.link(is_active);
         }
@@ -123,9 +131,15 @@ impl Controller {
         let has_no_sip = self.serving.sip_readiness() == SipReadiness::NoSip;
         let is_trial_check_pending =
             self.asterisk_config.on_trial().is_some() && self.serving.is_trial_check_pending();
+        let (is_active, is_cold) = (self.active_epoch.is_some(), self.supervisor.is_cold());
+        // A cold standby's Asterisk is being stopped after a trial.
+        let is_wanted = is_active || !is_cold || self.asterisk_config.is_on_trial();
         RolloutInputs {
-            is_active: self.active_epoch.is_some(),
-            is_booted: phase == Phase::Booted && !is_trial_check_pending,
+            is_active,
+            is_booted: phase == Phase::Booted
+                && is_wanted
+                && !is_trial_check_pending
+                && !self.load_checks.is_pending(),
             is_stopped: phase == Phase::Stopped
                 && (self.supervisor.is_cold() || !self.asterisk.is_viable()),
             is_unhealthy: self.health.assessment.status.level
@@ -135,7 +149,9 @@ impl Controller {
             is_busy: self.switchover.is_busy()
                 || self.shutdown.is_started()
                 || self.graceful_stop.refuses_calls()
-                || self.asterisk_config.is_reloading(),
+                || self.asterisk_config.is_reloading()
+                || self.load_checks.is_asking_peers(),
+            lacks_baseline: (is_cold || phase == Phase::Booted) && !self.has_baseline(),
             standbys_before: if has_no_sip {
                 0
             } else {
@@ -156,8 +172,14 @@ impl Controller {
                 self.serving.begin_trial();
                 self.restart_standby();
             }
+            Some(ConfigAction::EndBaseline) => {
+                if self.supervisor.is_cold() {
+                    self.send(ToCore::StopStandby);
+                }
+            }
             Some(ConfigAction::Accept) => {
                 tracing::info!("the new configuration passed its trial on this standby");
+                self.load_checks.trust_config();
                 self.announce_config();
                 if self.supervisor.is_cold() {
                     self.send(ToCore::StopStandby);
@@ -188,7 +210,7 @@ impl Controller {
     }
 
     /// Restarts the standby's Asterisk with the linked configuration.
-    fn restart_standby(&mut self) {
+    pub(super) fn restart_standby(&mut self) {
         match self.supervisor.phase() {
             Phase::Stopped if self.supervisor.is_cold() => self.send(ToCore::StartStandby),
             // The supervisor starts Asterisk when that is allowed.
@@ -205,7 +227,8 @@ impl Controller {
         };
         // A configuration with which Asterisk answers no SIP is not proven, however long it runs.
         let is_working = (self.supervisor.phase() == Phase::Booted || self.supervisor.is_cold())
-            && self.serving.sip_readiness() != SipReadiness::NoSip;
+            && self.serving.sip_readiness() != SipReadiness::NoSip
+            && self.load_checks.is_config_trusted();
         let Some(config_hash) = self
             .asterisk_config
             .due_announcement(now(), active, is_working)

@@ -1,7 +1,7 @@
 //! Polls for changed files of the user: a mounted ConfigMap that kubelet swapped, or what an administrator edited on a host.
 //!
 //! Names, sizes and mtimes are polled every few seconds. A snapshot is built only after they have changed and then been stable for a second, so that
-//! no half-written file is used. The snapshot in use is polled too, for files that were written after it was built.
+//! no half-written file is used. The snapshot in use is polled too, for files that were written after it was built, and Asterisk's log beside it is kept small.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,6 +67,8 @@ pub async fn watch_snapshot<E>(
     loop {
         let current = snapshot.borrow_and_update().clone();
         if let Some(current) = current {
+            let log = current.log_channel();
+            let _ = spawn_blocking(move || log.trim()).await;
             let found = scan(&current.copies()).await;
             if found != known {
                 known.clone_from(&found);

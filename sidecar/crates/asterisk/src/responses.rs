@@ -231,6 +231,13 @@ pub fn modules(lines: &[String], running: bool) -> BTreeSet<String> {
     lines.iter().filter_map(module).collect()
 }
 
+/// The names in `core show applications`, in lower case: `   Dial: Attempt to connect to another device`.
+pub fn applications(lines: &[String]) -> BTreeSet<String> {
+    let names = lines.iter().filter_map(|line| line.split_once(':'));
+    let names = names.map(|(name, _)| name.trim().to_ascii_lowercase());
+    names.collect()
+}
+
 /// A line of `core show taskprocessors`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskProcessor {

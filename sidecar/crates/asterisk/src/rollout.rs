@@ -9,6 +9,9 @@
 //!     └──────────────► Waiting ──► reload ──► Settled            (or hands over, and tries it as a standby)
 //! ```
 //!
+//! A trial compares Asterisk's errors with those of a start with the current files, the *baseline*. A standby that has seen no such start (it is
+//! cold, or its sidecar has restarted) makes one first.
+//!
 //! So a configuration reaches a working active only after a standby has run it successfully. Standbys try it in seat order, so that one remains able
 //! to take over: the next starts when another has succeeded or used up its turn.
 
@@ -50,6 +53,8 @@ pub struct RolloutInputs {
     pub has_no_sip: bool,
     /// A move is under way, or the node is shutting down.
     pub is_busy: bool,
+    /// Asterisk could start with the current files, and what it logs then is not known.
+    pub lacks_baseline: bool,
     /// Number of standbys with a lower seat, in any state.
     pub standbys_before: u32,
 }
@@ -64,6 +69,7 @@ impl RolloutInputs {
         is_unhealthy: false,
         has_no_sip: false,
         is_busy: false,
+        lacks_baseline: false,
         standbys_before: 0,
     };
     /// A healthy active.
@@ -76,6 +82,10 @@ impl RolloutInputs {
 /// The next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RolloutAction {
+    /// Start the standby's Asterisk with the current configuration, for the baseline.
+    StartBaseline,
+    /// That start is over, however it went.
+    EndBaseline,
     /// Start the standby's Asterisk with the candidate.
     StartTrial,
     /// The candidate is proven here: keep it.
@@ -151,6 +161,8 @@ pub struct Rollout {
     candidate: Option<String>,
     rejected: Option<String>,
     trial: Option<Trial>,
+    /// A start for the baseline is made once for each candidate, since it may fail.
+    has_tried_baseline: bool,
     waiting_since: Option<BootTime>,
     applied_at: Option<BootTime>,
     verified_by: BTreeMap<String, (String, BootTime)>,
@@ -158,6 +170,7 @@ pub struct Rollout {
 
 #[derive(Clone, Copy, Debug)]
 struct Trial {
+    is_baseline: bool,
     until: BootTime,
     /// The previous Asterisk has exited, so a running one uses the candidate.
     has_restarted: bool,
@@ -174,8 +187,19 @@ impl Rollout {
         if self.candidate.as_deref() != Some(hash) {
             self.waiting_since = is_new.then_some(now);
             self.applied_at = None;
+            self.has_tried_baseline = false;
         }
         self.candidate = is_new.then(|| hash.to_owned());
+    }
+
+    /// Whether `hash` has failed here, and is not tried again.
+    pub fn is_rejected(&self, hash: &str) -> bool {
+        self.rejected.as_deref() == Some(hash)
+    }
+
+    /// The owner has accepted the files, so they get another trial.
+    pub fn forget_rejection(&mut self) {
+        self.rejected = None;
     }
 
     /// A peer announced that it runs `hash` successfully.
@@ -234,7 +258,7 @@ impl Rollout {
             return verdict;
         }
         let candidate = self.candidate.as_deref()?;
-        if state.is_busy || self.rejected.as_deref() == Some(candidate) {
+        if state.is_busy || self.is_rejected(candidate) {
             return None;
         }
         if !state.is_active {
@@ -242,12 +266,19 @@ impl Rollout {
             if !may_try {
                 return None;
             }
+            let is_baseline = state.lacks_baseline && !self.has_tried_baseline;
+            self.has_tried_baseline = true;
             self.trial = Some(Trial {
+                is_baseline,
                 until: now.after(TRIAL_TIMEOUT),
                 has_restarted: state.is_stopped,
                 booted_at: None,
             });
-            return Some(RolloutAction::StartTrial);
+            return Some(if is_baseline {
+                RolloutAction::StartBaseline
+            } else {
+                RolloutAction::StartTrial
+            });
         }
         if state.has_no_sip {
             return Some(RolloutAction::UseAtNextStart);
@@ -287,6 +318,9 @@ impl Rollout {
 impl Trial {
     fn evaluate(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
         let is_new_process = state.is_booted && self.has_restarted;
+        if self.is_baseline {
+            return (is_new_process || now >= self.until).then_some(RolloutAction::EndBaseline);
+        }
         if is_new_process && self.booted_at.is_none() && now < self.until {
             self.booted_at = Some(now);
             self.until = self.until.max(now.after(TRIAL_STABLE_TIME));
@@ -346,6 +380,30 @@ mod tests {
         assert_eq!(rollout.on_tick(at(4), STANDBY), Some(RolloutAction::Accept));
         rollout.on_applied();
         assert_eq!(rollout.on_tick(at(5), STANDBY), None);
+    }
+
+    #[test]
+    fn a_standby_without_a_baseline_starts_with_the_current_files_first_and_only_once() {
+        let cold = RolloutInputs {
+            is_stopped: true,
+            lacks_baseline: true,
+            ..DOWN
+        };
+        let mut rollout = with_new();
+        assert_eq!(
+            rollout.on_tick(NOW, cold),
+            Some(RolloutAction::StartBaseline)
+        );
+        assert!(rollout.is_on_trial());
+        rollout.on_exited(at(1));
+        assert_eq!(
+            rollout.on_tick(at(1), cold),
+            Some(RolloutAction::EndBaseline)
+        );
+        assert_eq!(
+            rollout.on_tick(at(1), cold),
+            Some(RolloutAction::StartTrial)
+        );
     }
 
     #[test]

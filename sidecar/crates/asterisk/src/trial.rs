@@ -1,14 +1,48 @@
-//! Checks that an Asterisk started with changed files has their contexts and endpoints, and still runs the modules that it ran before.
+//! Checks that an Asterisk started with changed files has their contexts and endpoints, still runs the modules that it ran before, and logs no
+//! errors in them that it did not log before.
 //!
 //! Asterisk starts with almost any files: it skips an endpoint with a misspelt option, a module that cannot read its file declines to load, and only
 //! the log says so.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
 
 use super::ami_client::{Ami, AmiError};
-use super::config::ExpectedObjects;
+use super::config::{ACCEPT_FILE, ExpectedObjects, LoadReport, Snapshot, summarize};
 use super::responses::{self, QueryError};
 use super::sip_readiness::{Inventory, join_names};
+
+/// Asterisk writes its log on a thread of its own, which may lag behind the end of a start or reload.
+const LOG_DELAY: Duration = Duration::from_millis(300);
+
+/// What Asterisk, which has just started or reloaded, made of `snapshot`.
+pub async fn load_report(ami: &Ami, snapshot: Snapshot, user_dirs: Vec<PathBuf>) -> LoadReport {
+    tokio::time::sleep(LOG_DELAY).await;
+    let listed = ami.command("core show applications").await;
+    let applications = listed.ok().map(|lines| responses::applications(&lines));
+    let applications = applications.filter(|names| !names.is_empty());
+    let read = move || LoadReport::read(&snapshot, &user_dirs, applications.as_ref());
+    let report = tokio::task::spawn_blocking(read).await;
+    report.expect("reading a log does not panic")
+}
+
+/// Why `snapshot` is refused, from its new errors and what Asterisk lacks of it; `None` if there is nothing, or its owner has accepted it.
+pub fn refusal(
+    snapshot: &Snapshot,
+    new_errors: &[String],
+    fault: Option<String>,
+) -> Option<String> {
+    let errors = (!new_errors.is_empty()).then(|| summarize(new_errors));
+    let reasons: Vec<String> = errors.into_iter().chain(fault).collect();
+    (!reasons.is_empty() && !snapshot.is_accepted).then(|| {
+        format!(
+            "{} (to apply it all the same, add a file {ACCEPT_FILE} with the text {} to your files)",
+            reasons.join("; "),
+            snapshot.hash
+        )
+    })
+}
 
 /// A message saying what is wrong with the files, if anything.
 pub async fn fault(
@@ -53,7 +87,7 @@ pub async fn fault(
     let missing: Vec<String> = expected.endpoints.difference(&loaded).cloned().collect();
     Ok((!missing.is_empty()).then(|| {
         format!(
-            "Asterisk refuses the endpoints {} of pjsip.conf: its log names the option at fault",
+            "Asterisk refuses the endpoints {} of pjsip.conf",
             join_names(&missing)
         )
     }))
@@ -69,8 +103,6 @@ async fn endpoints(ami: &Ami) -> Result<BTreeSet<String>, QueryError> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::ami_client::FakeManager;
     use super::*;
 

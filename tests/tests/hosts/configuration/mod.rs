@@ -1,7 +1,9 @@
 //! Changes of Asterisk's configuration.
 
 mod declined_modules;
+mod file_actions;
 mod image_modules;
+mod load_errors;
 mod overwritten;
 mod reloads;
 mod samples;

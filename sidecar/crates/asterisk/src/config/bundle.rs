@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ari::AriEndpoint;
 use super::error::ConfigError;
+use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
 use super::snapshot::{self, Analysis, Snapshot};
 use super::sources::{self, Files};
@@ -112,6 +113,11 @@ pub fn unpack(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
         invalid_files: Vec::new(),
         ari_endpoint: bundle.ari_endpoint,
     };
+    let created = LogChannel::new(out_dir).create();
+    created.map_err(|source| ConfigError::Write {
+        path: out_dir.to_owned(),
+        source,
+    })?;
     snapshot::write(role_files, analysis, out_dir)
 }
 

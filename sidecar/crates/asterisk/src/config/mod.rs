@@ -21,11 +21,13 @@
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
-//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot), `error.rs`.
+//! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
+//! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `error.rs`.
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
+mod applications;
 mod ari;
 mod bundle;
 mod configured_modules;
@@ -37,6 +39,9 @@ mod extconfig;
 mod hep;
 mod ignored_settings;
 mod invalid_files;
+mod load_errors;
+mod load_report;
+mod log_channel;
 mod media_address;
 mod overrides;
 mod overwritten;
@@ -68,12 +73,14 @@ pub use drain_check::drain_blocker;
 pub use error::ConfigError;
 pub use expected::{ExpectedObjects, expected_objects};
 pub use hep::{HEP_PORT, capture_server};
+pub use load_report::LoadReport;
+pub use log_channel::LogChannel;
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_ENDPOINT};
 pub use queue_log::QueueLogSettings;
 pub(crate) use queue_log::pause_file;
 pub use restart::{RestartReason, needs_restart};
 use run_user::RunUser;
-pub use snapshot::{Snapshot, activate};
+pub use snapshot::{Snapshot, activate, summarize};
 pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;
 pub use transports::Transport;
@@ -82,6 +89,9 @@ pub use trunks::Trunks;
 pub(crate) use trunks_static::{StaticAors, has_aors_in_database, static_aors};
 pub use verified::{load_other_verified, record_verified};
 pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
+
+/// The user's file that lists the hashes of configurations to apply in spite of their errors. It is no part of a snapshot, so it changes no hash.
+pub const ACCEPT_FILE: &str = "pbx-ha-accept";
 
 /// Directories and options for building a snapshot.
 #[derive(Debug, Clone)]
@@ -111,6 +121,7 @@ pub struct BuildInputs {
 pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let mut sources = sources::read(&inputs.defaults_dir, &inputs.user_dirs)?;
+    let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
     path_rewrite::rewrite_paths(&mut sources, &config_dir);
     let samples = sample_filter::remove(&mut sources);
     if !samples.is_empty() {
@@ -128,6 +139,8 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let mut warnings = overrides::overlay(&mut sources, &settings)?;
     warnings.extend(run_user.warning());
     queue_log::overlay(&mut sources.files, &settings.config_dir)?;
+    let log = LogChannel::new(&inputs.out_dir);
+    log.overlay(&mut sources.files);
     hep::overlay(&mut sources.files);
     warnings.extend(media_address::overlay(&mut sources.files, &inputs.vips));
     if inputs.has_voicemail_folder {
@@ -149,11 +162,16 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let ari_endpoint = contacts::ari_endpoint(&files, ari);
     let role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     ami_secret(&inputs.out_dir)?;
-    let secrets = [
-        settings.secret_file.clone(),
-        secret::ari_path(&inputs.out_dir),
+    let ari_secret = secret::ari_path(&inputs.out_dir);
+    let shared = [
+        &settings.secret_file,
+        &ari_secret,
+        &log.paths[0],
+        &log.paths[1],
     ];
-    let granted = run_user.grant_access(&inputs.out_dir, &secrets.each_ref().map(PathBuf::as_path));
+    let granted = log
+        .create()
+        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared.map(PathBuf::as_path)));
     granted.map_err(|source| ConfigError::Write {
         path: inputs.out_dir.clone(),
         source,
@@ -164,7 +182,9 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
         invalid_files,
         ari_endpoint,
     };
-    snapshot::write(role_files, analysis, &inputs.out_dir)
+    let mut snapshot = snapshot::write(role_files, analysis, &inputs.out_dir)?;
+    snapshot.is_accepted = memchr::memmem::find(&accepted, snapshot.hash.as_bytes()).is_some();
+    Ok(snapshot)
 }
 
 /// The user's files by their names, as they were written: for an archive.

@@ -28,6 +28,10 @@ impl Checksums {
         });
         Self(checksums.collect())
     }
+
+    pub(super) fn of_file(&self, path: &Path) -> Option<u64> {
+        self.0.get(path).copied()
+    }
 }
 
 fn checksum(bytes: &[u8]) -> u64 {

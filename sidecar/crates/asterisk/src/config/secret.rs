@@ -43,9 +43,10 @@ fn load_or_generate_for_ami(out_dir: &Path) -> Result<String, ConfigError> {
     let path = ami_path(out_dir);
     match fs::read_to_string(&path) {
         Ok(text) => {
+            // When AMI's `UpdateConfig` saves manager.conf, it writes this include too, with comments.
             if let Some(secret) = text
-                .trim_end()
-                .strip_prefix(PREFIX)
+                .lines()
+                .find_map(|line| line.trim_end().strip_prefix(PREFIX))
                 .filter(|secret| secret.len() == 2 * SECRET_BYTES)
             {
                 return Ok(secret.to_owned());

@@ -1,5 +1,8 @@
-//! Snapshots on disk: `<hash>/active` and `<hash>/standby` side by side, and the link `current`,
+//! Snapshots on disk: `current-<hash>/active` and `current-<hash>/standby` side by side, and the link `current`,
 //! which Asterisk reads, to one of them.
+//!
+//! The folder's name begins with the link's, since AMI's actions on files take only a file whose real path begins with the text of `astetcdir`
+//! (`is_restricted_file` in main/manager.c). Nothing else beside the snapshots may have such a name. Release 0.1.0 named the folder `<hash>`.
 //!
 //! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. Asterisk modifies some files in place (`dialplan
 //! save`, `UpdateConfig`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
@@ -7,15 +10,15 @@
 //! modifications.
 //!
 //! Three are kept: the one in use, the one before it (the link `before`), and the newest. The volume
-//! in a pod is sized for that, so room is made before a new one is written. Files are readable for the owner and the group (scripts executable too):
+//! in a pod is sized for that, so room is made before a new one is written. Files are open to the owner and the group (see `mode_of`):
 //! `out_dir` must carry Asterisk's group with the set-group-id bit (an emptyDir with `fsGroup` does), or belong to Asterisk's user.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::fs;
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, symlink};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -28,6 +31,7 @@ use super::ari::AriEndpoint;
 use super::contacts::ContactPlan;
 use super::error::ConfigError;
 use super::invalid_files::InvalidFile;
+use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
 use super::sources::Files;
 use super::transports::Transport;
@@ -38,6 +42,8 @@ use super::voicemail::ConfiguredPins;
 const HASH_DIGITS: usize = 12;
 /// The link that Asterisk reads through.
 const CURRENT: &str = "current";
+/// How the name of a snapshot's folder begins.
+const FOLDER_PREFIX: &str = "current-";
 /// The link to the previous snapshot, which is restored if the new one is rejected.
 const PREVIOUS: &str = "before";
 /// Suffix of a snapshot that is still being written.
@@ -68,6 +74,8 @@ pub struct Snapshot {
     pub warnings: Vec<String>,
     /// Files that Asterisk refuses.
     pub invalid_files: Vec<InvalidFile>,
+    /// The owner wants it applied in spite of the errors that Asterisk finds in it.
+    pub is_accepted: bool,
     /// The user's files as a tar.gz; none for a snapshot received from a peer.
     pub sources: Option<Arc<[u8]>>,
     /// The mailboxes' PINs, if Asterisk saves changed ones in the spool.
@@ -100,24 +108,45 @@ impl Snapshot {
 
     /// The warnings as a problem for the status; `None` if there are none.
     pub fn problem(&self) -> Option<Problem> {
-        let shown = &self.warnings[..self.warnings.len().min(MAX_WARNINGS_SHOWN)];
-        let mut message = shown.join("; ");
-        let more = self.warnings.len() - shown.len();
-        if more > 0 {
-            let _ = write!(message, "; and {more} more, which the log names");
-        }
+        self.problem_with(&[])
+    }
+
+    /// Like [`Self::problem`], with `more` warnings.
+    pub fn problem_with(&self, more: &[String]) -> Option<Problem> {
+        let message = summarize(&[&self.warnings[..], more].concat());
         (!message.is_empty()).then(|| Problem {
             reason: CONFIG_IGNORED.into(),
             message,
         })
     }
+
+    /// The log of the Asterisk that reads it.
+    pub fn log_channel(&self) -> LogChannel {
+        LogChannel::new(self.path.parent().unwrap_or(&self.path))
+    }
+}
+
+/// The first few of `messages`, as one for the status.
+pub fn summarize(messages: &[String]) -> String {
+    let shown = &messages[..messages.len().min(MAX_WARNINGS_SHOWN)];
+    let mut summary = shown.join("; ");
+    let more = messages.len() - shown.len();
+    if more > 0 {
+        let _ = write!(summary, "; and {more} more, which the log names");
+    }
+    summary
+}
+
+pub(super) fn folder_name(hash: &str) -> String {
+    format!("{FOLDER_PREFIX}{hash}")
 }
 
 /// Lets Asterisk read this snapshot, with or without its trunks: one rename of one link. Asterisk
 /// notices at its next reload or start. Setting what is set already changes nothing.
 pub fn activate(snapshot: &Snapshot, is_active: bool) -> io::Result<()> {
     let variant = if is_active { ACTIVE } else { STANDBY };
-    let target = Path::new(&snapshot.hash).join(variant);
+    let folder = Path::new(snapshot.path.file_name().unwrap_or_default());
+    let target = folder.join(variant);
     let current = fs::read_link(&snapshot.config_dir).ok();
     if current.as_ref() == Some(&target) {
         return Ok(());
@@ -125,7 +154,7 @@ pub fn activate(snapshot: &Snapshot, is_active: bool) -> io::Result<()> {
     // Fail if the snapshot was removed to make room for a newer one: the link would dangle.
     fs::metadata(snapshot.path.join(variant))?;
     let before = current.as_deref().and_then(Path::parent);
-    if let Some(before) = before.filter(|before| *before != Path::new(&snapshot.hash)) {
+    if let Some(before) = before.filter(|before| *before != folder) {
         set_link(&snapshot.config_dir.with_file_name(PREVIOUS), before)?;
     }
     set_link(&snapshot.config_dir, &target)
@@ -137,7 +166,7 @@ pub(crate) fn is_linked_to_standby(config_dir: &Path) -> bool {
 }
 
 fn set_link(link: &Path, target: &Path) -> io::Result<()> {
-    let next = link.with_extension("next");
+    let next = link.with_file_name("link.next");
     match fs::remove_file(&next) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => symlink(target, &next)?,
@@ -157,13 +186,14 @@ pub(super) fn write(
     out_dir: &Path,
 ) -> Result<Snapshot, ConfigError> {
     let hash = hash_of(&role_files, out_dir);
-    let path = out_dir.join(&hash);
-    let written = prune(out_dir, &hash).and_then(|()| {
-        let is_in_use = linked_hash(out_dir, CURRENT).as_deref() == Some(&*hash);
+    let folder = folder_name(&hash);
+    let path = out_dir.join(&folder);
+    let written = prune(out_dir, &folder).and_then(|()| {
+        let is_in_use = linked_folder(out_dir, CURRENT).as_deref() == Some(&*folder);
         if is_in_use || matches_disk(&role_files, &path) {
             return Ok(());
         }
-        write_new(&role_files, out_dir, &hash)
+        write_new(&role_files, out_dir, &folder)
     });
     written.map_err(|source| ConfigError::Write {
         path: path.clone(),
@@ -176,6 +206,7 @@ pub(super) fn write(
         transports: analysis.transports,
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,
+        is_accepted: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&role_files.active).map(Arc::new),
         checksums: Arc::new(Checksums::of(&role_files.active, &role_files.standby)),
@@ -235,12 +266,12 @@ fn matches_disk(role_files: &RoleFiles, path: &Path) -> bool {
     is_same(ACTIVE, &role_files.active) && is_same(STANDBY, &role_files.standby)
 }
 
-fn write_new(role_files: &RoleFiles, out_dir: &Path, hash: &str) -> io::Result<()> {
-    let building = out_dir.join(format!(".{hash}{PARTIAL}"));
-    let in_use = linked_hash(out_dir, CURRENT).map(|hash| out_dir.join(hash));
+fn write_new(role_files: &RoleFiles, out_dir: &Path, folder: &str) -> io::Result<()> {
+    let building = out_dir.join(format!(".{folder}{PARTIAL}"));
+    let in_use = linked_folder(out_dir, CURRENT).map(|name| out_dir.join(name));
     let written = write_copies(role_files, &building, in_use.as_deref()).and_then(|()| {
-        remove(&out_dir.join(hash))?;
-        fs::rename(&building, out_dir.join(hash))
+        remove(&out_dir.join(folder))?;
+        fs::rename(&building, out_dir.join(folder))
     });
     if written.is_err() {
         // A partial snapshot would take the space that the next build needs.
@@ -295,8 +326,9 @@ fn write_files(
             let mut file = fs::OpenOptions::new()
                 .write(true)
                 .create_new(true)
-                .mode(if is_script(bytes) { 0o750 } else { 0o640 })
+                .mode(0o600)
                 .open(&path)?;
+            file.set_permissions(Permissions::from_mode(mode_of(name, bytes)))?;
             io::Write::write_all(&mut file, bytes)?;
             let same = before.map(|before| before.join(name));
             if let Some(time) = same.and_then(|same| mtime_if_equal(&same, bytes)) {
@@ -315,9 +347,14 @@ fn mtime_if_equal(path: &Path, bytes: &[u8]) -> Option<SystemTime> {
     metadata.modified().ok().filter(|_| is_same)
 }
 
-/// Scripts of the dialplan and of `#exec` lie among the files.
-fn is_script(bytes: &[u8]) -> bool {
-    bytes.starts_with(b"#!")
+/// Asterisk may write its files (`UpdateConfig`) also as another user than the sidecar, except what it reads or runs before it gives up root:
+/// asterisk.conf, and scripts, which lie among the files for the dialplan and for `#exec`.
+fn mode_of(name: &str, bytes: &[u8]) -> u32 {
+    match name {
+        _ if bytes.starts_with(b"#!") => 0o750,
+        "asterisk.conf" => 0o640,
+        _ => 0o660,
+    }
 }
 
 fn make_dir(dir: &Path) -> io::Result<()> {
@@ -328,15 +365,15 @@ fn make_dir(dir: &Path) -> io::Result<()> {
 }
 
 /// Removes all snapshots but the one asked for, the one in use and the one before it, and all that were never finished.
-fn prune(out_dir: &Path, keep_hash: &str) -> io::Result<()> {
-    let kept = [CURRENT, PREVIOUS].map(|link| linked_hash(out_dir, link));
+fn prune(out_dir: &Path, keep: &str) -> io::Result<()> {
+    let kept = [CURRENT, PREVIOUS].map(|link| linked_folder(out_dir, link));
     for entry in fs::read_dir(out_dir)? {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        let is_kept = name == keep_hash || kept.iter().flatten().any(|hash| *hash == name);
+        let is_kept = name == keep || kept.iter().flatten().any(|kept| *kept == name);
         let is_unfinished = name.starts_with('.') && name.ends_with(PARTIAL);
-        if is_unfinished || (is_hash(&name) && !is_kept) {
+        if is_unfinished || (is_snapshot(&name) && !is_kept) {
             remove(&entry.path())?;
         }
     }
@@ -344,12 +381,13 @@ fn prune(out_dir: &Path, keep_hash: &str) -> io::Result<()> {
 }
 
 /// The snapshot that a link leads to, or into.
-fn linked_hash(out_dir: &Path, link: &str) -> Option<String> {
+fn linked_folder(out_dir: &Path, link: &str) -> Option<String> {
     let target = fs::read_link(out_dir.join(link)).ok()?;
-    let hash = target.iter().next()?.to_str()?;
-    is_hash(hash).then(|| hash.to_owned())
+    let name = target.iter().next()?.to_str()?;
+    is_snapshot(name).then(|| name.to_owned())
 }
 
-fn is_hash(name: &str) -> bool {
+fn is_snapshot(name: &str) -> bool {
+    let name = name.strip_prefix(FOLDER_PREFIX).unwrap_or(name);
     name.len() == HASH_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -50,7 +50,9 @@ pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
 pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapshot> {
     let record = serde_json::from_slice::<VerifiedRecord>(&fs::read(out_dir.join(FILE)).ok()?).ok();
     let record = record.filter(|record| Some(record.hash.as_str()) != built)?;
-    let path = Some(out_dir.join(&record.hash)).filter(|path| path.is_dir())?;
+    let names = [snapshot::folder_name(&record.hash), record.hash.clone()];
+    let mut paths = names.iter().map(|name| out_dir.join(name));
+    let path = paths.find(|path| path.is_dir())?;
     let files = sources::read_dir(&path.join(snapshot::ACTIVE)).ok()?;
     let standby = sources::read_dir(&path.join(snapshot::STANDBY)).unwrap_or_default();
     Some(Snapshot {
@@ -65,6 +67,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapsh
         },
         warnings: record.warnings,
         invalid_files: Vec::new(),
+        is_accepted: false,
         sources: None,
         configured_pins: ConfiguredPins::read(&files).map(Arc::new),
         checksums: Arc::new(Checksums::of(&files, &standby)),

@@ -1,0 +1,261 @@
+//! What Asterisk made of its files at each start and reload ([`LoadReport`]): for the status, and for the trial, which refuses new errors.
+//!
+//! A node's first configuration has had no trial, and may be the very one that the other nodes have refused. So if it has errors, or a cold
+//! standby cannot know, the node asks its peers for theirs, and tries its own against that before it announces or offers it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot};
+use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
+use pbx_crds::report::Problem;
+use tokio::task::{AbortHandle, spawn_local};
+
+use super::{Controller, TaskEvent};
+
+/// Peers offer nothing while their Asterisk boots or is faulty, so they are asked again: soon at first, then ever more rarely.
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_mins(5);
+
+/// The reports on the current configuration, and on the one before it.
+#[derive(Default)]
+pub(super) struct LoadChecks {
+    /// The newest is last.
+    loads: Vec<Load>,
+    /// This sidecar has seen that no Asterisk ran, so the log has all of the next start.
+    has_seen_stop: bool,
+    /// Asterisk is booted, and its report is on the way.
+    is_pending: bool,
+    trust: Trust,
+    /// Asks the peers.
+    fetch_task: Option<AbortHandle>,
+}
+
+/// The report on one configuration.
+pub struct Load {
+    hash: String,
+    report: LoadReport,
+    /// It is of a start. A reload skips unchanged files, and a sidecar that restarts finds only a part of the log.
+    is_baseline: bool,
+    problem: Option<Problem>,
+}
+
+/// Whether peers may rely on the current configuration.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Trust {
+    #[default]
+    Untried,
+    /// They are asked after this pause, which is zero the first time.
+    AskingPeers(Duration),
+    Trusted,
+}
+
+/// The result of a task of this module.
+pub enum LoadEvent {
+    /// This Asterisk has started.
+    Started(BootedAsterisk, Load),
+    /// Asterisk has reloaded.
+    Reloaded(Load),
+    /// The configuration that a peer runs, if one has told.
+    OfPeers(Option<Box<BuiltConfig>>),
+}
+
+impl Load {
+    fn new(snapshot: &Snapshot, report: LoadReport, is_baseline: bool) -> Self {
+        let messages = report.messages();
+        for remark in &messages {
+            tracing::warn!(remark, "Asterisk does not take a part of the configuration");
+        }
+        Self {
+            hash: snapshot.hash.clone(),
+            problem: snapshot.problem_with(&messages),
+            report,
+            is_baseline,
+        }
+    }
+}
+
+impl LoadChecks {
+    /// Whether the report on the running Asterisk's start is still missing.
+    pub(super) fn is_pending(&self) -> bool {
+        self.is_pending
+    }
+
+    /// Whether this standby waits for the peers' first answer, which may replace its configuration.
+    pub(super) fn is_asking_peers(&self) -> bool {
+        self.trust == Trust::AskingPeers(Duration::ZERO)
+    }
+
+    /// Whether this node may announce or offer its configuration.
+    pub(super) fn is_config_trusted(&self) -> bool {
+        self.trust == Trust::Trusted
+    }
+
+    /// The current configuration has passed a trial, here or at a peer.
+    pub(super) fn trust_config(&mut self) {
+        self.trust = Trust::Trusted;
+        if let Some(task) = self.fetch_task.take() {
+            task.abort();
+        }
+    }
+
+    fn of(&self, config: &BuiltConfig) -> Option<&Load> {
+        let mut loads = self.loads.iter();
+        loads.find(|load| load.hash == config.snapshot.hash)
+    }
+
+    /// Keeps only `load`, and the report on `previous`, to which a failed trial or reload returns.
+    fn insert(&mut self, load: Load, previous: Option<&BuiltConfig>) {
+        let previous = previous.map(|config| &config.snapshot.hash);
+        self.loads
+            .retain(|known| known.hash != load.hash && Some(&known.hash) == previous);
+        self.loads.push(load);
+    }
+}
+
+impl Controller {
+    /// No Asterisk runs, so the next lines of its log are of a start.
+    pub(super) fn expect_start(&mut self) {
+        LogChannel::new(&self.config.file.asterisk.config_dir).mark_load();
+        self.load_checks.has_seen_stop = true;
+        self.load_checks.is_pending = false;
+    }
+
+    /// Asterisk is fully booted.
+    pub(super) fn check_start(&mut self, booted: &BootedAsterisk) {
+        let Some(config) = self.asterisk_config.current() else {
+            return;
+        };
+        let (snapshot, booted) = (config.snapshot.clone(), booted.clone());
+        let user_dirs = self.config.file.asterisk.user_dirs.clone();
+        let (is_baseline, task_events) = (self.load_checks.has_seen_stop, self.task_events.clone());
+        self.load_checks.is_pending = true;
+        spawn_local(async move {
+            let report = trial::load_report(&booted.ami, snapshot.clone(), user_dirs).await;
+            let event = LoadEvent::Started(booted, Load::new(&snapshot, report, is_baseline));
+            let _ = task_events.send(TaskEvent::LoadChecked(event.into())).await;
+        });
+    }
+
+    /// To be awaited after the reload from `before` to `config`. Yields the errors that are new.
+    pub(super) fn check_reload(
+        &self,
+        booted: &BootedAsterisk,
+        before: &BuiltConfig,
+        config: &BuiltConfig,
+    ) -> impl Future<Output = Vec<String>> + use<> {
+        let earlier = self.load_checks.of(before).map(|load| load.report.clone());
+        let earlier = earlier.unwrap_or_default();
+        let (old, new) = (before.snapshot.clone(), config.snapshot.clone());
+        let user_dirs = self.config.file.asterisk.user_dirs.clone();
+        let (ami, task_events) = (booted.ami.clone(), self.task_events.clone());
+        async move {
+            let mut report = trial::load_report(&ami, new.clone(), user_dirs).await;
+            report.keep_unchanged(&earlier, &old, &new);
+            let new_errors = report.new_errors(&earlier);
+            let event = LoadEvent::Reloaded(Load::new(&new, report, false));
+            let _ = task_events.send(TaskEvent::LoadChecked(event.into())).await;
+            new_errors
+        }
+    }
+
+    pub(super) fn on_load_event(&mut self, event: LoadEvent) {
+        match event {
+            LoadEvent::Started(booted, load) => {
+                let running = self.asterisk.booted();
+                if running.is_some_and(|running| Arc::ptr_eq(&running.ami, &booted.ami)) {
+                    self.load_checks.is_pending = false;
+                    self.load_checks
+                        .insert(load, self.asterisk_config.previous());
+                    self.check_trial(&booted);
+                }
+            }
+            LoadEvent::Reloaded(load) => self
+                .load_checks
+                .insert(load, self.asterisk_config.previous()),
+            LoadEvent::OfPeers(config) => self.on_config_of_peers(config.map(|config| *config)),
+        }
+    }
+
+    /// Gives the verdict on the files on trial. `fault` is what Asterisk lacks of them.
+    pub(super) fn on_trial_checked(&mut self, fault: Option<String>) {
+        let Some((before, config)) = self.asterisk_config.on_trial() else {
+            return;
+        };
+        let baseline = self.load_checks.of(before).filter(|load| load.is_baseline);
+        let loads = baseline.zip(self.load_checks.of(config));
+        let new_errors = loads.map(|(baseline, load)| load.report.new_errors(&baseline.report));
+        let refusal = trial::refusal(&config.snapshot, &new_errors.unwrap_or_default(), fault);
+        self.serving.on_trial_checked(refusal);
+    }
+
+    /// Whether it is known what Asterisk logs at a start with the current configuration.
+    pub(super) fn has_baseline(&self) -> bool {
+        self.current_load().is_some_and(|load| load.is_baseline)
+    }
+
+    /// The parts of the current configuration that have no effect.
+    pub(super) fn ignored_problem(&self) -> Option<Problem> {
+        match self.current_load() {
+            Some(load) => load.problem.clone(),
+            None => self.asterisk_config.current()?.snapshot.problem(),
+        }
+    }
+
+    fn current_load(&self) -> Option<&Load> {
+        self.load_checks.of(self.asterisk_config.current()?)
+    }
+
+    /// Decides whether this node's first configuration needs a trial after all.
+    pub(super) fn tick_first_config(&mut self) {
+        if self.load_checks.is_config_trusted() || self.asterisk_config.current().is_none() {
+            return;
+        }
+        let errors = self.current_load().map(|load| &load.report.errors);
+        let has_errors = errors.map(|errors| errors.iter().flatten().next().is_some());
+        if self.active_epoch.is_some() || has_errors == Some(false) {
+            return self.load_checks.trust_config();
+        }
+        let has_active = self.channels.view.borrow().active.is_some();
+        let is_doubtful = has_errors.is_some() || self.supervisor.is_cold();
+        if has_active && is_doubtful && self.load_checks.trust == Trust::Untried {
+            self.ask_peers(Duration::ZERO);
+        }
+    }
+
+    fn ask_peers(&mut self, pause: Duration) {
+        self.load_checks.trust = Trust::AskingPeers(pause);
+        let (of_peers, task_events) = (self.config_of_peers(), self.task_events.clone());
+        let task = spawn_local(async move {
+            tokio::time::sleep(pause).await;
+            let config = of_peers.await.map(|found| Box::new(found.built_config));
+            let event = LoadEvent::OfPeers(config);
+            let _ = task_events.send(TaskEvent::LoadChecked(event.into())).await;
+        });
+        self.load_checks.fetch_task = Some(task.abort_handle());
+    }
+
+    fn on_config_of_peers(&mut self, earlier: Option<BuiltConfig>) {
+        let Trust::AskingPeers(pause) = self.load_checks.trust else {
+            return;
+        };
+        let Some((earlier, own)) = earlier.zip(self.asterisk_config.settled()) else {
+            return self.ask_peers((pause * 2).clamp(FIRST_RETRY, LONGEST_RETRY));
+        };
+        let hash = &earlier.snapshot.hash;
+        if own.snapshot.hash != *hash && self.active_epoch.is_none() {
+            tracing::info!(
+                hash,
+                "the other nodes run another configuration: this node's own gets a trial"
+            );
+            self.asterisk_config.begin(earlier, None);
+            self.link_config(false);
+            if !self.supervisor.is_cold() {
+                self.restart_standby();
+            }
+        }
+        self.load_checks.trust_config();
+        // Built again, since a snapshot that was not in use has made room for the peer's.
+        self.on_config_built(pbx_asterisk::configure(&self.config.asterisk_settings()));
+    }
+}
