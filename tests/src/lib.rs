@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod conversations;
 pub mod failover;
 pub mod faults;
+pub mod fleet;
 pub mod http;
 pub mod images;
 pub mod interfaces;

@@ -12,6 +12,7 @@ mod e2e;
 mod failover;
 mod faults;
 mod figures;
+mod fleet;
 mod groups;
 mod interfaces;
 mod latency;
@@ -41,6 +42,8 @@ pub(crate) enum Command {
     Latency(latency::Arguments),
     /// pbx-ha on bare hosts against keepalived, in turns, under the same faults (needs root, keepalived and nft; ends within 30 minutes)
     Failover(failover::Arguments),
+    /// One operator with a thousand clusters, on a real API server with simulated pods (needs root; 10 minutes)
+    Fleet(fleet::Arguments),
 }
 
 /// The programs that a benchmark measures.
@@ -69,6 +72,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
         Command::Doors(arguments) => interfaces::run(&arguments),
         Command::E2e(arguments) => on_cluster(|| e2e::run(&arguments)),
         Command::Faults(arguments) => faults::run(&arguments),
+        Command::Fleet(arguments) => fleet::run(&arguments),
         Command::Latency(arguments) => on_cluster(|| latency::run(&arguments)),
         Command::Failover(arguments) => failover::run(&arguments),
     }

@@ -69,7 +69,7 @@ pub(super) fn wait_for_api(layout: &Layout, name: &str, is_ready: impl Fn() -> b
     })
 }
 
-fn etcd(layout: &Layout, kube: &Path) -> Vec<String> {
+pub(super) fn etcd(layout: &Layout, kube: &Path) -> Vec<String> {
     let data = layout.run().join("etcd");
     command(
         kube,
@@ -86,7 +86,7 @@ fn etcd(layout: &Layout, kube: &Path) -> Vec<String> {
     )
 }
 
-fn api_server(layout: &Layout, kube: &Path) -> Vec<String> {
+pub(super) fn api_server(layout: &Layout, kube: &Path) -> Vec<String> {
     let pki = |file: &str| path(&layout.pki().join(file));
     command(
         kube,

@@ -52,6 +52,11 @@ impl Layout {
         Ok(Self { run })
     }
 
+    /// For a control plane without nodes, which needs no short path.
+    pub(super) fn at(run: &Path) -> Self {
+        Self { run: run.into() }
+    }
+
     /// The root folder.
     pub fn run(&self) -> &Path {
         &self.run

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use crate::images::Image;
 use crate::progress::output_of;
 
+pub mod api_only;
 mod certificates;
 mod cgroups;
 mod control_plane;

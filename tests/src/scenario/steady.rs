@@ -94,12 +94,13 @@ fn own_write(event: &Value) -> Option<String> {
     ))
 }
 
-fn cpu_seconds(process: &Process) -> Result<f64> {
+/// The processor time that `process` has used.
+pub fn cpu_seconds(process: &Process) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", process.pid))
-        .context("the sidecar was restarted in the steady time")?;
+        .context("the process was restarted in the steady time")?;
     ticks_in(&stat)
         .map(|ticks| f64::from(ticks) / f64::from(TICKS_PER_SECOND))
-        .context("read the sidecar's processor time")
+        .context("read the processor time")
 }
 
 /// User and system time: fields 14 and 15 of proc(5); the state, behind the name, is field 3.

@@ -2,3 +2,4 @@
 
 mod blocked_ports;
 mod conditions;
+mod fleet;
