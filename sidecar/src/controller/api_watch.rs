@@ -23,8 +23,8 @@ use crate::kubernetes::{KubeError, pods, resource, watch_object};
 /// Probes the API server, so that its reachability is known before a failover. A broken watch reveals a stopped server at once; a silent partition is
 /// noticed within this interval plus the deadline.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// The active multiplies the interval by this factor.
-const ACTIVE_INTERVAL_FACTOR: u32 = 4;
+/// Every fourth probe reads from etcd. Those in between are answered from the API server's cache, at half the cost, and the active leaves them out.
+const PROBES_PER_ETCD_READ: u32 = 4;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_millis(250);
 /// Retry interval while the resource cannot be read: the sidecar's Role may not exist yet.
@@ -89,8 +89,15 @@ async fn probe_api_server(
     view: watch::Receiver<CoreView>,
     task_events: mpsc::Sender<TaskEvent>,
 ) {
+    let mut cached_reads_left = 0;
     loop {
-        let reading = objects.lease.call(&ApiCall::Read);
+        let reading = async {
+            if cached_reads_left == 0 {
+                objects.lease.call(&ApiCall::Read).await
+            } else {
+                objects.lease.read_cached().await
+            }
+        };
         let (answer, is_reachable) = tokio::time::timeout(PROBE_TIMEOUT, reading)
             .await
             .unwrap_or((ApiAnswer::Failed, false));
@@ -102,7 +109,12 @@ async fn probe_api_server(
             .await;
         // The active probes less often: reachability matters for choosing a standby.
         let is_active = view.borrow().role == Role::Active;
-        let factor = if is_active { ACTIVE_INTERVAL_FACTOR } else { 1 };
+        let factor = if is_active { PROBES_PER_ETCD_READ } else { 1 };
+        cached_reads_left = match cached_reads_left {
+            _ if is_active || !is_reachable => 0,
+            0 => PROBES_PER_ETCD_READ - 1,
+            left => left - 1,
+        };
         sleep_coalesced(if is_reachable {
             PROBE_INTERVAL * factor
         } else {

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Client;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, GetParams, Patch, PatchParams};
 use pbx_core::{
     ApiAnswer, ApiCall, Epoch, Holder, Incarnation, LeaseContent, LeaseView, LeaseWrite, MAX_NODES,
     Occupant, Seat, Seats,
@@ -75,6 +75,26 @@ impl WitnessLease {
             ApiCall::Read => self.read().await,
             ApiCall::Write(write) => self.write(write).await,
         };
+        self.answer_of(result)
+    }
+
+    /// Like a read by [`Self::call`], but answered from the API server's cache, without a call to etcd. The Lease may be outdated, so the core must
+    /// not see it. After a failed call it reads from etcd, since the cache cannot show that etcd is back.
+    pub async fn read_cached(&self) -> (ApiAnswer, bool) {
+        if self.failures.load(Ordering::Relaxed) > 0 {
+            return self.call(&ApiCall::Read).await;
+        }
+        let params = GetParams::any();
+        let call = self.api().get_with(&self.name, &params);
+        let read = call_with_timeout("read Lease", &self.name, self.deadline, call).await;
+        self.answer_of(match read {
+            Ok(lease) => Ok(view(&lease).map_or(ApiAnswer::Missing, ApiAnswer::Lease)),
+            Err(error) if error.code() == Some(404) => Ok(ApiAnswer::Missing),
+            Err(error) => Err(error),
+        })
+    }
+
+    fn answer_of(&self, result: Result<ApiAnswer, KubeError>) -> (ApiAnswer, bool) {
         match result {
             Ok(answer) => {
                 self.record_success();
