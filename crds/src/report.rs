@@ -8,6 +8,7 @@ use crate::health::HealthStatus;
 use crate::ledger::Ledger;
 use crate::status::{AsteriskStatus, LinkState, LinkStatus};
 use crate::switchover::SwitchoverStatus;
+use crate::timing::Timings;
 
 /// The state of a node as its own sidecar sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -50,6 +51,9 @@ pub struct Report {
     /// The planned move that it makes, or made last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
+    /// The timings of its file; a sidecar of an earlier version does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timings: Option<Timings>,
     /// Its paths to the peers.
     #[serde(default)]
     pub links: Vec<LinkStatus>,
@@ -124,6 +128,9 @@ pub const WITHOUT_QUORUM: &str = "WithoutQuorum";
 
 /// Problem reason, a warning: a link is too slow for the timing rules.
 pub const LINK_TOO_SLOW: &str = "LinkTooSlow";
+
+/// Problem reason, a warning: not all nodes have the same timings.
+pub const TIMINGS_DIFFER: &str = "TimingsDiffer";
 
 /// Problem reason, a warning: part of the user's files has no effect.
 pub const CONFIG_IGNORED: &str = "ConfigIgnored";

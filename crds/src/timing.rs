@@ -2,7 +2,49 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
+use crate::ShortDuration;
 use crate::cluster::FailoverSpec;
+
+/// Begins a line of the sidecar's file. It is a comment, since release 0.1.0 refuses a field that it does not know.
+const PREVIOUS_PREFIX: &str = "# previous timings: ";
+
+/// The timings that all nodes of a cluster share, except while they are changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timings {
+    /// As `failover.keepalive`.
+    pub keepalive: ShortDuration,
+    /// As `failover.warntime`.
+    pub warntime: ShortDuration,
+    /// As `failover.deadtime`.
+    pub deadtime: ShortDuration,
+}
+
+impl Timings {
+    /// The timings of a resource or a sidecar's file.
+    pub fn of(failover: &FailoverSpec) -> Self {
+        Self {
+            keepalive: failover.keepalive,
+            warntime: failover.warntime,
+            deadtime: failover.deadtime,
+        }
+    }
+
+    /// The line of a sidecar's file which says that other nodes may still have these timings.
+    pub fn previous_line(&self) -> String {
+        let json = serde_json::to_string(self).expect("durations are JSON");
+        format!("{PREVIOUS_PREFIX}{json}\n")
+    }
+
+    /// The timings of all such lines.
+    pub fn previous_in(file: &str) -> impl Iterator<Item = Self> {
+        let lines = file
+            .lines()
+            .filter_map(|line| line.strip_prefix(PREVIOUS_PREFIX));
+        lines.filter_map(|json| serde_json::from_str(json).ok())
+    }
+}
 
 /// One broken rule; its text says what to change.
 #[derive(Clone, Debug, PartialEq, Eq)]

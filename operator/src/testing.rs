@@ -178,6 +178,7 @@ pub fn report(name: &str) -> NodeReport {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        timings: None,
         terminating: false,
         problem: None,
         ledger,

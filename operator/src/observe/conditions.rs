@@ -7,7 +7,7 @@ use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
     CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS, HEARS_NOBODY,
     HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE, SIP_MISSING,
-    TRAFFIC_FAILED,
+    TIMINGS_DIFFER, TRAFFIC_FAILED,
 };
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -175,7 +175,7 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
             return verdict("Redundant", false, COPY_BEHIND, outdated.join("; "));
         }
         let message = format!("{ready} of {} standbys could take over", standbys.len());
-        if let Some(remark) = slow_link(observed).or_else(|| blocked_path(observed)) {
+        if let Some(remark) = timing_problem(observed).or_else(|| blocked_path(observed)) {
             let message = format!("{message}; {}", remark.message);
             return verdict("Redundant", true, &remark.reason, message);
         }
@@ -286,6 +286,7 @@ fn standby_problem(observed: &Observed, name: &str) -> Option<Problem> {
 fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
     let harmless_reasons = [
         LINK_TOO_SLOW,
+        TIMINGS_DIFFER,
         CONFIG_IGNORED,
         CONFIG_NOT_KEPT,
         CONFIG_OVERWRITTEN,
@@ -311,12 +312,12 @@ fn config_problem(observed: &Observed) -> Option<Problem> {
         })
 }
 
-/// A link that is too slow for the timing rules, in an otherwise redundant cluster. It may cause false alarms.
-fn slow_link(observed: &Observed) -> Option<Problem> {
+/// In an otherwise redundant cluster: a link that is too slow for the timings, which may cause false alarms, or timings that differ.
+fn timing_problem(observed: &Observed) -> Option<Problem> {
     observed
         .node_names()
         .filter_map(|name| node_problem(observed, &name))
-        .find(|problem| problem.reason == LINK_TOO_SLOW)
+        .find(|problem| [LINK_TOO_SLOW, TIMINGS_DIFFER].contains(&problem.reason.as_str()))
 }
 
 fn describe_node(node: &NodeStatus) -> String {

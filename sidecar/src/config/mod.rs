@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
+use pbx_crds::timing::Timings;
 use pbx_crds::{copied_folders, names, timing};
 use pbx_peer::heartbeat::key_files::{KeyFileError, KeyFiles};
 use pbx_peer::heartbeat::{ClusterKey, LinkPlan, key_files};
@@ -80,6 +81,8 @@ pub struct ValidatedConfig {
     pub uid: String,
     /// The core's settings.
     pub settings: Settings,
+    /// Timings that other nodes may still have, as the operator has noted them in the file.
+    pub previous_timings: Vec<Timing>,
     /// The heartbeat keys, the newest last: one, or two while it is changed.
     pub keys: Vec<ClusterKey>,
     /// Why the second key's file is unusable.
@@ -143,10 +146,23 @@ pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, C
         source,
     })?;
     let keys = key_files::read(&file.heartbeat.key_file);
-    check(file, environment, keys).map_err(|problems| ConfigError::Invalid {
+    let config = check(file, environment, keys).map_err(|problems| ConfigError::Invalid {
         path: path.into(),
         problems,
+    })?;
+    Ok(ValidatedConfig {
+        previous_timings: Timings::previous_in(&text).map(core_timing).collect(),
+        ..config
     })
+}
+
+/// The core's durations that follow from these.
+pub fn core_timing(timings: Timings) -> Timing {
+    Timing::from_detection(
+        timings.keepalive.get(),
+        timings.warntime.get(),
+        timings.deadtime.get(),
+    )
 }
 
 /// An incarnation for a sidecar without a record: above any earlier one, since clocks go forward.
@@ -205,6 +221,7 @@ fn check(
         node,
         uid,
         settings,
+        previous_timings: Vec::new(),
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
@@ -294,11 +311,7 @@ fn check_timing(file: &SidecarConfig, problems: &mut Vec<String>) -> Timing {
             .iter()
             .map(|problem| format!("failover.{}: {}", problem.field, problem.message)),
     );
-    let timing = Timing::from_detection(
-        failover.keepalive.get(),
-        failover.warntime.get(),
-        failover.deadtime.get(),
-    );
+    let timing = core_timing(Timings::of(failover));
     if violations.is_empty() {
         problems.extend(
             timing

@@ -14,6 +14,7 @@ use pbx_support::metrics::Reason;
 
 use super::report::{
     ReportInputs, build_report, key_mismatch_problem, no_quorum_problem, slow_link_problem,
+    timings_problem,
 };
 use super::{Controller, now};
 use crate::config::ValidatedConfig;
@@ -85,6 +86,7 @@ impl Controller {
             self.quorum_diagnosis
                 .problem(&self.config, &view, self.is_api_reachable);
         let slow = slow_link_problem(&self.config, &view);
+        let timings = timings_problem(&self.config, &view);
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(&self.config, &view);
         let switchover = self.switchover_status();
@@ -146,6 +148,7 @@ impl Controller {
                 .or(behind.as_ref())
                 .or(call_records.as_ref())
                 .or(slow.as_ref())
+                .or(timings.as_ref())
                 .or(self.asterisk_writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())

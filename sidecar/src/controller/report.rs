@@ -9,10 +9,12 @@ use pbx_crds::copies::{CopyStatus, DataProblemStatus};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{
-    KeyRotation, LINK_TOO_SLOW, PeerReport, Problem, Report, ReportedRole, VOTER, WITHOUT_QUORUM,
+    KeyRotation, LINK_TOO_SLOW, PeerReport, Problem, Report, ReportedRole, TIMINGS_DIFFER, VOTER,
+    WITHOUT_QUORUM,
 };
 use pbx_crds::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use pbx_crds::switchover::SwitchoverStatus;
+use pbx_crds::timing::Timings;
 use pbx_peer::heartbeat::link_stats::max_round_trip;
 use pbx_peer::heartbeat::metrics::link_name;
 
@@ -98,6 +100,7 @@ pub fn build_report(
         copies: inputs.replication.to_vec(),
         data_problems: inputs.data_problems.to_vec(),
         switchover: inputs.switchover.cloned(),
+        timings: Some(Timings::of(&config.file.failover)),
         links: links(config, &inputs.view),
         peers: Some(peers(config, &inputs.view)),
         holds_witness: inputs.view.holds_witness,
@@ -241,6 +244,20 @@ pub fn slow_link_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Pr
             timing.warntime,
             timing.deadtime,
             timing.keepalive,
+        ),
+    })
+}
+
+/// The problem of a change of the timings that has not reached all nodes.
+pub fn timings_problem(config: &ValidatedConfig, view: &CoreView) -> Option<Problem> {
+    let seat = view.lacks_timings.iter().position(|lacks| *lacks)?;
+    Some(Problem {
+        reason: TIMINGS_DIFFER.into(),
+        message: format!(
+            "{} has not reported the keepalive, warntime and deadtime of {}: until all nodes run with the same, a lost node is replaced \
+             after the longest deadtime",
+            config.name_of(Seat(seat as u8)),
+            config.node,
         ),
     })
 }

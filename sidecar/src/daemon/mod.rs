@@ -11,8 +11,9 @@ use std::time::Duration;
 use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
 use pbx_core::{
     ApiCall, Body, BootTime, CallId, Cause, Command, Effect, FoundAtStart, Holder, Input, Message,
-    Node, Notice, Role, Seat, Start, View,
+    Node, Notice, Role, Seat, Settings, Start, TimingChange, View,
 };
+use pbx_crds::timing::Timings;
 use pbx_driver::{Driver, GuardNote, Order, found_at_start};
 use pbx_guard::protocol::Event;
 use pbx_peer::heartbeat::network::Arrival;
@@ -68,6 +69,8 @@ pub enum ToCore {
     Closed(bool),
     /// A peer's address, read from its pod.
     PeerAddress(Seat, SocketAddr),
+    /// The timings that a peer reports.
+    PeerTimings(Seat, Option<Timings>),
     /// A datagram that came through the API server.
     Detoured(Vec<u8>),
     /// The heartbeat key files changed; the newest key is last.
@@ -144,6 +147,9 @@ pub struct Daemon {
     channels: Channels,
     metrics: Metrics,
     recorder: Recorder,
+    timings: TimingChange,
+    /// The configured number of nodes, then that of the seat map.
+    nodes: u8,
     silence: Duration,
     writing: Writing,
     work: PendingWork,
@@ -172,18 +178,22 @@ impl Daemon {
     /// Binds the socket, asks the guard what runs, and starts the core from its record.
     pub async fn start(
         config: &ValidatedConfig,
+        timings: &TimingChange,
         records: RecordStore,
         metrics: Metrics,
         channels: Channels,
         gate: FenceGate,
     ) -> anyhow::Result<Self> {
-        let settings = config.settings;
+        let settings = Settings {
+            timing: timings.range().longest,
+            ..config.settings
+        };
         coalescing_timer::set_beat_interval(settings.timing.relaxed_keepalive());
         let started_us = records.begin_session(unix_time().as_micros() as u64);
         let network = Network::bind(
             &config.links,
             &config.keys,
-            &settings,
+            &config.settings,
             metrics.heartbeat.clone(),
             metrics.ledger_digest.clone(),
             started_us,
@@ -217,11 +227,14 @@ impl Daemon {
             channels,
             metrics,
             recorder,
+            timings: *timings,
+            nodes: settings.nodes,
             silence: settings.timing.max_silence(),
             writing: Writing::default(),
             work,
             drain_until: None,
         };
+        daemon.follow_timings(now());
         if let Some(event) = initial_state {
             daemon.writing.on_event(&event);
             daemon
@@ -257,6 +270,7 @@ impl Daemon {
                 }
                 Wakeup::ControllerGone => return,
             }
+            self.follow_timings(now);
             self.run_pending_work(now);
             self.drain_until = None;
             let view = self.node.view(now);
@@ -318,6 +332,10 @@ impl Daemon {
             }
             ToCore::Closed(is_closed) => self.driver.on_closed(is_closed, &mut self.work.orders),
             ToCore::PeerAddress(seat, address) => self.network.set_peer_address(seat, address),
+            ToCore::PeerTimings(seat, timings) => {
+                self.timings
+                    .on_report(seat, timings.map(config::core_timing));
+            }
             ToCore::Detoured(mut datagram) => {
                 let message = self.network.open_from_detour(now(), &mut datagram);
                 self.work.inputs.extend(message.map(Input::Message));
@@ -341,6 +359,22 @@ impl Daemon {
             ToCore::SnapshotRecorder(reply) => {
                 drop(reply.send(self.recorder.dump_on_request(now())));
             }
+        }
+    }
+
+    /// R16: passes changed timings to the node, ahead of its other inputs.
+    fn follow_timings(&mut self, now: BootTime) {
+        let Some(range) = self.timings.poll(now, self.nodes) else {
+            return;
+        };
+        tracing::info!(counted = ?range.shortest.deadtime, lent = ?range.longest.deadtime, "the time of a vote has changed");
+        self.work.inputs.push_front(Input::Timings(range));
+        self.silence = range.longest.max_silence();
+        self.network.set_silence(self.silence);
+        coalescing_timer::set_beat_interval(range.shortest.relaxed_keepalive());
+        // The file keeps a range that includes this node's timings, which is safe.
+        if let Err(error) = self.records.write_timings(&range) {
+            tracing::warn!(error = %pbx_crds::error_chain::chain(&error), "cannot record the timings");
         }
     }
 
@@ -474,6 +508,7 @@ impl Daemon {
         let links = self.network.views(now);
         if let Some(seats) = view.seats {
             self.network.set_nodes(seats.count);
+            self.nodes = seats.count;
         }
         self.writing
             .on_role(matches!(view.role, Role::Active | Role::Stopping));
@@ -485,6 +520,7 @@ impl Daemon {
             is_writing,
             addresses: self.network.addresses(),
             keys: self.network.key_view(now),
+            lacks_timings: self.timings.awaited(self.nodes).unwrap_or_default(),
             ..core_view(view, now, self.silence, links)
         };
         self.channels.view.send_if_modified(|published| {

@@ -43,6 +43,8 @@ pub struct CoreView {
     pub addresses: Addresses,
     /// The heartbeat keys.
     pub keys: KeyView,
+    /// While the timings change: whether each peer has not reported this node's yet.
+    pub lacks_timings: [bool; pbx_core::MAX_NODES],
 }
 
 impl From<&CoreView> for RoleState {
@@ -76,6 +78,7 @@ pub fn view_before_start() -> CoreView {
         seats: None,
         addresses: Addresses::default(),
         keys: KeyView::default(),
+        lacks_timings: [false; pbx_core::MAX_NODES],
     }
 }
 
@@ -109,5 +112,6 @@ pub(super) fn core_view(
         seats: view.seats,
         addresses: Addresses::default(),
         keys: KeyView::default(),
+        lacks_timings: [false; pbx_core::MAX_NODES],
     }
 }

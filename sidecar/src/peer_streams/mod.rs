@@ -13,7 +13,7 @@ use pbx_support::metrics::count_reason;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ValidatedConfig;
-use crate::daemon::CoreView;
+use crate::daemon::{CoreView, ToCore};
 use crate::metrics::Metrics;
 use crate::tcp_listener;
 
@@ -51,10 +51,11 @@ impl PeerStreams {
         }
     }
 
-    /// Sends this node's report to every peer, and returns the queue of theirs.
+    /// Sends this node's report to every peer, and returns the queue of theirs. The core gets their timings.
     pub fn exchange_reports(
         &mut self,
         own: &watch::Receiver<Arc<Report>>,
+        to_core: mpsc::Sender<ToCore>,
     ) -> mpsc::Receiver<reports::SeatReport> {
         for seat in self.config.possible_peer_seats() {
             tokio::spawn(reports::send_reports(
@@ -67,6 +68,7 @@ impl PeerStreams {
         tokio::spawn(reports::receive_reports(
             self.routes.subscribe(Service::Report),
             sender,
+            to_core,
         ));
         received
     }

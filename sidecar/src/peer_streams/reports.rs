@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use pbx_core::Seat;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::Report;
 use pbx_peer::stream::message::{read_message, write_message};
@@ -11,6 +12,8 @@ use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, s
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
+
+use crate::daemon::ToCore;
 
 /// A peer's report, by its seat.
 pub type SeatReport = (usize, Arc<Report>);
@@ -47,9 +50,10 @@ pub async fn send_reports(dialer: Dialer, seat: usize, report: watch::Receiver<A
 pub async fn receive_reports(
     incoming: mpsc::Receiver<Incoming>,
     peer_reports: mpsc::Sender<SeatReport>,
+    to_core: mpsc::Sender<ToCore>,
 ) {
     serve_each_peer(incoming, |Incoming { seat, stream }| {
-        receive_stream(seat, stream, peer_reports.clone())
+        receive_stream(seat, stream, peer_reports.clone(), to_core.clone())
     })
     .await;
 }
@@ -81,10 +85,17 @@ async fn receive_stream(
     seat: usize,
     mut stream: PeerStream,
     peer_reports: mpsc::Sender<SeatReport>,
+    to_core: mpsc::Sender<ToCore>,
 ) {
+    // Timings change only with a restart of the peer, which ends its stream.
+    let mut to_core = Some(to_core);
     while let Ok(Some(json)) = read_message(&mut stream, MAX_REPORT_BYTES).await {
         match serde_json::from_slice::<Report>(&json) {
             Ok(report) => {
+                if let Some(to_core) = to_core.take() {
+                    let timings = ToCore::PeerTimings(Seat(seat as u8), report.timings);
+                    let _ = to_core.send(timings).await;
+                }
                 if peer_reports.send((seat, Arc::new(report))).await.is_err() {
                     return;
                 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use anyhow::Context;
+use pbx_core::TimingChange;
 use pbx_peer::heartbeat::network::stream_keys;
 use pbx_recorder::writer::{FlightWriter, NodeIdentity, RecorderHandle};
 use pbx_support::role::RoleState;
@@ -41,6 +42,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         .install_default()
         .map_err(|_| anyhow::anyhow!("another TLS provider is installed"))?;
     let records = RecordStore::open(&config.file.record_dir)?;
+    let timings = timing_change(&config, &records)?;
     let metrics = metrics(&config);
     let (to_core, inbox) = mpsc::channel(QUEUE);
     let (outbox, from_core) = mpsc::channel(QUEUE);
@@ -59,9 +61,10 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         keys,
     };
     let announcers = Announcers::default();
-    let (gate, fence_watch) = fence(&config, &metrics, &to_core, announcers.clone())?;
+    let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
     spawn_core(
         config.clone(),
+        Box::new(timings),
         records.clone(),
         metrics.clone(),
         core_channels,
@@ -104,6 +107,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             jobs: job_updates.clone(),
             next_job_id: next_job_id.clone(),
         },
+        to_core: channels.to_core.clone(),
         role,
         is_writing,
         sync_requests,
@@ -133,6 +137,16 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         Box::pin(controller.run(task_events, terminate)).await;
         anyhow::Ok(())
     })
+}
+
+/// R16: the timings of the file, beside those of the last sidecar and those that the operator has noted.
+fn timing_change(config: &ValidatedConfig, records: &RecordStore) -> anyhow::Result<TimingChange> {
+    let own = records.read_timings().into_iter();
+    let own = own.flat_map(|range| [range.shortest, range.longest]);
+    let previous = own.chain(config.previous_timings.iter().copied());
+    let timings = TimingChange::new(config.settings.seat, config.settings.timing, previous);
+    records.write_timings(&timings.range())?;
+    Ok(timings)
 }
 
 fn flight_recorder(config: &ValidatedConfig, to_core: mpsc::Sender<ToCore>) -> RecorderHandle {
@@ -170,6 +184,7 @@ fn metrics(config: &ValidatedConfig) -> Metrics {
 /// The core's thread: a panic ends the process, and the guard starts it again within 50 ms.
 fn spawn_core(
     config: Arc<ValidatedConfig>,
+    timings: Box<TimingChange>,
     records: RecordStore,
     metrics: Metrics,
     channels: daemon::Channels,
@@ -180,7 +195,8 @@ fn spawn_core(
         tracing::info!(is_ahead, "the core's thread has started");
         let result = runtime().and_then(|runtime| {
             runtime.block_on(async {
-                let daemon = Daemon::start(&config, records, metrics, channels, gate).await?;
+                let daemon =
+                    Daemon::start(&config, &timings, records, metrics, channels, gate).await?;
                 Box::pin(daemon.run()).await;
                 Ok(())
             })
@@ -210,6 +226,7 @@ struct FenceWatch {
 /// Sets up the fence before anything else. A fence left by an earlier process is closed by the kernel, and stays closed.
 fn fence(
     config: &ValidatedConfig,
+    timings: &TimingChange,
     metrics: &Metrics,
     to_core: &mpsc::Sender<ToCore>,
     announcers: Announcers,
@@ -234,8 +251,11 @@ fn fence(
         on_loaded: Box::new(move || loads.send_modify(|loads| *loads += 1)),
     };
     // No deadline is further ahead.
-    let max_timeout = config.settings.timing.deadtime;
-    let fence = Fence::start(plan, max_timeout, metrics.fence.clone(), callbacks)?;
+    let max_timeouts = (
+        timings.range().shortest.deadtime,
+        timings.configured().deadtime,
+    );
+    let fence = Fence::start(plan, max_timeouts, metrics.fence.clone(), callbacks)?;
     Ok((FenceGate::new(fence, announcers), watch))
 }
 

@@ -13,12 +13,14 @@ use pbx_support::role::RoleState;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ValidatedConfig;
+use crate::daemon::ToCore;
 use crate::listeners;
 use crate::peer_streams::{PeerStreams, configuration};
 
 /// The ends of the queues that this thread holds.
 pub struct NetworkInputs {
     pub listeners: listeners::ListenerInputs,
+    pub to_core: mpsc::Sender<ToCore>,
     pub role: watch::Receiver<RoleState>,
     /// Whether an Asterisk that has served here can still write.
     pub is_writing: watch::Receiver<bool>,
@@ -99,7 +101,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         handovers: inputs.handover_notices,
     });
     streams.exchange_configurations(inputs.configurations);
-    let peer_reports = streams.exchange_reports(report);
+    let peer_reports = streams.exchange_reports(report, inputs.to_core);
     listeners::start(&inputs.listeners, peer_reports, stored_data, &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.

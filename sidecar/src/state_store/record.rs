@@ -1,4 +1,4 @@
-//! The files that survive a restart of the sidecar: the core's record (R7) and the ledger, on tmpfs, each written whole and renamed.
+//! The files that survive a restart of the sidecar: the core's record (R7), its timings (R16) and the ledger, on tmpfs, each written whole and renamed.
 //!
 //! A record from another boot is ignored. A reboot clears tmpfs; where the folder is on a disk, the stored boot ID reveals it.
 
@@ -6,7 +6,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use pbx_core::Record;
+use pbx_core::{Record, TimingRange};
 use pbx_crds::ledger::Ledger;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
@@ -88,6 +88,16 @@ impl RecordStore {
     /// Writes the core's record.
     pub fn write_record(&self, record: &Record) -> Result<(), RecordError> {
         self.write("record.json", record)
+    }
+
+    /// The timings with which the last sidecar of this boot ran.
+    pub fn read_timings(&self) -> Option<TimingRange> {
+        self.read("timings.json")
+    }
+
+    /// Writes the core's timings.
+    pub fn write_timings(&self, range: &TimingRange) -> Result<(), RecordError> {
+        self.write("timings.json", range)
     }
 
     /// The ledger of this boot, or an empty one.

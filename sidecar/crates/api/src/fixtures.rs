@@ -72,6 +72,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        timings: None,
         terminating: false,
         problem: None,
         health: HealthStatus::default(),

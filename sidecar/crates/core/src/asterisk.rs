@@ -20,7 +20,7 @@ pub(crate) struct Asterisk {
     stopping: Option<Stopping>,
     /// When the current restart in place began.
     restarting: Option<BootTime>,
-    /// The deadline was found at the start of the sidecar; the votes behind it are not known any more.
+    /// The deadline was found at the start of the sidecar, or set under other timings; the present votes need not cover it.
     is_inherited: bool,
 }
 
@@ -80,6 +80,11 @@ impl Asterisk {
         self.ordered = Some(deadline);
         self.confirmed = Some(deadline);
         self.is_inherited = true;
+    }
+
+    /// The timings have changed under the present deadline, if there is one.
+    pub(crate) fn inherit_deadline(&mut self) {
+        self.is_inherited = self.ordered.is_some();
     }
 
     #[cfg(feature = "model")]

@@ -41,7 +41,7 @@ impl Node {
     fn hello_due_at(&self, seat: Seat) -> BootTime {
         let timing = &self.settings.timing;
         let last_sent_to_at = self.peer(seat).last_sent_to_at;
-        let is_since_ack = |grant: Grant| last_sent_to_at <= grant.granted_at(timing);
+        let is_since_ack = |grant: Grant| last_sent_to_at <= grant.granted_at(self.longest());
         let interval = if self.grant.is_some_and(is_since_ack) {
             timing.relaxed_keepalive()
         } else {

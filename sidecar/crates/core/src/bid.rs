@@ -206,7 +206,7 @@ impl Node {
 
     /// The number of ready, recently seen peers that rank above this node.
     pub(crate) fn better_peer_count(&self) -> u32 {
-        let warntime = self.settings.timing.warntime;
+        let warntime = self.longest().warntime;
         let is_ahead = |seat: &Seat| {
             let peer = self.peer(*seat);
             peer.condition.is_ready

@@ -26,6 +26,11 @@ impl Grant {
         self.expires_at.before(timing.deadtime)
     }
 
+    /// When the candidate counts as silent.
+    pub(crate) fn silent_at(&self, timing: &Timing) -> BootTime {
+        self.granted_at(timing).after(timing.warntime)
+    }
+
     /// Whether the grant belongs to the sender's exact incarnation.
     pub(crate) fn matches_sender(&self, message: &Message) -> bool {
         self.matches_occupant(message) && self.incarnation == message.incarnation
@@ -130,7 +135,7 @@ impl Node {
     ) {
         self.raise_highest_epoch(epoch, Some((candidate, incarnation)));
         self.last_granted_at = now;
-        let expires_at = now.after(self.settings.timing.deadtime);
+        let expires_at = now.after(self.longest().deadtime);
         self.grant = Some(Grant {
             candidate,
             occupant,
@@ -156,7 +161,7 @@ impl Node {
         now: BootTime,
         (candidate, occupant, incarnation, epoch): (Seat, Occupant, Incarnation, Epoch),
     ) -> Grant {
-        let expires_at = now.after(self.settings.timing.deadtime);
+        let expires_at = now.after(self.longest().deadtime);
         Grant {
             candidate,
             occupant,

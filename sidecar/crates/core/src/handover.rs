@@ -125,7 +125,7 @@ impl Node {
             cause,
             since,
         });
-        self.may_bid_at = now.after(self.settings.timing.deadtime);
+        self.may_bid_at = now.after(self.longest().deadtime);
         self.vacancy = Vacancy {
             cause,
             from: Some(self.settings.seat),
@@ -205,7 +205,7 @@ impl Node {
         if now < successor.next_send_at {
             return;
         }
-        let timing = self.settings.timing;
+        let timing = *self.longest();
         let peer = *self.peer(successor.seat);
         let grant = self.grant.as_mut().expect("the successor holds the vote");
         let is_same_incarnation = peer.incarnation == grant.incarnation;
@@ -214,7 +214,7 @@ impl Node {
         }
         grant.expires_at = now.after(timing.deadtime);
         self.last_granted_at = now;
-        successor.next_send_at = now.after(timing.handover_repeat());
+        successor.next_send_at = now.after(self.settings.timing.handover_repeat());
         self.successor = Some(successor);
         let detected_after_us = now
             .since(successor.since)

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BootTime, Cause, Epoch, LeaseView, Message, Seat};
+use crate::{BootTime, Cause, Epoch, LeaseView, Message, Seat, TimingRange};
 
 /// One event, applied by [`crate::Node::step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub enum Input {
     Condition(Condition),
     /// A request from a user or from the sidecar.
     Command(Command),
+    /// The timings that nodes may be using, from a [`crate::TimingChange`] (R16).
+    Timings(TimingRange),
 }
 
 /// Numbers the calls to the API; one is outstanding at a time (R14).

@@ -72,7 +72,7 @@ impl Node {
                 "R3: the deadline rests on votes"
             );
         }
-        let latest = now.after(self.settings.timing.deadtime);
+        let latest = now.after(self.longest().deadtime);
         // A sidecar that restarts during a drain finds the drain's distant deadline, and stops that Asterisk.
         let is_drained = self.asterisk.is_inherited() && self.asterisk.is_stopping();
         assert!(

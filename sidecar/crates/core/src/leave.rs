@@ -178,14 +178,14 @@ impl Node {
     }
 
     fn leave_deadline(&self, leaving: &Leaving) -> BootTime {
-        leaving.since.after(self.settings.timing.deadtime * 5)
+        leaving.since.after(self.longest().deadtime * 5)
     }
 
     fn depart(&mut self, now: BootTime) {
         self.grant = None;
         self.successor = None;
         let last = self.last_granted_at.max(self.booted_at);
-        let may_vacate_at = last.after(self.settings.timing.quarantine()).max(now);
+        let may_vacate_at = last.after(self.longest().quarantine()).max(now);
         self.set_stage(Stage::Departed { may_vacate_at });
         self.witness.poll_soon(now);
     }

@@ -8,7 +8,7 @@
 //! candidate for deadtime, and the candidate's beats renew it. A candidate with a quorum of votes is *active*, and gives the kernel a
 //! deadline by which Asterisk is killed: a little before the votes run out, each counted from the moment that the beat was *sent*. So nodes
 //! need no common clock, and a standby can take over without the old active's consent by waiting for the votes to expire. `RULES.md` lists
-//! the rules that make this safe (R1 to R14, and R15, which `rivals` implements), and each rule's function carries its number.
+//! the rules that make this safe (R1 to R16), and each rule's function carries its number.
 //!
 //! # Contract with the shell
 //! - All effects of a step are carried out, in order, before the next step; the buffer is cleared by the caller.
@@ -27,7 +27,7 @@
 //! `identity`, `time`, `timing`, `settings`, `cause` (basic types); `input`, `effect`, `message`, `lease`, `record` (inputs and outputs);
 //! `node` (state and step); `peer`, `beat` (receiving and sending); `grant`, `bid`, `authority` (votes);
 //! `asterisk` (deadline and stop), `handover`, `rivals`; `witness`, `lease_calls`, `observation` (the Lease); `seats`, `seat_count`, `leave` (who votes);
-//! `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
+//! `timing_change`; `view`, `node_view`, `ballot` (snapshots); `invariants`; `rule`, `rebase` (for mutation tests and the model checker).
 //!
 //! # What is not here
 //! Traffic, trunks, health, drains, notices to people: the shell acts on [`Notice`]s.
@@ -68,6 +68,7 @@ mod seats;
 mod settings;
 mod time;
 mod timing;
+mod timing_change;
 mod view;
 mod witness;
 
@@ -87,4 +88,5 @@ pub use rule::{Rule, drop_rule};
 pub use settings::{FoundAtStart, OnQuorumLoss, Settings, Start};
 pub use time::BootTime;
 pub use timing::{Timing, TimingProblem};
+pub use timing_change::{TimingChange, TimingRange};
 pub use view::{Confirmed, PeerView, Role, View};

@@ -18,7 +18,7 @@ use crate::seats::Membership;
 use crate::settings::{FoundAtStart, Settings, Start};
 use crate::{
     BootTime, Cause, Command, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Notice,
-    Record, Seat,
+    Record, Seat, Timing,
 };
 
 /// One voter and candidate of the quorum lease.
@@ -57,6 +57,9 @@ pub struct Node {
     pub(crate) membership: Membership,
     pub(crate) leaving: Option<Leaving>,
     pub(crate) recorded: Option<Record>,
+    /// While the timings change (R16); `settings` then has the shortest.
+    #[serde(skip)]
+    pub(crate) longest: Option<Timing>,
 }
 
 impl Node {
@@ -144,6 +147,7 @@ impl Node {
             membership: Membership::new(settings),
             leaving: None,
             recorded: None,
+            longest: None,
         };
         if !holds(Rule::Quarantine) {
             node.quarantine_until = now;
@@ -216,6 +220,7 @@ impl Node {
             Input::Guard(event) => self.on_guard(now, event, effects),
             Input::Condition(condition) => self.on_condition(now, condition),
             Input::Command(command) => self.on_command(now, command, effects),
+            Input::Timings(ref range) => self.on_timings(now, range),
         }
     }
 
@@ -274,7 +279,7 @@ impl Node {
         schedule(self.bid_due_at());
         if let Some(grant) = &self.grant {
             schedule(grant.expires_at);
-            schedule(grant.granted_at(timing).after(timing.warntime));
+            schedule(grant.silent_at(self.longest()));
         }
         if let Some(successor) = &self.successor {
             schedule(successor.next_send_at);

@@ -96,12 +96,12 @@ impl Node {
             return self.witness.request_seat_map_read(now);
         }
         self.raise_incarnation(now, message, effects);
+        let timing = *self.longest();
         let peer = &mut self.peers[usize::from(message.from.0)];
         if peer.occupant == Some(message.occupant) && message.incarnation < peer.incarnation {
             return;
         }
         let order = peer.compare_to_newest(message);
-        let timing = &self.settings.timing;
         let is_known_incarnation = peer.is_same_incarnation(message);
         let is_overdue = peer.extra_delay(now, message, timing.clock_drift_ppm) > timing.deadtime;
         let claim = Claim {

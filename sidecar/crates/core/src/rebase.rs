@@ -59,7 +59,7 @@ impl Node {
 
     /// Moves all its stamps. The number of an open call becomes 1.
     pub fn rebase(&mut self, rebase: &Rebase<'_>) {
-        let timing = self.settings.timing;
+        let timing = *self.longest();
         self.stepped_at = rebase.now;
         self.booted_at = rebase.shift_own(self.booted_at, timing.quarantine());
         self.last_granted_at = rebase.shift_own(self.last_granted_at, timing.quarantine());

@@ -25,6 +25,8 @@ pub enum Rule {
     CountStored,
     /// R15: an active stops at once on learning of an active with a higher epoch, or that its votes went to another node.
     YieldToRivals,
+    /// R16: while the timings change, a node counts by the shortest and lends by the longest.
+    TimingRange,
 }
 
 #[cfg(not(feature = "mutation"))]

@@ -336,6 +336,7 @@ fn node(then: AfterStop, purpose: CallPurpose, leaving: impl Serialize) -> Node 
         expires_at: at(13),
     };
     Node {
+        longest: None,
         settings: settings(OnQuorumLoss::Demote),
         incarnation: INCARNATION,
         former_incarnation: Some(Incarnation(14)),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BootTime, Incarnation, Occupant, Record, Seat, Seats, Timing};
 
-/// Settings that are fixed while the sidecar runs.
+/// Settings with which the sidecar starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Settings {
     /// This node's seat.
@@ -13,7 +13,7 @@ pub struct Settings {
     pub occupant: Occupant,
     /// The configured number of nodes, 2 to 5. The number in the Lease wins over it.
     pub nodes: u8,
-    /// All durations. The shell has already checked them with [`Timing::problems`].
+    /// All durations. The shell has already checked them with [`Timing::problems`]. [`crate::Input::Timings`] replaces them.
     pub timing: Timing,
     /// Pod mode: a node that cannot reach the API cannot move the traffic, so it is not chosen as successor.
     pub traffic_needs_api: bool,

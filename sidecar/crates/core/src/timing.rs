@@ -243,6 +243,22 @@ impl Timing {
         self.warntime + later + self.keepalive / 2
     }
 
+    /// Each duration chosen by `pick` from these two timings.
+    pub(crate) fn combine(&self, other: &Self, pick: fn(Duration, Duration) -> Duration) -> Self {
+        Self {
+            keepalive: pick(self.keepalive, other.keepalive),
+            warntime: pick(self.warntime, other.warntime),
+            deadtime: pick(self.deadtime, other.deadtime),
+            witness_hold: pick(self.witness_hold, other.witness_hold),
+            witness_hold_alone: pick(self.witness_hold_alone, other.witness_hold_alone),
+            api_deadline: pick(self.api_deadline, other.api_deadline),
+            kill_margin: pick(self.kill_margin, other.kill_margin),
+            stop_margin: pick(self.stop_margin, other.stop_margin),
+            rank_delay: pick(self.rank_delay, other.rank_delay),
+            clock_drift_ppm: self.clock_drift_ppm.max(other.clock_drift_ppm),
+        }
+    }
+
     /// How often a handover is repeated until the successor beats.
     pub(crate) fn handover_repeat(&self) -> Duration {
         self.keepalive.min(Duration::from_millis(40))

@@ -152,9 +152,8 @@ impl Node {
 
     /// Reads the Lease in advance, so that the compare-and-swap needs no read first.
     fn should_prefetch_lease(&self, now: BootTime) -> bool {
-        let timing = &self.settings.timing;
         let is_silent = match &self.grant {
-            Some(grant) => now >= grant.granted_at(timing).after(timing.warntime),
+            Some(grant) => now >= grant.silent_at(self.longest()),
             None => true,
         };
         self.has_witness()

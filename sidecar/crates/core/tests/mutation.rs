@@ -278,3 +278,15 @@ fn with_all_rules_a_flapping_link_is_safe() {
         assert!(world.overlap.is_none(), "seed {seed}: {:?}", world.overlap);
     }
 }
+
+#[test]
+fn r16_with_each_node_on_its_own_timings_two_serve() {
+    let changing_world = |seed| {
+        let mut world = random_world(3, seed);
+        world.change_timings_at_random();
+        world
+    };
+    let found = first_overlap(Some(Rule::TimingRange), 2_000, changing_world);
+    assert!(found.is_some(), "R16 can be dropped unnoticed");
+    assert_eq!(first_overlap(None, 200, changing_world), None);
+}

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use pbx_core::Rule;
 use pbx_model::checker::{
-    FaultCounts, NO_FAULTS, ONE_SERVES, OUTRANKED_STOPS, SCENARIOS, Scenario, TIMING, explore,
+    FaultCounts, LONGER_TIMING, NO_FAULTS, ONE_SERVES, OUTRANKED_STOPS, SCENARIOS, Scenario,
+    TIMING, explore,
 };
 
 const LIMIT: Duration = Duration::from_mins(1);
@@ -15,6 +16,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 fn the_checked_timing_is_legal_to_the_core() {
     assert_eq!(TIMING.problems(2), []);
     assert_eq!(TIMING.problems(3), []);
+    assert_eq!(LONGER_TIMING.problems(2), []);
 }
 
 #[test]
@@ -110,4 +112,13 @@ fn r15_without_the_rule_an_outranked_active_keeps_serving() {
 #[test]
 fn r14_with_renewals_that_the_api_server_does_not_store_two_serve() {
     check_without(Rule::CountStored, "two-cut", NO_FAULTS);
+}
+
+#[test]
+fn r16_with_each_node_on_its_own_timings_two_serve() {
+    let limits = FaultCounts {
+        timing_changes: 1,
+        ..NO_FAULTS
+    };
+    check_without(Rule::TimingRange, "shorter", limits);
 }

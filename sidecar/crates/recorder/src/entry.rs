@@ -1,6 +1,6 @@
 //! The flight recorder's entries and their encoding: [postcard](https://postcard.jamesmunns.com/wire-format) with a length in front.
 
-use pbx_core::{BootTime, CallId, Effect, Epoch, Input, Node, Seat, Settings, Start};
+use pbx_core::{BootTime, CallId, Effect, Epoch, Input, Node, Seat, Settings, Start, Timing};
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,8 @@ pub enum Entry<N = Box<Node>> {
         /// The event.
         mark: Mark,
     },
+    /// A checkpoint while the timings change, with [`Node::longest_timing`].
+    CheckpointWithTiming(N, Timing),
 }
 
 /// Failover events outside the core, from which the latency can be broken down.

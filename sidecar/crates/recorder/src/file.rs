@@ -178,7 +178,9 @@ fn entries(mut reader: Reader<'_>) -> Result<Vec<Entry>, FlightError> {
         entries.push(entry);
     }
     match entries.first() {
-        Some(Entry::Start { .. } | Entry::Checkpoint(_)) => Ok(entries),
+        Some(Entry::Start { .. } | Entry::Checkpoint(_) | Entry::CheckpointWithTiming(..)) => {
+            Ok(entries)
+        }
         _ => Err(FlightError::NoInitialState),
     }
 }

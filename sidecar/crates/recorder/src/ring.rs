@@ -39,7 +39,10 @@ impl Ring {
         if !is_kept || self.newer.free() < LENGTH_BYTES + MAX_ENTRY_BYTES {
             std::mem::swap(&mut self.older, &mut self.newer);
             self.newer.used = 0;
-            self.newer.push(&Entry::Checkpoint(after));
+            self.newer.push(&match after.longest_timing() {
+                Some(longest) => Entry::CheckpointWithTiming(after, longest),
+                None => Entry::Checkpoint(after),
+            });
         }
     }
 

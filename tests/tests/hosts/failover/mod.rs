@@ -2,4 +2,5 @@
 
 mod heartbeat_key;
 mod quorum;
+mod timings;
 mod vip;

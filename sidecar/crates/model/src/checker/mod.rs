@@ -16,7 +16,7 @@ use pbx_core::{CallId, Input, Role, Seat};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 pub use pod::{HashedPod, NOW, Order, Pod, Process};
-pub use scenario::{InitialState, NO_FAULTS, SCENARIOS, Scenario, TIMING};
+pub use scenario::{InitialState, LONGER_TIMING, NO_FAULTS, SCENARIOS, Scenario, TIMING};
 pub use state::{Call, FaultCounts, Packet, State};
 
 /// One transition. Numbers are indices into the state's lists.
@@ -44,6 +44,8 @@ pub enum Action {
     Resize,
     ReadSeatMap { pod: usize },
     NewLease,
+    ChangeTimings { pod: usize },
+    Report { from: usize, to: usize },
 }
 
 /// At most one pod serves.
@@ -208,6 +210,16 @@ impl Scenario {
         ] {
             offer(is_left, Action::Restart { pod, keeps_record });
         }
+        offer(
+            used.timing_changes < limits.timing_changes,
+            Action::ChangeTimings { pod },
+        );
+        for from in (0..state.pods.len()).filter(|_| used.timing_changes > 0) {
+            offer(
+                self.with_report(state, from, pod) != it.timings,
+                Action::Report { from, to: pod },
+            );
+        }
         offer(used.pauses < limits.pauses, Action::Pause { pod });
         offer(
             used.clock_stops < limits.clock_stops,
@@ -277,6 +289,11 @@ impl Scenario {
             Action::Boot { pod } => self.boot(state, pod),
             Action::Reboot { pod } => self.start(state, pod, false),
             Action::ReadSeatMap { pod } => self.read_seat_map(state, pod),
+            Action::Report { from, to } => {
+                let timings = self.with_report(state, from, to);
+                state.change(to, |pod| pod.timings = timings);
+                self.follow_timings(state, to);
+            }
             Action::Resume { pod } => state.change(pod, |pod| {
                 pod.is_paused = false;
                 pod.is_clock_stopped = false;
@@ -324,6 +341,10 @@ impl Scenario {
             Action::Resize => {
                 used.resizes += 1;
                 self.resize(state);
+            }
+            Action::ChangeTimings { pod } => {
+                used.timing_changes += 1;
+                self.change_timings(state, pod);
             }
             Action::NewLease => {
                 used.lease_losses += 1;

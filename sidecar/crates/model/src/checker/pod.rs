@@ -4,7 +4,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use pbx_core::{BootTime, GuardEvent, Node, Occupant, Record, Seat};
+use pbx_core::{BootTime, GuardEvent, Node, Occupant, Record, Seat, TimingChange};
 
 /// All clocks show this: stamps are moved back when time passes.
 pub const NOW: BootTime = BootTime(1_000_000_000_000);
@@ -20,6 +20,8 @@ pub struct Pod {
     pub node: Option<Node>,
     /// On tmpfs.
     pub record: Option<Record>,
+    /// The timings of its sidecar, once that has run.
+    pub timings: Option<TimingChange>,
     /// Asterisk.
     pub process: Process,
     /// As last passed to the node.

@@ -24,6 +24,8 @@ pub struct Scenario {
     pub nodes: u8,
     /// In whole steps of the clock where it matters.
     pub timing: Timing,
+    /// What a change of the timings leads to; a node's second change leads back.
+    pub other_timing: Timing,
     /// The node in seat 0 has the slowest clock allowed, all others the fastest.
     pub drifts: bool,
     /// The first state.
@@ -60,6 +62,7 @@ pub const NO_FAULTS: FaultCounts = FaultCounts {
     lease_losses: 0,
     leaves: 0,
     resizes: 0,
+    timing_changes: 0,
 };
 
 /// T is four steps, warntime two: everything happens at a step, or in no time. Legal to the core, as a test asserts.
@@ -76,10 +79,20 @@ pub const TIMING: Timing = Timing {
     clock_drift_ppm: 0,
 };
 
+/// T is six steps, with greater margins.
+pub const LONGER_TIMING: Timing = Timing {
+    deadtime: Duration::from_millis(1_200),
+    witness_hold: Duration::from_millis(1_200),
+    kill_margin: Duration::from_millis(75),
+    stop_margin: Duration::from_millis(275),
+    ..TIMING
+};
+
 const BASE: Scenario = Scenario {
     name: "",
     nodes: 2,
     timing: TIMING,
+    other_timing: TIMING,
     drifts: false,
     initial_state: InitialState::Serving,
     limits: NO_FAULTS,
@@ -92,7 +105,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 19] = [
+pub const SCENARIOS: [Scenario; 22] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -183,6 +196,34 @@ pub const SCENARIOS: [Scenario; 19] = [
         limits: FaultCounts {
             crashes: 1,
             restarts: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "shorter",
+        timing: LONGER_TIMING,
+        limits: FaultCounts {
+            timing_changes: 3,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "longer",
+        other_timing: LONGER_TIMING,
+        limits: FaultCounts {
+            timing_changes: 3,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "three-shorter",
+        nodes: 3,
+        timing: LONGER_TIMING,
+        limits: FaultCounts {
+            timing_changes: 3,
             ..NO_FAULTS
         },
         ..BASE

@@ -77,6 +77,8 @@ pub struct FaultCounts {
     pub leaves: u8,
     /// Changes of the number of seats.
     pub resizes: u8,
+    /// Sidecars that started with the other timings.
+    pub timing_changes: u8,
 }
 
 impl State {
@@ -169,7 +171,7 @@ impl State {
 
     /// Ages each stamp in the packets by the clock that made it.
     pub fn age_packets(&mut self, scenario: &Scenario, ticks: &Ticks) {
-        let oldest = NOW.before(scenario.timing.deadtime);
+        let oldest = NOW.before(scenario.timing.deadtime.max(scenario.other_timing.deadtime));
         let pods = &self.pods;
         for Packet { to, message } in &mut self.packets {
             let by_receiver = ticks[usize::from(pods[*to].seat.0)];

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use pbx_core::{
     ApiAnswer, ApiCall, CallId, Cause, Command, Condition, Effect, FoundAtStart, GuardEvent,
     Holder, Incarnation, Input, LeaseContent, LeaseView, LeaseWrite, Node, Occupant, Rebase, Role,
-    Seat, Settings, Start, drop_rule, shift_back,
+    Seat, Settings, Start, TimingChange, drop_rule, shift_back,
 };
 use pbx_guard::deadline::{Deadline, Verdict};
 
@@ -53,21 +53,79 @@ impl Scenario {
                 },
             },
         };
+        drop_rule(self.dropped_rule);
+        let range = pod.timings.map(|timings| timings.range());
+        let previous = range
+            .into_iter()
+            .flat_map(|range| [range.shortest, range.longest]);
+        let configured = pod
+            .timings
+            .map_or(self.timing, |timings| timings.configured());
+        let timings = *pod
+            .timings
+            .insert(TimingChange::new(pod.seat, configured, previous));
         let settings = Settings {
             seat: pod.seat,
             occupant: pod.occupant,
             nodes: self.nodes.max(pod.seat.0 + 1),
-            timing: self.timing,
+            timing: timings.range().longest,
             traffic_needs_api: false,
             preferred_seat: None,
             on_quorum_loss: self.on_quorum_loss,
             fixed_seats: None,
         };
         let mut effects = Vec::new();
-        drop_rule(self.dropped_rule);
         pod.node = Some(Node::new(settings, start, &mut effects));
         Self::abandon_calls(state, index);
         self.apply_effects(state, index, pod, effects);
+        self.follow_timings(state, index);
+    }
+
+    /// A sidecar restarts with its record, and with the timings that it does not have.
+    pub(super) fn change_timings(&self, state: &mut State, index: usize) {
+        drop_rule(self.dropped_rule);
+        state.change(index, |pod| {
+            pod.timings = pod.timings.map(|before| {
+                let is_first = before.configured() == self.timing;
+                let configured = if is_first {
+                    self.other_timing
+                } else {
+                    self.timing
+                };
+                let range = before.range();
+                TimingChange::new(pod.seat, configured, [range.shortest, range.longest])
+            });
+        });
+        self.start(state, index, true);
+    }
+
+    /// The timings of pod `to` once the report of `from` has arrived. Reports take any time, and never arrive from an ended sidecar.
+    pub(super) fn with_report(
+        &self,
+        state: &State,
+        from: usize,
+        to: usize,
+    ) -> Option<TimingChange> {
+        drop_rule(self.dropped_rule);
+        let (sender, mut timings) = (&state.pods[from], state.pods[to].timings?);
+        timings.on_report(
+            sender.seat,
+            sender.timings.map(|timings| timings.configured()),
+        );
+        Some(timings)
+    }
+
+    pub(super) fn follow_timings(&self, state: &mut State, index: usize) {
+        let Some(mut timings) = state.pods[index].timings else {
+            return;
+        };
+        let range = timings.poll(NOW, self.nodes);
+        if state.pods[index].timings != Some(timings) {
+            state.change(index, |pod| pod.timings = Some(timings));
+        }
+        if let Some(range) = range {
+            self.input(state, index, Input::Timings(range));
+        }
     }
 
     /// The machine stops.
@@ -270,6 +328,9 @@ impl Scenario {
                 if let Some(node) = &mut pod.node {
                     node.rebase(&rebase);
                 }
+                if let Some(timings) = &mut pod.timings {
+                    timings.rebase(by);
+                }
                 self.age(pod, by);
                 pod.behind_for = pod
                     .behind_for
@@ -281,6 +342,7 @@ impl Scenario {
         for index in 0..state.pods.len() {
             self.flush_guard_events(state, index);
             if !state.pods[index].is_paused {
+                self.follow_timings(state, index);
                 self.input(state, index, Input::Tick);
             }
         }
@@ -318,7 +380,8 @@ impl Scenario {
         pod.process = match pod.process {
             Process::Armed(deadline) | Process::Dying(deadline) => {
                 let deadline = shift_back(deadline, by);
-                if deadline.after(self.timing.kill_margin) <= NOW {
+                if deadline.after(self.timing.kill_margin.min(self.other_timing.kill_margin)) <= NOW
+                {
                     pod.guard_events.push(GuardEvent::Exited { at: deadline });
                     Process::Dead
                 } else if deadline <= NOW {
@@ -461,6 +524,7 @@ impl Pod {
             occupant,
             node: None,
             record: None,
+            timings: None,
             process: Process::Dead,
             is_ready: false,
             is_paused: false,

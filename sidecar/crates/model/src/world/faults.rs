@@ -110,6 +110,12 @@ pub enum Fault {
     Resize {
         nodes: u8,
     },
+    /// Sidecars that start from now on have these timings, in milliseconds.
+    ChangeTimings {
+        keepalive: u64,
+        warntime: u64,
+        deadtime: u64,
+    },
     /// The Lease is lost; the operator recreates it after this time, from the copy of the map in the status.
     LeaseDeleted {
         for_ns: u64,
@@ -125,7 +131,11 @@ pub fn random_world(nodes: u8, seed: u64) -> World {
     if !seed.is_multiple_of(4) {
         timing.witness_hold_alone = Duration::from_secs(4);
     }
-    faulty_world(nodes, seed, timing, (200, 5_000))
+    let mut world = faulty_world(nodes, seed, timing, (200, 5_000));
+    if seed % 11 == 6 {
+        world.change_timings_at_random();
+    }
+    world
 }
 
 /// The same with the shortest timing that is allowed, on a network that is quick enough for it. For 3 or 5 nodes.
@@ -192,6 +202,35 @@ impl World {
             nodes = same_quorum_size(nodes);
             let at = self.random.between(2 * SECOND, FAULTS_END - SECOND);
             self.schedule(at, Event::Fault(Fault::Resize { nodes }));
+        }
+    }
+
+    /// Changes between rows of the manual's table; each change reaches the nodes one by one, by a restart or a new pod.
+    pub fn change_timings_at_random(&mut self) {
+        const ROWS: [(u64, u64, u64); 3] = [(50, 200, 600), (100, 400, 800), (200, 800, 1_600)];
+        for _ in 0..self.random.between(1, 4) {
+            let at = self.random.between(2 * SECOND, FAULTS_END - 8 * SECOND);
+            let (keepalive, warntime, deadtime) = ROWS[self.random.between(0, 3) as usize];
+            self.schedule(
+                at,
+                Event::Fault(Fault::ChangeTimings {
+                    keepalive,
+                    warntime,
+                    deadtime,
+                }),
+            );
+            for seat in 0..self.nodes {
+                let fault = if self.random.chance(50) {
+                    Fault::Roll { seat }
+                } else {
+                    Fault::SidecarCrash {
+                        seat,
+                        keeps_record: true,
+                    }
+                };
+                let after = self.random.between(MS, 6 * SECOND);
+                self.schedule(at + after, Event::Fault(fault));
+            }
         }
     }
 
@@ -337,6 +376,19 @@ impl World {
             Fault::Resize { nodes } => {
                 self.wanted_nodes = nodes;
                 self.has_resized = true;
+            }
+            Fault::ChangeTimings {
+                keepalive,
+                warntime,
+                deadtime,
+            } => {
+                let [keepalive, warntime, deadtime] =
+                    [keepalive, warntime, deadtime].map(Duration::from_millis);
+                self.previous_timings.push(self.timing);
+                self.timing = Timing {
+                    witness_hold_alone: self.timing.witness_hold_alone,
+                    ..Timing::from_detection(keepalive, warntime, deadtime)
+                };
             }
             Fault::LeaseDeleted { for_ns } => {
                 if let Some(lost) = self.api.lease.take() {

@@ -242,7 +242,7 @@ impl World {
     }
 
     fn set_timer(&mut self, pod: usize) {
-        let longest = self.timing.kill_margin.as_nanos() as u64 * 9 / 10;
+        let longest = self.timing_range().shortest.kill_margin.as_nanos() as u64 * 9 / 10;
         let latency = self.random.between(0, longest);
         let p = &self.pods[pod];
         let deadline = BootTime(p.asterisk.deadline.as_ns());

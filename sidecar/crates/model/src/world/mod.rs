@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use pbx_core::{
     BootTime, Condition, Effect, Epoch, Incarnation, Input, MAX_NODES, Node, Notice, Occupant,
-    OnQuorumLoss, Seat, Seats, Settings, Start, Timing,
+    OnQuorumLoss, Seat, Seats, Settings, Start, Timing, TimingChange, TimingRange,
 };
 
 use pbx_driver::{Driver, found_at_start};
@@ -54,8 +54,10 @@ pub struct World {
     pub now: u64,
     /// The only source of randomness.
     pub random: Random,
-    /// The timing of all nodes.
+    /// The timing with which sidecars start.
     pub timing: Timing,
+    /// The timings before it, which starting sidecars are told (R16).
+    pub previous_timings: Vec<Timing>,
     /// The initial number of nodes.
     pub nodes: u8,
     /// The currently requested number of nodes.
@@ -153,6 +155,7 @@ impl World {
             now: 0,
             random: Random::new(seed),
             timing,
+            previous_timings: Vec::new(),
             nodes,
             wanted_nodes: nodes,
             resizes_early: false,
@@ -345,12 +348,18 @@ impl World {
             last_order_arrives_at: 0,
             last_event_arrives_at: 0,
             rank: 0,
+            timings: TimingChange::new(Seat(seat), self.timing, None),
         });
         let pod = self.pods.len() - 1;
         self.start_sidecar(pod, false);
         self.schedule_standby_start(pod, 50 * MS);
         self.schedule(self.now + 10 * MS, Event::ShellPoll { pod });
         pod
+    }
+
+    /// All timings that any node has had.
+    pub(super) fn timing_range(&self) -> TimingRange {
+        TimingRange::of(self.timing, self.previous_timings.iter().copied())
     }
 
     /// The guard starts the sidecar again.
@@ -377,11 +386,12 @@ impl World {
             rank: p.rank,
             ..Condition::default()
         };
+        p.timings = TimingChange::new(p.seat, self.timing, self.previous_timings.iter().copied());
         let settings = Settings {
             seat: p.seat,
             occupant: p.occupant,
             nodes: self.wanted_nodes.max(p.seat.0 + 1),
-            timing: self.timing,
+            timing: p.timings.range().longest,
             traffic_needs_api: self.traffic_needs_api,
             preferred_seat: self.preferred_seat,
             on_quorum_loss: self.on_quorum_loss,
@@ -398,6 +408,8 @@ impl World {
         }
         let mut effects = Vec::new();
         p.node = Some(Node::new(settings, start, &mut effects));
+        let range = p.timings.poll(start.now, settings.nodes);
+        p.inputs.extend(range.map(Input::Timings));
         let mut orders = Vec::new();
         p.driver.on_event(start.now, first, &mut orders);
         self.apply_effects(pod, &mut effects);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use pbx_core::{BootTime, Condition, Input, Node, Occupant, Record, Seat};
+use pbx_core::{BootTime, Condition, Input, Node, Occupant, Record, Seat, TimingChange};
 use pbx_driver::Driver;
 
 use super::guard::Process;
@@ -21,6 +21,8 @@ pub struct Pod {
     pub clock: Clock,
     /// The running sidecar's node.
     pub node: Option<Node>,
+    /// The timings of its sidecar.
+    pub timings: TimingChange,
     /// Between the node and the guard.
     pub driver: Driver,
     /// Inputs queued for the node in this step.

@@ -146,6 +146,7 @@ impl World {
         }
         self.schedule(self.now + 100 * MS, Event::ShellPoll { pod });
         self.compare_seat_maps(pod);
+        self.follow_timings(pod);
         let p = &mut self.pods[pod];
         let is_api_reachable = p.api_cut_until <= self.now;
         let condition = Condition {
@@ -156,6 +157,38 @@ impl World {
         if condition != p.condition {
             p.condition = condition;
             self.send_condition(pod);
+        }
+    }
+
+    /// The peers' reports arrive where heartbeats do.
+    fn follow_timings(&mut self, pod: usize) {
+        let p = &self.pods[pod];
+        let (own, local) = (usize::from(p.seat.0), p.clock.local(self.now));
+        let Some(node) = p
+            .node
+            .as_ref()
+            .filter(|_| !self.previous_timings.is_empty() && p.paused_until <= self.now)
+        else {
+            return;
+        };
+        let nodes = node
+            .view(local)
+            .seats
+            .map_or(self.nodes, |seats| seats.count);
+        let mut timings = p.timings;
+        for peer in self
+            .pods
+            .iter()
+            .filter(|peer| peer.node.is_some() && peer.seat != p.seat)
+        {
+            if self.cut_until[usize::from(peer.seat.0)][own] <= self.now {
+                timings.on_report(peer.seat, Some(peer.timings.configured()));
+            }
+        }
+        let range = timings.poll(local, nodes);
+        self.pods[pod].timings = timings;
+        if let Some(range) = range {
+            self.input(pod, Input::Timings(range));
         }
     }
 

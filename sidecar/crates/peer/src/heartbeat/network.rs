@@ -281,6 +281,11 @@ impl Network {
         self.apply_keys();
     }
 
+    /// After how much silence a link is down.
+    pub fn set_silence(&mut self, silence: Duration) {
+        self.silence = silence;
+    }
+
     /// The present number of nodes.
     pub fn set_nodes(&mut self, nodes: u8) {
         self.nodes = nodes;

@@ -80,6 +80,11 @@ impl<'a> Describer<'a> {
                 },
             ),
             Input::Command(command) => self.command(*command),
+            Input::Timings(range) => format!(
+                "votes count for {} and are lent for {}",
+                format_duration(range.shortest.deadtime),
+                format_duration(range.longest.deadtime)
+            ),
         }
     }
 

@@ -55,7 +55,11 @@ pub(crate) fn routine_label(
             answer: ApiAnswer::Lease(_),
             ..
         } => Some("answers about the Lease".into()),
-        Input::Api { .. } | Input::Guard(_) | Input::Condition(_) | Input::Command(_) => None,
+        Input::Api { .. }
+        | Input::Guard(_)
+        | Input::Condition(_)
+        | Input::Command(_)
+        | Input::Timings(_) => None,
     }
 }
 

@@ -160,6 +160,11 @@ impl Player<'_> {
                 Some(described)
             }
             Entry::Checkpoint(node) => self.on_checkpoint(node),
+            Entry::CheckpointWithTiming(node, longest) => {
+                let mut node = node.clone();
+                node.restore_longest_timing(*longest);
+                self.on_checkpoint(&node)
+            }
             Entry::Step { at, input, digest } => Some(self.on_step(*at, input, *digest)),
             Entry::Mark { at, mark } => Some(self.on_mark(*at, *mark)),
         }

@@ -110,15 +110,16 @@ pub fn remove(plan: &VipPlan) -> Result<(), FenceError> {
 }
 
 impl Fence {
-    /// Loads the rules, shut unless an earlier sidecar left them open. `max_timeout` is how far ahead a deadline may be.
+    /// Loads the rules, shut unless an earlier sidecar left them open. `max_timeouts`: how far ahead a deadline may be now, and
+    /// after a change of the timings has ended.
     pub fn start(
         plan: &VipPlan,
-        max_timeout: Duration,
+        max_timeouts: (Duration, Duration),
         metrics: FenceMetrics,
         callbacks: FenceCallbacks,
     ) -> Result<Self, StartError> {
         let secrets = Secrets::random()?;
-        let timeout_steps = TimeoutSteps::new(max_timeout, tick());
+        let timeout_steps = TimeoutSteps::new(max_timeouts.0, tick()).with_later(max_timeouts.1);
         let monitor = FenceMonitor {
             rules: ruleset::rules(plan, timeout_steps, secrets),
             arp_rules: ruleset::arp_rules(plan),

@@ -183,7 +183,13 @@ fn start(network: &TestNetwork) -> (Fence, Receiver<FenceEvent>, Receiver<FenceE
     let path = network.lan.hosts()[0].path();
     let fence = run_in(&path, || {
         let metrics = network.metrics.clone();
-        let mut fence = Fence::start(&network.plan, MAX_OPEN_TIME, metrics, callbacks).unwrap();
+        let mut fence = Fence::start(
+            &network.plan,
+            (MAX_OPEN_TIME, MAX_OPEN_TIME),
+            metrics,
+            callbacks,
+        )
+        .unwrap();
         // Its socket is this network namespace's.
         fence.send_request(Request::Freshen).unwrap();
         fence

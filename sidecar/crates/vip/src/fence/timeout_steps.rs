@@ -26,6 +26,8 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeoutSteps {
     max_timeout: Duration,
+    /// Further steps lead up to this.
+    later_max_timeout: Duration,
     tick: Duration,
 }
 
@@ -36,12 +38,32 @@ pub struct TimeoutStep(pub u16);
 impl TimeoutSteps {
     /// `max_timeout` is the furthest that a deadline can be ahead; `tick` is the kernel's timer resolution.
     pub fn new(max_timeout: Duration, tick: Duration) -> Self {
-        Self { max_timeout, tick }
+        Self {
+            max_timeout,
+            later_max_timeout: max_timeout,
+            tick,
+        }
+    }
+
+    /// Adds steps for a longer deadtime, which takes effect while the sidecar runs.
+    pub fn with_later(self, later_max_timeout: Duration) -> Self {
+        Self {
+            later_max_timeout,
+            ..self
+        }
     }
 
     /// All steps that are worth a rule, and for how long each opens.
     pub fn steps(self) -> impl Iterator<Item = (TimeoutStep, Duration)> {
-        let all = (1..=STEP_COUNT).map(move |number| (TimeoutStep(number), self.timeout(number)));
+        let first = (1..=STEP_COUNT)
+            .map(move |number| (TimeoutStep(number), part_of(self.max_timeout, number)));
+        let later = (1..=STEP_COUNT).map(move |number| {
+            (
+                TimeoutStep(STEP_COUNT + number),
+                part_of(self.later_max_timeout, number),
+            )
+        });
+        let all = first.chain(later.filter(move |(_, timeout)| *timeout > self.max_timeout));
         // The kernel rounds down to ticks, but less than one up to one.
         all.filter(move |(_, timeout)| *timeout >= self.tick.max(MIN_TIMEOUT))
     }
@@ -52,12 +74,12 @@ impl TimeoutSteps {
         let fits = self.steps().take_while(|(_, timeout)| *timeout <= left);
         fits.last().map(|(timeout_step, _)| timeout_step)
     }
+}
 
-    /// In whole milliseconds, as rules have it; rounded down.
-    fn timeout(self, number: u16) -> Duration {
-        let exact = self.max_timeout * number.into() / STEP_COUNT.into();
-        Duration::from_millis(exact.as_millis() as u64)
-    }
+/// So many steps of `whole`, in whole milliseconds, as rules have it; rounded down.
+fn part_of(whole: Duration, steps: u16) -> Duration {
+    let exact = whole * steps.into() / STEP_COUNT.into();
+    Duration::from_millis(exact.as_millis() as u64)
 }
 
 #[cfg(test)]
@@ -70,6 +92,18 @@ mod tests {
 
     fn timeout_steps(longest_ms: u64) -> TimeoutSteps {
         TimeoutSteps::new(Duration::from_millis(longest_ms), TICK)
+    }
+
+    #[test]
+    fn both_deadtimes_of_a_change_have_fine_steps() {
+        let both =
+            TimeoutSteps::new(Duration::from_millis(30), TICK).with_later(Duration::from_secs(3));
+        for (left_ms, expected_ms) in [(25, 23), (2900, 2859)] {
+            let deadline = BootTime(0).after(Duration::from_millis(left_ms));
+            let chosen = both.choose(BootTime(0), deadline).unwrap();
+            let (_, timeout) = both.steps().find(|(step, _)| *step == chosen).unwrap();
+            assert_eq!(timeout, Duration::from_millis(expected_ms));
+        }
     }
 
     #[test]

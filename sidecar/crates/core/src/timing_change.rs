@@ -1,0 +1,143 @@
+//! R16: nodes whose timings differ, as they do while a change of the timings reaches them one by one.
+//!
+//! No datagram says for how long a vote is lent. So a node that starts with new timings counts votes and beats by the shortest timings that any node
+//! may be using, and lends its vote, stays in quarantine and judges silence by the longest. [`TimingChange`] says which these are, and the shell passes
+//! them on as [`crate::Input::Timings`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::Node;
+use crate::rule::{Rule, holds};
+use crate::{BootTime, MAX_NODES, Seat, Timing};
+
+/// The timings that nodes of the cluster may be using.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct TimingRange {
+    /// By which a node counts votes and beats.
+    pub shortest: Timing,
+    /// By which a node lends its vote, and waits.
+    pub longest: Timing,
+}
+
+impl TimingRange {
+    /// The smallest range that has all of these.
+    pub fn of(first: Timing, others: impl IntoIterator<Item = Timing>) -> Self {
+        let (mut shortest, mut longest) = (first, first);
+        for other in others {
+            shortest = shortest.combine(&other, Ord::min);
+            longest = longest.combine(&other, Ord::max);
+        }
+        Self { shortest, longest }
+    }
+}
+
+/// Follows the timings of all nodes, from their reports. Pure, like the [`Node`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct TimingChange {
+    configured: Timing,
+    range: TimingRange,
+    /// The range that the node has.
+    passed_on: TimingRange,
+    /// By seat: it has reported the configured timings.
+    agrees: [bool; MAX_NODES],
+    /// When the change ends, once all nodes agree.
+    ends_at: Option<BootTime>,
+}
+
+impl TimingChange {
+    /// `previous`: this node's range before its restart, and the timings that other nodes may still have.
+    pub fn new(seat: Seat, configured: Timing, previous: impl IntoIterator<Item = Timing>) -> Self {
+        let previous = previous.into_iter().filter(|_| holds(Rule::TimingRange));
+        let range = TimingRange::of(configured, previous);
+        Self {
+            configured,
+            range,
+            passed_on: TimingRange::of(range.longest, None),
+            agrees: std::array::from_fn(|other| other == usize::from(seat.0)),
+            ends_at: None,
+        }
+    }
+
+    /// The timings of this node's file.
+    pub fn configured(&self) -> Timing {
+        self.configured
+    }
+
+    /// The present range. A [`Node`] starts with its longest timings, and gets the first [`TimingChange::poll`] before any other input.
+    pub fn range(&self) -> TimingRange {
+        self.range
+    }
+
+    /// Takes a peer's configured timings; release 0.1.0 reports none. Shorter ones need nothing: that peer counts by them.
+    pub fn on_report(&mut self, seat: Seat, reported: Option<Timing>) {
+        self.agrees[usize::from(seat.0)] = reported == Some(self.configured);
+        if let Some(reported) = reported.filter(|_| holds(Rule::TimingRange)) {
+            self.range.longest = self.range.longest.combine(&reported, Ord::max);
+        }
+    }
+
+    /// By seat: the change waits for that node. `None` without a change.
+    pub fn awaited(&self, nodes: u8) -> Option<[bool; MAX_NODES]> {
+        let is_awaited = |seat: usize| seat < usize::from(nodes) && !self.agrees[seat];
+        (self.range.shortest != self.range.longest).then(|| std::array::from_fn(is_awaited))
+    }
+
+    /// The range, if the node does not have it yet. A change ends when all `nodes` have agreed for so long that no earlier vote counts.
+    pub fn poll(&mut self, now: BootTime, nodes: u8) -> Option<TimingRange> {
+        let do_all_agree = self.awaited(nodes) == Some([false; MAX_NODES]);
+        let ends_at = || now.after(self.range.longest.quarantine());
+        self.ends_at = do_all_agree.then(|| self.ends_at.unwrap_or_else(ends_at));
+        if self.ends_at.take_if(|at| now >= *at).is_some() {
+            self.range = TimingRange::of(self.configured, None);
+        }
+        (self.passed_on != self.range).then(|| {
+            self.passed_on = self.range;
+            self.range
+        })
+    }
+
+    /// As [`Node::rebase`].
+    #[cfg(feature = "model")]
+    pub fn rebase(&mut self, by: std::time::Duration) {
+        self.ends_at = self.ends_at.map(|at| crate::shift_back(at, by));
+    }
+}
+
+impl Node {
+    /// The timings by which this node lends its vote, and waits.
+    pub(crate) fn longest(&self) -> &Timing {
+        self.longest.as_ref().unwrap_or(&self.settings.timing)
+    }
+
+    /// The longest timings during a change. They are no part of the serialised node, whose format is fixed.
+    pub fn longest_timing(&self) -> Option<Timing> {
+        self.longest
+    }
+
+    /// Completes a deserialised node with its [`Node::longest_timing`].
+    pub fn restore_longest_timing(&mut self, longest: Timing) {
+        self.longest = Some(longest);
+    }
+
+    pub(crate) fn on_timings(&mut self, now: BootTime, range: &TimingRange) {
+        let (lent, counted) = (self.longest().deadtime, self.counted_grant());
+        self.settings.timing = range.shortest;
+        self.longest = Some(range.longest).filter(|longest| *longest != range.shortest);
+        if let Some(grant) = &mut self.grant {
+            let longer_by = range.longest.deadtime.saturating_sub(lent);
+            grant.expires_at = grant.expires_at.after(longer_by);
+        }
+        if now < self.quarantine_until {
+            let longer = self.booted_at.after(range.longest.quarantine());
+            self.quarantine_until = self.quarantine_until.max(longer);
+        }
+        // Votes count for longer only at the end of a change, when each live one was lent for that long.
+        let longer_by = self.counted_grant().saturating_sub(counted);
+        let votes = self.bid.iter_mut().flat_map(|bid| &mut bid.counted);
+        for until in votes.filter(|until| **until > now) {
+            *until = until.after(longer_by);
+        }
+        self.asterisk.inherit_deadline();
+        self.next_beat_at = self.next_beat_at.min(now);
+    }
+}
