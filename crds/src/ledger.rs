@@ -354,7 +354,6 @@ mod tests {
             health: None,
             copies: Vec::new(),
             data_problems: Vec::new(),
-            timings: None,
             links: vec![],
             last_cause: None,
             counts: ledger.node_counts(name),

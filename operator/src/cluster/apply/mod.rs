@@ -13,6 +13,7 @@ mod compare;
 mod heartbeat_key;
 mod last_good;
 mod network_policy;
+mod previous_timings;
 mod service;
 mod stateful_set;
 mod witness;
@@ -165,7 +166,7 @@ async fn apply_in_order(
     objects.apply(&resources.service_account).await?;
     objects.apply(&resources.role).await?;
     objects.apply(&resources.role_binding).await?;
-    objects.apply(&resources.sidecar_config).await?;
+    objects.apply_sidecar_config(resources).await?;
     let mut service_problem = None;
     if let Some(traffic) = &resources.traffic {
         service_problem = objects.apply_service(&traffic.service).await?;

@@ -3,7 +3,7 @@
 //! Not here: the Secrets with the heartbeat key and with the last good configuration, and the witness Lease. They are created once and belong to others
 //! afterwards; see [`crate::cluster::apply`].
 
-mod config_map;
+pub mod config_map;
 mod disruption_budget;
 mod endpoint_slice;
 mod interfaces;

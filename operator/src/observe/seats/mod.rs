@@ -220,7 +220,15 @@ impl SeatReconciler {
             let machine = now.machines.get(seat).cloned().unwrap_or_default();
             if !node.is_empty() && self.is_certainly_dead(&node, &machine).await? {
                 let since = self.dead_for(uid, machine.boot_id);
-                let quarantine = cluster.spec.failover.deadtime.get() * 2;
+                // A node that has not got new timings yet counts the dead occupant's vote by its own (R16).
+                let reported = observed
+                    .reports
+                    .values()
+                    .filter_map(|node| node.report.timings);
+                let deadtime = reported
+                    .map(|timings| timings.deadtime)
+                    .fold(cluster.spec.failover.deadtime, Ord::max);
+                let quarantine = deadtime.get() * 2;
                 let step = for_dead_occupant(seat, record, &now, since, quarantine);
                 self.apply_step(step, cluster, lease, record).await?;
             }

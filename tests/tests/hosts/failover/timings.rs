@@ -75,7 +75,7 @@ mod timing {
         // The active beats less often than the new deadtime asks for.
         std::thread::sleep(LONG_DEADTIME);
         assert_eq!(hosts.wait_healthy(TIMEOUT).unwrap(), first);
-        assert_eq!(detection_times(&hosts, first), []);
+        assert_eq!(detection_times(&hosts, first), [Duration::ZERO; 0]);
         assert_eq!(reporting_a_difference(&hosts), 2);
 
         hosts.host(first).cut().unwrap();
