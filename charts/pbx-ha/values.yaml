@@ -24,6 +24,8 @@ imagePullSecrets: []
 replicas: 1
 # Namespaces whose clusters are served; they must exist. Default: all.
 watchNamespaces: []
+# How many clusters have their pods replaced at a time when the images above change. 0 holds them all.
+maxConcurrentUpgrades: 3
 
 crds:
   # Whether the chart brings the PbxCluster resource. It is kept when the chart is removed.

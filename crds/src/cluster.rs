@@ -12,6 +12,7 @@ pub use crate::files::ConfigSource;
 use crate::health::HealthSpec;
 use crate::network::{FenceSpec, NetworkMode, VipSpec};
 use crate::network_policy::NetworkPolicySpec;
+use crate::rollout::RolloutSpec;
 pub use crate::service::{PortSpec, Protocol, ServiceSpec, ServiceType, TrafficPolicy};
 use crate::status::PbxClusterStatus;
 use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, SwitchoverSpec};
@@ -41,6 +42,7 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')").message("deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime"),
     validation = Rule::new("(has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy"),
     validation = Rule::new("self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)").message("with network.mode Host the sidecar must know Asterisk's user: set asterisk.podSecurityContext.runAsUser"),
+    validation = Rule::new("!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != 'Move' || (has(self.spec.calls) && self.spec.calls.recover)").message("rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy"),
     printcolumn(name = "Active", type_ = "string", json_path = ".status.active", description = "The node that serves"),
     printcolumn(name = "Ready", type_ = "string", json_path = ".status.ready", description = "Standbys that could take over, of those configured"),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.epoch", description = "Grows with every promotion"),
@@ -78,12 +80,15 @@ pub struct PbxClusterSpec {
     /// Switchovers by schedule, which prove that the standby can take over.
     #[serde(default)]
     pub drills: DrillSpec,
+    /// How the pods are replaced, after a change of the spec or an upgrade of pbx-ha. A change is applied at once.
+    #[serde(default, skip_serializing_if = "RolloutSpec::is_default")]
+    pub rollout: RolloutSpec,
     /// Web servers and programs that are told of promotions, failovers and other events. A change is applied at once.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub hooks: Vec<HookSpec>,
-    /// Maintenance: the role stays where it is, whatever fails, and switchovers and drills are refused. An Asterisk that ends is started
+    /// Maintenance: the role stays where it is, whatever fails, switchovers and drills are refused, and rollouts wait. An Asterisk that ends is started
     /// again in place. A change is applied at once. Default: false.
     #[serde(default)]
     pub paused: bool,

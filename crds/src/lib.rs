@@ -10,6 +10,7 @@
 //! - [`error_chain`]: an error with its causes, in one line.
 //! - [`health`]: sensors, thresholds and levels.
 //! - [`switchover`]: planned moves, drills, hooks.
+//! - [`rollout`]: how pods are replaced.
 //! - [`last_good`]: the Secret with the last configuration that served.
 //! - [`ledger`]: history and counts, merged by epoch so that nothing is counted twice.
 //! - [`network`]: floating addresses; [`network_policy`]: who reaches the ports of pbx-ha.
@@ -44,6 +45,7 @@ pub mod network_policy;
 pub mod pod_parts;
 pub mod quorum;
 pub mod report;
+pub mod rollout;
 #[cfg(test)]
 mod sample_tests;
 pub mod service;

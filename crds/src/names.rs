@@ -37,6 +37,10 @@ pub const PORTS_ANNOTATION: &str = "pbxha.dev/ports-epoch";
 /// Annotation of the PbxCluster that asks for a planned move: `any`, a node's name, `drill` or `cancel`, then optionally a
 /// strategy. It is carried out once, when it changes: what follows a `#` is there to make it another one.
 pub const SWITCHOVER_ANNOTATION: &str = "pbxha.dev/switchover";
+/// Annotation of the PbxCluster that approves one rollout: the StatefulSet's revision to which it leads.
+pub const APPROVAL_ANNOTATION: &str = "pbxha.dev/approve-rollout";
+/// Annotation of a PbxCluster in mode Host: the UID of the cluster that may take the floating addresses. A restored one has another UID, and waits.
+pub const VIP_OWNER_ANNOTATION: &str = "pbxha.dev/vip-owner";
 /// Annotation of a pod: hash of the user's ConfigMap. A change of it makes kubelet look at the mounted files at once.
 pub const USER_CONFIG_ANNOTATION: &str = "pbxha.dev/user-config";
 /// Annotation of the pod template: hash of the sidecar's file, so that a change rolls the pods.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Cause;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::health::{HealthLevel, HealthStatus};
+use crate::rollout::UpgradeState;
 use crate::switchover::SwitchoverStatus;
 
 /// The cluster's state, as the operator has observed it.
@@ -55,6 +56,9 @@ pub struct PbxClusterStatus {
     /// The planned move that is under way, or the last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
+    /// Only while an upgrade of pbx-ha has pods to replace: Waiting, Rolling, or Stuck, which keeps further clusters from beginning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeState>,
     /// Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
@@ -274,6 +278,9 @@ pub struct FailoverRecord {
 pub struct WitnessStatus {
     /// Name of the Lease.
     pub lease: String,
+    /// UID of the PbxCluster for which this was written. Another one shows a status that was restored from a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
     /// UID of the occupant (pod) of each seat, as last read from the Lease; empty: nobody.
     #[serde(default)]
     pub seats: Vec<String>,

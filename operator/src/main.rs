@@ -5,11 +5,13 @@
 //! - [`scope`]: which namespaces, and the watches in them.
 //! - [`cache`]: the objects that the watches have shown.
 //! - [`api`]: the API client, and the backoff of watches; [`concurrency`]: how many calls at a time, and which first.
+//! - [`annotate`]: the one write to a cluster outside its status.
 //! - [`cluster_key`]: the key that identifies a cluster.
 //! - [`leader_election`], [`http`], [`events`], [`metrics`], [`settings`]: what every operator has.
 //!
 //! It takes no part in a failover: without it, only the status is stale.
 
+mod annotate;
 mod api;
 mod cache;
 mod cluster;
@@ -44,6 +46,7 @@ use crate::concurrency::Permits;
 use crate::events::EventRecorder;
 use crate::leader_election::{LeaderElector, LeaderError};
 use crate::metrics::Metrics;
+use crate::observe::rollout::queue::UpgradeQueue;
 use crate::scope::Shared;
 use crate::settings::Settings;
 
@@ -160,6 +163,10 @@ async fn run_as_leader(
         client,
         metrics,
         permits,
+        upgrades: Arc::new(UpgradeQueue::new(
+            settings.max_concurrent_upgrades,
+            settings.scopes().len(),
+        )),
         settings: Arc::clone(&settings),
     };
     let scopes = settings.scopes().into_iter();

@@ -40,6 +40,7 @@ use crate::cluster_key::ClusterKey;
 use crate::concurrency::{self, Permits};
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
+use crate::observe::rollout::queue::UpgradeQueue;
 use crate::observe::{ObserverContext, Observers, Stores};
 use crate::settings::Settings;
 
@@ -56,6 +57,7 @@ pub struct Shared {
     pub metrics: Metrics,
     pub announcer: EventRecorder,
     pub permits: Permits,
+    pub upgrades: Arc<UpgradeQueue>,
 }
 
 /// The clusters to reconcile, as one watch finds them.
@@ -74,6 +76,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         metrics: shared.metrics.clone(),
         announcer: shared.announcer.clone(),
         permits: shared.permits.clone(),
+        upgrades: Arc::clone(&shared.upgrades),
     }));
     let scope = Scope {
         namespace,
@@ -105,6 +108,12 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
         scope.owned::<Role>(),
         scope.owned::<RoleBinding>(),
     ]);
+    let mut unlisted_kinds = scope.context.unlisted_kinds.subscribe();
+    let listed = clusters.clone();
+    tokio::spawn(async move {
+        drop(unlisted_kinds.wait_for(|count| *count == 0).await);
+        shared.upgrades.add_scope(listed);
+    });
     Controller::for_stream(scope.changed_specs(cluster_writer), clusters)
         .with_config(controller::Config::default().concurrency(concurrency::RECONCILES))
         .reconcile_on(triggers.map(|key| key.object_ref()))

@@ -25,6 +25,9 @@ pub struct Settings {
     /// When the sidecar's image is pulled.
     #[arg(long, env = "SIDECAR_PULL_POLICY", default_value = "IfNotPresent", value_parser = ["Always", "IfNotPresent", "Never"])]
     pub sidecar_pull_policy: String,
+    /// How many clusters have their pods replaced at a time for an upgrade of pbx-ha. 0 holds them all.
+    #[arg(long, env = "MAX_CONCURRENT_UPGRADES", default_value_t = 3)]
+    pub max_concurrent_upgrades: usize,
     /// Where /metrics, /healthz and /readyz are served.
     #[arg(long, env = "LISTEN", default_value = "0.0.0.0:8080")]
     pub listen: SocketAddr,

@@ -18,6 +18,7 @@ use crate::cluster::validate::{ValidatedCluster, validate};
 use crate::observe::facts::{
     NodeReport, ObjectsState, Observed, PodFacts, TemplateFacts, TrafficFacts,
 };
+use crate::observe::rollout::RolloutFacts;
 use crate::observe::status::status_of;
 use crate::settings::Settings;
 
@@ -102,7 +103,9 @@ pub fn observed() -> Observed {
             .into(),
         template: TemplateFacts {
             revision: Some("r1".into()),
+            is_upgrade: false,
         },
+        rollout: RolloutFacts::default(),
         refused: None,
         traffic: Some(TrafficFacts {
             uid: Some(uid("office-0")),
@@ -131,6 +134,7 @@ pub fn pod(name: &str) -> PodFacts {
         was_never_ready: false,
         is_terminating: false,
         created_at: ago(3600),
+        owner: None,
         role_label: None,
         user_hash: None,
         own_claim: None,

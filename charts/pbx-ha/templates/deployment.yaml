@@ -55,6 +55,10 @@ spec:
               value: {{ .Values.image.sidecar.pullPolicy }}
             - name: ASTERISK_IMAGE
               value: {{ include "pbx-ha.image" (dict "image" .Values.image.asterisk "root" .) }}
+            {{- if hasKey .Values "maxConcurrentUpgrades" }}
+            - name: MAX_CONCURRENT_UPGRADES
+              value: {{ .Values.maxConcurrentUpgrades | quote }}
+            {{- end }}
             - name: RUST_LOG
               value: {{ .Values.logLevel | quote }}
           ports:

@@ -7,9 +7,10 @@ metadata:
   labels:
     {{- include "pbx-ha.labels" . | nindent 4 }}
 rules:
+  # patch: two annotations, for a rollout's switchover and for the owner of floating addresses.
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters]
-    verbs: [get, list, watch]
+    verbs: [get, list, watch, patch]
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters/status]
     verbs: [get, patch]

@@ -100,7 +100,7 @@ async fn run_steps(
     let validated =
         validate::validate(&dereferenced, &context.settings).map_err(ReconcileError::Validate)?;
     let resources = build::build(&validated);
-    Box::pin(apply::apply(context, &validated, resources))
+    Box::pin(apply::apply(context, cluster, &validated, resources))
         .await
         .map_err(ReconcileError::Apply)
 }

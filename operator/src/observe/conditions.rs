@@ -248,9 +248,12 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
             verdict("Progressing", false, "Complete", message)
         }
         Rollout::Creating { message } => verdict("Progressing", true, "Creating", message.clone()),
-        Rollout::Rolling { message } | Rollout::Replace { message, .. } => {
+        Rollout::Rolling { message }
+        | Rollout::Replace { message, .. }
+        | Rollout::Switchover { message, .. } => {
             verdict("Progressing", true, "Rolling", message.clone())
         }
+        Rollout::Held { reason, message } => verdict("Progressing", false, reason, message.clone()),
         Rollout::Stuck { message } => {
             verdict("Progressing", false, "RolloutStuck", message.clone())
         }

@@ -12,6 +12,8 @@ use pbx_crds::storage::VOLUME;
 use pbx_crds::{PbxClusterStatus, names};
 
 use super::network_paths::NetworkPath;
+use super::rollout::RolloutFacts;
+use crate::cluster::apply::template;
 
 /// Everything that the status is made from.
 #[derive(Clone, Debug)]
@@ -34,6 +36,7 @@ pub struct Observed {
     pub reports: BTreeMap<String, NodeReport>,
     /// The template that the pods are to have.
     pub template: TemplateFacts,
+    pub rollout: RolloutFacts,
     /// Why Kubernetes does not make a pod that is missing.
     pub refused: Option<Problem>,
     /// Where the traffic goes; `None` without an EndpointSlice.
@@ -100,6 +103,8 @@ pub struct PodFacts {
     /// Whether it is terminating.
     pub is_terminating: bool,
     pub created_at: Timestamp,
+    /// UID of its StatefulSet; `None` while it is an orphan.
+    pub owner: Option<String>,
     pub role_label: Option<String>,
     /// The hash of the user's ConfigMap that it is marked with.
     pub user_hash: Option<String>,
@@ -114,6 +119,8 @@ pub struct PodFacts {
 pub struct TemplateFacts {
     /// The revision that pods are to have; `None` while it is not known for the present spec.
     pub revision: Option<String>,
+    /// Whether an upgrade of pbx-ha has brought it, and not a change of the spec.
+    pub is_upgrade: bool,
 }
 
 impl TemplateFacts {
@@ -123,6 +130,7 @@ impl TemplateFacts {
         let is_current = status.observed_generation == set.metadata.generation;
         Self {
             revision: status.update_revision.filter(|_| is_current),
+            is_upgrade: template::is_upgrade(set),
         }
     }
 }
@@ -186,6 +194,10 @@ impl PodFacts {
                 && was_never_ready(ready, status.start_time.as_ref().map(|time| time.0)),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
             created_at: pod.creation_timestamp()?.0,
+            owner: pod
+                .owner_references()
+                .first()
+                .map(|owner| owner.uid.clone()),
             role_label: pod.labels().get(names::ROLE_LABEL).cloned(),
             user_hash: pod
                 .annotations()
@@ -198,9 +210,10 @@ impl PodFacts {
 }
 
 impl PodFacts {
-    /// False for a pod of a deleted cluster with the same name. Such a pod may still be terminating and reporting the old cluster's history.
-    pub fn belongs_to_cluster_created_at(&self, moment: Timestamp) -> bool {
-        self.created_at >= moment
+    /// False for a pod of a deleted cluster with the same name. Such a pod may still be terminating and reporting the old cluster's history. An older
+    /// pod does belong to the cluster if that has adopted its StatefulSet (`own_set`), or if it is an orphan that the StatefulSet will adopt.
+    pub fn belongs_to_cluster(&self, created_at: Timestamp, own_set: Option<&str>) -> bool {
+        self.created_at >= created_at || self.owner.is_none() || self.owner.as_deref() == own_set
     }
 }
 
@@ -332,11 +345,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_older_than_the_cluster_is_of_a_former_one() {
-        let pod = pod("{}");
-        assert!(pod.belongs_to_cluster_created_at(pod.created_at));
+    fn a_pod_older_than_the_cluster_is_of_a_former_one_unless_it_was_adopted() {
+        let mut pod = pod("{}");
+        pod.owner = Some("set".into());
+        assert!(pod.belongs_to_cluster(pod.created_at, None));
         let later = pod.created_at + jiff::SignedDuration::from_secs(1);
-        assert!(!pod.belongs_to_cluster_created_at(later));
+        assert!(!pod.belongs_to_cluster(later, Some("another")));
+        assert!(pod.belongs_to_cluster(later, Some("set")));
     }
 
     #[test]

@@ -64,6 +64,7 @@ pub struct ObserverContext {
     pub metrics: Metrics,
     pub announcer: EventRecorder,
     pub permits: Permits,
+    pub upgrades: Arc<rollout::queue::UpgradeQueue>,
 }
 
 /// The observers of all clusters.

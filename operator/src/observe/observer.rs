@@ -25,7 +25,8 @@ use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
 use super::report_stream::{self, StreamEvent};
 use super::restart::Restart;
-use super::rollout::Rollout;
+use super::rollout::reconciler::RolloutReconciler;
+use super::rollout::{Rollout, RolloutFacts};
 use super::seats::SeatReconciler;
 use super::status_patch::StatusPatcher;
 use super::write::Writer;
@@ -59,6 +60,7 @@ pub struct Observer {
     redundancy: RedundancyTracker,
     paths: BlockedPathDetector,
     seats: SeatReconciler,
+    rollouts: RolloutReconciler,
     refusals: RefusalWatch,
     restart: Restart,
     failover_permit: PermitRequest,
@@ -89,6 +91,7 @@ impl Observer {
         Self {
             writer: Writer::new(context.client.clone(), key.clone(), status.clone()),
             seats: SeatReconciler::new(context.client.clone(), key.clone(), status),
+            rollouts: RolloutReconciler::new(context.client.clone(), context.upgrades.clone()),
             refusals: RefusalWatch::new(context.client.clone(), key.clone()),
             restart: Restart::default(),
             failover_permit: PermitRequest::new(context.permits.clone(), Work::FailoverStatus),
@@ -183,6 +186,7 @@ impl Observer {
         }
         let now = Timestamp::now();
         observed.blocked = self.paths.blocked(&observed, now);
+        self.rollouts.observe(&cluster, &mut observed, now);
         let (status, rollout) = status::status_of(&observed, now);
         if let Some(until) = self.restart.waits_until(&observed, &status, Instant::now()) {
             let has_permit = self.permit.try_acquire();
@@ -216,12 +220,13 @@ impl Observer {
         }
         retry |= self.label_pods(&observed, &status).await;
         retry |= self.roll(&rollout).await;
+        let rollout_recheck_at = self
+            .rollouts
+            .sync(&cluster, &observed, &status, &rollout)
+            .await;
         retry |= self.create_missing_pod(&observed).await;
         // A recreated cluster starts with empty seats, so ignore its predecessor's Lease, which may exist for a moment longer.
-        let is_own = |lease: &Lease| {
-            let mut owners = lease.owner_references().iter();
-            owners.any(|owner| cluster.uid().as_ref() == Some(&owner.uid))
-        };
+        let is_own = |lease: &Lease| is_owned_by(lease, &cluster);
         let lease = self.cached(&names::lease(&self.key.name)).filter(is_own);
         let seats_recheck_at = self.seats.sync(&cluster, &observed, lease.as_ref()).await;
         self.publish_problem_events(&cluster, &observed);
@@ -234,10 +239,16 @@ impl Observer {
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
         let retry = retry.then(|| Instant::now() + jittered(self.retry));
-        [change, retry, seats_recheck_at, refusals]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            change,
+            retry,
+            seats_recheck_at,
+            rollout_recheck_at,
+            refusals,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Publishes Events for new problems. If another operator leads the cluster, that is the only problem reported.
@@ -273,9 +284,11 @@ impl Observer {
     fn pods(&self, cluster: &PbxCluster) -> BTreeMap<String, PodFacts> {
         let pods = self.context.stores.caches.pods(&self.key);
         let began_at = created_at(cluster);
+        let own_set = self.stateful_set().filter(|set| is_owned_by(set, cluster));
+        let own_set = own_set.and_then(|set| set.uid());
         pods.into_iter()
             .map(|pod| pod.facts)
-            .filter(|pod| pod.belongs_to_cluster_created_at(began_at))
+            .filter(|pod| pod.belongs_to_cluster(began_at, own_set.as_deref()))
             .map(|mut pod| {
                 pod.is_terminating |= self.deleted.contains(&pod.uid);
                 (pod.name.clone(), pod)
@@ -299,6 +312,7 @@ impl Observer {
             pods,
             reports: self.reports.clone(),
             template: set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set)),
+            rollout: RolloutFacts::of(cluster),
             refused: self.refusals.found(),
             traffic: slice.map(|slice| TrafficFacts::of(&slice)),
             blocked: BTreeSet::new(),
@@ -435,6 +449,11 @@ async fn sleep_until_due(due: Option<Instant>) {
         Some(at) => sleep_until(at).await,
         None => std::future::pending().await,
     }
+}
+
+fn is_owned_by(object: &impl ResourceExt, cluster: &PbxCluster) -> bool {
+    let mut owners = object.owner_references().iter();
+    owners.any(|owner| cluster.metadata.uid.as_ref() == Some(&owner.uid))
 }
 
 fn created_at(cluster: &PbxCluster) -> Timestamp {

@@ -44,6 +44,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
             .or_else(|| old.config_hash.clone()),
         health: serving.map(|report| report.health.level),
         switchover: switchover(observed),
+        upgrade: None,
         conditions: Vec::new(),
         nodes: nodes(observed, active_name.as_deref(), &ledger, now),
         failover_history: history,
@@ -52,6 +53,7 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         active: active_name,
     };
     let rollout = rollout::decide(observed, status.active.as_deref(), now);
+    status.upgrade = rollout::hold::upgrade_state(observed, &rollout);
     status.conditions = conditions::conditions_of(observed, &status, &rollout, now);
     status.problem = summary::problem(observed, &status);
     (status, rollout)

@@ -3876,9 +3876,31 @@ spec:
               paused:
                 default: false
                 description: |-
-                  Maintenance: the role stays where it is, whatever fails, and switchovers and drills are refused. An Asterisk that ends is started
+                  Maintenance: the role stays where it is, whatever fails, switchovers and drills are refused, and rollouts wait. An Asterisk that ends is started
                   again in place. A change is applied at once. Default: false.
                 type: boolean
+              rollout:
+                description: How the pods are replaced, after a change of the spec or an upgrade of pbx-ha. A change is applied at once.
+                properties:
+                  approval:
+                    default: Automatic
+                    description: 'Manual: each rollout waits for the annotation pbxha.dev/approve-rollout; the condition Progressing has the command. Default: Automatic.'
+                    enum:
+                    - Automatic
+                    - Manual
+                    type: string
+                  strategy:
+                    description: |-
+                      Immediate: the role moves at once, and calls end. Drain: it moves at once, and calls go on for a time. WhenIdle: it moves when the last
+                      call has ended. Move: it moves at once, and takes the calls along.
+                    enum:
+                    - Immediate
+                    - Drain
+                    - WhenIdle
+                    - Move
+                    nullable: true
+                    type: string
+                type: object
             required:
             - asterisk
             type: object
@@ -4400,6 +4422,14 @@ spec:
                 - state
                 - strategy
                 type: object
+              upgrade:
+                description: How far a rollout has come that the operator's own upgrade has caused.
+                enum:
+                - Waiting
+                - Rolling
+                - Stuck
+                nullable: true
+                type: string
               version:
                 description: Asterisk's version on the active node.
                 nullable: true
@@ -4408,6 +4438,10 @@ spec:
                 description: The witness Lease as the operator made it.
                 nullable: true
                 properties:
+                  clusterUid:
+                    description: UID of the PbxCluster for which this was written. Another one shows a status that was restored from a backup.
+                    nullable: true
+                    type: string
                   lease:
                     description: Name of the Lease.
                     type: string
@@ -4475,6 +4509,8 @@ spec:
           rule: (has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))
         - message: 'with network.mode Host the sidecar must know Asterisk''s user: set asterisk.podSecurityContext.runAsUser'
           rule: self.spec.network.mode != 'Host' || !has(self.spec.asterisk.podSecurityContext) || has(self.spec.asterisk.podSecurityContext.runAsUser)
+        - message: 'rollout.strategy Move takes calls along by calls.recover: set that to true, or choose another strategy'
+          rule: '!has(self.spec.rollout) || !has(self.spec.rollout.strategy) || self.spec.rollout.strategy != ''Move'' || (has(self.spec.calls) && self.spec.calls.recover)'
     served: true
     storage: true
     subresources:

@@ -60,7 +60,7 @@ impl Objects<'_> {
         let name = wanted.name_any();
         let mut live = self.get::<RoleBinding>(&name).await?;
         if let Some(old) = live.take_if(|live| live.role_ref != wanted.role_ref) {
-            self.check_owner(&old)?;
+            self.check_adoptable(&old)?;
             tracing::info!(name, namespace = %self.cluster.namespace, before = old.role_ref.name, "replacing another operator's RoleBinding");
             self.delete(&old).await?;
         }

@@ -2,11 +2,13 @@
 //!
 //! Objects are read, compared ([`compare`]), and only then applied, server-side, under one field manager. Three are
 //! created once and left alone: the heartbeat key ([`heartbeat_key`]), the last good configuration ([`last_good`]) and the witness Lease ([`witness`]).
+//! What a backup tool has restored is adopted ([`restore`], [`adoption`]).
 //!
 //! The cache answers a read only with an object that this cluster owns. Whether an object is missing or foreign is always asked of the API server.
 //! A write is conditional on the cached version, and after a conflict everything is read from the API server. So a stale cache can delay a repair
 //! until the watch catches up, but cannot cause a wrong write.
 
+mod adoption;
 mod claim_metadata;
 mod claims;
 mod compare;
@@ -14,8 +16,10 @@ mod heartbeat_key;
 mod last_good;
 mod network_policy;
 mod previous_timings;
+mod restore;
 mod service;
 mod stateful_set;
+pub mod template;
 mod witness;
 
 use std::fmt::Debug;
@@ -26,8 +30,8 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::NamespaceResourceScope;
 use kube::{Resource, ResourceExt};
-use pbx_crds::names;
 use pbx_crds::report::Problem;
+use pbx_crds::{PbxCluster, names};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -135,6 +139,7 @@ impl ApplyError {
 /// Applies all objects.
 pub async fn apply(
     context: &Context,
+    resource: &PbxCluster,
     cluster: &ValidatedCluster,
     mut resources: Resources,
 ) -> Result<Applied, ApplyError> {
@@ -147,7 +152,7 @@ pub async fn apply(
     };
     let mut retries = 0..CONFLICT_RETRIES;
     loop {
-        match apply_in_order(&objects, &resources).await {
+        match apply_in_order(&objects, resource, &resources).await {
             Err(error) if error.is_conflict() && retries.next().is_some() => {
                 objects.reads_cache = false;
             }
@@ -159,9 +164,13 @@ pub async fn apply(
 /// One pass, in dependency order.
 async fn apply_in_order(
     objects: &Objects<'_>,
+    resource: &PbxCluster,
     resources: &Resources,
 ) -> Result<Applied, ApplyError> {
     let (context, cluster) = (objects.context, objects.cluster);
+    if let Some(waiting) = objects.restore(resource).await? {
+        return Ok(waiting);
+    }
     objects.claim_ownership().await?;
     objects.apply(&resources.service_account).await?;
     objects.apply(&resources.role).await?;
@@ -187,7 +196,9 @@ async fn apply_in_order(
     objects.apply(&resources.detour).await?;
     let mut claim_problem = None;
     if let Some(pods) = &resources.stateful_set {
-        claim_problem = objects.apply_stateful_set(pods, &resources.claims).await?;
+        claim_problem = objects
+            .apply_stateful_set(resource, pods, &resources.claims)
+            .await?;
     }
     let is_refused = service_problem.is_some() || claim_problem.is_some();
     let refused_retry = is_refused.then_some(REFUSED_RETRY);
@@ -293,8 +304,12 @@ impl Objects<'_> {
         desired: &K,
         mut body: Value,
     ) -> Result<(), ApplyError> {
+        let owned = match live {
+            Some(live) => Some(self.owned(live).await?),
+            None => None,
+        };
+        let live = owned.as_deref();
         if let Some(live) = live {
-            self.check_owner(live)?;
             if compare::is_applied(&body, &to_json(live)) {
                 return Ok(());
             }

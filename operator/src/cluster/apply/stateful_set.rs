@@ -1,7 +1,7 @@
 //! The StatefulSet, and before it the volume claims of its pods.
 //!
 //! A StatefulSet's volumeClaimTemplates are immutable. To change them, the StatefulSet is deleted without its pods and created again. It adopts the
-//! running pods, which are then replaced as after any other change (`observe/rollout.rs`).
+//! running pods, which are then replaced as after any other change (`observe/rollout/`).
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions, PropagationPolicy};
 use pbx_crds::metadata::MetadataSpec;
-use pbx_crds::names;
 use pbx_crds::report::Problem;
+use pbx_crds::{PbxCluster, names};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::claims::{self, ClaimAction};
-use super::{ApplyError, Objects, claim_metadata, to_json};
+use super::{ApplyError, Objects, claim_metadata, template, to_json};
 use crate::cluster::quantity::is_same_amount;
 
 /// Before the StatefulSet disappears, the garbage collector removes the pods' owner references. That takes under a second.
@@ -27,7 +27,8 @@ impl Objects<'_> {
     /// Returns the first problem with a claim that needs an administrator.
     pub(super) async fn apply_stateful_set(
         &self,
-        desired: &StatefulSet,
+        cluster: &PbxCluster,
+        built: &StatefulSet,
         claims: &[PersistentVolumeClaim],
     ) -> Result<Option<Problem>, ApplyError> {
         let (mut problem, mut is_refused) = (None, false);
@@ -37,7 +38,8 @@ impl Objects<'_> {
                 problem.get_or_insert(found);
             }
         }
-        let live = self.get::<StatefulSet>(&desired.name_any()).await?;
+        let live = self.get::<StatefulSet>(&built.name_any()).await?;
+        let desired = &template::choose(cluster, built, live.as_ref());
         let Some(live) = live else {
             self.apply(desired).await?;
             return Ok(problem);
@@ -46,7 +48,7 @@ impl Objects<'_> {
             self.apply_if_changed(Some(&live), desired, to_json(desired))
                 .await?;
         } else if !is_refused {
-            self.check_owner(&live)?;
+            self.check_adoptable(&live)?;
             self.delete_orphaning_pods(&live).await?;
             self.apply(desired).await?;
         }

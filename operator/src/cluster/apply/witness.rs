@@ -29,17 +29,30 @@ impl Objects<'_> {
         self.create(&lease).await.map(drop)
     }
 
+    /// This very cluster, read uncached. Fails once it is deleted.
+    pub(super) async fn stored_cluster(&self) -> Result<PbxCluster, ApplyError> {
+        let found: Option<PbxCluster> = self.get(&self.cluster.name).await?;
+        let same = found.filter(|found| {
+            found.uid().as_ref() == Some(&self.cluster.uid)
+                && found.metadata.deletion_timestamp.is_none()
+        });
+        same.ok_or_else(|| self.status_error(StatusError::Gone))
+    }
+
     /// The record saved in the status; writes an empty seat map there first if it has none. Reads uncached: a stale status would lose the map.
-    async fn record_from_status(&self) -> Result<QuorumRecord, ApplyError> {
-        let name = &self.cluster.name;
-        let found: Option<PbxCluster> = self.get(name).await?;
-        let same = found.filter(|found| found.uid().as_ref() == Some(&self.cluster.uid));
-        let cluster = same.ok_or_else(|| self.status_error(StatusError::Gone))?;
+    pub(super) async fn record_from_status(&self) -> Result<QuorumRecord, ApplyError> {
+        let cluster = self.stored_cluster().await?;
         let status = cluster.status.clone().unwrap_or_default();
         let epoch = u64::try_from(status.epoch.unwrap_or(0)).unwrap_or(0);
-        let Some(witness) = &status.witness else {
+        // A restored status may arrive at any moment; its seats are another cluster's.
+        let is_own = |witness: &&WitnessStatus| {
+            let written_for = witness.cluster_uid.as_ref();
+            written_for.is_none_or(|uid| *uid == self.cluster.uid)
+        };
+        let Some(witness) = status.witness.as_ref().filter(is_own) else {
             self.write_empty_map(&cluster).await?;
-            return Ok(QuorumRecord::first(self.cluster.nodes));
+            let first = QuorumRecord::first(self.cluster.nodes);
+            return Ok(QuorumRecord { epoch, ..first });
         };
         // Use the seat count that the lost Lease had or was about to get: the spec may have changed since.
         let mut record = QuorumRecord::made_again(epoch, witness);
@@ -69,6 +82,7 @@ impl Objects<'_> {
     async fn write_empty_map(&self, cluster: &PbxCluster) -> Result<(), ApplyError> {
         let witness = WitnessStatus {
             lease: names::lease(&self.cluster.name),
+            cluster_uid: Some(self.cluster.uid.clone()),
             seats: vec![String::new(); usize::from(self.cluster.nodes)],
             ..WitnessStatus::default()
         };

@@ -101,7 +101,7 @@ fn with_count(status: &WitnessStatus, count: u8) -> WitnessStatus {
 }
 
 /// R9: an upper bound on how long the holder relies on the Lease. Its clock may be a little over 1 % slower than ours.
-fn max_hold(hold_ms: u64) -> Duration {
+pub fn max_hold(hold_ms: u64) -> Duration {
     Duration::from_millis(hold_ms) * 21 / 20
 }
 

@@ -1,5 +1,5 @@
 //! The operator's part in the seat map of the witness Lease (R13): it keeps the copy in the status, and vacates the seat of an occupant whose
-//! Kubernetes node is certainly gone. [`count`] changes the number of seats.
+//! Kubernetes node is certainly gone. [`count`] changes the number of seats, and [`withheld`] is the map of a restored cluster.
 //!
 //! The sidecars do the rest: they fill seats, ask occupants to leave and vacate their seats. The operator steps in only where it alone can know that
 //! the occupant is dead: the pod is gone, and its node was deleted, tainted out-of-service or rebooted ([`reboot`]). In case the Lease is lost
@@ -32,6 +32,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 pub mod count;
 pub mod predecessor;
 pub mod reboot;
+pub mod withheld;
 
 /// The next action on the seats.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +75,7 @@ pub fn witness_status(
     };
     WitnessStatus {
         lease,
+        cluster_uid: old.cluster_uid.clone(),
         requested: requested.map(|seat| seat as u8).collect(),
         // A hold of the lost Lease may outlast a second loss (R9).
         resizing: count != record.seats.count
@@ -122,6 +124,7 @@ pub fn is_lost(node: Option<&Node>) -> bool {
 pub fn status_patch(witness: &WitnessStatus) -> serde_json::Value {
     let WitnessStatus {
         lease,
+        cluster_uid,
         seats,
         requested,
         node_names,
@@ -130,7 +133,7 @@ pub fn status_patch(witness: &WitnessStatus) -> serde_json::Value {
     } = witness;
     json!({"witness": {
         "lease": lease, "seats": seats, "requested": requested, "nodeNames": node_names, "machines": machines,
-        "resizing": resizing
+        "resizing": resizing, "clusterUid": cluster_uid
     }})
 }
 
@@ -184,8 +187,7 @@ impl SeatReconciler {
         lease: Option<&Lease>,
     ) -> Option<Instant> {
         let lease = lease?;
-        let record = record_of(lease)?;
-        match self.try_sync(cluster, observed, lease, &record).await {
+        match self.try_sync(cluster, observed, lease).await {
             Ok(is_settled) => (!is_settled).then(|| Instant::now() + RECHECK_INTERVAL),
             Err(error) => {
                 tracing::warn!(cluster = %self.key.name, namespace = %self.key.namespace, error = %chain(&error), "cannot reconcile the seat map");
@@ -194,7 +196,38 @@ impl SeatReconciler {
         }
     }
 
+    /// Returns whether all is settled.
     async fn try_sync(
+        &mut self,
+        cluster: &PbxCluster,
+        observed: &Observed,
+        lease: &Lease,
+    ) -> Result<bool, SeatError> {
+        let (uid, withheld) = (
+            cluster.uid().unwrap_or_default(),
+            withheld::record_of(lease),
+        );
+        if let Some(patch) = withheld::status_reset(&observed.status, &uid, withheld.is_some()) {
+            let written = self.status.merge(cluster, patch).await;
+            return written.map(|_| false).map_err(SeatError::Status);
+        }
+        if let Some(record) = withheld {
+            if let Some(record) = withheld::released(&record, observed, self.watch(lease)) {
+                // The status first, as before any new Lease.
+                let mut witness = witness_status(lease.name_any(), &record, None, observed);
+                witness.cluster_uid = Some(uid);
+                self.write_status(cluster, &witness).await?;
+                self.write_lease(lease, &record).await?;
+            }
+            return Ok(false);
+        }
+        match record_of(lease) {
+            Some(record) => self.sync_seats(cluster, observed, lease, &record).await,
+            None => Ok(true),
+        }
+    }
+
+    async fn sync_seats(
         &mut self,
         cluster: &PbxCluster,
         observed: &Observed,
@@ -203,6 +236,7 @@ impl SeatReconciler {
     ) -> Result<bool, SeatError> {
         let old = observed.status.witness.as_ref();
         let mut now = witness_status(lease.name_any(), record, old, observed);
+        now.cluster_uid = cluster.uid();
         let mut is_settled = self.find_machines(lease, &mut now, old).await?;
         if old != Some(&now) {
             self.write_status(cluster, &now).await?;
@@ -348,6 +382,7 @@ impl SeatReconciler {
     async fn write_lease(&self, lease: &Lease, record: &QuorumRecord) -> Result<(), SeatError> {
         let content = serde_json::to_string(record).expect("a quorum record is JSON");
         let mut lease = lease.clone();
+        lease.annotations_mut().remove(withheld::ANNOTATION);
         lease
             .annotations_mut()
             .insert(names::LEASE_ANNOTATION.into(), content);

@@ -2,4 +2,5 @@
 
 mod chart;
 mod platform;
+mod restore;
 mod validation;

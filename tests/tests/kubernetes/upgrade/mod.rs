@@ -1,3 +1,4 @@
 //! Upgrades of a running cluster.
 
 mod image;
+mod rollout;

@@ -1,22 +1,22 @@
 //! The next step by situation.
 
-use pbx_crds::report::ReportedRole;
+use pbx_crds::report::{Problem, ReportedRole};
 
 use super::*;
 use crate::testing::{ago, now, observed, pod_mut, report_mut, set_voicemail_replica_level, uid};
 
 /// Both pods have an old template.
-fn outdated() -> Observed {
+pub fn outdated() -> Observed {
     let mut observed = observed();
     observed.template.revision = Some("r2".into());
     observed
 }
 
-fn step(observed: &Observed) -> Rollout {
+pub fn step(observed: &Observed) -> Rollout {
     decide(observed, Some("office-0"), now())
 }
 
-fn replaced(rollout: &Rollout) -> Option<&str> {
+pub fn replaced(rollout: &Rollout) -> Option<&str> {
     match rollout {
         Rollout::Replace { pod, .. } => Some(pod),
         _ => None,
@@ -132,6 +132,20 @@ fn a_new_pod_that_never_becomes_ready_stops_the_roll_after_two_minutes() {
         panic!("the roll is stuck");
     };
     assert!(message.contains("office-1"));
+}
+
+#[test]
+fn a_new_pod_that_was_ready_once_and_keeps_failing_stops_the_roll() {
+    let mut observed = outdated();
+    observed.reports.remove(&uid("office-1"));
+    let failing = pod_mut(&mut observed, "office-1");
+    (failing.revision, failing.is_ready) = (Some("r2".into()), false);
+    assert!(matches!(step(&observed), Rollout::Rolling { .. }));
+    pod_mut(&mut observed, "office-1").problem = Some(Problem {
+        reason: "ContainerCrashLoop".into(),
+        message: String::new(),
+    });
+    assert!(matches!(step(&observed), Rollout::Stuck { .. }));
 }
 
 #[test]

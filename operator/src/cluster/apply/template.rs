@@ -1,0 +1,121 @@
+//! Which pod template the StatefulSet gets: the one just built, or the one that it has. Pure.
+//!
+//! A new template replaces the pods, so only a change of the spec or of an image brings one. That a release of the operator builds the same spec
+//! differently is no reason: the difference waits for the next rollout. A [`Record`] on the StatefulSet tells these causes apart.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PodTemplateSpec;
+use kube::ResourceExt as _;
+use pbx_crds::PbxCluster;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::to_json;
+use crate::cluster::dereference::short_hex;
+
+/// The number is the format's.
+const ANNOTATION: &str = "pbxha.dev/template-1";
+/// Reasons of Progressing by which a reconcile may have ended before the StatefulSet.
+const NOT_APPLIED: [&str; 9] = [
+    "ConfigMapEntryMissing",
+    "ConfigMapMissing",
+    "ConfigMapUnreadable",
+    "InvalidSpec",
+    "NameTaken",
+    "NoRandom",
+    "ObjectNotWritten",
+    "ObjectUnreadable",
+    "VolumeRefused",
+];
+
+/// What the template stands for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    /// The PbxCluster, and the generation of its spec that was applied last.
+    uid: Option<String>,
+    generation: Option<i64>,
+    /// Hash of the template that the last operator built from that spec.
+    built: String,
+    /// The template is not that one, but an earlier release's.
+    is_kept: bool,
+    /// The operator's upgrade changed the template last, not the cluster's owner.
+    is_upgrade: bool,
+}
+
+/// Whether the pods that lack the template of `set` are replaced for an upgrade of pbx-ha.
+pub fn is_upgrade(set: &StatefulSet) -> bool {
+    record_of(set).is_some_and(|record| record.is_upgrade)
+}
+
+/// The StatefulSet to apply: `built`, with the template that it is to have.
+pub fn choose(
+    cluster: &PbxCluster,
+    built: &StatefulSet,
+    live: Option<&StatefulSet>,
+) -> StatefulSet {
+    let mut chosen = built.clone();
+    let mut record = Record {
+        uid: cluster.uid(),
+        generation: cluster.metadata.generation,
+        built: short_hex(&Sha256::digest(to_json(&template(built)).to_string())),
+        ..Record::default()
+    };
+    if let Some(live) = live {
+        let is_same = |name| image(live, name) == image(built, name);
+        let last = record_of(live);
+        let is_built_alike = last.as_ref().is_some_and(|last| last.built == record.built);
+        let is_spec_same = match &last {
+            Some(last) => (&last.uid, last.generation) == (&record.uid, record.generation),
+            None => was_applied_by_0_1_0(cluster, live),
+        };
+        let last = last.unwrap_or_default();
+        (record.is_kept, record.is_upgrade) = if !is_same("sidecar") {
+            (false, true)
+        } else if !is_same("asterisk") {
+            (false, is_spec_same)
+        } else if is_built_alike {
+            (last.is_kept, last.is_upgrade)
+        } else {
+            (is_spec_same, is_spec_same && last.is_upgrade)
+        };
+        if let (true, Some(spec), Some(kept)) = (record.is_kept, &mut chosen.spec, template(live)) {
+            spec.template = kept.clone();
+        }
+    }
+    let text = to_json(&record).to_string();
+    chosen.annotations_mut().insert(ANNOTATION.into(), text);
+    chosen
+}
+
+/// 0.1.0 wrote no record, but its status says which generation it has reconciled.
+fn was_applied_by_0_1_0(cluster: &PbxCluster, live: &StatefulSet) -> bool {
+    let mut owners = live.owner_references().iter();
+    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    owners.any(|owner| Some(&owner.uid) == cluster.metadata.uid.as_ref())
+        && conditions.any(|condition| {
+            condition.type_ == "Progressing"
+                && condition.observed_generation == cluster.metadata.generation
+                && !NOT_APPLIED.contains(&condition.reason.as_str())
+        })
+}
+
+fn record_of(set: &StatefulSet) -> Option<Record> {
+    serde_json::from_str(set.annotations().get(ANNOTATION)?).ok()
+}
+
+fn template(set: &StatefulSet) -> Option<&PodTemplateSpec> {
+    Some(&set.spec.as_ref()?.template)
+}
+
+/// The image and pull policy of a container: the parts of a template that come from the operator's settings.
+fn image<'a>(set: &'a StatefulSet, name: &str) -> Option<[&'a Option<String>; 2]> {
+    let pod = template(set)?.spec.as_ref()?;
+    let mut containers = pod.init_containers.iter().flatten().chain(&pod.containers);
+    let container = containers.find(|container| container.name == name)?;
+    Some([&container.image, &container.image_pull_policy])
+}
+
+#[cfg(test)]
+#[path = "template_tests.rs"]
+mod tests;

@@ -1,0 +1,290 @@
+//! Which pod is replaced next when the template has changed. Pure, but for [`reconciler`].
+//!
+//! Standby first, one at a time, and only while a standby could take over; the active last, once the others have its data and it has handed over
+//! ([`switchover`]). The owner and, in an upgrade of pbx-ha, the other clusters ([`queue`]) can [`hold`] that. One exception: a pod that never became
+//! ready may go unless the cluster is paused, since that is how a broken configuration is repaired.
+
+pub mod hold;
+pub mod queue;
+pub mod reconciler;
+mod switchover;
+
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt as _;
+use pbx_crds::copies::{CopyLevel, names_at};
+use pbx_crds::rollout::Approval;
+use pbx_crds::{PbxCluster, names};
+
+use super::facts::{Observed, PodFacts};
+use super::readiness::node_problem;
+
+/// A pod that is not ready after this long stops the roll.
+pub const STUCK_AFTER: SignedDuration = SignedDuration::from_mins(2);
+/// How long a new pod must live before the next is replaced. Otherwise a pod that dies after a few seconds could be the only standby, and the next
+/// move would coincide with the load that a pod's start puts on kubelet and the API server.
+pub const MIN_POD_AGE: SignedDuration = SignedDuration::from_secs(10);
+
+/// How far the pods have come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rollout {
+    /// All pods have the present template.
+    Complete,
+    /// Pods are being made.
+    Creating {
+        /// Names the step that the rollout waits for.
+        message: String,
+    },
+    /// Pods are being replaced; something is awaited.
+    Rolling {
+        /// Names the step that the rollout waits for.
+        message: String,
+    },
+    /// This pod is to be deleted now.
+    Replace {
+        pod: String,
+        /// The pod's UID, so that a newer pod of the same name is not deleted.
+        uid: String,
+        /// The reason for the replacement.
+        message: String,
+    },
+    /// The active is to be asked to hand over.
+    Switchover {
+        /// The value of the switchover annotation.
+        request: String,
+        /// Names the pod and the strategy.
+        message: String,
+    },
+    /// Pods are to be replaced, but not now.
+    Held {
+        /// Stable.
+        reason: &'static str,
+        /// Says how to go on.
+        message: String,
+    },
+    /// A pod with the present template does not become ready, or the active does not hand over.
+    Stuck {
+        /// Names the pod and its problem.
+        message: String,
+    },
+}
+
+/// What the cluster's owner, and the operator itself, have said about a rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RolloutFacts {
+    namespace: String,
+    is_paused: bool,
+    needs_approval: bool,
+    /// The revision that was approved last.
+    approved: Option<String>,
+    /// `None`: the active's pod is deleted without a switchover.
+    strategies: Option<switchover::Strategies>,
+    /// The switchover annotation.
+    request: Option<String>,
+    turn: queue::Turn,
+}
+
+impl RolloutFacts {
+    /// From the resource; [`reconciler`] adds the rest.
+    pub fn of(cluster: &PbxCluster) -> Self {
+        let annotation = |name: &str| cluster.annotations().get(name).cloned();
+        Self {
+            namespace: cluster.namespace().unwrap_or_default(),
+            is_paused: cluster.spec.paused,
+            needs_approval: cluster.spec.rollout.approval == Approval::Manual,
+            approved: annotation(names::APPROVAL_ANNOTATION),
+            strategies: switchover::Strategies::of(&cluster.spec),
+            request: annotation(names::SWITCHOVER_ANNOTATION),
+            ..Self::default()
+        }
+    }
+}
+
+/// The next step.
+pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollout {
+    let step = next_step(observed, active, now);
+    let is_repair = matches!(&step, Rollout::Replace { pod, .. }
+        if observed.pods[pod].was_never_ready && active != Some(pod));
+    if is_repair && !observed.rollout.is_paused {
+        return step;
+    }
+    let by_queue = || hold::by_queue(observed).filter(|_| step.is_action());
+    hold::by_owner(observed).or_else(by_queue).unwrap_or(step)
+}
+
+/// Whether only its turn in an upgrade keeps the cluster from beginning. One that could not begin must not keep others waiting.
+fn wants_turn(observed: &Observed, now: Timestamp) -> bool {
+    hold::by_queue(observed).is_some()
+        && hold::by_owner(observed).is_none()
+        && next_step(observed, observed.status.active.as_deref(), now).is_action()
+}
+
+impl Rollout {
+    fn is_action(&self) -> bool {
+        matches!(self, Self::Replace { .. } | Self::Switchover { .. })
+    }
+}
+
+fn node_pods(observed: &Observed) -> impl Iterator<Item = &PodFacts> {
+    let pods = observed.pods.values();
+    pods.filter(|pod| observed.node_names().any(|name| name == pod.name))
+}
+
+/// None while the present revision is not known.
+fn old_pods(observed: &Observed) -> impl Iterator<Item = &PodFacts> {
+    let revision = &observed.template.revision;
+    node_pods(observed).filter(move |pod| revision.is_some() && pod.revision != *revision)
+}
+
+/// The next step if nothing holds it.
+fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollout {
+    let Some(revision) = observed.template.revision.as_deref() else {
+        return creating("the StatefulSet is being made or updated".into());
+    };
+    let (new, old): (Vec<&PodFacts>, Vec<&PodFacts>) =
+        node_pods(observed).partition(|pod| pod.revision.as_deref() == Some(revision));
+    let absent = first_absent(observed);
+    if old.is_empty() {
+        return step_without_old_pods(observed, &new, absent, now);
+    }
+    if let Some(name) = absent {
+        return rolling(format!("waiting for pod {name} to be made again"));
+    }
+    if let Some(pod) = old
+        .iter()
+        .find(|pod| pod.was_never_ready && active != Some(&pod.name))
+    {
+        return replace(pod, "it never became ready with its old configuration");
+    }
+    if let Some(pod) = new.iter().find(|pod| !is_ready_or_active(observed, pod)) {
+        return wait_for_pod(observed, pod, now);
+    }
+    if let Some(pod) = new.iter().find(|pod| now < pod.created_at + MIN_POD_AGE) {
+        let seconds = MIN_POD_AGE.as_secs();
+        return rolling(format!(
+            "waiting for pod {} to have lived {seconds} s",
+            pod.name
+        ));
+    }
+    if let Some(wait) = switchover::under_way(observed) {
+        return wait;
+    }
+    match active {
+        Some(active) => step_of_old_pod(observed, &new, &old, active, now),
+        None => rolling("waiting for a node to become active".into()),
+    }
+}
+
+/// The step once all new pods are ready.
+fn step_of_old_pod(
+    observed: &Observed,
+    new: &[&PodFacts],
+    old: &[&PodFacts],
+    active: &str,
+    now: Timestamp,
+) -> Rollout {
+    // Once it were ready again, a preferred node would take the role back.
+    if let [last] = old
+        && last.name != active
+        && switchover::has_handed_over(observed, last)
+        && observed.has_traffic(Some(active))
+    {
+        return replace(last, "it has handed over");
+    }
+    if let Some(pod) = old.iter().find(|pod| !is_ready_or_active(observed, pod)) {
+        return rolling(format!("waiting for {} to be ready", pod.name));
+    }
+    if let Some(standby) = old.iter().rev().find(|pod| pod.name != active) {
+        return replace(standby, "its configuration is an old one");
+    }
+    let mut new = new.iter();
+    if let Some(message) = new.find_map(|pod| pending_replication(observed, pod)) {
+        return rolling(message);
+    }
+    let last = old.first().expect("there is an old pod");
+    switchover::step(observed, last, now)
+        .unwrap_or_else(|| replace(last, "its configuration is an old one"))
+}
+
+fn step_without_old_pods(
+    observed: &Observed,
+    new: &[&PodFacts],
+    absent: Option<String>,
+    now: Timestamp,
+) -> Rollout {
+    if let Some(pod) = new
+        .iter()
+        .find(|pod| pod.was_never_ready && !is_ready_or_active(observed, pod))
+    {
+        return match wait_for_pod(observed, pod, now) {
+            Rollout::Rolling { message } => creating(message),
+            other => other,
+        };
+    }
+    match absent {
+        Some(name) => creating(format!("waiting for pod {name} to be made")),
+        None => Rollout::Complete,
+    }
+}
+
+fn wait_for_pod(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout {
+    let report = observed.connected(&pod.name);
+    let is_copying = report.is_some_and(|report| report.detail == "Copying");
+    if let Some(message) = pending_replication(observed, pod).filter(|_| is_copying) {
+        return rolling(message);
+    }
+    let problem = node_problem(observed, &pod.name);
+    let is_failing = pod.was_never_ready || (!pod.is_ready && problem.is_some());
+    if is_failing && now >= pod.created_at + STUCK_AFTER {
+        let problem = problem.map_or_else(
+            || "see `kubectl describe pod` and its logs".to_owned(),
+            |problem| problem.message,
+        );
+        let message = format!("pod {} does not become ready: {problem}", pod.name);
+        return Rollout::Stuck { message };
+    }
+    rolling(format!("waiting for pod {} to be ready", pod.name))
+}
+
+/// Data that only the active has would end with its pod. Replication that makes no progress is `Behind`, and does not block the rollout.
+fn pending_replication(observed: &Observed, pod: &PodFacts) -> Option<String> {
+    let names = names_at(
+        &observed.connected(&pod.name)?.copies,
+        CopyLevel::CatchingUp,
+    )?;
+    Some(format!(
+        "waiting for {} to have the active's {names}",
+        pod.name
+    ))
+}
+
+fn first_absent(observed: &Observed) -> Option<String> {
+    observed
+        .node_names()
+        .find(|name| observed.pods.get(name).is_none_or(|pod| pod.is_terminating))
+}
+
+fn is_ready_or_active(observed: &Observed, pod: &PodFacts) -> bool {
+    use pbx_crds::report::ReportedRole;
+    observed
+        .connected(&pod.name)
+        .is_some_and(|report| report.ready || report.role == ReportedRole::Active)
+}
+
+fn replace(pod: &PodFacts, why: &str) -> Rollout {
+    Rollout::Replace {
+        pod: pod.name.clone(),
+        uid: pod.uid.clone(),
+        message: format!("replacing pod {}: {why}", pod.name),
+    }
+}
+
+fn rolling(message: String) -> Rollout {
+    Rollout::Rolling { message }
+}
+
+fn creating(message: String) -> Rollout {
+    Rollout::Creating { message }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,285 @@
+//! Moves the role away from the last old pod before that is deleted, so that its calls are taken along or waited for. Pure.
+//!
+//! The request is the annotation that people use, which the sidecars of every release carry out, whatever the pod's grace period. Its comment names
+//! the pod, the attempt and the time, so that another operator can go on from there.
+
+use jiff::{SignedDuration, Timestamp};
+use pbx_crds::cluster::PbxClusterSpec;
+use pbx_crds::network::NetworkMode;
+use pbx_crds::status::AsteriskState;
+use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus, SwitchoverStrategy};
+
+use super::{Rollout, old_pods, rolling};
+use crate::observe::facts::{Observed, PodFacts};
+
+/// Begins the comment of a rollout's request.
+const MARK: &str = "#rollout";
+/// Longer than a standby takes to try changed files, the usual cause of a refusal.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+/// Five minutes of refusals.
+const MAX_ATTEMPTS: u32 = 20;
+
+/// How the role is moved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Strategies {
+    pub preferred: SwitchoverStrategy,
+    /// After a refusal. The old pod may run without the `calls.recover` of the spec, and only it knows whether it can drain.
+    pub fallback: SwitchoverStrategy,
+}
+
+impl Strategies {
+    /// `None`: the pod is just deleted.
+    pub fn of(spec: &PbxClusterSpec) -> Option<Self> {
+        use SwitchoverStrategy::{Drain, Immediate, Move, WhenIdle};
+        let waiting = match spec.network.mode {
+            NetworkMode::Pod => Drain,
+            NetworkMode::Host => WhenIdle,
+        };
+        let preferred = match (spec.rollout.strategy, spec.failover.switchover.strategy) {
+            (Some(Immediate), Immediate) => return None,
+            (None, Immediate) if spec.calls.recover => Move,
+            (None, Immediate) => waiting,
+            (Some(chosen), _) | (None, chosen) => chosen,
+        };
+        let fallback = match preferred {
+            Move | Drain => waiting,
+            Immediate | WhenIdle => preferred,
+        };
+        Some(Self {
+            preferred,
+            fallback,
+        })
+    }
+}
+
+/// The step before the `active` pod may be deleted; `None` if it needs none.
+pub fn step(observed: &Observed, active: &PodFacts, now: Timestamp) -> Option<Rollout> {
+    let (facts, name) = (&observed.rollout, &active.name);
+    let strategies = facts.strategies?;
+    let report = observed.connected(name)?;
+    if report.asterisk.state != AsteriskState::Running {
+        return None;
+    }
+    let request = |strategy: SwitchoverStrategy, attempt: u32| {
+        let strategy = strategy.as_str();
+        Rollout::Switchover {
+            request: format!("any {strategy} {MARK} {} {attempt} {now:.0}", active.uid),
+            message: format!("moving the role away from pod {name} ({strategy})"),
+        }
+    };
+    let annotation = facts.request.as_deref();
+    let Some((attempt, asked_at)) = annotation.and_then(|value| parse(value, active)) else {
+        return Some(request(strategies.preferred, 1));
+    };
+    let refusal = report.switchover.as_ref().filter(|answer| {
+        answer.state == SwitchoverState::Refused && annotation == Some(&answer.requested_by)
+    });
+    let why = refusal.map_or("no answer yet", |refusal| &refusal.message);
+    if attempt >= MAX_ATTEMPTS && now >= asked_at + RETRY_INTERVAL {
+        let message = format!(
+            "pod {name} does not hand over ({why}): ask for a switchover yourself, or delete the pod, which may end its calls"
+        );
+        return Some(Rollout::Stuck { message });
+    }
+    Some(match refusal {
+        Some(refusal) if attempt == 1 && refusal.strategy != strategies.fallback => {
+            request(strategies.fallback, 2)
+        }
+        _ if now < asked_at + RETRY_INTERVAL => {
+            rolling(format!("waiting for pod {name} to hand over: {why}"))
+        }
+        Some(_) => request(strategies.fallback, attempt + 1),
+        None => request(strategies.preferred, attempt + 1),
+    })
+}
+
+/// The wait for a switchover of an old pod, whoever has asked for it.
+pub fn under_way(observed: &Observed) -> Option<Rollout> {
+    old_pods(observed).find_map(|pod| {
+        let switchover = last_switchover(observed, pod).filter(|one| !one.state.is_final())?;
+        let (name, strategy) = (&pod.name, switchover.strategy.as_str());
+        Some(rolling(match switchover.state {
+            SwitchoverState::Waiting | SwitchoverState::Draining => format!(
+                "waiting for the calls of pod {name} to end ({strategy}), for up to failover.switchover.timeout"
+            ),
+            _ => format!("waiting for pod {name} to hand over"),
+        }))
+    })
+}
+
+/// Whether `pod` has given up the role for this rollout, and has no call left.
+pub fn has_handed_over(observed: &Observed, pod: &PodFacts) -> bool {
+    last_switchover(observed, pod).is_some_and(|switchover| {
+        switchover.state == SwitchoverState::Done && parse(&switchover.requested_by, pod).is_some()
+    })
+}
+
+/// The request that calls off a rollout's waiting switchover: the rollout is held or undone, or has another strategy now.
+pub fn cancellation(observed: &Observed, rollout: &Rollout) -> Option<String> {
+    let facts = &observed.rollout;
+    let annotation = facts.request.as_deref()?;
+    let mut pods = observed.pods.values();
+    let pod = pods.find(|pod| parse(annotation, pod).is_some())?;
+    let waiting = last_switchover(observed, pod)
+        .filter(|one| one.state == SwitchoverState::Waiting && one.requested_by == annotation)?;
+    let is_strategy_kept = facts
+        .strategies
+        .is_some_and(|all| [all.preferred, all.fallback].contains(&waiting.strategy));
+    let is_wanted = is_strategy_kept
+        && !matches!(rollout, Rollout::Held { .. })
+        && pod.revision != observed.template.revision;
+    (!is_wanted).then(|| format!("cancel {MARK}"))
+}
+
+fn last_switchover<'a>(observed: &'a Observed, pod: &PodFacts) -> Option<&'a SwitchoverStatus> {
+    observed.connected(&pod.name)?.switchover.as_ref()
+}
+
+/// The attempt and its time, if `request` is a rollout's, for `pod`.
+fn parse(request: &str, pod: &PodFacts) -> Option<(u32, Timestamp)> {
+    let mut words = request.split_once(MARK)?.1.split_whitespace();
+    words.next().filter(|uid| *uid == pod.uid)?;
+    Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use SwitchoverStrategy::{Drain, Move, WhenIdle};
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use pbx_crds::report::ReportedRole;
+
+    use super::*;
+    use crate::observe::rollout::decide;
+    use crate::observe::rollout::tests::{outdated, replaced};
+    use crate::testing::{self, now, pod_mut, report_mut, take_over};
+
+    fn strategies(spec: &str) -> Option<Strategies> {
+        let spec = format!("{{asterisk: {{config: {{configMap: a}}}}, {spec}}}");
+        Strategies::of(&testing::cluster(&spec).spec)
+    }
+
+    /// Only the active is old.
+    fn last_pod(spec: &str) -> Observed {
+        let mut observed = outdated();
+        observed.rollout.strategies = strategies(spec);
+        pod_mut(&mut observed, "office-1").revision = Some("r2".into());
+        observed
+    }
+
+    fn after(observed: &Observed, seconds: i64) -> Rollout {
+        let at = now() + SignedDuration::from_secs(seconds);
+        decide(observed, Some("office-0"), at)
+    }
+
+    /// Writes the request that is due, and lets the active answer it.
+    fn ask(
+        observed: &mut Observed,
+        seconds: i64,
+        strategy: SwitchoverStrategy,
+        state: SwitchoverState,
+    ) {
+        let Rollout::Switchover { request, .. } = after(observed, seconds) else {
+            panic!("a request is due after {seconds} s");
+        };
+        assert!(
+            request.starts_with(&format!("any {strategy:?} #")),
+            "{request}"
+        );
+        observed.rollout.request = Some(request.clone());
+        assert!(matches!(after(observed, seconds), Rollout::Rolling { .. }));
+        report_mut(observed, "office-0").report.switchover = Some(SwitchoverStatus {
+            requested_by: request,
+            to: None,
+            strategy,
+            state,
+            message: "the cause".into(),
+            calls_left: None,
+            since: Time(now()),
+        });
+    }
+
+    #[test]
+    fn stored_default_immediate_cuts_no_call_in_a_rollout() {
+        let stored = "failover: {switchover: {strategy: Immediate}}";
+        for (spec, expected) in [
+            (stored, Some(Drain)),
+            ("network: {mode: Host}", Some(WhenIdle)),
+            ("calls: {recover: true}", Some(Move)),
+            (
+                "failover: {switchover: {strategy: WhenIdle}}",
+                Some(WhenIdle),
+            ),
+            (
+                "calls: {recover: true}, rollout: {strategy: Drain}",
+                Some(Drain),
+            ),
+            ("rollout: {strategy: Immediate}", None),
+        ] {
+            assert_eq!(
+                strategies(spec).map(|all| all.preferred),
+                expected,
+                "{spec}"
+            );
+        }
+    }
+
+    #[test]
+    fn drained_pod_is_deleted_once_its_calls_have_ended() {
+        let mut observed = last_pod("");
+        ask(&mut observed, 0, Drain, SwitchoverState::Draining);
+        take_over(&mut observed);
+        let old = &mut report_mut(&mut observed, "office-0").report;
+        old.role = ReportedRole::Standby;
+        let next = |observed: &Observed| decide(observed, Some("office-1"), now());
+        assert_eq!(replaced(&next(&observed)), None);
+        let old = &mut report_mut(&mut observed, "office-0").report;
+        old.ready = false;
+        old.switchover.as_mut().unwrap().state = SwitchoverState::Done;
+        assert_eq!(replaced(&next(&observed)), Some("office-0"));
+    }
+
+    #[test]
+    fn refused_move_falls_back_to_waiting_and_endless_refusals_are_stuck() {
+        let mut observed = last_pod("calls: {recover: true}, network: {mode: Host}");
+        ask(&mut observed, 0, Move, SwitchoverState::Refused);
+        for retry in 0..i64::from(MAX_ATTEMPTS) - 1 {
+            ask(
+                &mut observed,
+                retry * 15,
+                WhenIdle,
+                SwitchoverState::Refused,
+            );
+            assert!(matches!(
+                after(&observed, retry * 15 + 14),
+                Rollout::Rolling { .. }
+            ));
+        }
+        let Rollout::Stuck { message } = after(&observed, 300) else {
+            panic!("the rollout is stuck");
+        };
+        assert!(message.contains("(the cause)"), "{message}");
+    }
+
+    #[test]
+    fn waiting_switchover_is_cancelled_by_a_pause_an_undone_change_or_another_strategy() {
+        let mut waiting = last_pod("network: {mode: Host}");
+        ask(&mut waiting, 0, WhenIdle, SwitchoverState::Waiting);
+        let cancel = |observed: &Observed| cancellation(observed, &after(observed, 600));
+        assert!(matches!(after(&waiting, 600), Rollout::Rolling { .. }));
+        assert_eq!(cancel(&waiting), None);
+        let (mut paused, mut undone, mut hurried) = (waiting.clone(), waiting.clone(), waiting);
+        paused.rollout.is_paused = true;
+        undone.template.revision = Some("r1".into());
+        hurried.rollout.strategies = None;
+        for observed in [paused, undone, hurried] {
+            assert_eq!(cancel(&observed).as_deref(), Some("cancel #rollout"));
+        }
+    }
+
+    #[test]
+    fn active_without_a_running_asterisk_has_no_calls_to_wait_for() {
+        let mut observed = last_pod("");
+        report_mut(&mut observed, "office-0").report.asterisk.state = AsteriskState::Starting;
+        assert_eq!(replaced(&after(&observed, 0)), Some("office-0"));
+    }
+}

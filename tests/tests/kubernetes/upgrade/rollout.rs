@@ -1,0 +1,104 @@
+//! Rollouts that an upgrade of the operator causes: what holds them, and what becomes of a call. The sidecar's pull policy stands for a new image.
+
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use pbx_crds::rollout::UpgradeState;
+use pbx_crds::switchover::SwitchoverState;
+use pbx_tests::call::Call;
+use pbx_tests::cluster::Cluster;
+use pbx_tests::scenario::pods::{pod_uids, wait_pods_replaced};
+use pbx_tests::test_cluster::{
+    NAME, RELEASE, SIP_PORT, TestCluster, chart, helm, install_chart, remove,
+};
+
+use crate::support::test_cluster;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// An upgraded operator. The other tests get the usual one back, and no pods of this one.
+struct Upgrade<'a>(&'a Cluster);
+
+impl<'a> Upgrade<'a> {
+    fn begin(cluster: &'a Cluster, max_concurrent: u8) -> Self {
+        let upgrade = Self(cluster);
+        let values =
+            format!("image.sidecar.pullPolicy=Never,maxConcurrentUpgrades={max_concurrent}");
+        let options = ["--reuse-values", "--set", &values];
+        helm(cluster, &["upgrade", RELEASE, &chart().unwrap()], &options).unwrap();
+        upgrade
+    }
+}
+
+impl Drop for Upgrade<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = remove(self.0).and_then(|()| install_chart(self.0)) {
+            eprintln!("cannot restore the operator: {error:#}");
+        }
+    }
+}
+
+/// Returns the condition's message.
+fn wait_progressing(office: &TestCluster, reason: &str) -> String {
+    let mut message = None;
+    let found = office.watcher.wait_until(reason, WAIT_TIMEOUT, |view| {
+        let mut conditions = view.status.conditions.iter();
+        let found = conditions.find(|one| one.type_ == "Progressing" && one.reason == reason);
+        message = found.map(|one| one.message.clone());
+        message.is_some()
+    });
+    found.unwrap();
+    message.unwrap()
+}
+
+#[test]
+fn upgrade_waits_for_the_end_of_a_pause_for_approval_and_for_its_turn() {
+    let office = test_cluster();
+    let pods = pod_uids(office);
+    let patch = |spec: &str| office.patch("pbxcluster", NAME, &format!(r#"{{"spec": {spec}}}"#));
+    patch(r#"{"paused": true, "rollout": {"approval": "Manual"}}"#).unwrap();
+    let _upgrade = Upgrade::begin(&office.cluster, 0);
+    wait_progressing(office, "RolloutPaused");
+    patch(r#"{"paused": false}"#).unwrap();
+    let message = wait_progressing(office, "ApprovalNeeded");
+    let command: Vec<&str> = message
+        .split_once("kubectl ")
+        .unwrap()
+        .1
+        .split(' ')
+        .collect();
+    office.cluster.kubectl(&command).unwrap();
+    wait_progressing(office, "UpgradeQueued");
+    assert_eq!(
+        office.watcher.view().status.upgrade,
+        Some(UpgradeState::Waiting)
+    );
+    assert_eq!(pod_uids(office), pods);
+}
+
+#[test]
+fn upgrade_with_the_default_strategy_cuts_no_call() {
+    let office = test_cluster();
+    let (pods, active) = (pod_uids(office), office.active_pod().unwrap());
+    let (namespace, client) = office.client().unwrap();
+    // The pod's address is the call's Contact, to which a phone sends its BYE.
+    let contact = SocketAddrV4::new(office.serving_address().unwrap(), SIP_PORT);
+    let call = Call::begin(&namespace, client, contact, "100").unwrap();
+    let _upgrade = Upgrade::begin(&office.cluster, 1);
+    let draining = office.watcher.wait_until("a drain", WAIT_TIMEOUT, |view| {
+        let state = view.status.switchover.as_ref().map(|one| one.state);
+        state == Some(SwitchoverState::Draining)
+            && view
+                .status
+                .active
+                .as_ref()
+                .is_some_and(|name| *name != active.name)
+    });
+    assert_eq!(
+        draining.unwrap().status.upgrade,
+        Some(UpgradeState::Rolling)
+    );
+    call.hang_up().unwrap();
+    wait_pods_replaced(office, &pods).unwrap();
+    assert_eq!(office.wait_healthy().unwrap().status.upgrade, None);
+}
