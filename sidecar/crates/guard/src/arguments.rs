@@ -35,7 +35,7 @@ pub enum Mode {
     Sidecar(Vec<OsString>),
     /// Copy this binary into a directory.
     Install(PathBuf),
-    /// Fill empty volumes.
+    /// Fill volumes from the image.
     Seed(Vec<Seed>),
     /// Print this text, for `--help` or `--version`.
     Print(&'static str),

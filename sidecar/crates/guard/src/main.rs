@@ -51,24 +51,16 @@ fn seed_volume(seed: &Seed) -> Result<(), SeedError> {
         seed::check_readable(&seed.source)?;
     }
     let persistent_volume = std::env::var_os(seed::PERSISTENT_VOLUME_ENV);
-    match seed::run(seed, seed.is_persistent(persistent_volume.as_deref()))? {
-        Some(seeded) => {
-            log(
-                Level::Info,
-                "volume seeded",
-                &[
-                    ("destination", &destination),
-                    ("copied", &seeded.copied),
-                    ("left_out", &seeded.skipped),
-                ],
-            );
-        }
-        None => log(
-            Level::Info,
-            "volume has content",
-            &[("destination", &destination)],
-        ),
-    }
+    let seeded = seed::run(seed, seed.is_persistent(persistent_volume.as_deref()))?;
+    log(
+        Level::Info,
+        "volume seeded",
+        &[
+            ("destination", &destination),
+            ("copied", &seeded.copied),
+            ("left_out", &seeded.skipped),
+        ],
+    );
     Ok(())
 }
 

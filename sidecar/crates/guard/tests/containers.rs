@@ -214,6 +214,23 @@ fn seed_copies_a_tree_once() {
     );
 }
 
+/// The sidecar starts before the seeding container, and makes its index and the replicated folders at once.
+#[test]
+fn a_volume_into_which_the_sidecar_has_written_is_seeded() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    for folder in ["image/moh", "volume/moh", "volume/pbx-ha-index"] {
+        fs::create_dir_all(path(folder)).unwrap();
+    }
+    for file in ["image/moh/a", "image/moh/b", "volume/moh/b"] {
+        fs::write(path(file), file).unwrap();
+    }
+    assert_eq!(seed(&path("image"), &path("volume")), Some(0));
+    let texts =
+        ["volume/moh/a", "volume/moh/b"].map(|file| fs::read_to_string(path(file)).unwrap());
+    assert_eq!(texts, ["image/moh/a", "volume/moh/b"]);
+}
+
 #[test]
 fn an_interrupted_seeding_is_repeated() {
     let directory = tempfile::tempdir().unwrap();

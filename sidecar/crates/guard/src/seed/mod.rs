@@ -1,4 +1,4 @@
-//! `pbx-guard seed`: fills an empty volume with what the image has at a path (sounds, keys,
+//! `pbx-guard seed`: fills a volume with what the image has at a path (sounds, keys,
 //! configuration), for an init container that runs in the PBX's own image.
 //!
 //! It copies files, directories and symbolic links with their modes, but not their owners: it runs
@@ -6,7 +6,7 @@
 //! done again: a marker stands in the volume until it is complete. A volume that outlives its pods is
 //! not only filled once, see `persistent_volume`.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::fs::{self, DirEntry, File, Metadata, Permissions};
 use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -25,8 +25,6 @@ pub const PERSISTENT_VOLUME_ENV: &str = "PBXHA_LASTING_VOLUME";
 pub const SEED_ALL_ENV: &str = "PBXHA_SEED_ALL";
 /// Exists in the destination while it is being filled.
 const MARKER: &str = ".pbx-guard-seeding";
-/// The one entry that a fresh file system may have.
-const LOST_AND_FOUND: &str = "lost+found";
 
 /// One tree and where it goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,28 +94,30 @@ impl SeedError {
     }
 }
 
-/// Fills the destination unless it has content; `None`: it has, and nothing was done. A source that does not exist leaves an empty
+/// Copies what the destination lacks. A source that does not exist leaves an empty
 /// destination. With `is_persistent`, existing content is updated from the image.
-pub fn run(seed: &Seed, is_persistent: bool) -> Result<Option<Seeded>, SeedError> {
+pub fn run(seed: &Seed, is_persistent: bool) -> Result<Seeded, SeedError> {
     let prepare_error = |source| SeedError::Prepare {
         path: seed.destination.clone(),
         source,
     };
     fs::create_dir_all(&seed.destination).map_err(prepare_error)?;
     if is_persistent {
-        return persistent_volume::run(seed).map(Some);
-    }
-    if has_content(&seed.destination).map_err(prepare_error)? {
-        return Ok(None);
+        return persistent_volume::run(seed);
     }
     let marker = seed.destination.join(MARKER);
+    let existing = if marker.exists() {
+        Existing::Replace
+    } else {
+        Existing::Keep
+    };
     File::create(&marker).map_err(|source| write_error(&marker, source))?;
     let mut seeded = Seeded::default();
     if seed.source.exists() {
-        seeded.copy_content(&seed.source, &seed.destination)?;
+        seeded.copy_content(&seed.source, &seed.destination, existing)?;
     }
     fs::remove_file(&marker).map_err(|source| write_error(&marker, source))?;
-    Ok(Some(seeded))
+    Ok(seeded)
 }
 
 /// Fails on the first file or directory at or below `path` that this user may not read.
@@ -144,22 +144,27 @@ pub fn check_readable(path: &Path) -> Result<(), SeedError> {
     }
 }
 
-/// Whether the directory has content, not counting that of an interrupted seeding.
-fn has_content(directory: &Path) -> io::Result<bool> {
-    let names = fs::read_dir(directory)?
-        .map(|entry| entry.map(|entry| entry.file_name()))
-        .collect::<io::Result<Vec<OsString>>>()?;
-    let is_interrupted = names.iter().any(|name| name == MARKER);
-    Ok(!is_interrupted && names.iter().any(|name| name != OsStr::new(LOST_AND_FOUND)))
+/// What becomes of a file that the volume has already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    /// The sidecar starts first, and may have received it from the active.
+    Keep,
+    /// An interrupted seeding may have left half of it.
+    Replace,
 }
 
 impl Seeded {
-    fn copy_content(&mut self, source: &Path, destination: &Path) -> Result<(), SeedError> {
+    fn copy_content(
+        &mut self,
+        source: &Path,
+        destination: &Path,
+        existing: Existing,
+    ) -> Result<(), SeedError> {
         match fs::read_dir(source) {
             Ok(entries) => {
                 for entry in entries {
                     match entry {
-                        Ok(entry) => self.copy_entry(&entry, destination)?,
+                        Ok(entry) => self.copy_entry(&entry, destination, existing)?,
                         Err(error) => self.skip(source, &error),
                     }
                 }
@@ -169,7 +174,12 @@ impl Seeded {
         Ok(())
     }
 
-    fn copy_entry(&mut self, entry: &DirEntry, parent: &Path) -> Result<(), SeedError> {
+    fn copy_entry(
+        &mut self,
+        entry: &DirEntry,
+        parent: &Path,
+        existing: Existing,
+    ) -> Result<(), SeedError> {
         let (from, to) = (entry.path(), parent.join(entry.file_name()));
         // Of the entry itself: links are copied, not followed.
         let metadata = match entry.metadata() {
@@ -179,8 +189,11 @@ impl Seeded {
                 return Ok(());
             }
         };
-        if metadata.is_dir() {
-            self.copy_directory(&from, &to, &metadata)
+        let is_kept = |found: Metadata| !(found.is_dir() && metadata.is_dir());
+        if existing == Existing::Keep && fs::symlink_metadata(&to).is_ok_and(is_kept) {
+            Ok(())
+        } else if metadata.is_dir() {
+            self.copy_directory(&from, &to, &metadata, existing)
         } else if metadata.is_symlink() {
             self.copy_link(&from, &to)
         } else if metadata.is_file() {
@@ -196,6 +209,7 @@ impl Seeded {
         from: &Path,
         to: &Path,
         metadata: &Metadata,
+        existing: Existing,
     ) -> Result<(), SeedError> {
         let write = |source| write_error(to, source);
         match fs::create_dir(to) {
@@ -203,8 +217,15 @@ impl Seeded {
             _ => {}
         }
         // The directory's own mode may forbid writing, so it is applied last.
-        fs::set_permissions(to, Permissions::from_mode(0o700)).map_err(write)?;
-        self.copy_content(from, to)?;
+        match fs::set_permissions(to, Permissions::from_mode(0o700)) {
+            // Root's: the container runtime made it, as the mount point of a volume of the user's.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                self.skip(to, &error);
+                return Ok(());
+            }
+            result => result.map_err(write)?,
+        }
+        self.copy_content(from, to, existing)?;
         fs::set_permissions(to, metadata.permissions()).map_err(write)?;
         self.copied += 1;
         Ok(())
