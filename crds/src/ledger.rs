@@ -101,6 +101,16 @@ impl Ledger {
         *self != before
     }
 
+    /// The ledger as release 0.1.0 knows it, which drops the field `exit`. Peers compare digests of this form.
+    #[must_use]
+    pub fn without_exits(&self) -> Self {
+        let mut ledger = self.clone();
+        for record in ledger.entries.values_mut() {
+            record.exit = None;
+        }
+        ledger
+    }
+
     /// All counts of `node`.
     pub fn node_counts(&self, node: &str) -> NodeCounts {
         let own = self.own.get(node).copied().unwrap_or_default();
@@ -182,6 +192,7 @@ fn complete(known: &mut FailoverRecord, later: &FailoverRecord) {
     known.calls_before = known.calls_before.or(later.calls_before);
     known.calls_recovered = known.calls_recovered.or(later.calls_recovered);
     known.calls_lost = known.calls_lost.or(later.calls_lost);
+    known.exit = known.exit.take().or_else(|| later.exit.clone());
 }
 
 /// The counts that one change adds to `node`. The very first start replaces nobody, and is neither failover nor switchover.
@@ -252,6 +263,7 @@ mod tests {
             calls_before: None,
             calls_recovered: None,
             calls_lost: None,
+            exit: None,
         }
     }
 

@@ -5,6 +5,7 @@
 //! - [`copies`]: how current a node's copies of the active's data are.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
 //! - [`status`]: its status, printed by `kubectl get pbx`.
+//! - [`asterisk_exit`]: how an Asterisk ended.
 //! - [`cause`]: the stable reasons of a change of roles.
 //! - [`duration`] and [`timing`]: durations as Kubernetes writes them, and the rules between them.
 //! - [`error_chain`]: an error with its causes, in one line.
@@ -26,6 +27,7 @@
 )]
 
 pub mod asterisk;
+pub mod asterisk_exit;
 pub mod calls;
 pub mod cause;
 pub mod cluster;

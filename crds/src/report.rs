@@ -144,6 +144,9 @@ pub const CONFIG_OVERWRITTEN: &str = "ConfigOverwritten";
 /// Problem reason, a warning: a changed voicemail PIN may not be in effect.
 pub const PIN_NOT_APPLIED: &str = "PinNotApplied";
 
+/// Problem reason, a warning: Asterisk lacks a module, or is too old, for a feature that is in use.
+pub const ASTERISK_INCOMPLETE: &str = "AsteriskIncomplete";
+
 /// Problem reason: no traffic is routed to the active.
 pub const TRAFFIC_FAILED: &str = "TrafficFailed";
 

@@ -6,8 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Cause;
+use crate::asterisk_exit::AsteriskExit;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::health::{HealthLevel, HealthStatus};
+use crate::report::{ASTERISK_INCOMPLETE, Problem};
 use crate::rollout::UpgradeState;
 use crate::switchover::SwitchoverStatus;
 
@@ -161,6 +163,22 @@ pub struct AsteriskStatus {
     /// Its version, once it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
+    /// Its last end that the sidecar had not ordered, since the sidecar started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_exit: Option<AsteriskExit>,
+    /// What it lacks for features that are in use: each with the feature that it costs, and the cure.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+}
+
+impl AsteriskStatus {
+    /// All that Asterisk on `node` lacks, as a warning for an Event.
+    pub fn problem(&self, node: &str) -> Option<Problem> {
+        (!self.missing.is_empty()).then(|| Problem {
+            reason: ASTERISK_INCOMPLETE.into(),
+            message: format!("Asterisk on {node}: {}", self.missing.join("; ")),
+        })
+    }
 }
 
 /// Whether Asterisk runs.
@@ -270,6 +288,9 @@ pub struct FailoverRecord {
     /// Calls that were lost; their phones are notified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calls_lost: Option<u32>,
+    /// With cause AsteriskExited: how the previous active's Asterisk ended, if its sidecar could tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exit: Option<AsteriskExit>,
 }
 
 /// The witness Lease as the operator made it.

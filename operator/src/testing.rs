@@ -70,6 +70,7 @@ pub fn change(epoch: i64, from: Option<&str>, to: &str) -> FailoverRecord {
         calls_before: None,
         calls_recovered: None,
         calls_lost: None,
+        exit: None,
     }
 }
 
@@ -165,6 +166,7 @@ pub fn report(name: &str) -> NodeReport {
         asterisk: AsteriskStatus {
             state: AsteriskState::Running,
             version: Some("22.10.1".into()),
+            ..AsteriskStatus::default()
         },
         config_hash: None,
         health: HealthStatus::default(),

@@ -5,14 +5,18 @@ use std::collections::BTreeSet;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::EventType;
-use pbx_crds::PbxClusterStatus;
+use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::REDUNDANCY_TIMEOUT;
+use pbx_crds::{Cause, PbxClusterStatus};
 
 use super::facts::Observed;
 use super::readiness::node_problem;
 use crate::events::ClusterEvent;
+
+/// How long an Event waits to learn how Asterisk ended. That usually follows within a second, but never from a sidecar of 0.1.0 or a dead machine.
+const EXIT_TIMEOUT: SignedDuration = SignedDuration::from_secs(3);
 
 /// Changes of the active that are in `new` but not in `old`, oldest first.
 pub fn new_changes(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<FailoverRecord> {
@@ -29,7 +33,7 @@ pub fn new_changes(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Failov
 }
 
 /// The Event for a change of the active.
-pub fn role_change_event(record: &FailoverRecord) -> ClusterEvent {
+fn role_change_event(record: &FailoverRecord) -> ClusterEvent {
     let is_first = record.from.is_none();
     let in_place = match &record.from {
         Some(from) => format!(" in place of {from}"),
@@ -103,7 +107,7 @@ pub fn new_restarts(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<(Stri
 }
 
 /// The Event for an in-place restart.
-pub fn restart_event(node: &str, epoch: Option<i64>) -> ClusterEvent {
+fn restart_event(node: &str, epoch: Option<i64>) -> ClusterEvent {
     ClusterEvent {
         type_: EventType::Warning,
         reason: "AsteriskRestarted".into(),
@@ -112,6 +116,91 @@ pub fn restart_event(node: &str, epoch: Option<i64>) -> ClusterEvent {
         ),
         action: format!("Epoch{}", epoch.unwrap_or(0)),
     }
+}
+
+/// The Events for changes of the active and restarts in place. The status tells of those at once; an Event may wait for Asterisk's exit.
+#[derive(Clone, Debug, Default)]
+pub struct RoleEvents(Vec<WaitingEvent>);
+
+#[derive(Clone, Debug)]
+struct WaitingEvent {
+    event: ClusterEvent,
+    due_at: Timestamp,
+    /// The node whose Asterisk ended.
+    node: String,
+    exit: ExitSource,
+}
+
+/// Where the status has, or will have, the exit.
+#[derive(Clone, Debug)]
+enum ExitSource {
+    /// In the history, at this epoch.
+    History(i64),
+    /// In the node's `lastExit`, once that is no longer this one.
+    Node(Option<AsteriskExit>),
+}
+
+impl RoleEvents {
+    /// The status was written.
+    pub fn on_written(&mut self, old: &PbxClusterStatus, new: &PbxClusterStatus, now: Timestamp) {
+        for record in new_changes(old, new) {
+            let has_exit = record.cause == Cause::AsteriskExited;
+            self.0.push(WaitingEvent {
+                event: role_change_event(&record),
+                due_at: if has_exit { now + EXIT_TIMEOUT } else { now },
+                node: record.from.unwrap_or_default(),
+                exit: ExitSource::History(record.epoch),
+            });
+        }
+        for (node, _) in new_restarts(old, new) {
+            self.0.push(WaitingEvent {
+                event: restart_event(&node, new.epoch),
+                due_at: now + EXIT_TIMEOUT,
+                exit: ExitSource::Node(last_exit(old, &node).cloned()),
+                node,
+            });
+        }
+    }
+
+    /// The Events whose exit is in `status`, or that wait no longer.
+    pub fn due_events(&mut self, status: &PbxClusterStatus, now: Timestamp) -> Vec<ClusterEvent> {
+        let is_due = |one: &mut WaitingEvent| now >= one.due_at || one.exit_in(status).is_some();
+        let complete = |waiting: WaitingEvent| match waiting.exit_in(status) {
+            Some(exit) => ClusterEvent {
+                message: format!(
+                    "{}. Asterisk on {} ended: {exit}",
+                    waiting.event.message, waiting.node
+                ),
+                ..waiting.event
+            },
+            None => waiting.event,
+        };
+        self.0.extract_if(.., is_due).map(complete).collect()
+    }
+
+    /// When an Event becomes due if nothing else changes.
+    pub fn next_change(&self) -> Option<Timestamp> {
+        self.0.iter().map(|waiting| waiting.due_at).min()
+    }
+}
+
+impl WaitingEvent {
+    fn exit_in<'a>(&self, status: &'a PbxClusterStatus) -> Option<&'a AsteriskExit> {
+        match &self.exit {
+            ExitSource::History(epoch) => {
+                let mut history = status.failover_history.iter();
+                history.find(|record| record.epoch == *epoch)?.exit.as_ref()
+            }
+            ExitSource::Node(before) => {
+                last_exit(status, &self.node).filter(|exit| Some(*exit) != before.as_ref())
+            }
+        }
+    }
+}
+
+fn last_exit<'a>(status: &'a PbxClusterStatus, node: &str) -> Option<&'a AsteriskExit> {
+    let node = status.nodes.iter().find(|one| one.name == node)?;
+    node.asterisk.as_ref()?.last_exit.as_ref()
 }
 
 /// Whether the loss of redundancy was announced. `None` until the first observation; a previous operator may have announced that state already.
@@ -216,6 +305,10 @@ fn problems(observed: &Observed) -> Vec<(ProblemKey, String)> {
             add(&pod.uid, None, problem);
         }
         let report = observed.connected(&pod.name);
+        // The report's `problem` has this only while the node has no other.
+        if let Some(problem) = report.and_then(|report| report.asterisk.problem(&pod.name)) {
+            add(&pod.uid, None, problem);
+        }
         for problem in report.iter().flat_map(|report| &report.data_problems) {
             add(&pod.uid, Some(&problem.name), problem.to_problem(&pod.name));
         }

@@ -210,3 +210,91 @@ fn lost_calls_are_announced_once_when_they_are_counted() {
     assert!(new_lost_calls(&status(Some(2)), &status(Some(2))).is_empty());
     assert!(new_lost_calls(&status(None), &status(Some(0))).is_empty());
 }
+
+fn crash() -> AsteriskExit {
+    AsteriskExit {
+        time: k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()),
+        signal: Some("SIGSEGV".into()),
+        exit_code: None,
+        start_error: None,
+        log: vec!["ERROR a.c: one".into(), "ERROR b.c: two".into()],
+    }
+}
+
+#[test]
+fn the_event_of_a_crash_waits_for_the_exit_but_not_for_ever() {
+    let mut observed = observed();
+    take_over(&mut observed);
+    let entries = &mut report_mut(&mut observed, "office-1").report.ledger.entries;
+    entries.get_mut(&5).unwrap().cause = Cause::AsteriskExited;
+    let (status, _) = status_of(&observed, now());
+    let mut events = RoleEvents::default();
+    events.on_written(&observed.status, &status, now());
+    assert_eq!(events.due_events(&status, now()), []);
+    let (mut in_vain, due_at) = (events.clone(), events.next_change().unwrap());
+    assert!(
+        in_vain.due_events(&status, due_at)[0]
+            .message
+            .ends_with("epoch 5")
+    );
+
+    observed.status = status;
+    let entries = &mut report_mut(&mut observed, "office-1").report.ledger.entries;
+    entries.get_mut(&5).unwrap().exit = Some(crash());
+    let (status, _) = status_of(&observed, now());
+    events.on_written(&observed.status, &status, now());
+    let due = events.due_events(&status, now());
+    let message = "office-1 became active in place of office-0 (AsteriskExited), epoch 5. Asterisk on office-0 ended: signal SIGSEGV; \
+                   last log lines: \"ERROR a.c: one\", \"ERROR b.c: two\"";
+    assert_eq!((due.len(), &*due[0].message), (1, message));
+    assert_eq!(events.next_change(), None);
+
+    // As after a restart of the operator, with all pods replaced.
+    observed.status = status;
+    observed.reports.clear();
+    let (kept, _) = status_of(&observed, now());
+    assert_eq!(kept.failover_history[0].exit, Some(crash()));
+}
+
+#[test]
+fn the_event_of_a_restart_in_place_has_the_new_exit_and_not_the_one_before() {
+    let mut observed = observed();
+    report_mut(&mut observed, "office-0")
+        .report
+        .asterisk
+        .last_exit = Some(crash());
+    observed.status = status_of(&observed, now()).0;
+    let own = &mut report_mut(&mut observed, "office-0").report.ledger.own;
+    own.entry("office-0".into()).or_default().asterisk_restarts = 1;
+    let (status, _) = status_of(&observed, now());
+    let mut events = RoleEvents::default();
+    events.on_written(&observed.status, &status, now());
+    assert_eq!(events.due_events(&status, now()), []);
+    report_mut(&mut observed, "office-0")
+        .report
+        .asterisk
+        .last_exit = Some(AsteriskExit {
+        signal: None,
+        exit_code: Some(1),
+        ..crash()
+    });
+    let due = events.due_events(&status_of(&observed, now()).0, now());
+    assert_eq!(due[0].reason, "AsteriskRestarted");
+    assert!(due[0].message.contains("ended: exit code 1;"), "{due:?}");
+}
+
+#[test]
+fn what_asterisk_lacks_is_announced_once_beside_another_problem() {
+    let mut observed = observed();
+    let report = &mut report_mut(&mut observed, "office-1").report;
+    report.asterisk.missing = vec!["res_hep.so does not run".into()];
+    report.problem = report.asterisk.problem("office-1");
+    assert_eq!(ReportedProblems::default().due_events(&observed).len(), 1);
+    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
+        reason: "ConfigIgnored".into(),
+        message: String::new(),
+    });
+    let due = ReportedProblems::default().due_events(&observed);
+    let reasons: Vec<_> = due.iter().map(|event| &*event.reason).collect();
+    assert_eq!(reasons, ["ConfigIgnored", "AsteriskIncomplete"]);
+}

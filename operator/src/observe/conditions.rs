@@ -5,9 +5,9 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
-    CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS, HEARS_NOBODY,
-    HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE, SIP_MISSING,
-    TIMINGS_DIFFER, TRAFFIC_FAILED,
+    ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
+    HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE,
+    SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED,
 };
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -294,6 +294,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         CONFIG_NOT_KEPT,
         CONFIG_OVERWRITTEN,
         PIN_NOT_APPLIED,
+        ASTERISK_INCOMPLETE,
         COPY_BEHIND,
         CALL_RECORDS_FAILED,
     ];

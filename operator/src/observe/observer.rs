@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster_events::{self, RedundancyTracker, ReportedProblems};
+use super::cluster_events::{self, RedundancyTracker, ReportedProblems, RoleEvents};
 use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts};
 use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
@@ -58,6 +58,7 @@ pub struct Observer {
     reports: BTreeMap<String, NodeReport>,
     reported_problems: ReportedProblems,
     redundancy: RedundancyTracker,
+    role_events: RoleEvents,
     paths: BlockedPathDetector,
     seats: SeatReconciler,
     rollouts: RolloutReconciler,
@@ -105,6 +106,7 @@ impl Observer {
             reports: BTreeMap::new(),
             reported_problems: ReportedProblems::default(),
             redundancy: RedundancyTracker::default(),
+            role_events: RoleEvents::default(),
             paths: BlockedPathDetector::default(),
             deleted: HashSet::new(),
             retry: MIN_RETRY_DELAY,
@@ -229,6 +231,7 @@ impl Observer {
         let is_own = |lease: &Lease| is_owned_by(lease, &cluster);
         let lease = self.cached(&names::lease(&self.key.name)).filter(is_own);
         let seats_recheck_at = self.seats.sync(&cluster, &observed, lease.as_ref()).await;
+        self.publish_role_events(&cluster, &status);
         self.publish_problem_events(&cluster, &observed);
         if let Some(redundancy_event) = self.redundancy.due_event(&status, now) {
             self.context.announcer.record(&cluster, redundancy_event);
@@ -236,6 +239,7 @@ impl Observer {
         let refusals = self.refusals.sync(&observed).await;
         let change = status::next_change(&observed, now)
             .into_iter()
+            .chain(self.role_events.next_change())
             .chain(self.redundancy.next_change(&status));
         let change = change.min().map(|at| from_now(at, now));
         let retry = retry.then(|| Instant::now() + jittered(self.retry));
@@ -249,6 +253,12 @@ impl Observer {
         .into_iter()
         .flatten()
         .min()
+    }
+
+    fn publish_role_events(&mut self, cluster: &PbxCluster, status: &PbxClusterStatus) {
+        for cluster_event in self.role_events.due_events(status, Timestamp::now()) {
+            self.context.announcer.record(cluster, cluster_event);
+        }
     }
 
     /// Publishes Events for new problems. If another operator leads the cluster, that is the only problem reported.
@@ -365,9 +375,10 @@ impl Observer {
         self.differs_since = None;
         for record in cluster_events::new_changes(&observed.status, status) {
             self.context.metrics.count_role_change(&self.key, &record);
-            let cluster_event = cluster_events::role_change_event(&record);
-            self.context.announcer.record(cluster, cluster_event);
         }
+        self.role_events
+            .on_written(&observed.status, status, Timestamp::now());
+        self.publish_role_events(cluster, status);
         for cluster_event in cluster_events::new_lost_calls(&observed.status, status) {
             self.context.announcer.record(cluster, cluster_event);
         }
@@ -378,8 +389,6 @@ impl Observer {
             self.context
                 .metrics
                 .count_restarts(&self.key, &node, restarts);
-            let cluster_event = cluster_events::restart_event(&node, status.epoch);
-            self.context.announcer.record(cluster, cluster_event);
         }
         false
     }

@@ -118,6 +118,7 @@ impl ValidatedConfig {
             vips: vips.map(|vip| vip.ip).collect(),
             asterisk: self.file.asterisk.clone(),
             has_webrtc: self.file.doors.webrtc.is_some(),
+            recovers_calls: self.file.calls.recover,
         }
     }
 

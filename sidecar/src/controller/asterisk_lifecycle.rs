@@ -7,6 +7,7 @@ use pbx_asterisk::faults::Fault;
 use pbx_asterisk::supervisor::SupervisorAction;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
+use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
 use pbx_driver::GuardNote;
@@ -66,10 +67,11 @@ impl AsteriskLifecycle {
     }
 
     /// `quick_exits` counts Asterisk's consecutive exits within seconds of a start.
-    fn on_exited(&mut self, node: &str, quick_exits: u32, status: ExitKind) {
-        self.crash_loop = (quick_exits >= CRASH_LOOP_EXITS).then(|| Problem {
+    fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
+        let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
+        self.crash_loop = exit.map(|exit| Problem {
             reason: "AsteriskCrashLoop".into(),
-            message: format!("Asterisk on {node} ended {quick_exits} times within seconds of its start ({status:?}): see the log of its container"),
+            message: format!("Asterisk on {node} ended {quick_exits} times within seconds of its start (see the log of its container), last with: {exit}"),
         });
     }
 
@@ -152,6 +154,7 @@ impl Controller {
         if self.asterisk_config.current().is_none() {
             self.configure(matches!(note, GuardNote::Started));
         }
+        self.diagnose_exit(note);
         match note {
             GuardNote::Started => {
                 self.serving.on_started();
@@ -188,8 +191,9 @@ impl Controller {
                 self.asterisk_config.on_exited(now());
                 self.expect_start();
                 self.switchover.on_exited();
+                let exit = self.diagnosis.last_exit.as_ref();
                 self.asterisk
-                    .on_exited(&self.config.node, quick_exits, status);
+                    .on_exited(&self.config.node, quick_exits, exit);
             }
             GuardNote::Idle => {
                 self.expect_start();
@@ -204,6 +208,7 @@ impl Controller {
     /// The guard is gone, and Asterisk with it: the kernel has ended it, or will at its deadline.
     pub(super) fn on_guard_lost(&mut self) {
         tracing::warn!("the guard of Asterisk is gone: waiting for it");
+        self.forget_pending_exit();
         self.clear_boot();
         self.serving.on_guard(false);
         self.supervisor.on_guard(false);

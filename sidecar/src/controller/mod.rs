@@ -2,7 +2,7 @@
 //!
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
-//! - Asterisk: [`asterisk_lifecycle`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`shutdown`];
+//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
@@ -14,6 +14,7 @@
 
 mod actions;
 mod api_watch;
+mod asterisk_diagnosis;
 mod asterisk_lifecycle;
 mod asterisk_writes;
 mod candidacy;
@@ -72,6 +73,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, spawn_local};
 
 pub use self::actions::Jobs;
+use self::asterisk_diagnosis::AsteriskDiagnosis;
 use self::asterisk_lifecycle::AsteriskLifecycle;
 use self::asterisk_writes::AsteriskWrites;
 use self::candidacy::Candidacy;
@@ -220,6 +222,7 @@ pub struct Controller {
     asterisk_config: ConfigState,
     load_checks: LoadChecks,
     asterisk: AsteriskLifecycle,
+    diagnosis: AsteriskDiagnosis,
     asterisk_writes: AsteriskWrites,
     /// The epoch this node serves under.
     active_epoch: Option<Epoch>,
@@ -296,6 +299,7 @@ impl Controller {
             asterisk_config: ConfigState::new(&config.node),
             load_checks: LoadChecks::default(),
             asterisk: AsteriskLifecycle::default(),
+            diagnosis: AsteriskDiagnosis::default(),
             asterisk_writes: AsteriskWrites::default(),
             detour: detour::open(objects.as_ref(), &config, &channels),
             config,
@@ -407,6 +411,7 @@ impl Controller {
             self.tick_replication();
             self.tick_asterisk();
             self.tick_graceful_stop();
+            self.tick_exit();
             self.tick_serving();
             self.tick_health();
             self.tick_switchover();
@@ -501,7 +506,8 @@ impl Controller {
                 self.record_boot();
                 self.check_start(&booted);
                 self.on_inventory(booted.inventory.clone());
-                self.asterisk.on_booted(booted);
+                self.asterisk.on_booted(booted.clone());
+                self.check_requirements(booted.inventory.as_ref());
                 self.supervisor.on_booted();
                 self.send(ToCore::Mark(now(), Mark::AsteriskBooted));
                 self.publish_asterisk_process();
@@ -509,7 +515,10 @@ impl Controller {
                 self.register_lost_trunks();
                 self.on_ports(None);
             }
-            TaskEvent::InventoryRead(inventory) => self.on_inventory(inventory),
+            TaskEvent::InventoryRead(inventory) => {
+                self.check_requirements(inventory.as_ref());
+                self.on_inventory(inventory);
+            }
             TaskEvent::LoadChecked(event) => self.on_load_event(*event),
             TaskEvent::TrialChecked(fault) => self.on_trial_checked(fault),
             TaskEvent::History(ledger) => {

@@ -10,6 +10,7 @@ use pbx_crds::cluster::StandbyMode;
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::report::{Problem, Report};
+use pbx_crds::status::AsteriskStatus;
 use pbx_support::metrics::Reason;
 
 use super::report::{
@@ -113,6 +114,8 @@ impl Controller {
         let data_problems = self.data_problems();
         let of_data = data_problems.first();
         let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));
+        let asterisk = self.asterisk_status();
+        let incomplete = asterisk.problem(&self.config.node);
         let inputs = ReportInputs {
             view,
             replication: &replication,
@@ -124,10 +127,7 @@ impl Controller {
             refuses_calls: self.graceful_stop.refuses_calls(),
             can_win_election,
             is_terminating: self.shutdown.is_started(),
-            version: self
-                .asterisk
-                .booted()
-                .and_then(|booted| booted.version.as_deref()),
+            asterisk: &asterisk,
             config_hash: self
                 .asterisk_config
                 .effective(self.active_epoch.is_some())
@@ -152,7 +152,8 @@ impl Controller {
                 .or(self.asterisk_writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())
-                .or(of_data.as_ref()),
+                .or(of_data.as_ref())
+                .or(incomplete.as_ref()),
             health: &self.health.assessment.status,
             switchover: switchover.as_ref(),
             is_cold: self.config.file.asterisk.standby == StandbyMode::Cold,
@@ -183,7 +184,7 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         refuses_calls: false,
         can_win_election: false,
         is_terminating: false,
-        version: None,
+        asterisk: &AsteriskStatus::default(),
         config_hash: None,
         problem: None,
         health: &HealthStatus::default(),

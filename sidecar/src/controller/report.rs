@@ -40,7 +40,8 @@ pub struct ReportInputs<'a> {
     pub refuses_calls: bool,
     /// The pod is terminating.
     pub is_terminating: bool,
-    pub version: Option<&'a str>,
+    /// The status of Asterisk, apart from its state.
+    pub asterisk: &'a AsteriskStatus,
     /// Hash of its configuration.
     pub config_hash: Option<&'a str>,
     pub health: &'a HealthStatus,
@@ -93,7 +94,7 @@ pub fn build_report(
             && !lacks_quorum(inputs),
         asterisk: AsteriskStatus {
             state: asterisk_state(inputs.phase),
-            version: inputs.version.map(Into::into),
+            ..inputs.asterisk.clone()
         },
         config_hash: inputs.config_hash.map(Into::into),
         health: inputs.health.clone(),

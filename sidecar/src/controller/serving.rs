@@ -303,6 +303,11 @@ impl Controller {
             fault,
         };
         let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
+        self.send_to_peers_repeatedly(json);
+    }
+
+    /// Sends a notice, or a part of the ledger, that nobody would ask for again.
+    pub(super) fn send_to_peers_repeatedly(&self, json: Vec<u8>) {
         let (seats, to_core) = (self.other_seats(), self.channels.to_core.clone());
         spawn_local(async move {
             let started_at = now();

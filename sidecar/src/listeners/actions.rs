@@ -153,11 +153,18 @@ impl Dispatcher {
             }
             Ok(Ok((Err(refusal), _))) => answer(reply, Err(refusal)),
             Ok(Err(_)) | Err(_) => {
-                let name = self.api.view.borrow().nodes[seat].name.clone();
+                let name = self.name_of(seat);
                 let message = format!("{name}, which would have to do it, does not answer");
                 answer(reply, Err(Refusal::NotPossible(message)));
             }
         }
+    }
+
+    /// The cluster may have been scaled down since the seat was chosen.
+    fn name_of(&self, seat: usize) -> String {
+        let view = self.api.view.borrow();
+        let node = view.nodes.get(seat);
+        node.map_or_else(|| format!("seat {seat}"), |node| node.name.clone())
     }
 
     async fn request_from_peer(

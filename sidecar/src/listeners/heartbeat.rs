@@ -1,8 +1,9 @@
 //! Heartbeat's client interface: its settings, and the transport of client messages over the streams between sidecars.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_api::OnDropped;
+use pbx_api::{OnDropped, View};
 use pbx_compat::heartbeat::frame::MAX_BODY_BYTES;
 use pbx_compat::heartbeat::peers::PeerChannel;
 use pbx_compat::heartbeat::{ApiAuth, FromPeer, Rule, Settings, ToPeers};
@@ -10,7 +11,7 @@ use pbx_crds::sidecar_doors::HeartbeatDoor;
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
 use tokio::io::AsyncReadExt;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 /// Room for the fields that the sidecars add to a client's message.
@@ -37,15 +38,16 @@ pub fn settings(interface: &HeartbeatDoor, udp_port: u16) -> Settings {
     Settings { auth, udp_port }
 }
 
-/// Carries messages between this node's clients and those on other nodes. `names` lists the nodes in seat order.
+/// Carries messages between this node's clients and those on other nodes. `names` has all seats; `view` those that exist now.
 pub async fn relay_messages(
     dialer: Dialer,
-    own: usize,
+    view: watch::Receiver<Arc<View>>,
     names: Vec<String>,
     peer_channel: PeerChannel,
     streams: mpsc::Receiver<Incoming>,
     on_dropped: OnDropped,
 ) {
+    let own = view.borrow().own;
     let peers = names.iter().enumerate().map(|(seat, name)| {
         let (queue, pending) = mpsc::channel(PEER_QUEUE);
         if seat != own {
@@ -57,7 +59,8 @@ pub async fn relay_messages(
     tokio::spawn(receive_from_peers(streams, names, peer_channel.incoming));
     let mut outgoing = peer_channel.outgoing;
     while let Some(ToPeers { to, body }) = outgoing.recv().await {
-        let others = peers.iter().enumerate().filter(|(seat, _)| *seat != own);
+        let present = peers.iter().enumerate().take(view.borrow().nodes.len());
+        let others = present.filter(|(seat, _)| *seat != own);
         let recipients = others.filter(|(_, (name, _))| to.as_ref().is_none_or(|to| to == name));
         for (_, (_, queue)) in recipients {
             if queue.try_send(body.clone()).is_err() {

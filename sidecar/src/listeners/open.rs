@@ -121,11 +121,10 @@ fn open_heartbeat(
         on_dropped(inputs),
     );
     tokio::spawn(serving);
-    let nodes = inputs.config.file.nodes.iter();
     let relay = heartbeat::relay_messages(
         api.dialer.clone(),
-        usize::from(inputs.config.settings.seat.0),
-        nodes.map(|node| node.name.clone()).collect(),
+        api.view.clone(),
+        inputs.config.names.clone(),
         peer_channel,
         routes.subscribe(Service::Heartbeat),
         on_dropped(inputs),

@@ -2,14 +2,19 @@
 //!
 //! A ledger is larger than a datagram, so it travels in parts, each a small ledger of its own; merging is idempotent, so that
 //! parts may be lost, doubled and reordered. Peers notice a difference by the digest in every beat.
+//!
+//! How an Asterisk ended is known only to its own node, which adds it to the successor's entry. The digest leaves it out, since peers of 0.1.0
+//! drop it: so that entry is sent unasked.
 
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pbx_core::{BootTime, Cause, MAX_NODES, Seat};
+use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::error_chain::chain;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::status::FailoverRecord;
+use pbx_peer::heartbeat::codec::MAX_PAYLOAD_BYTES;
 use sha2::{Digest, Sha256};
 
 use crate::state_store::record::RecordStore;
@@ -38,6 +43,8 @@ pub struct History {
     pending_calls: Option<(i64, CallCounts)>,
     /// The epoch of this node's last promotion, and its current, possibly raised, epoch.
     own_epochs: Option<(i64, i64)>,
+    /// The end of this node's Asterisk, with the epoch that it served under, while it waits for the successor's entry.
+    pending_exit: Option<(i64, AsteriskExit)>,
 }
 
 /// A promotion as the core reports it.
@@ -63,6 +70,7 @@ impl History {
             sent_at: [None; MAX_NODES],
             pending_calls: None,
             own_epochs: None,
+            pending_exit: None,
         }
     }
 
@@ -73,8 +81,7 @@ impl History {
 
     /// First eight bytes of its SHA-256: equal ledgers have equal digests.
     pub fn digest(&self) -> u64 {
-        let text = serde_json::to_vec(&self.ledger).expect("a ledger of numbers and texts is JSON");
-        Sha256::digest(text)
+        Sha256::digest(to_json(&self.ledger.without_exits()))
             .first_chunk()
             .map(|bytes| u64::from_le_bytes(*bytes))
             .expect("SHA-256 has 32 bytes")
@@ -96,6 +103,7 @@ impl History {
             calls_before: None,
             calls_recovered: None,
             calls_lost: None,
+            exit: None,
         });
         self.save();
         self.own_epochs = Some((promotion.epoch, promotion.epoch));
@@ -151,6 +159,27 @@ impl History {
         }
     }
 
+    /// Sets how this node's Asterisk ended while it served under an epoch. `None`: it ends again, and how is not known.
+    pub fn set_pending_exit(&mut self, exit: Option<(i64, AsteriskExit)>) {
+        self.pending_exit = exit;
+    }
+
+    /// Adds the pending exit to the change that it caused, once that is known. Returns that entry as a part for the peers.
+    pub fn attach_exit(&mut self) -> Option<Vec<u8>> {
+        let (served, _) = self.pending_exit.as_ref()?;
+        // Entries arrive in any order, so one between other nodes settles nothing.
+        let mut later = self.ledger.entries.range_mut(served + 1..);
+        let (_, record) = later.find(|(_, record)| record.from.as_ref() == Some(&self.node))?;
+        let (_, exit) = self.pending_exit.take()?;
+        if record.cause != pbx_crds::Cause::AsteriskExited {
+            return None;
+        }
+        record.exit = Some(exit);
+        let part = part_with_exit(record);
+        self.save();
+        part
+    }
+
     /// This node's Asterisk was started again in place, rather than another promoted.
     pub fn on_restarted_in_place(&mut self) {
         let own = self.ledger.own.entry(self.node.clone()).or_default();
@@ -203,24 +232,32 @@ impl History {
     }
 }
 
-/// The counts first, then the entries a few at a time.
+/// The counts first, then the entries a few at a time, then again each that has an exit.
 fn parts(ledger: &Ledger) -> Vec<Vec<u8>> {
-    let head = Ledger {
-        entries: std::collections::BTreeMap::new(),
-        ..ledger.clone()
-    };
-    let entries: Vec<_> = ledger.entries.iter().collect();
-    let tails = entries.chunks(ENTRIES_PER_PART).map(|chunk| Ledger {
-        entries: chunk
-            .iter()
-            .map(|(epoch, record)| (**epoch, (*record).clone()))
-            .collect(),
+    let mut head = ledger.without_exits();
+    let entries: Vec<_> = std::mem::take(&mut head.entries).into_values().collect();
+    let tails = entries.chunks(ENTRIES_PER_PART).map(part_of);
+    let exits = ledger.entries.values().filter_map(part_with_exit);
+    let head = std::iter::once(to_json(&head));
+    head.chain(tails).chain(exits).collect()
+}
+
+/// `None` if the entry has no exit, or node names are so long that it does not fit into a datagram.
+fn part_with_exit(record: &FailoverRecord) -> Option<Vec<u8>> {
+    record.exit.as_ref()?;
+    Some(part_of(std::slice::from_ref(record))).filter(|part| part.len() < MAX_PAYLOAD_BYTES)
+}
+
+fn part_of(records: &[FailoverRecord]) -> Vec<u8> {
+    let entries = records.iter().map(|record| (record.epoch, record.clone()));
+    to_json(&Ledger {
+        entries: entries.collect(),
         ..Ledger::default()
-    });
-    std::iter::once(head)
-        .chain(tails)
-        .map(|part| serde_json::to_vec(&part).expect("a ledger of numbers and texts is JSON"))
-        .collect()
+    })
+}
+
+fn to_json(ledger: &Ledger) -> Vec<u8> {
+    serde_json::to_vec(ledger).expect("a ledger of numbers and texts is JSON")
 }
 
 /// Rounded up, so that a non-zero duration never shows as zero.
@@ -250,7 +287,7 @@ pub fn crd_cause(cause: Cause) -> pbx_crds::Cause {
 
 #[cfg(test)]
 mod tests {
-    use pbx_peer::heartbeat::codec::MAX_PAYLOAD_BYTES;
+    use pbx_asterisk::last_log_lines::{MAX_LINE_BYTES, MAX_LINES};
 
     use super::*;
 
@@ -354,5 +391,49 @@ mod tests {
         let mut ours = history(&folder, "a");
         assert!(!ours.on_part(b"\xff\xfe"));
         assert!(!ours.on_part(b"[]"));
+    }
+
+    fn longest_exit() -> AsteriskExit {
+        AsteriskExit {
+            time: Time(k8s_openapi::jiff::Timestamp::from_second(1_700_000_000).unwrap()),
+            signal: Some("SIGSEGV".into()),
+            exit_code: None,
+            start_error: None,
+            log: vec!["x".repeat(MAX_LINE_BYTES); MAX_LINES],
+        }
+    }
+
+    #[test]
+    fn an_exit_reaches_the_peers_and_leaves_the_digest_of_older_ones_equal() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = ["0", "1"].map(|seat| format!("{}-{seat}", "n".repeat(61)));
+        let (mut ended, mut successor) = (history(&folder, &names[0]), history(&folder, &names[1]));
+        ended.set_pending_exit(Some((5, longest_exit())));
+        assert_eq!(ended.attach_exit(), None, "the change is not known yet");
+        promote(&mut successor, 6, &names[0]);
+        ended.merge(successor.ledger());
+        let part = ended.attach_exit().unwrap();
+        assert_eq!(ended.digest(), successor.digest());
+        assert!(successor.on_part(&part));
+        assert_eq!(successor.ledger().entries[&6].exit, Some(longest_exit()));
+        let mut new = history(&folder, "c");
+        for part in parts(history(&folder, &names[1]).ledger()) {
+            assert!(part.len() < MAX_PAYLOAD_BYTES, "{} bytes", part.len());
+            new.on_part(&part);
+        }
+        assert_eq!(new.ledger(), ended.ledger());
+    }
+
+    #[test]
+    fn the_exit_of_a_restart_in_place_does_not_explain_a_later_move() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut restarted, mut successor) = (history(&folder, "a"), history(&folder, "b"));
+        restarted.set_pending_exit(Some((5, longest_exit())));
+        promote(&mut successor, 6, "a");
+        let mut moved = successor.ledger().clone();
+        moved.entries.get_mut(&6).unwrap().cause = pbx_crds::Cause::Switchover;
+        restarted.merge(&moved);
+        assert_eq!(restarted.attach_exit(), None);
+        assert_eq!(*restarted.ledger(), moved);
     }
 }

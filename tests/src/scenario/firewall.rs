@@ -138,7 +138,11 @@ fn block_heartbeats(
     event(office, "RedundancyLost", &format!("UDP {HEARTBEAT_PORT}"))?;
     hooked.wait_for("RedundancyLost")?;
     signal_asterisk(office)?;
-    event(office, "AsteriskRestarted", &active.name)?;
+    event(
+        office,
+        "AsteriskRestarted",
+        &format!("{} ended: signal SIGKILL", active.name),
+    )?;
     hooked.wait_for("AsteriskRestart")
 }
 
@@ -205,7 +209,7 @@ fn condition<'a>(view: &'a View, type_: &str) -> Option<(&'a str, &'a str, &'a s
 }
 
 /// Waits for a timestamped Event with `reason` whose message contains `words`.
-fn event(office: &TestCluster, reason: &str, words: &str) -> Result<()> {
+pub fn event(office: &TestCluster, reason: &str, words: &str) -> Result<()> {
     let of = format!("involvedObject.name={NAME},reason={reason}");
     let columns = "jsonpath={range .items[*]}{.lastTimestamp} {.message}{\"\\n\"}{end}";
     let list = [

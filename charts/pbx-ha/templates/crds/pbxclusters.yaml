@@ -4055,6 +4055,35 @@ spec:
                       description: The epoch that this change began. It identifies the change.
                       format: int64
                       type: integer
+                    exit:
+                      description: 'With cause AsteriskExited: how the previous active''s Asterisk ended, if its sidecar could tell.'
+                      nullable: true
+                      properties:
+                        exitCode:
+                          description: Its exit code, if it ended by itself.
+                          format: int32
+                          nullable: true
+                          type: integer
+                        log:
+                          description: 'Its last five warnings and errors, oldest first: shortened, with numbers, addresses and passwords masked.'
+                          items:
+                            type: string
+                          type: array
+                        signal:
+                          description: The signal that ended it, such as SIGSEGV.
+                          nullable: true
+                          type: string
+                        startError:
+                          description: Why the program could not be executed, if it never ran.
+                          nullable: true
+                          type: string
+                        time:
+                          description: When it ended.
+                          format: date-time
+                          type: string
+                      required:
+                      - time
+                      type: object
                     from:
                       description: The node that was active before; empty at the first start.
                       nullable: true
@@ -4132,6 +4161,40 @@ spec:
                       description: Its Asterisk.
                       nullable: true
                       properties:
+                        lastExit:
+                          description: Its last end that the sidecar had not ordered, since the sidecar started.
+                          nullable: true
+                          properties:
+                            exitCode:
+                              description: Its exit code, if it ended by itself.
+                              format: int32
+                              nullable: true
+                              type: integer
+                            log:
+                              description: 'Its last five warnings and errors, oldest first: shortened, with numbers, addresses and passwords masked.'
+                              items:
+                                type: string
+                              type: array
+                            signal:
+                              description: The signal that ended it, such as SIGSEGV.
+                              nullable: true
+                              type: string
+                            startError:
+                              description: Why the program could not be executed, if it never ran.
+                              nullable: true
+                              type: string
+                            time:
+                              description: When it ended.
+                              format: date-time
+                              type: string
+                          required:
+                          - time
+                          type: object
+                        missing:
+                          description: 'What it lacks for features that are in use: each with the feature that it costs, and the cure.'
+                          items:
+                            type: string
+                          type: array
                         state:
                           description: Stopped, Starting or Running (fully booted).
                           enum:

@@ -64,6 +64,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         asterisk: AsteriskStatus {
             state: AsteriskState::Running,
             version: Some("22.10.1".into()),
+            ..AsteriskStatus::default()
         },
         config_hash: None,
         links: Vec::new(),
@@ -121,5 +122,6 @@ pub fn change(
         calls_before: None,
         calls_recovered: None,
         calls_lost: None,
+        exit: None,
     }
 }

@@ -2,7 +2,7 @@
 //! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that
-//! wait for it. The core decides which node serves; the guard owns the process.
+//! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end. The core decides which node serves; the guard owns the process.
 
 pub mod ami_client;
 pub mod ari;
@@ -11,9 +11,11 @@ pub mod config;
 pub mod config_watch;
 pub mod drain;
 pub mod faults;
+pub mod last_log_lines;
 pub mod qualify;
 pub mod queue_log;
 pub mod raw_text;
+pub mod requirements;
 pub mod responses;
 pub mod rollout;
 pub mod serving_watchdog;
@@ -57,6 +59,8 @@ pub struct Settings {
     pub has_webrtc: bool,
     /// The floating addresses.
     pub vips: Vec<IpAddr>,
+    /// `calls.recover`.
+    pub recovers_calls: bool,
 }
 
 /// A built configuration, with what is needed to talk to the Asterisk that reads it.
@@ -101,6 +105,7 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
         quick_registration: true,
         has_webrtc: settings.has_webrtc,
         vips: settings.vips.clone(),
+        recovers_calls: settings.recovers_calls,
         // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
         has_voicemail_folder: std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
             || asterisk

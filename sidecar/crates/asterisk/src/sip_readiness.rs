@@ -66,6 +66,11 @@ impl Inventory {
         })
     }
 
+    /// The modules that run.
+    pub fn modules(&self) -> impl Iterator<Item = &str> {
+        self.modules.iter().map(String::as_str)
+    }
+
     /// Modules that run in `self` but not in `other`.
     pub fn modules_missing_in(&self, other: &Self) -> Vec<String> {
         self.modules.difference(&other.modules).cloned().collect()

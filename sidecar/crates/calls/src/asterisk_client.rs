@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::cdr_writer;
 use super::channel_state::{self, ChannelStates};
 use super::conferences::Conferences;
-use super::originate::{Originator, is_accepted};
+use super::originate::Originator;
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +79,6 @@ pub async fn listen(
         conferences: Conferences::new(),
         call_ids: BTreeMap::new(),
         cdrs: Vec::new(),
-        has_checked_module: false,
     };
     loop {
         let Err(error) = client.session().await;
@@ -99,7 +98,6 @@ struct AsteriskClient<'a> {
     conferences: Conferences,
     /// CDRs that are not written yet.
     cdrs: Vec<Cdr>,
-    has_checked_module: bool,
     /// SIP Call-IDs by channel.
     call_ids: BTreeMap<Box<str>, Box<str>>,
 }
@@ -113,17 +111,6 @@ impl AsteriskClient<'_> {
             .subscribe(AMI_TIMEOUT, wanted, EVENT_QUEUE_CAPACITY)
             .await?;
         let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
-        if !self.has_checked_module
-            && !is_accepted(
-                ami.action("ModuleCheck", &[("Module", "res_hep_pjsip")])
-                    .await,
-            )?
-        {
-            tracing::warn!(
-                "calls are not tracked, so a failover neither recovers nor ends them: let modules.conf load res_hep.so and res_hep_pjsip.so"
-            );
-        }
-        self.has_checked_module = true;
         let classes = if self.recovers {
             "call,dialplan"
         } else {

@@ -351,4 +351,14 @@ mod tests {
             (CHANNEL.into(), ChannelLocation::InDialplan)
         );
     }
+
+    #[test]
+    fn every_event_is_among_the_requirements() {
+        for recovers in [false, true] {
+            let required: Vec<_> = pbx_asterisk::requirements::events(recovers).collect();
+            for event in events(recovers) {
+                assert!(required.iter().any(|(name, _)| name == event), "{event}");
+            }
+        }
+    }
 }

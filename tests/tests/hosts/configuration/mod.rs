@@ -6,4 +6,5 @@ mod image_modules;
 mod load_errors;
 mod overwritten;
 mod reloads;
+mod requirements;
 mod samples;

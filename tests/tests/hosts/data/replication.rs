@@ -176,6 +176,8 @@ fn astdb_keys_queue_members_and_device_states_survive_failover() {
     hosts
         .dial(successor, "602")
         .expect("the heir has all of it");
+    let queue = hosts.console(successor, "queue show sales").unwrap();
+    assert!(queue.contains("paused:lunch"), "{queue}");
 
     // The saved settings are undone while the old active is away.
     hosts.dial(successor, "603").unwrap();

@@ -1,4 +1,5 @@
 //! Supervision of Asterisk, and readiness.
 
+mod asterisk_exit;
 mod readiness;
 mod supervision;

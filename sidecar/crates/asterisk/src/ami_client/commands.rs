@@ -12,10 +12,16 @@ const RELOAD_BUSY_TIMEOUT: Duration = Duration::from_secs(20);
 const RELOAD_BUSY_RETRY: Duration = Duration::from_millis(100);
 
 impl Ami {
-    /// Asterisk's version, as `22.10.1`.
+    /// Asterisk's version, as `22.10.1` or `20.7-cert6`; empty for a build from git.
     pub async fn version(&self) -> Result<String, AmiError> {
         let response = self.action("CoreSettings", &[]).await?;
         let version = response.message.get("AsteriskVersion").unwrap_or_default();
+        // `certified-20.7-cert6`, and earlier `certified/18.9-cert1`.
+        if version.starts_with("certified") {
+            return Ok(version
+                .trim_start_matches(|char: char| !char.is_ascii_digit())
+                .into());
+        }
         // Packagers append their own: `22.10.1~dfsg+~cs6.17.60671434-1`.
         let number = |char: char| char.is_ascii_digit() || char == '.';
         Ok(version.chars().take_while(|&char| number(char)).collect())
@@ -124,5 +130,20 @@ mod tests {
         let ami = manager.connect(Duration::from_secs(2)).await;
         ami.reload_all().await.unwrap();
         assert_eq!(manager.received().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn version_is_read_as_asterisk_and_packagers_write_it() {
+        for (written, read) in [
+            ("22.10.1~dfsg+~cs6.17.60671434-1", "22.10.1"),
+            ("certified-20.7-cert6", "20.7-cert6"),
+            ("GIT-master-1a2b3c", ""),
+        ] {
+            let manager = FakeManager::start(move |_| {
+                format!("Response: Success\r\nAsteriskVersion: {written}\r\n\r\n")
+            });
+            let ami = manager.connect(Duration::from_secs(2)).await;
+            assert_eq!(ami.version().await.unwrap(), read);
+        }
     }
 }

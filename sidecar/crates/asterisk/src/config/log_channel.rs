@@ -1,5 +1,5 @@
 //! The sidecar's own channel in logger.conf: Asterisk's warnings and errors go to `asterisk.log` beside the snapshots, whatever channels the user
-//! has. [`LogChannel`] reads that file and keeps it small. `load_errors.rs` says what the lines mean.
+//! has, and in a second format to `asterisk.log-plain` (`last_log_lines.rs`). [`LogChannel`] reads that file and keeps it small. `load_errors.rs` says what the lines mean.
 //!
 //! A file and no pipe: Asterisk would block while no sidecar reads. The sidecar creates it, since Asterisk may not write to the folder.
 
@@ -11,9 +11,11 @@ use std::path::{Path, PathBuf};
 use super::overrides;
 use super::sources::Files;
 use super::tree::{OnUnresolved, Tree};
+use crate::last_log_lines;
 
 const LOGGER: &str = "logger.conf";
 const FILE: &str = "asterisk.log";
+const PLAIN: &str = "-plain";
 /// What Asterisk does without a logger.conf (`init_logger_chain` in main/logger.c).
 const DEFAULT_CHANNEL: &str = "console => error,warning,notice,verbose\n";
 /// The line that the sidecar writes before Asterisk starts or reloads. It outlives a restart of the sidecar.
@@ -27,17 +29,18 @@ const MODE: u32 = 0o660;
 /// The file of the channel.
 #[derive(Clone, Debug)]
 pub struct LogChannel {
-    /// With `appendhostname` in logger.conf Asterisk writes to the second.
-    pub(super) paths: [PathBuf; 2],
+    /// With `appendhostname` in logger.conf Asterisk writes to the second. The other two are the same for the format `plain`.
+    pub(super) paths: [PathBuf; 4],
 }
 
 impl LogChannel {
     /// `out_dir` is `asterisk.configDir` of the sidecar's file.
     pub fn new(out_dir: &Path) -> Self {
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let names = [FILE.to_owned(), format!("{FILE}.{}", host.trim())];
+        let host = format!(".{}", host.trim());
+        let names = [("", ""), ("", &*host), (PLAIN, ""), (PLAIN, &*host)];
         Self {
-            paths: names.map(|name| out_dir.join(name)),
+            paths: names.map(|(format, host)| out_dir.join([FILE, format, host].concat())),
         }
     }
 
@@ -51,7 +54,10 @@ impl LogChannel {
             None if files.contains_key(LOGGER) => "[logfiles]\n".to_owned(),
             None => format!("[logfiles]\n{DEFAULT_CHANNEL}"),
         };
-        let addition = format!("{header}{} => warning,error\n", self.paths[0].display());
+        // Asterisk writes to the last channel first, so no entry is in the plain file alone.
+        let [default, _, plain, _] = self.paths.each_ref().map(|path| path.display());
+        let addition =
+            format!("{header}{plain} => [plain]warning,error\n{default} => warning,error\n");
         overrides::append(files, LOGGER, &tree, &addition);
     }
 
@@ -81,12 +87,18 @@ impl LogChannel {
 
     /// What Asterisk has logged since it last started or reloaded. Empty if it does not use the channel: it writes a line when it opens the file.
     pub fn since_load(&self) -> String {
-        let since_marker = |path: &PathBuf| {
-            let text = read_end(path, LIMIT_BYTES);
-            let lines = text.rsplit(LOAD_MARKER).next();
-            lines.unwrap_or_default().to_owned()
-        };
-        self.paths.iter().map(since_marker).collect()
+        since_marker(&self.paths[..2], LIMIT_BYTES)
+    }
+
+    /// The last entries since then, fit for the status.
+    pub fn last_lines(&self) -> Vec<String> {
+        let (default, plain) = self.paths.split_at(2);
+        // An entry is shorter in the default format, so this much reaches further back, also right after a cut.
+        let default: String = default
+            .iter()
+            .map(|path| read_end(path, KEPT_BYTES))
+            .collect();
+        last_log_lines::pick(&since_marker(plain, KEPT_BYTES / 2), &default)
     }
 
     /// Cuts a file that has grown too large down to its last lines, and removes what `logger rotate` has left. Blocks.
@@ -121,6 +133,15 @@ fn open(path: &Path) -> io::Result<File> {
     options.open(path)
 }
 
+fn since_marker(paths: &[PathBuf], limit: u64) -> String {
+    let read = |path: &PathBuf| {
+        let text = read_end(path, limit);
+        let lines = text.rsplit(LOAD_MARKER).next();
+        lines.unwrap_or_default().to_owned()
+    };
+    paths.iter().map(read).collect()
+}
+
 /// The last `limit` bytes; nothing if the file cannot be read.
 fn read_end(path: &Path, limit: u64) -> String {
     let mut bytes = Vec::new();
@@ -150,7 +171,14 @@ mod tests {
             let tree = Tree::load(&files, LOGGER, OnUnresolved::Fail).unwrap();
             let channels = tree.section("logfiles").unwrap().variables.iter();
             let names: Vec<&str> = channels.map(|(name, _)| &**name).collect();
-            assert_eq!(names, [others, vec!["/run/c/asterisk.log"]].concat());
+            assert_eq!(
+                names,
+                [
+                    others,
+                    vec!["/run/c/asterisk.log-plain", "/run/c/asterisk.log"]
+                ]
+                .concat()
+            );
         }
     }
 
@@ -168,6 +196,6 @@ mod tests {
         asterisk.write_all(b"two\n").unwrap();
         assert_eq!(channel.since_load(), "one\ntwo\n");
         assert!(asterisk.metadata().unwrap().len() < KEPT_BYTES + 10);
-        assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+        assert_eq!(dir.path().read_dir().unwrap().count(), 4);
     }
 }

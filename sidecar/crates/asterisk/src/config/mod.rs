@@ -17,7 +17,7 @@
 //! numbers in Asterisk's messages stay correct.
 //!
 //! Reading order: `sources.rs`, `parser.rs` (one file), `tree.rs` (with includes), `extconfig.rs` (files mapped to a database), `trunks.rs`,
-//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
+//! `configured_modules.rs` (modules that the user's files enable), `overrides.rs`, `hep.rs` (call tracking), `events.rs`, `queue_log.rs`, `ari.rs` and `contacts.rs` (registrations of
 //! phones), `secret.rs` (the AMI and ARI secret), `run_user.rs` (Asterisk's user), `snapshot.rs` (disk), `restart.rs` (reload or restart), `drain_check.rs`
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
@@ -34,6 +34,7 @@ mod configured_modules;
 mod contacts;
 mod drain_check;
 mod error;
+mod events;
 mod expected;
 mod extconfig;
 mod hep;
@@ -111,6 +112,8 @@ pub struct BuildInputs {
     pub quick_registration: bool,
     /// Whether the WebRTC proxy is enabled: Asterisk then serves its phones on loopback.
     pub has_webrtc: bool,
+    /// Whether calls are recovered, which needs more AMI events.
+    pub recovers_calls: bool,
     /// Whether the sidecar has the voicemail folder. Without it, nothing could remove a PIN that Asterisk saved there.
     pub has_voicemail_folder: bool,
     /// The floating addresses, from which RTP is to leave.
@@ -143,6 +146,7 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     log.overlay(&mut sources.files);
     hep::overlay(&mut sources.files);
     warnings.extend(media_address::overlay(&mut sources.files, &inputs.vips));
+    events::overlay(&mut sources.files, inputs.recovers_calls);
     if inputs.has_voicemail_folder {
         voicemail::overlay(&mut sources.files);
     }
@@ -163,15 +167,11 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
     let role_files = trunks::split_by_role(files, inputs.trunks, inputs.quick_registration)?;
     ami_secret(&inputs.out_dir)?;
     let ari_secret = secret::ari_path(&inputs.out_dir);
-    let shared = [
-        &settings.secret_file,
-        &ari_secret,
-        &log.paths[0],
-        &log.paths[1],
-    ];
+    let shared = log.paths.iter().chain([&settings.secret_file, &ari_secret]);
+    let shared: Vec<_> = shared.map(PathBuf::as_path).collect();
     let granted = log
         .create()
-        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared.map(PathBuf::as_path)));
+        .and_then(|()| run_user.grant_access(&inputs.out_dir, &shared));
     granted.map_err(|source| ConfigError::Write {
         path: inputs.out_dir.clone(),
         source,

@@ -37,7 +37,7 @@ pub const SELF_ENDPOINT: &str = "pbx-ha-self";
 /// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload = no`, Asterisk 22 does not load what a module depends on
 /// (its symbols are then missing), so dependencies are listed too. The last eight are ARI's, for the registrations of phones, and those that capture
 /// SIP messages (`hep.rs`).
-const NEEDED_MODULES: [&str; 19] = [
+const NEEDED_MODULES: [&str; 26] = [
     "res_pjproject.so",
     "res_sorcery_astdb.so",
     "res_sorcery_config.so",
@@ -46,8 +46,15 @@ const NEEDED_MODULES: [&str; 19] = [
     "res_pjsip_pubsub.so",
     "res_pjsip_session.so",
     "res_rtp_asterisk.so",
-    // For recovered calls (`originate.rs` in `pbx-calls`).
+    // Functions and applications, which do nothing unless they are called (`requirements.rs`).
+    "app_dial.so",
+    "app_stack.so",
+    "func_callerid.so",
+    "func_cdr.so",
+    "func_channel.so",
+    "func_dialplan.so",
     "func_frame_drop.so",
+    "func_strings.so",
     "res_pjsip_outbound_registration.so",
     "chan_pjsip.so",
     "res_http_websocket.so",

@@ -190,6 +190,21 @@ pub fn answer(lines: &[String]) -> Option<QueryResult> {
     (has_counts && is_complete(lines)).then_some(answer)
 }
 
+/// The command that reads the value of one key, however long.
+pub fn value_command(key: &str) -> String {
+    let key = text(key);
+    query(&format!(
+        "SELECT hex(value) AS v FROM astdb WHERE key={key};"
+    ))
+}
+
+/// The value in the output of a [`value_command`]; `None` if the key does not exist.
+pub fn value_in(lines: &[String]) -> Option<String> {
+    let mut columns = lines.iter().filter_map(|line| line.split_once(':'));
+    let (_, hex) = columns.find(|(column, _)| column.trim() == "v")?;
+    decode_hex(hex.trim())
+}
+
 /// A write to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write<'a> {

@@ -31,15 +31,20 @@ pub fn changes(queue: &str, before: &str, after: &str) -> Vec<Action> {
         let is_same_member =
             |old: &&Member| new.interface == old.interface && new.fixed_fields == old.fixed_fields;
         match before.iter().find(is_same_member) {
-            None => actions.push(add(queue, new)),
+            None => {
+                actions.push(add(queue, new));
+                // `QueueAdd` ignores `Reason` before Asterisk 20.12, 21.7 and 22.2.
+                if new.is_paused && !new.reason.is_empty() {
+                    actions.push(pause(queue, new));
+                }
+            }
             Some(old) => {
                 if old.penalty != new.penalty {
                     let penalty = [("Penalty", new.penalty)];
                     actions.push(action("QueuePenalty", queue, new, penalty));
                 }
                 if (old.is_paused, old.reason) != (new.is_paused, new.reason) {
-                    let pause = [("Paused", bool_text(new.is_paused)), ("Reason", new.reason)];
-                    actions.push(action("QueuePause", queue, new, pause));
+                    actions.push(pause(queue, new));
                 }
             }
         }
@@ -77,6 +82,11 @@ fn add(queue: &str, new: &Member) -> Action {
         ("Wrapuptime", wrapup),
     ];
     action("QueueAdd", queue, new, headers)
+}
+
+fn pause(queue: &str, new: &Member) -> Action {
+    let headers = [("Paused", bool_text(new.is_paused)), ("Reason", new.reason)];
+    action("QueuePause", queue, new, headers)
 }
 
 fn action<const N: usize>(
@@ -124,7 +134,8 @@ mod tests {
         let both = format!("{ANNA}|{BERT}");
         let added = "QueueAdd Queue=sales Interface=Local/200@agents/n Penalty=3 Paused=true Reason=lunch MemberName=Bert \
                      StateInterface=PJSIP/200 Wrapuptime=10";
-        assert_eq!(action_lines(ANNA, &both), [added]);
+        let paused = "QueuePause Queue=sales Interface=Local/200@agents/n Paused=true Reason=lunch";
+        assert_eq!(action_lines(ANNA, &both), [added, paused]);
         assert_eq!(
             action_lines(&both, BERT),
             ["QueueRemove Queue=sales Interface=PJSIP/100"]

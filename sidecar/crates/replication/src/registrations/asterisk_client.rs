@@ -12,11 +12,13 @@ use pbx_asterisk::{BuiltConfig, raw_text};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::unix_time;
 use pbx_support::role::REPLICATION_DELAY;
+use serde::de::IgnoredAny;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::apply::ContactRequest;
 use super::registration::Registration;
+use crate::astdb;
 use crate::sync::SyncRequest;
 
 /// The family of registrations in Asterisk's database.
@@ -152,15 +154,8 @@ impl AsteriskClient<'_> {
             return Ok(());
         };
         let id = contact_id(aor, uri);
-        let key = [("Family", FAMILY), ("Key", &*id)];
-        let found = match ami.action("DBGet", &key).await {
-            Ok(answer) => {
-                let value = answer.entries.first().and_then(|entry| entry.get("Val"));
-                value.and_then(|json| Registration::from_database(&id, json, unix_now()))
-            }
-            Err(AmiError::Refused { .. }) => None,
-            Err(error) => return Err(error),
-        };
+        let json = read_contact(ami, &id).await?;
+        let found = json.and_then(|json| Registration::from_database(&id, &json, unix_now()));
         let is_reachable = event.only("ContactStatus") != Some("Unreachable");
         let found = found.map(|found| Registration {
             is_reachable,
@@ -220,6 +215,25 @@ impl AsteriskClient<'_> {
     }
 }
 
+/// A contact's value in the database; `None` if there is none.
+async fn read_contact(ami: &Ami, id: &str) -> Result<Option<String>, AmiError> {
+    let entries = match ami
+        .action("DBGet", &[("Family", FAMILY), ("Key", id)])
+        .await
+    {
+        Ok(answer) => answer.entries,
+        Err(AmiError::Refused { .. }) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let value = entries.first().and_then(|entry| entry.get("Val"));
+    if value.is_none_or(|json| serde_json::from_str::<IgnoredAny>(json).is_ok()) {
+        return Ok(value.map(str::to_owned));
+    }
+    // Before Asterisk 20.11, 21.6, 22.1 and 20.7-cert6, `DBGet` cuts a value at 255 bytes. `DBGetTree` does not, but reads the whole table.
+    let command = astdb::value_command(&format!("/{FAMILY}/{id}"));
+    Ok(astdb::value_in(&ami.command(&command).await?))
+}
+
 /// Names of the contacts that do not answer OPTIONS.
 async fn unreachable(ami: &Ami) -> Result<BTreeSet<String>, AmiError> {
     let contacts = match ami.action("PJSIPShowContacts", &[]).await {
@@ -252,5 +266,33 @@ fn unix_now() -> u64 {
 fn connection_lost() -> AmiError {
     AmiError::Lost {
         action: "an event".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pbx_asterisk::ami_client::FakeManager;
+
+    use super::*;
+
+    /// As an Asterisk before 20.11 answers.
+    #[tokio::test]
+    async fn a_contact_that_dbget_cuts_is_read_whole() {
+        let json = format!(r#"{{"user_agent":"{}"}}"#, "a".repeat(300));
+        let cut = format!(
+            "Response: Success\r\nEventList: start\r\n\r\nEvent: DBGetResponse\r\nVal: {}\r\n\r\nEvent: DBGetComplete\r\nEventList: Complete\r\n\r\n",
+            &json[..255]
+        );
+        let hex: Vec<_> = json.bytes().map(|byte| format!("{byte:02X}")).collect();
+        let whole = format!(
+            "Response: Success\r\nOutput: v    : {}\r\nOutput: \r\nOutput: k    : 1\r\n\r\n",
+            hex.concat()
+        );
+        let manager = FakeManager::start(move |action| match action {
+            "DBGet" => cut.clone(),
+            _ => whole.clone(),
+        });
+        let ami = manager.connect(AMI_TIMEOUT).await;
+        assert_eq!(read_contact(&ami, "100;@0").await.unwrap(), Some(json));
     }
 }

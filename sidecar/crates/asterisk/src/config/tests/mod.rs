@@ -47,6 +47,7 @@ impl Fixture {
             out_dir: self.path("out"),
             trunks,
             quick_registration: true,
+            recovers_calls: false,
             has_webrtc: false,
             has_voicemail_folder: true,
             vips: Vec::new(),

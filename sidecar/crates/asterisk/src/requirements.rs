@@ -1,0 +1,244 @@
+//! All that the sidecar uses of Asterisk, as one table, and the check of a running Asterisk against it. Pure.
+//!
+//! Every name in the table is in the source of Asterisk 20.0, and of later releases up to 23. Where releases differ, the code works around it:
+//!
+//! | release | difference | see |
+//! |---|---|---|
+//! | before 20.11, 21.6, 22.1, 20.7-cert6 | `DBGet` cuts a value at 255 bytes | `read_contact` in `pbx-replication` |
+//! | before 20.12, 21.7, 22.2 | `QueueAdd` ignores `Reason` | `queue_members.rs` there |
+//! | from 20.18, 22.8, 23.2 | `core show taskprocessors` has more columns | `responses.rs` |
+//!
+//! Modules that a modules.conf with `autoload = no` omits are added (`config/overrides.rs`), and disabled events are enabled (`config/events.rs`).
+//! What remains for the check is a module that has a `noload`, declined, or is not in the image.
+
+use self::Feature as F;
+use self::Interface::{Action, Application, Command, Event, Function, Route};
+use self::Provider::{Core, Module, Optional};
+use super::sip_readiness::Inventory;
+use super::{BuiltConfig, Settings};
+
+const OLDEST_RELEASE: u32 = 20;
+
+/// What is lost without a requirement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Boot, readiness, reloads, sensors and the AMI hub.
+    Supervision,
+    /// The check of changed files on a standby.
+    Trial,
+    /// Planned moves that wait for calls.
+    Drain,
+    /// Trunks that only the active registers and qualifies.
+    Trunks,
+    /// Replication of phones' registrations.
+    Registrations,
+    /// Replication of AstDB and voicemail, and their effect in a running standby.
+    Data,
+    /// Counting and ending the calls of a dead Asterisk.
+    CallTracking,
+    /// Call detail records of those calls.
+    LostCallRecords,
+    /// `calls.recover`.
+    Recovery,
+    /// The WebRTC proxy.
+    Webrtc,
+}
+
+/// The part of Asterisk that has an interface.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Provider {
+    /// The program itself.
+    Core,
+    /// A module that the feature needs.
+    Module(&'static str),
+    /// A module without which there is nothing to do: no queue has members without `app_queue`.
+    Optional(&'static str),
+}
+
+/// Names of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interface {
+    /// AMI actions.
+    Action(&'static [&'static str]),
+    /// An AMI event, and the Stasis message type that it is made from, if stasis.conf can decline one for it alone.
+    Event(&'static str, Option<&'static str>),
+    /// CLI commands.
+    Command(&'static [&'static str]),
+    /// Dialplan functions.
+    Function(&'static [&'static str]),
+    /// Dialplan applications.
+    Application(&'static [&'static str]),
+    /// A route of Asterisk's HTTP server.
+    Route(&'static str),
+}
+
+/// A module without interfaces is needed for what it does by itself.
+#[rustfmt::skip]
+pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
+    (F::Supervision, Core, &[
+        Action(&["Challenge", "Command", "CoreSettings", "CoreShowChannels", "Events", "Filter", "ListCommands", "Login", "ModuleLoad", "Originate", "Ping", "Reload"]),
+        Event("FullyBooted", None),
+        Command(&["core show taskprocessor alerted subsystems", "core show taskprocessors", "manager show user", "module show"]),
+        Application(&["Wait"]),
+    ]),
+    (F::Supervision, Optional("res_pjsip"), &[Action(&["PJSIPShowContacts"]), Command(&["pjsip show transports"])]),
+    (F::Trial, Core, &[Action(&["Getvar"]), Command(&["core show applications"])]),
+    (F::Trial, Module("func_dialplan"), &[Function(&["DIALPLAN_EXISTS"])]),
+    (F::Trial, Optional("res_pjsip"), &[Action(&["PJSIPShowEndpoints"])]),
+    (F::Drain, Core, &[Command(&["core stop gracefully"]), Event("Hangup", None)]),
+    (F::Trunks, Optional("res_pjsip_outbound_registration"), &[Action(&["PJSIPRegister", "PJSIPShowRegistrationsOutbound", "PJSIPUnregister"])]),
+    (F::Trunks, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowEndpoints"]), Command(&["pjsip reload qualify aor"])]),
+    (F::Registrations, Core, &[Action(&["DBGet", "DBGetTree"]), Command(&["database query"]), Event("ContactStatus", Some("ast_endpoint_contact_state_type"))]),
+    (F::Registrations, Optional("res_pjsip"), &[Action(&["PJSIPQualify", "PJSIPShowContacts"]), Command(&["pjsip reload qualify aor"])]),
+    (F::Registrations, Module("res_ari"), &[]),
+    (F::Registrations, Module("res_ari_asterisk"), &[Route("/ari/asterisk/config/dynamic")]),
+    (F::Data, Core, &[Action(&["Setvar"]), Command(&["database query", "logger reload"])]),
+    (F::Data, Optional("app_queue"), &[Action(&["QueueAdd", "QueuePause", "QueuePenalty", "QueueRemove"])]),
+    (F::Data, Optional("app_voicemail"), &[Action(&["VoicemailRefresh"])]),
+    (F::Data, Optional("func_devstate"), &[Function(&["DEVICE_STATE"])]),
+    (F::Data, Optional("func_dialgroup"), &[Function(&["DIALGROUP"])]),
+    (F::Data, Optional("func_presencestate"), &[Function(&["PRESENCE_STATE"])]),
+    (F::Data, Optional("res_mwi_external_ami"), &[Action(&["MWIDelete", "MWIUpdate"])]),
+    (F::Data, Optional("res_ari_device_states"), &[Route("/ari/deviceStates")]),
+    (F::CallTracking, Core, &[Action(&["CoreShowChannels", "Getvar"]), Event("BridgeEnter", Some("ast_channel_entered_bridge_type"))]),
+    (F::CallTracking, Module("res_hep"), &[]),
+    (F::CallTracking, Module("res_hep_pjsip"), &[]),
+    (F::CallTracking, Module("func_channel"), &[Function(&["CHANNEL"])]),
+    (F::LostCallRecords, Core, &[Action(&["Originate"]), Application(&["Answer", "NoOp", "Set"])]),
+    (F::LostCallRecords, Module("pbx_config"), &[Action(&["DialplanExtensionAdd"])]),
+    (F::LostCallRecords, Module("func_cdr"), &[Function(&["CDR", "CDR_PROP"])]),
+    (F::Recovery, Core, &[
+        Action(&["Originate"]),
+        Application(&["Goto", "GotoIf", "Set"]),
+        Event("BridgeLeave", Some("ast_channel_left_bridge_type")),
+        Event("Newexten", None),
+    ]),
+    (F::Recovery, Module("pbx_config"), &[Action(&["DialplanExtensionAdd"])]),
+    (F::Recovery, Module("app_dial"), &[Application(&["Dial"])]),
+    (F::Recovery, Module("app_stack"), &[Application(&["Return"])]),
+    (F::Recovery, Module("func_callerid"), &[Function(&["CALLERID", "CONNECTEDLINE"])]),
+    (F::Recovery, Module("func_frame_drop"), &[Function(&["FRAME_DROP"])]),
+    (F::Recovery, Module("func_strings"), &[Function(&["LEN"])]),
+    (F::Recovery, Optional("res_pjsip"), &[Action(&["PJSIPShowEndpoint"])]),
+    (F::Recovery, Optional("res_parking"), &[Application(&["Park"]), Event("ParkedCall", Some("ast_parked_call_type"))]),
+    (F::Recovery, Optional("app_confbridge"), &[
+        Action(&["ConfbridgeList", "ConfbridgeListRooms"]),
+        Function(&["CONFBRIDGE"]),
+        Event("ConfbridgeJoin", Some("confbridge_join_type")),
+        Event("ConfbridgeLeave", Some("confbridge_leave_type")),
+        Event("ConfbridgeMute", Some("confbridge_mute_type")),
+        Event("ConfbridgeUnmute", Some("confbridge_unmute_type")),
+    ]),
+    (F::Webrtc, Module("res_http_websocket"), &[Route("/ws")]),
+    (F::Webrtc, Module("res_pjsip_transport_websocket"), &[]),
+    (F::Webrtc, Module("res_srtp"), &[]),
+];
+
+impl Feature {
+    /// The consequence of a missing module.
+    fn cost(self) -> &'static str {
+        match self {
+            Self::Supervision => "Asterisk cannot be supervised",
+            Self::Trial => "changed files that lose a dialplan context are not refused",
+            Self::Drain => "planned moves cannot wait for calls",
+            Self::Trunks => "trunks are not registered",
+            Self::Registrations => "phones' registrations are not replicated",
+            Self::Data => "replicated data takes no effect",
+            Self::CallTracking => {
+                "calls are not tracked, and a failover neither recovers nor ends them"
+            }
+            Self::LostCallRecords => "calls that a failover ends get no complete call record",
+            Self::Recovery => {
+                "recovered calls may lose their audio, caller ID or place in the dialplan, or end"
+            }
+            Self::Webrtc => "WebRTC phones cannot call",
+        }
+    }
+}
+
+/// The AMI events that the sidecar listens to, each with its Stasis message type. `recovers_calls` is `calls.recover`.
+pub fn events(recovers_calls: bool) -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+    let rows = REQUIREMENTS.iter();
+    let rows = rows.filter(move |(feature, ..)| recovers_calls || *feature != F::Recovery);
+    let interfaces = rows.flat_map(|(.., interfaces)| *interfaces);
+    interfaces.filter_map(|interface| match interface {
+        Event(name, message_type) => Some((*name, *message_type)),
+        _ => None,
+    })
+}
+
+/// What this Asterisk lacks for the features in use: a sentence for each, with the cure.
+pub fn missing(
+    settings: &Settings,
+    config: &BuiltConfig,
+    version: &str,
+    inventory: &Inventory,
+) -> Vec<String> {
+    let runs = |prefix: &str| inventory.modules().any(|name| name.starts_with(prefix));
+    let has_calls = runs("chan_pjsip");
+    let is_used = |feature| match feature {
+        F::Supervision | F::Drain | F::Trunks | F::Data => true,
+        F::Trial => runs("pbx_config"),
+        F::Registrations => {
+            runs("res_pjsip_registrar") && config.snapshot.contacts.ari_endpoint.is_ok()
+        }
+        F::CallTracking => has_calls,
+        F::LostCallRecords => has_calls && (runs("cdr_") || runs("cel_")),
+        F::Recovery => has_calls && settings.recovers_calls,
+        F::Webrtc => settings.has_webrtc,
+    };
+    let modules = missing_modules(is_used, inventory);
+    too_old(version).into_iter().chain(modules).collect()
+}
+
+/// A build from git has no number, and counts as new.
+fn too_old(version: &str) -> Option<String> {
+    let release: u32 = version.split('.').next()?.parse().ok()?;
+    (release < OLDEST_RELEASE).then(|| {
+        format!(
+            "version {version} may lack what replication and the recovery of calls need: use Asterisk {OLDEST_RELEASE} or later"
+        )
+    })
+}
+
+fn missing_modules(is_used: impl Fn(Feature) -> bool, inventory: &Inventory) -> Vec<String> {
+    let sentence = |rows: &[(Feature, Provider, &[Interface])]| {
+        let feature = Some(rows.first()?.0).filter(|feature| is_used(*feature))?;
+        let needed = rows.iter().filter_map(|(_, provider, _)| match provider {
+            Module(name) => Some(format!("{name}.so")),
+            Core | Optional(_) => None,
+        });
+        let absent: Vec<_> = needed
+            .filter(|name| !inventory.modules().any(|running| running == name))
+            .collect();
+        (!absent.is_empty()).then(|| {
+            format!(
+                "without {}, {}: let modules.conf load it (no `noload`), and use an Asterisk that has it",
+                absent.join(" and "),
+                feature.cost()
+            )
+        })
+    };
+    let by_feature = REQUIREMENTS.chunk_by(|one, next| one.0 == next.0);
+    by_feature.filter_map(sentence).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_features_in_use_miss_their_modules() {
+        let inventory = Inventory::with_modules(&["res_hep.so"]);
+        let missing = missing_modules(|feature| feature == F::CallTracking, &inventory);
+        assert_eq!(missing.len(), 1, "{missing:?}");
+        let start = "without res_hep_pjsip.so and func_channel.so, calls are not tracked";
+        assert!(missing[0].starts_with(start), "{missing:?}");
+    }
+
+    #[test]
+    fn a_release_before_20_is_too_old() {
+        let is_too_old = ["18.9-cert4", "20.0.0", "20.7-cert6", ""].map(|it| too_old(it).is_some());
+        assert_eq!(is_too_old, [true, false, false, false]);
+    }
+}

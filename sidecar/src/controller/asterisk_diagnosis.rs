@@ -1,0 +1,148 @@
+//! What the report says of Asterisk beside its state: how it last ended, and what it lacks for the features in use.
+//!
+//! No failover waits for this: the core has acted before the guard has reaped the process.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::jiff::Timestamp;
+use pbx_asterisk::config::LogChannel;
+use pbx_asterisk::requirements;
+use pbx_asterisk::sip_readiness::Inventory;
+use pbx_core::Epoch;
+use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::status::AsteriskStatus;
+use pbx_driver::GuardNote;
+use pbx_guard::protocol::ExitKind;
+use rustix::process::Signal;
+
+use super::Controller;
+
+/// The findings, and what is known of the run that is ending.
+#[derive(Default)]
+pub(super) struct AsteriskDiagnosis {
+    pub(super) last_exit: Option<AsteriskExit>,
+    /// As of the last boot or reload. It is kept while Asterisk restarts, so that one lack causes one Event.
+    missing: Vec<String>,
+    /// The epoch under which the ending Asterisk served. The role is usually gone before its exit status is known.
+    served_epoch: Option<Epoch>,
+    /// The sidecar has told this Asterisk to end with its last call.
+    is_draining: bool,
+}
+
+impl Controller {
+    /// For the report, which adds the state.
+    pub(super) fn asterisk_status(&self) -> AsteriskStatus {
+        let booted = self.asterisk.booted();
+        AsteriskStatus {
+            version: booted.and_then(|booted| booted.version.clone()),
+            last_exit: self.diagnosis.last_exit.clone(),
+            missing: self.diagnosis.missing.clone(),
+            ..AsteriskStatus::default()
+        }
+    }
+
+    /// Follows the guard's news up to the end of a run.
+    pub(super) fn diagnose_exit(&mut self, note: GuardNote) {
+        match note {
+            GuardNote::Draining => self.diagnosis.is_draining = true,
+            GuardNote::Ending => {
+                self.diagnosis.served_epoch = self.active_epoch;
+                self.forget_pending_exit();
+            }
+            GuardNote::Exited {
+                requested, status, ..
+            } => {
+                let served = self.diagnosis.served_epoch.take().or(self.active_epoch);
+                let was_draining = std::mem::take(&mut self.diagnosis.is_draining);
+                if !(requested || (was_draining && status == ExitKind::Code(0))) {
+                    let log = LogChannel::new(&self.config.file.asterisk.config_dir).last_lines();
+                    self.record_exit(exit_of(status, log), served);
+                }
+            }
+            GuardNote::Started | GuardNote::Idle => {
+                self.diagnosis.served_epoch = None;
+                self.diagnosis.is_draining = false;
+            }
+            GuardNote::Terminating { .. } => {}
+        }
+    }
+
+    /// The active's Asterisk is ending: an earlier exit, after which it was restarted in place, is not the cause of what follows.
+    pub(super) fn forget_pending_exit(&mut self) {
+        if self.active_epoch.is_some() {
+            self.history.set_pending_exit(None);
+        }
+    }
+
+    fn record_exit(&mut self, exit: AsteriskExit, served: Option<Epoch>) {
+        if let Some(epoch) = served {
+            let pending = (epoch.0.cast_signed(), exit.clone());
+            self.history.set_pending_exit(Some(pending));
+        }
+        self.diagnosis.last_exit = Some(exit);
+    }
+
+    /// Completes the history once it has the change that this node's exit caused.
+    pub(super) fn tick_exit(&mut self) {
+        if let Some(part) = self.history.attach_exit() {
+            self.send_to_peers_repeatedly(part);
+        }
+    }
+
+    /// Asterisk is fully booted, or has read its files again.
+    pub(super) fn check_requirements(&mut self, inventory: Option<&Inventory>) {
+        let (Some(inventory), Some(built_config), Some(booted)) = (
+            inventory,
+            self.asterisk_config.current(),
+            self.asterisk.booted(),
+        ) else {
+            return;
+        };
+        let version = booted.version.as_deref().unwrap_or_default();
+        let settings = self.config.asterisk_settings();
+        let missing = requirements::missing(&settings, built_config, version, inventory);
+        let known = &self.diagnosis.missing;
+        for lack in missing.iter().filter(|lack| !known.contains(lack)) {
+            tracing::warn!(lack, "Asterisk lacks something that a feature needs");
+        }
+        self.diagnosis.missing = missing;
+    }
+}
+
+fn exit_of(status: ExitKind, log: Vec<String>) -> AsteriskExit {
+    let mut exit = AsteriskExit {
+        time: Time(Timestamp::now()),
+        signal: None,
+        exit_code: None,
+        start_error: None,
+        log,
+    };
+    match status {
+        ExitKind::Code(code) => exit.exit_code = Some(code),
+        ExitKind::Signal(number) => exit.signal = Some(signal_name(number)),
+        ExitKind::SpawnError(errno) => {
+            exit.start_error = Some(std::io::Error::from_raw_os_error(errno).to_string());
+        }
+    }
+    exit
+}
+
+/// A signal that is rarely Asterisk's end has only its number.
+fn signal_name(number: i32) -> String {
+    const NAMES: [(Signal, &str); 13] = [
+        (Signal::ABORT, "SIGABRT"),
+        (Signal::BUS, "SIGBUS"),
+        (Signal::FPE, "SIGFPE"),
+        (Signal::HUP, "SIGHUP"),
+        (Signal::ILL, "SIGILL"),
+        (Signal::INT, "SIGINT"),
+        (Signal::KILL, "SIGKILL"),
+        (Signal::QUIT, "SIGQUIT"),
+        (Signal::SEGV, "SIGSEGV"),
+        (Signal::SYS, "SIGSYS"),
+        (Signal::TERM, "SIGTERM"),
+        (Signal::TRAP, "SIGTRAP"),
+        (Signal::XCPU, "SIGXCPU"),
+    ];
+    let known = NAMES.iter().find(|(signal, _)| signal.as_raw() == number);
+    known.map_or_else(|| number.to_string(), |(_, name)| (*name).to_owned())
+}
