@@ -1,6 +1,6 @@
 //! All that the sidecar uses of Asterisk, as one table, and the check of a running Asterisk against it. Pure.
 //!
-//! Every name in the table is in the source of Asterisk 20.0, and of later releases up to 23. Where releases differ, the code works around it:
+//! Every name in the table is in the source of Asterisk 20.0, 21.0 and 23.4. Where releases differ, the code works around it:
 //!
 //! | release | difference | see |
 //! |---|---|---|
