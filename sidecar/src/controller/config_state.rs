@@ -117,6 +117,12 @@ impl<C: ConfigVersion> ConfigState<C> {
         self.current.as_ref().filter(|_| is_settled)
     }
 
+    /// The hash of changed files that are not in use.
+    pub(super) fn candidate_hash(&self) -> Option<&str> {
+        let (candidate, current) = self.candidate.as_ref().zip(self.current.as_ref())?;
+        Some(candidate.hash()).filter(|hash| *hash != current.hash())
+    }
+
     /// The configuration to which a failed trial or reload returns.
     pub(super) fn previous(&self) -> Option<&C> {
         self.previous.as_ref()

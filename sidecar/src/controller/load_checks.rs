@@ -1,21 +1,33 @@
 //! What Asterisk made of its files at each start and reload ([`LoadReport`]): for the status, and for the trial, which refuses new errors.
 //!
-//! A node's first configuration has had no trial, and may be the very one that the other nodes have refused. So if it has errors, or a cold
-//! standby cannot know, the node asks its peers for theirs, and tries its own against that before it announces or offers it.
+//! A node's first configuration has had no trial, and may be the very one that the other nodes have refused. So if it has errors, the node
+//! asks its peers for theirs, and tries its own against that before it announces or offers it. A cold standby cannot know, and does so only when
+//! the active waits for that very configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot};
+use pbx_asterisk::rollout::ANNOUNCE_INTERVAL;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
+use pbx_core::BootTime;
 use pbx_crds::report::Problem;
+use serde::{Deserialize, Serialize};
 use tokio::task::{AbortHandle, spawn_local};
 
-use super::{Controller, TaskEvent};
+use super::{Controller, TaskEvent, now};
+use crate::daemon::ToCore;
 
 /// Peers offer nothing while their Asterisk boots or is faulty, so they are asked again: soon at first, then ever more rarely.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_mins(5);
+
+/// The active waits for a standby to try this configuration. Sidecars of release 0.1.0 read it as an empty part of a ledger.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ConfigAwaited {
+    awaited_config: String,
+}
 
 /// The reports on the current configuration, and on the one before it.
 #[derive(Default)]
@@ -27,6 +39,8 @@ pub(super) struct LoadChecks {
     /// Asterisk is booted, and its report is on the way.
     is_pending: bool,
     trust: Trust,
+    /// When this active last sent [`ConfigAwaited`].
+    awaited_at: Option<BootTime>,
     /// Asks the peers.
     fetch_task: Option<AbortHandle>,
 }
@@ -217,10 +231,42 @@ impl Controller {
             return self.load_checks.trust_config();
         }
         let has_active = self.channels.view.borrow().active.is_some();
-        let is_doubtful = has_errors.is_some() || self.supervisor.is_cold();
-        if has_active && is_doubtful && self.load_checks.trust == Trust::Untried {
+        if has_active && has_errors.is_some() && self.load_checks.trust == Trust::Untried {
             self.ask_peers(Duration::ZERO);
         }
+    }
+
+    /// On the active, tells the standbys of changed files that wait for a trial.
+    pub(super) fn announce_awaited_config(&mut self) {
+        let hash = self.asterisk_config.candidate_hash();
+        let Some(hash) = hash.filter(|_| self.active_epoch.is_some()) else {
+            return;
+        };
+        let last = self.load_checks.awaited_at;
+        if last.is_some_and(|at| now().since(at) < ANNOUNCE_INTERVAL) {
+            return;
+        }
+        self.load_checks.awaited_at = Some(now());
+        let message = ConfigAwaited {
+            awaited_config: hash.to_owned(),
+        };
+        let json = serde_json::to_vec(&message).expect("a string serializes to JSON");
+        for seat in self.other_seats() {
+            self.send(ToCore::SendLedger(seat, vec![json.clone()]));
+        }
+    }
+
+    /// Handles the active's [`ConfigAwaited`]; returns false if `json` is something else.
+    pub(super) fn on_awaited_message(&mut self, json: &[u8]) -> bool {
+        let Ok(message) = serde_json::from_slice::<ConfigAwaited>(json) else {
+            return false;
+        };
+        let own = self.asterisk_config.settled();
+        let is_own = own.is_some_and(|own| own.snapshot.hash == message.awaited_config);
+        if is_own && self.supervisor.is_cold() && self.load_checks.trust == Trust::Untried {
+            self.ask_peers(Duration::ZERO);
+        }
+        true
     }
 
     fn ask_peers(&mut self, pause: Duration) {

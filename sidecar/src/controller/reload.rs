@@ -39,10 +39,12 @@ impl Controller {
         }
     }
 
-    /// Handles a peer's `ConfigVerified` message; returns false if `json` is something else.
+    /// Handles a peer's message on a configuration; returns false if `json` is something else.
     pub(super) fn on_config_message(&mut self, json: &[u8]) -> bool {
         let message = serde_json::from_slice::<ConfigVerified>(json);
-        let Ok(message) = message else { return false };
+        let Ok(message) = message else {
+            return self.on_awaited_message(json);
+        };
         if self.config.names.contains(&message.node) {
             self.asterisk_config
                 .on_peer_verified(now(), &message.node, &message.config_hash);
@@ -53,6 +55,7 @@ impl Controller {
     /// Runs the rollout step that is due.
     pub(super) fn tick_rollout(&mut self) {
         self.tick_first_config();
+        self.announce_awaited_config();
         self.announce_config();
         let state = self.rollout_state();
         let action = self
