@@ -1,6 +1,6 @@
 //! The files in `recordDir` as a released version wrote them.
 
-use pbx_core::Record;
+use pbx_core::{Record, TimingRange};
 use pbx_crds::ledger::Ledger;
 use pbx_testkit::samples::{assert_round_trip, assert_serializes};
 
@@ -15,6 +15,7 @@ const SESSION: &str = include_str!("samples/0.1.0/session.json");
 fn fields() {
     assert_round_trip::<Stored<Record>>(include_str!("samples/0.1.0/record-every-field.json"));
     assert_round_trip::<Stored<Ledger>>(LEDGER);
+    assert_round_trip::<Stored<TimingRange>>(include_str!("samples/0.2.0/timings.json"));
 }
 
 #[test]
