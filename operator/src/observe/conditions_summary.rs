@@ -23,6 +23,8 @@ const STALLING_REASONS: [&str; 5] = [
 ];
 /// Reasons of Progressing by which the active does not use the user's files.
 const FILES_NOT_IN_USE: [&str; 3] = ["ConfigInvalid", "ConfigRejected", "ConfigWaiting"];
+/// Reasons of Progressing by which a rollout waits for a person.
+const HELD_REASONS: [&str; 2] = ["RolloutPaused", "ApprovalNeeded"];
 const READY: &str = "AllNodesReady";
 /// The reasons by which nothing needs attention.
 const GOOD_REASONS: [&str; 5] = [
@@ -73,7 +75,10 @@ fn why_not_ready(
     if let Some(problem) = observed.pods.values().find_map(|pod| pod.problem.clone()) {
         return Some((problem.reason, problem.message));
     }
-    if progressing.is_true == Some(true) || progressing.reason == "RolloutStuck" {
+    // While only an upgrade of pbx-ha is held, the pods are as the spec asks.
+    let is_spec_held =
+        HELD_REASONS.contains(&progressing.reason.as_str()) && !observed.template.is_upgrade;
+    if is_spec_held || progressing.is_true == Some(true) || progressing.reason == "RolloutStuck" {
         return of(progressing);
     }
     // Not Redundant itself: that is True with one standby of several, and False for good on a Kubernetes of one machine.

@@ -3,6 +3,7 @@
 use pbx_crds::report::Problem;
 
 use super::*;
+use crate::observe::rollout::RolloutFacts;
 use crate::observe::status::{next_change, status_of};
 use crate::testing::{self, ago, now, observed, pod_mut, report_mut};
 
@@ -75,6 +76,11 @@ fn a_rollout_is_waited_for() {
     let mut observed = observed();
     observed.template.revision = Some("r2".into());
     assert_eq!(judged(&observed), "InProgress Rolling");
+    let paused = testing::cluster("{paused: true, asterisk: {config: {configMap: a}}}");
+    observed.rollout = RolloutFacts::of(&paused);
+    assert_eq!(judged(&observed), "InProgress RolloutPaused");
+    observed.template.is_upgrade = true;
+    assert_eq!(judged(&observed), "Current RolloutPaused");
 }
 
 #[test]
