@@ -5,7 +5,7 @@
 //! - [`status`], [`conditions`], [`placement`], `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from it (all pure).
 //! - [`seats`]: the seat map of the witness Lease.
 //! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
-//! - [`report_stream`]: the report stream of one sidecar.
+//! - [`report_stream`]: the report stream of one sidecar; `http_stream`: its HTTP.
 //! - `restart`: what a new operator waits for before it writes.
 //! - [`observer`]: the loop of one cluster; [`write`], [`status_patch`]: its calls to the API.
 //!
@@ -14,6 +14,7 @@
 pub mod cluster_events;
 pub mod conditions;
 pub mod facts;
+mod http_stream;
 mod key_rotation;
 pub mod missing_pods;
 pub mod network_paths;

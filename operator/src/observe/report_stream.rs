@@ -6,10 +6,6 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Empty};
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use pbx_crds::error_chain::chain;
 use pbx_crds::names;
 use pbx_crds::report::Report;
@@ -17,6 +13,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::http_stream::{self, Body, HttpError};
 use crate::api::jittered;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -24,8 +21,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// packets lets one more keepalive through, so a blocked port is detected within 13 s.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(6500);
 const MAX_LINE_BYTES: usize = 256 * 1024;
-/// Holds most reports at once. hyper's own buffer begins with 8 KiB, which adds up over thousands of streams.
-const READ_BUFFER_BYTES: usize = 2048;
 const FIRST_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A killed sidecar is back within this time and keeps its role, so a shorter gap is not reported.
@@ -51,12 +46,8 @@ pub enum StreamEvent {
 pub enum StreamError {
     #[error("cannot connect to the sidecar")]
     Connect(#[source] std::io::Error),
-    #[error("the sidecar did not answer as expected")]
-    Request(#[source] hyper::Error),
-    #[error("the sidecar answered {0}")]
-    Status(hyper::StatusCode),
     #[error("the stream broke")]
-    Read(#[source] hyper::Error),
+    Http(#[source] HttpError),
     #[error("the sidecar ended the stream")]
     Ended,
     #[error("the sidecar was silent for {SILENCE_TIMEOUT:?}")]
@@ -75,8 +66,8 @@ impl StreamError {
         const MAX_CHARS: usize = 200;
         let text = match self {
             Self::NoReport(error) => error.to_string(),
-            Self::Status(_) | Self::LineTooLong => self.to_string(),
-            Self::Request(error) if error.is_parse() => error.to_string(),
+            Self::LineTooLong => self.to_string(),
+            Self::Http(error @ (HttpError::Invalid | HttpError::Status(_))) => error.to_string(),
             _ => return StreamEvent::ConnectFailed,
         };
         // The position differs from report to report, and each new message would be a write of the status.
@@ -143,20 +134,15 @@ async fn try_session(
     events: &mpsc::Sender<(String, StreamEvent)>,
     has_reported: &mut bool,
 ) -> Result<(), StreamError> {
-    let mut body = timeout(CONNECT_TIMEOUT * 2, open(target, names::REPORT_STREAM_PATH))
+    let mut body = timeout(CONNECT_TIMEOUT * 2, open(target))
         .await
         .map_err(|_| StreamError::Silent)??;
     let mut lines = Lines::default();
     loop {
-        let Some(frame) = timeout(SILENCE_TIMEOUT, body.frame())
-            .await
-            .map_err(|_| StreamError::Silent)?
-        else {
+        let next = timeout(SILENCE_TIMEOUT, body.next()).await;
+        let next = next.map_err(|_| StreamError::Silent)?;
+        let Some(data) = next.map_err(StreamError::Http)? else {
             return Ok(());
-        };
-        let frame = frame.map_err(StreamError::Read)?;
-        let Ok(data) = frame.into_data() else {
-            continue;
         };
         for line in lines.push(&data)? {
             let event = parse_line(&line)?;
@@ -176,30 +162,13 @@ fn parse_line(line: &[u8]) -> Result<StreamEvent, StreamError> {
     Ok(StreamEvent::Report(Box::new(report)))
 }
 
-/// The answer of a sidecar to a GET.
-pub async fn open(target: SocketAddr, path: &str) -> Result<hyper::body::Incoming, StreamError> {
+async fn open(target: SocketAddr) -> Result<Body<TcpStream>, StreamError> {
     let connection = timeout(CONNECT_TIMEOUT, TcpStream::connect(target))
         .await
         .map_err(|elapsed| StreamError::Connect(elapsed.into()))?
         .map_err(StreamError::Connect)?;
-    let (mut sender, connection) = http1::Builder::new()
-        .read_buf_exact_size(Some(READ_BUFFER_BYTES))
-        .handshake(TokioIo::new(connection))
-        .await
-        .map_err(StreamError::Request)?;
-    tokio::spawn(connection);
-    let request = hyper::Request::get(path)
-        .header(hyper::header::HOST, target.to_string())
-        .body(Empty::<Bytes>::new())
-        .expect("the request is made of constants and an address");
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(StreamError::Request)?;
-    if response.status() != hyper::StatusCode::OK {
-        return Err(StreamError::Status(response.status()));
-    }
-    Ok(response.into_body())
+    let body = http_stream::get(connection, names::REPORT_STREAM_PATH).await;
+    body.map_err(StreamError::Http)
 }
 
 /// Splits a byte stream into lines.
