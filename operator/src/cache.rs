@@ -187,8 +187,8 @@ mod tests {
     }
 
     fn version(caches: &Caches, owner: &str) -> Option<u64> {
-        let cached = caches.get_owned::<Service>("pbx", "office", owner);
-        cached.as_ref().map(version_of)
+        let service = caches.get_owned::<Service>("pbx", "office", owner);
+        service.as_ref().map(version_of)
     }
 
     #[test]

@@ -84,17 +84,17 @@ struct Publisher {
 impl Publisher {
     async fn run(self, mut queue: mpsc::Receiver<(ObjectReference, ClusterEvent)>) {
         // The newest last.
-        let mut published = VecDeque::new();
+        let mut recent = VecDeque::new();
         let publisher = &self;
         futures::stream::poll_fn(|context| queue.poll_recv(context))
             .for_each_concurrent(MAX_UNFINISHED, |(involved_object, cluster_event)| {
                 let now = Timestamp::now();
                 let event = event(&involved_object, &cluster_event, &self.instance, now);
-                let event = aggregate(&mut published, event, now);
-                if published.len() == MAX_RECENT_EVENTS {
-                    published.pop_front();
+                let event = aggregate(&mut recent, event, now);
+                if recent.len() == MAX_RECENT_EVENTS {
+                    recent.pop_front();
                 }
-                published.push_back(event.clone());
+                recent.push_back(event.clone());
                 async move { publisher.publish(&event).await }
             })
             .await;

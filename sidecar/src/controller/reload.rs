@@ -163,6 +163,13 @@ impl Controller {
         }
     }
 
+    /// A cold standby runs Asterisk only to try files.
+    fn stop_cold_standby(&mut self) {
+        if self.supervisor.is_cold() {
+            self.send(ToCore::StopStandby);
+        }
+    }
+
     fn apply_config_action(&mut self, action: Option<ConfigAction>) {
         match action {
             None => {}
@@ -175,18 +182,12 @@ impl Controller {
                 self.serving.begin_trial();
                 self.restart_standby();
             }
-            Some(ConfigAction::EndBaseline) => {
-                if self.supervisor.is_cold() {
-                    self.send(ToCore::StopStandby);
-                }
-            }
+            Some(ConfigAction::EndBaseline) => self.stop_cold_standby(),
             Some(ConfigAction::Accept) => {
                 tracing::info!("the new configuration passed its trial on this standby");
                 self.load_checks.trust_config();
                 self.announce_config();
-                if self.supervisor.is_cold() {
-                    self.send(ToCore::StopStandby);
-                }
+                self.stop_cold_standby();
             }
             Some(ConfigAction::RollBack) => {
                 let is_active = self.active_epoch.is_some();

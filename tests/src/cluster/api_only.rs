@@ -15,7 +15,7 @@ use crate::netns::{self, Lan};
 use crate::progress::tail;
 
 const START_TIMEOUT: Duration = Duration::from_mins(2);
-/// All calls by ServiceAccounts, reads included.
+/// All calls by service accounts, reads included.
 const AUDIT_POLICY: &str = "apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]

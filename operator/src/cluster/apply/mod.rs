@@ -152,7 +152,7 @@ pub async fn apply(
     };
     let mut retries = 0..CONFLICT_RETRIES;
     loop {
-        match apply_in_order(&objects, resource, &resources).await {
+        match Box::pin(apply_in_order(&objects, resource, &resources)).await {
             Err(error) if error.is_conflict() && retries.next().is_some() => {
                 objects.reads_cache = false;
             }
@@ -168,7 +168,7 @@ async fn apply_in_order(
     resources: &Resources,
 ) -> Result<Applied, ApplyError> {
     let (context, cluster) = (objects.context, objects.cluster);
-    if let Some(waiting) = objects.restore(resource).await? {
+    if let Some(waiting) = Box::pin(objects.restore(resource)).await? {
         return Ok(waiting);
     }
     objects.claim_ownership().await?;
@@ -196,9 +196,8 @@ async fn apply_in_order(
     objects.apply(&resources.detour).await?;
     let mut claim_problem = None;
     if let Some(pods) = &resources.stateful_set {
-        claim_problem = objects
-            .apply_stateful_set(resource, pods, &resources.claims)
-            .await?;
+        claim_problem =
+            Box::pin(objects.apply_stateful_set(resource, pods, &resources.claims)).await?;
     }
     let is_refused = service_problem.is_some() || claim_problem.is_some();
     let refused_retry = is_refused.then_some(REFUSED_RETRY);

@@ -38,7 +38,8 @@ fn restored(mode: &str) -> Found {
 }
 
 fn with_status(mut found: Found, cluster_uid: Option<String>) -> Found {
-    let status = json!({"epoch": 9, "witness": {"lease": "l", "seats": ["old", ""], "clusterUid": cluster_uid}});
+    let mut status = json!({"epoch": 9, "witness": {"lease": "l", "seats": ["old", ""]}});
+    status["witness"]["clusterUid"] = cluster_uid.into();
     found.cluster.status = serde_json::from_value(status).unwrap();
     found
 }
@@ -59,11 +60,13 @@ fn new_cluster_waits_for_nothing() {
 #[test]
 fn restored_seats_are_replaced_above_every_known_epoch() {
     assert_eq!(plan(&restored("Pod")), Plan::Withhold { epoch: 7 });
-    for found in [
-        with_status(restored("Pod"), Some("former".into())),
-        with_status(restored("Pod"), None),
-        with_status(nothing("Pod"), Some("former".into())),
+    let from_backup: fn(&str) -> Found = restored;
+    for (objects, uid) in [
+        (from_backup, Some("former")),
+        (from_backup, None),
+        (nothing, Some("former")),
     ] {
+        let found = with_status(objects("Pod"), uid.map(Into::into));
         assert_eq!(plan(&found), Plan::Withhold { epoch: 9 });
     }
     let without_lease = Found {

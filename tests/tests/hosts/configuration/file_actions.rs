@@ -9,7 +9,7 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{settings, wait_files, write_dialplan};
 use pbx_tests::netns::run_in;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn get_config_and_update_config_work_before_and_after_a_reload() {

@@ -7,7 +7,7 @@ use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{begin_calls, end_calls, wait_files};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// With an error in line 4.
 const DIALPLAN: &str =
     "[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\nexten => 101,Answer()\n";

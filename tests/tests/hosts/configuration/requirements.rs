@@ -9,7 +9,7 @@ use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{settings, vip_settings};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const FEW_MODULES: &str = "[modules]\nautoload = no\nload = codec_ulaw.so\nload = pbx_config.so\nload = res_pjsip_sdp_rtp.so\n\
                            load = res_pjsip_endpoint_identifier_anonymous.so\nload = res_pjsip_endpoint_identifier_user.so\n";
 

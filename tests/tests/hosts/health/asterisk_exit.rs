@@ -7,7 +7,7 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::{settings, wait_for_other};
 use rustix::process::Signal;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The line break is a caller's, for example from a SIP URI.
 const DIALPLAN: &str = "\
 [default]

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::support::test_cluster;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
-/// The first of a range that OpenShift gives to a namespace. No image knows it.
+/// The first of a range that `OpenShift` gives to a namespace. No image knows it.
 const USER: u32 = 1_000_700_000;
 
 /// A Helm release whose chart has one `PbxCluster` of the same name, with the example's files. Uninstalled on drop.
@@ -185,8 +185,8 @@ fn the_manuals_kustomization_changes_a_dialplan_under_the_same_name() {
         fs::write(folder.path().join(name), text).unwrap();
     }
     let build = ["kustomize", folder.path().to_str().unwrap()];
-    let built = documents(&test_cluster().cluster.kubectl(&build).unwrap());
-    assert_eq!(built[0]["metadata"]["name"], CONFIG_MAP);
+    let objects = documents(&test_cluster().cluster.kubectl(&build).unwrap());
+    assert_eq!(objects[0]["metadata"]["name"], CONFIG_MAP);
 }
 
 #[test]

@@ -76,7 +76,7 @@ impl fmt::Display for LoadError {
             (Some(file), Some(line)) => write!(to, "{file}:{line}: ")?,
             (Some(file), None) => write!(to, "{file}: ")?,
             (None, Some(line)) => {
-                write!(to, "line {line} of a file that Asterisk does not name: ")?
+                write!(to, "line {line} of a file that Asterisk does not name: ")?;
             }
             (None, None) => {}
         }
@@ -167,7 +167,10 @@ impl Locator<'_> {
         };
         let names = self.files.keys().filter(|name| after.starts_with(*name));
         let longest = names.max_by_key(|name| name.len());
-        let name = longest.map_or_else(|| after.split(' ').next().unwrap_or_default(), |it| it);
+        let name = longest.map_or_else(
+            || after.split(' ').next().unwrap_or_default(),
+            String::as_str,
+        );
         let file = (!name.is_empty()).then(|| name.to_owned());
         (file, format!("{before}{}", &after[name.len()..]))
     }

@@ -95,6 +95,10 @@ pub use voicemail::{ConfiguredPins, PinVerdict, VOICEMAIL_CONF};
 pub const ACCEPT_FILE: &str = "pbx-ha-accept";
 
 /// Directories and options for building a snapshot.
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each is a setting of its own"
+)]
 #[derive(Debug, Clone)]
 pub struct BuildInputs {
     /// The image's own configuration, as the seeding init container left it.
