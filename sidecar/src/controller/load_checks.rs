@@ -305,3 +305,12 @@ impl Controller {
         self.on_config_built(pbx_asterisk::configure(&self.config.asterisk_settings()));
     }
 }
+
+#[cfg(test)]
+mod sample_tests {
+    #[test]
+    fn datagram() {
+        let sample = include_str!("samples/0.2.0/configuration-awaited.json");
+        pbx_testkit::samples::assert_exact_round_trip::<super::ConfigAwaited>(sample);
+    }
+}
