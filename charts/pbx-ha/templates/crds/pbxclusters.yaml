@@ -4318,7 +4318,7 @@ spec:
                       - reason
                       x-kubernetes-list-type: map
                     detail:
-                      description: 'The state in one word: Serving, Ready, Cold, Copying, Draining, Starting, Quarantined, Restarting, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
+                      description: 'The state in one word: Serving, Ready, Cold, Copying, Draining, Starting, Quarantined, Restarting, ShuttingDown, Leaving, AsteriskDown, Alone, Silent, NoPod, NotSeen, Unreachable.'
                       type: string
                     epoch:
                       description: The highest epoch that it has seen.
