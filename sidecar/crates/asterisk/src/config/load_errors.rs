@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
+use super::ignored_settings::unlogged_error;
 use super::sources::Files;
 use super::tree::{LineKind, OnUnresolved, Tree};
 use crate::raw_text;
@@ -56,6 +57,15 @@ const MESSAGES: [(&str, &str, &[&str]); 19] = [
 /// Objects that Asterisk also drops for a name that does not resolve, or an address that the node lacks. A wrong option of theirs has a message
 /// of its own.
 const NETWORK_OBJECTS: [&str; 2] = ["of type 'identify' with id", "of type 'transport' with id"];
+
+/// Options that Asterisk no longer has, and that generators of queues.conf still write. The queue works without them.
+const REMOVED_QUEUE_OPTIONS: [&str; 5] = [
+    "eventmemberstatus",
+    "eventwhencalled",
+    "keepstats",
+    "monitor-join",
+    "monitor-type",
+];
 
 /// Something that Asterisk did not take as it was written.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,7 +121,27 @@ pub(super) fn find(log: &str, files: &Files, config_dir: &Path) -> Vec<LoadError
     let distinct = listed.filter(|found| seen.insert(*found));
     let located =
         distinct.map(|(root, message)| locator.locate(root, &message.replace(&folder, "")));
-    located.collect()
+    located.chain(unlogged_errors(files)).collect()
+}
+
+fn unlogged_errors(files: &Files) -> Vec<LoadError> {
+    let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
+    let headers = tree
+        .locations
+        .iter()
+        .filter(|it| it.kind == LineKind::Header);
+    // A section that is added to has several headers.
+    let mut seen = BTreeSet::new();
+    let errors = headers.filter_map(|header| {
+        let section = header.section.filter(|section| seen.insert(*section))?;
+        Some(LoadError {
+            message: unlogged_error(&tree.sections[section])?,
+            file: Some(header.file.to_string()),
+            line: Some(header.line + 1),
+            statement: String::new(),
+        })
+    });
+    errors.collect()
 }
 
 /// The default file and the message of a line such as `[Jan  1 10:00:00] WARNING[7] pbx.c: text`. A line of a call has its ID after the thread's.
@@ -127,7 +157,9 @@ fn listed_message(line: &str) -> Option<(&'static str, &str)> {
     };
     let (_, file, _) = MESSAGES.iter().find(is_listed)?;
     let is_of_network = NETWORK_OBJECTS.iter().any(|part| message.contains(part));
-    (!is_of_network).then_some((file, message))
+    let is_removed = |option: &&str| message.contains(&format!(": {option} at line "));
+    let is_removed = *file == "queues.conf" && REMOVED_QUEUE_OPTIONS.iter().any(is_removed);
+    (!is_of_network && !is_removed).then_some((file, message))
 }
 
 /// Splits each file at most once, however many errors it has.
@@ -276,10 +308,25 @@ mod tests {
         let log = [
             "WARNING[7] res_pjsip_endpoint_identifier_ip.c: Identify 'a' provided address 'a.invalid' did not resolve to any address",
             "ERROR[7] res_sorcery_config.c: Could not create an object of type 'identify' with id 'a' from configuration file 'pjsip.conf'",
+            "WARNING[7] app_queue.c: Unknown keyword in queue '400': monitor-join at line 3 of queues.conf",
             "WARNING[7][C-00000001] pbx_timing.c: Invalid day 'mox', skipping element",
             "WARNING[7] pbx_config.c: The use of '_.' for an extension is strongly discouraged at line 2 of extensions.conf",
         ];
         assert_eq!(errors(&[], &log), []);
+    }
+
+    #[test]
+    fn an_unknown_type_and_a_registration_that_asterisk_drops_need_no_line_in_the_log() {
+        let pjsip = "[100]\ntype=endpiont\n[good]\ntype=registration\nLine=yes\n[trunk]\ntype=registration\n[trunk](+)\nretry_intervall=60\n";
+        let found = errors(&[("pjsip.conf", pjsip)], &[]);
+        let expected = [
+            "pjsip.conf:1: Asterisk passes over [100], since it knows no type=endpiont",
+            "pjsip.conf:6: Asterisk drops the registration [trunk], since it knows no option retry_intervall",
+        ];
+        assert_eq!(
+            found.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            expected
+        );
     }
 
     #[test]
