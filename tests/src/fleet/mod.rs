@@ -31,7 +31,8 @@ use tenant::{NAME, SEATS, Tenant};
 /// Calls that the simulation makes at a time.
 const CONCURRENCY: usize = 16;
 /// The operator has finished its work once it has made no write for this long.
-const QUIET: Duration = Duration::from_secs(2);
+/// Longer than the 3 s for which the Event of a crash waits to learn how Asterisk ended.
+const QUIET: Duration = Duration::from_secs(4);
 
 /// The newest object of each namespace.
 type Watched<K> = watch::Receiver<HashMap<String, K>>;

@@ -41,7 +41,11 @@ fn the_helm_commands_of_the_manual_work() {
             .replace('…', "replicas=1");
         let mut command = Command::new(helm().unwrap());
         command
-            .args(line.split_whitespace().skip(1))
+            .args(
+                line.split_whitespace()
+                    .skip(1)
+                    .map(|word| word.trim_matches('\'')),
+            )
             .arg(if line.contains("uninstall") {
                 "--dry-run"
             } else {
