@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_answers_are_told_from_a_closed_connection() {
+    async fn other_answers_differ_from_a_closed_connection() {
         let chunked = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
         for (answer, expected) in [
             ("HTTP/1.1 404 Not Found\r\n\r\n".into(), "Status(404)"),

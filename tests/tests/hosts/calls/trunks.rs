@@ -45,20 +45,28 @@ fn switchover_leaves_no_stale_binding_at_the_provider() {
     .unwrap();
 }
 
-/// Standbys do not load outbound registrations, so a trial cannot catch this error.
+/// Standbys do not load outbound registrations, so a trial finds an unknown option but no missing one.
 #[test]
-fn invalid_outbound_registration_is_reported_by_the_active() {
+fn invalid_outbound_registration_is_refused_by_a_standby_or_by_the_active() {
     let (hosts, provider, active) = start("badtrunk");
-    for index in 0..hosts.count() {
-        let misspelt = format!("{TRUNK}[second]\ntype=registration\nserver_url=sip:198.18.65.4\n");
-        hosts.write_file(index, "phones.conf", &misspelt).unwrap();
+    let standbys: Vec<usize> = (0..hosts.count())
+        .filter(|index| *index != active)
+        .collect();
+    for (option, reporters, words) in [
+        ("server_url", standbys, "no option server_url"),
+        ("server_uri", vec![active], "registrations second"),
+    ] {
+        for index in 0..hosts.count() {
+            let invalid = format!("{TRUNK}[second]\ntype=registration\n{option}=sip:198.18.65.4\n");
+            hosts.write_file(index, "phones.conf", &invalid).unwrap();
+        }
+        wait_until(words, WAIT_TIMEOUT, || {
+            let mut problems = reporters
+                .iter()
+                .filter_map(|index| hosts.report(*index).ok()?.problem);
+            Ok(problems.any(|one| one.reason == "ConfigRejected" && one.message.contains(words)))
+        })
+        .unwrap();
     }
-    wait_until("the registration to be named", WAIT_TIMEOUT, || {
-        let problem = hosts.report(active)?.problem;
-        Ok(problem.is_some_and(|reported| {
-            reported.reason == "ConfigRejected" && reported.message.contains("registrations second")
-        }))
-    })
-    .unwrap();
     wait_registered(&hosts, &provider, active);
 }

@@ -37,24 +37,6 @@ fn inject_fault(system: &mut PbxHa, fault: Fault) -> Run {
 }
 
 #[test]
-fn frozen_node_does_not_answer_after_its_authority_expires() {
-    let mut system = start("flPause");
-    let short = inject_fault(
-        &mut system,
-        Fault::Pause(Freezer::Unified, Duration::from_millis(200)),
-    );
-    assert!(!short.has_moved, "{short:?}");
-    for fault in [
-        Fault::Pause(Freezer::Unified, LONG_FREEZE),
-        Fault::Pause(Freezer::Old, LONG_FREEZE),
-        Fault::Stop(LONG_FREEZE),
-    ] {
-        let long = inject_fault(&mut system, fault);
-        assert!(long.has_moved, "{long:?}");
-    }
-}
-
-#[test]
 fn flushed_nftables_rules_are_restored_and_vip_conflict_is_reported() {
     let mut system = start("flOther");
     system.wait_healthy().unwrap();
@@ -266,6 +248,25 @@ fn invalid_vips_are_rejected_with_all_errors_and_exit_code_2() {
 
 mod timing {
     use super::*;
+
+    /// A stall of the machine beside the short freeze would move the role.
+    #[test]
+    fn frozen_node_does_not_answer_after_its_authority_expires() {
+        let mut system = start("flPause");
+        let short = inject_fault(
+            &mut system,
+            Fault::Pause(Freezer::Unified, Duration::from_millis(200)),
+        );
+        assert!(!short.has_moved, "{short:?}");
+        for fault in [
+            Fault::Pause(Freezer::Unified, LONG_FREEZE),
+            Fault::Pause(Freezer::Old, LONG_FREEZE),
+            Fault::Stop(LONG_FREEZE),
+        ] {
+            let long = inject_fault(&mut system, fault);
+            assert!(long.has_moved, "{long:?}");
+        }
+    }
 
     #[test]
     fn vip_moves_on_node_failure_and_two_nodes_never_answer() {
