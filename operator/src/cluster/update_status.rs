@@ -6,7 +6,7 @@ use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
 
 use super::ReconcileError;
-use super::apply::Applied;
+use super::apply::{Applied, ApplyError};
 use super::context::Context;
 use crate::cluster_key::ClusterKey;
 use crate::observe::ObjectsState;
@@ -19,10 +19,7 @@ pub fn update_status(
 ) {
     let problem = match result {
         Ok(applied) => applied.problem.clone(),
-        Err(error) => Some(Problem {
-            reason: error.reason().into(),
-            message: chain(error).chars().take(1000).collect(),
-        }),
+        Err(error) => Some(problem_of(error)),
     };
     let state = ObjectsState {
         generation: cluster.metadata.generation,
@@ -37,4 +34,62 @@ pub fn update_status(
     context
         .observers
         .set_objects(&ClusterKey::of(cluster), state);
+}
+
+fn problem_of(error: &ReconcileError) -> Problem {
+    let (reason, message) = match error {
+        ReconcileError::Apply(ApplyError::Write {
+            kind,
+            name,
+            source: kube::Error::Api(status),
+        }) => {
+            let refusal = format!("Kubernetes refuses {kind} {name}: {}", status.message);
+            // An admission policy answers 422 too, but names no field. A wrong UID means that the object was just replaced.
+            let mut causes = status.details.iter().flat_map(|details| &details.causes);
+            let is_invalid = causes.any(|cause| !["", "metadata.uid"].contains(&&*cause.field));
+            if status.code == 422 && is_invalid {
+                (
+                    "InvalidSpec",
+                    format!(
+                        "change the value in the PbxCluster's spec that this quotes. {refusal}"
+                    ),
+                )
+            } else {
+                (error.reason(), refusal)
+            }
+        }
+        _ => (error.reason(), chain(error)),
+    };
+    Problem {
+        reason: reason.into(),
+        message: message.chars().take(1000).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn value_that_kubernetes_calls_invalid_is_an_invalid_spec_but_a_policy_is_not() {
+        for (cause, reason) in [
+            (json!({"field": "spec.template.labels"}), "InvalidSpec"),
+            (json!({"message": "denied"}), "ObjectNotWritten"),
+        ] {
+            let status = json!({"code": 422, "message": "no", "details": {"causes": [cause]}});
+            let problem = problem_of(&ReconcileError::Apply(ApplyError::Write {
+                kind: "StatefulSet".into(),
+                name: "office".into(),
+                source: kube::Error::Api(serde_json::from_value(status).unwrap()),
+            }));
+            assert_eq!(problem.reason, reason);
+            assert!(
+                problem
+                    .message
+                    .ends_with("Kubernetes refuses StatefulSet office: no")
+            );
+        }
+    }
 }
