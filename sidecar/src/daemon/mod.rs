@@ -287,10 +287,12 @@ impl Daemon {
     async fn wait(&mut self, buffer: &mut [u8]) -> Wakeup {
         let deadline = self.node.next_deadline().min(self.recorder.next_deadline());
         let deadline = deadline.min(self.gate.next_deadline());
-        let deadline = self
-            .driver
-            .next_deadline()
-            .map_or(deadline, |due| due.min(deadline));
+        let published_at = BootTime(self.metrics.last_step_at_ns.load(Ordering::Relaxed));
+        let others = [
+            self.driver.next_deadline(),
+            self.network.next_link_down(published_at),
+        ];
+        let deadline = others.into_iter().flatten().fold(deadline, BootTime::min);
         tokio::select! {
             biased;
             event = self.link.next() => Wakeup::Guard(event),

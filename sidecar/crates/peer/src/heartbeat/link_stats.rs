@@ -44,7 +44,7 @@ struct SlowState {
     contradicted_since: Option<BootTime>,
 }
 
-/// A link is reported slow after this long, which exceeds the time that the average needs to recover from a pause of seconds.
+/// A link is reported slow after this long.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 /// A slow link must be fast for this long before the report is cleared.
 const FAST_AFTER: Duration = Duration::from_secs(30);
@@ -95,7 +95,12 @@ impl LinkStats {
         let before = self.round_trip;
         let after = before.map_or(RoundTrip::first(sample), |known| known.with(sample));
         self.round_trip = Some(after);
-        self.slow.update(now, after.bound() > limit);
+        // After an outage the averages take many samples to come down, and each of those is far below the mean.
+        let is_recovering = sample < after.time / 2;
+        let is_slow = after.bound() > limit;
+        if !(is_slow && is_recovering) {
+            self.slow.update(now, is_slow);
+        }
     }
 
     /// The probe to send back over the link now.
@@ -109,8 +114,12 @@ impl LinkStats {
 
     /// Whether a datagram arrived less than `silence` ago.
     pub fn is_up(&self, now: BootTime, silence: Duration) -> bool {
-        self.last_seen_at
-            .is_some_and(|last_seen_at| now.since(last_seen_at) < silence)
+        self.down_at(silence).is_some_and(|at| now < at)
+    }
+
+    /// When the link is down if nothing more arrives.
+    pub fn down_at(&self, silence: Duration) -> Option<BootTime> {
+        Some(self.last_seen_at?.after(silence))
     }
 
     /// Whether it has been too slow for a while.
@@ -250,6 +259,16 @@ mod tests {
             |beat| if beat == 100 { 2_000 } else { 1 },
         );
         assert!(!stats.is_slow());
+    }
+
+    #[test]
+    fn datagrams_held_back_by_an_outage_make_no_link_slow() {
+        let mut stats = LinkStats::default();
+        measure(&mut stats, 0, 20, |beat| 2_000 - beat * 100);
+        for second in 3..60 {
+            measure(&mut stats, second * 1_000, 1, |_| 1);
+            assert!(!stats.is_slow(), "after {second} s");
+        }
     }
 
     #[test]

@@ -291,6 +291,13 @@ impl Network {
         self.nodes = nodes;
     }
 
+    /// The first time after `now` at which a link goes down if it stays silent.
+    pub fn next_link_down(&self, now: BootTime) -> Option<BootTime> {
+        let links = self.link_stats.iter().flatten();
+        let times = links.filter_map(|stats| stats.down_at(self.silence));
+        times.filter(|at| *at > now).min()
+    }
+
     /// The state of key rotation and key mismatches.
     pub fn key_view(&self, now: BootTime) -> KeyView {
         let mut differs = [false; MAX_NODES];
