@@ -12,6 +12,9 @@ use tokio::task::{AbortHandle, spawn_local};
 
 use super::{Controller, TaskEvent, now};
 
+/// `core stop now` refuses calls too, for the second that it waits after hanging up its channels (`can_safely_quit` in main/asterisk.c). Its end is
+/// no planned move, and is recorded with its exit code.
+const FIRST_TRY_DELAY: Duration = Duration::from_millis(1500);
 /// How often an active that waits tries to hand over.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Asterisk refuses AMI too, so what is known of its calls grows old: after this time Move could undo a mute, or repeat a step of the dialplan.
@@ -73,7 +76,7 @@ impl Controller {
         }
         state.refusal = (event == ShutdownEvent::RefusesCalls).then(|| Refusal {
             since: now(),
-            retry_at: now(),
+            retry_at: now().after(FIRST_TRY_DELAY),
             obstacle: None,
         });
         match event {

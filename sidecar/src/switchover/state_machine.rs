@@ -28,9 +28,9 @@ pub const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The core answers at once; this is for an answer that was lost in a full queue.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Added to the messages of a move whose successor was not up to date in time.
+/// Added to the messages of a move whose sync ran out of time, or could not ask Asterisk.
 const UNSYNCED_REMARK: &str =
-    "; the successor was not up to date within the time limit, and gets the rest afterwards";
+    "; the successor was not confirmed to be up to date, and gets the rest afterwards";
 
 /// A requested move.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -185,7 +185,10 @@ fn move_goes_on_after_the_time_for_its_sync_and_says_so() {
         switchover.on_demoted();
         let progress = switchover.progress().unwrap();
         assert_eq!(progress.state, SwitchoverState::Done);
-        assert_eq!(progress.message.contains("not up to date"), !is_in_time);
+        assert_eq!(
+            progress.message.contains("not confirmed to be up to date"),
+            !is_in_time
+        );
     }
 }
 

@@ -3,6 +3,7 @@
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
+use pbx_crds::Cause;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
@@ -73,6 +74,22 @@ fn active_drains_and_stays_closed_after_an_abort() {
 }
 
 #[test]
+fn core_stop_now_is_an_exit_and_no_planned_move() {
+    let hosts = BareHosts::start_with(settings("gsNow")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let _calls = begin_calls(&hosts, active, 1).unwrap();
+    let _console = Console::run(&hosts, active, "core stop now");
+    let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
+    wait_until("the exit in the history", SHORT_TIMEOUT, || {
+        let history = hosts.report(successor)?.ledger.entries;
+        let last = history.values().next_back();
+        let exit = last.and_then(|last| Some((last.cause, last.exit.as_ref()?.exit_code)));
+        Ok(exit == Some((Cause::AsteriskExited, Some(0))))
+    })
+    .unwrap();
+}
+
+#[test]
 fn drained_asterisk_that_restarts_itself_becomes_a_standby() {
     let hosts = BareHosts::start_with(settings("gsAgain")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -124,7 +141,11 @@ fn active_that_cannot_keep_its_calls_says_so_and_waits() {
         (report.ready, &*problem.reason),
         (false, "AsteriskShuttingDown")
     );
-    assert!(problem.message.contains("calls.recover"), "{problem:?}");
+    wait_until("the reason why the role stays", SHORT_TIMEOUT, || {
+        let problem = hosts.report(active)?.problem;
+        Ok(problem.is_some_and(|problem| problem.message.contains("calls.recover")))
+    })
+    .unwrap();
 
     hosts.console(active, "core abort shutdown").unwrap();
     wait_detail(&hosts, active, "Serving");
