@@ -45,19 +45,25 @@ fn switchover_leaves_no_stale_binding_at_the_provider() {
     .unwrap();
 }
 
-/// Standbys do not load outbound registrations, so a trial finds an unknown option but no missing one.
+/// Standbys do not load outbound registrations, so the sidecar checks them, except for what only PJSIP's parser finds.
 #[test]
 fn invalid_outbound_registration_is_refused_by_a_standby_or_by_the_active() {
     let (hosts, provider, active) = start("badtrunk");
     let standbys: Vec<usize> = (0..hosts.count())
         .filter(|index| *index != active)
         .collect();
-    for (option, reporters, words) in [
-        ("server_url", standbys, "no option server_url"),
-        ("server_uri", vec![active], "registrations second"),
+    let second = "[second]\ntype=registration\nserver_uri=sip:198.18.65.4\nclient_uri=sip:a@";
+    for (line, reporters, words) in [
+        ("b\nserver_url=x", standbys.clone(), "no option server_url"),
+        (
+            "b\n[itsp](+type=registration)\nexpiration=60s",
+            standbys,
+            "[itsp], since expiration",
+        ),
+        ("[::1", vec![active], "registrations second"),
     ] {
         for index in 0..hosts.count() {
-            let invalid = format!("{TRUNK}[second]\ntype=registration\n{option}=sip:198.18.65.4\n");
+            let invalid = format!("{TRUNK}{second}{line}\n");
             hosts.write_file(index, "phones.conf", &invalid).unwrap();
         }
         wait_until(words, WAIT_TIMEOUT, || {

@@ -1,6 +1,7 @@
 //! Messages about settings that Asterisk silently ignores. Pure.
 
 use super::super::raw_text;
+use super::registration_check;
 use super::tree::{Section, Tree};
 
 /// The object types of pjsip.conf. Sorcery matches them case-sensitively.
@@ -21,14 +22,6 @@ const TYPES: [&str; 16] = [
     "subscription_persistence",
     "system",
     "transport",
-];
-
-/// The options of `type=registration` in Asterisk 20 to 23 (`res/res_pjsip_outbound_registration.c`).
-#[rustfmt::skip]
-const REGISTRATION_OPTIONS: [&str; 22] = [
-    "type", "server_uri", "client_uri", "contact_user", "contact_header_params", "transport", "outbound_proxy", "expiration",
-    "max_random_initial_delay", "retry_interval", "forbidden_retry_interval", "fatal_retry_interval", "max_retries", "auth_rejection_permanent",
-    "outbound_auth", "support_path", "support_outbound", "security_negotiation", "security_mechanisms", "line", "endpoint", "user_agent",
 ];
 
 /// The warning for a sip.conf when pjsip.conf has no transport.
@@ -71,17 +64,9 @@ pub(super) fn unlogged_error(section: &Section) -> Option<String> {
             "Asterisk passes over [{name}], since it knows no type={kind}"
         ));
     }
-    let is_known = |option: &str| {
-        // Sorcery skips names that begin with `@`, and compares the others without case.
-        option.starts_with('@')
-            || REGISTRATION_OPTIONS
-                .iter()
-                .any(|known| known.eq_ignore_ascii_case(option))
-    };
-    let mut options = section.variables.iter().filter(|_| kind == "registration");
-    let (option, _) = options.find(|(option, _)| !is_known(option))?;
+    let why = (kind == "registration").then(|| registration_check::fault(section))??;
     Some(format!(
-        "Asterisk drops the registration [{name}], since it knows no option {option}"
+        "Asterisk drops the registration [{name}], since {why}"
     ))
 }
 

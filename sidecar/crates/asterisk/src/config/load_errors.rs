@@ -174,6 +174,7 @@ impl Locator<'_> {
         let (line, message) = split_line_number(message);
         let (named, message) = self.split_file(line.is_some(), &message);
         let file = named.or_else(|| (!root.is_empty()).then(|| root.to_owned()));
+        let file = file.or_else(|| self.file_with_option(line?, &message));
         let (file, line) = match self.section_of(file.as_deref(), &message) {
             Some((file, line)) => (Some(file), Some(line)),
             None => (file, line),
@@ -205,6 +206,18 @@ impl Locator<'_> {
         );
         let file = (!name.is_empty()).then(|| name.to_owned());
         (file, format!("{before}{}", &after[name.len()..]))
+    }
+
+    /// Asterisk names no file for an option that comes from a template. This is the only file that sets, at `line`, an option which `message` names.
+    fn file_with_option(&mut self, line: usize, message: &str) -> Option<String> {
+        let mut files = self.files.keys().filter(|file| {
+            let statement = self.statement(file, line).unwrap_or_default();
+            statement.split_once('=').is_some_and(|(option, _)| {
+                let option = option.trim();
+                message.contains(&format!("'{option}'")) || message.contains(&format!(" {option}="))
+            })
+        });
+        files.next().filter(|_| files.next().is_none()).cloned()
     }
 
     /// The header of the last section that a message of sorcery names by its type and ID.
@@ -276,8 +289,13 @@ mod tests {
             ("pjsip.conf", "#include d/my phones.conf\n"),
             ("d/my phones.conf", "[1]\ntype=aor\n[1]\ntype=auth\n"),
             ("extensions.conf", ""),
+            ("templates.conf", "[phone](!)\nalow = ulaw\n"),
         ];
         for (line, shown) in [
+            (
+                "ERROR[7] config_options.c: Could not find option suitable for category '1' named 'alow' at line 2 of ",
+                "templates.conf:2: Could not find option suitable for category '1' named 'alow'",
+            ),
             (
                 "WARNING[7] pbx_config.c: ==!!== Unknown directive: extem at line 3 of /c/extensions.conf -- IGNORING!!!",
                 "extensions.conf:3: Unknown directive: extem",
@@ -317,11 +335,11 @@ mod tests {
 
     #[test]
     fn an_unknown_type_and_a_registration_that_asterisk_drops_need_no_line_in_the_log() {
-        let pjsip = "[100]\ntype=endpiont\n[good]\ntype=registration\nLine=yes\n[trunk]\ntype=registration\n[trunk](+)\nretry_intervall=60\n";
+        let pjsip = "[100]\ntype=endpiont\n[good]\ntype=registration\nServer_uri=sip:a\nclient_uri=sip:b@a\n[trunk]\ntype=registration\n[trunk](+)\nretry_intervall=60\n";
         let found = errors(&[("pjsip.conf", pjsip)], &[]);
         let expected = [
             "pjsip.conf:1: Asterisk passes over [100], since it knows no type=endpiont",
-            "pjsip.conf:6: Asterisk drops the registration [trunk], since it knows no option retry_intervall",
+            "pjsip.conf:7: Asterisk drops the registration [trunk], since it knows no option retry_intervall",
         ];
         assert_eq!(
             found.iter().map(ToString::to_string).collect::<Vec<_>>(),

@@ -49,6 +49,7 @@ mod overwritten;
 mod parser;
 mod path_rewrite;
 mod queue_log;
+mod registration_check;
 mod restart;
 mod run_user;
 mod sample_filter;
