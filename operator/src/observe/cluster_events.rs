@@ -242,10 +242,14 @@ fn redundancy(status: &PbxClusterStatus) -> Option<&Condition> {
 fn loss_reportable_at(status: &PbxClusterStatus) -> Option<Timestamp> {
     let lost = redundancy(status).filter(|condition| condition.status == "False")?;
     let delay = SignedDuration::try_from(REDUNDANCY_TIMEOUT).unwrap_or(SignedDuration::MAX);
-    status
-        .active
-        .is_some()
-        .then(|| lost.last_transition_time.0 + delay)
+    // While no node served, as before the first start, no standby was missing.
+    let available = status
+        .conditions
+        .iter()
+        .find(|one| one.type_ == "Available");
+    let served_since = available.map_or(Timestamp::MIN, |one| one.last_transition_time.0);
+    let since = lost.last_transition_time.0.max(served_since);
+    status.active.is_some().then(|| since + delay)
 }
 
 /// Problems that were announced.

@@ -139,6 +139,20 @@ fn a_sidecar_of_an_earlier_version_changes_no_configuration() {
 }
 
 #[test]
+fn a_late_first_start_is_no_loss_of_redundancy() {
+    let mut observed = observed();
+    report_mut(&mut observed, "office-1").report.ready = false;
+    let (mut status, _) = status_of(&observed, ago(5));
+    for condition in &mut status.conditions {
+        let is_old = condition.type_ == "Redundant";
+        condition.last_transition_time.0 = ago(if is_old { 60 } else { 5 });
+    }
+    let mut events = RedundancyTracker(Some(false));
+    assert!(events.due_event(&status, ago(4)).is_none());
+    assert!(events.due_event(&status, ago(-5)).is_some());
+}
+
+#[test]
 fn lost_redundancy_is_announced_once_it_lasts_and_when_it_is_back() {
     let mut observed = observed();
     let mut events = RedundancyTracker::default();

@@ -247,7 +247,14 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
             let message = "all pods have the present configuration".into();
             verdict("Progressing", false, "Complete", message)
         }
-        Rollout::Creating { message } => verdict("Progressing", true, "Creating", message.clone()),
+        Rollout::Creating { message } => {
+            // The last step of a rollout or a resize is the wait for a new pod.
+            let before = observed.status.conditions.iter();
+            let mut reasons = before.filter(|one| one.type_ == "Progressing");
+            let ongoing = reasons.find(|one| ["Rolling", "Resizing"].contains(&&*one.reason));
+            let reason = ongoing.map_or("Creating", |one| &one.reason);
+            verdict("Progressing", true, reason, message.clone())
+        }
         Rollout::Rolling { message }
         | Rollout::Replace { message, .. }
         | Rollout::Switchover { message, .. } => {
