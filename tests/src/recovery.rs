@@ -126,7 +126,10 @@ impl Recovery {
             has_vip: true,
             has_ami_hub: false,
             profile,
-            calls: CallsSpec { recover: true },
+            calls: CallsSpec {
+                recover: true,
+                ..CallsSpec::default()
+            },
             files: vec![
                 (
                     "extensions.conf".into(),

@@ -191,6 +191,7 @@ fn check(
         );
     }
     check_strategies(&file, &mut problems);
+    check_call_contexts(&file, &mut problems);
     let links = links::plan(&file, usize::from(seat.0), &mut problems);
     interfaces::check(&file, &mut problems);
     for folder in &file.asterisk.copied_folders {
@@ -230,6 +231,18 @@ fn check(
         links,
         names,
     })
+}
+
+/// The names go into the dialplan as they are.
+fn check_call_contexts(file: &SidecarConfig, problems: &mut Vec<String>) {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+    for (field, context) in file.calls.contexts() {
+        if !(1..80).contains(&context.len()) || !context.bytes().all(is_plain) {
+            problems.push(format!(
+                "{field}: write the name of a dialplan context alone: up to 79 letters, digits, `_`, `.` and `-`"
+            ));
+        }
+    }
 }
 
 /// Strategy Move needs `calls.recover`.

@@ -4,7 +4,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
-use pbx_asterisk::config::LogChannel;
+use pbx_asterisk::config::{Dialplan, LogChannel};
 use pbx_asterisk::requirements;
 use pbx_asterisk::sip_readiness::Inventory;
 use pbx_core::Epoch;
@@ -99,7 +99,13 @@ impl Controller {
         };
         let version = booted.version.as_deref().unwrap_or_default();
         let settings = self.config.asterisk_settings();
-        let missing = requirements::missing(&settings, built_config, version, inventory);
+        let mut missing = requirements::missing(&settings, built_config, version, inventory);
+        missing.extend(self.config.file.calls.contexts().filter_map(|(field, context)| {
+            let dialplan = Dialplan::read(&built_config.snapshot.config_dir).ok()?;
+            dialplan.lacks(context).then(|| {
+                format!("the dialplan has no context [{context}], which {field} names: add it, with an extension s")
+            })
+        }));
         let known = &self.diagnosis.missing;
         for lack in missing.iter().filter(|lack| !known.contains(lack)) {
             tracing::warn!(lack, "Asterisk lacks something that a feature needs");

@@ -151,7 +151,13 @@ impl Controller {
 
     /// The active's pod is terminating: treats its calls by the switchover strategy, as far as the grace period allows.
     pub(super) fn switch_over_before_shutdown(&mut self, grace_ends: BootTime) {
-        let strategy = self.live_settings.switchover.strategy;
+        // An Asterisk that is stopped hangs up its calls, where one that dies has them recovered.
+        let strategy = match self.live_settings.switchover.strategy {
+            SwitchoverStrategy::Immediate if self.config.file.calls.recover => {
+                SwitchoverStrategy::Move
+            }
+            strategy => strategy,
+        };
         let is_active = self.active_epoch.is_some() && !self.switchover.is_busy();
         if !is_active || strategy == SwitchoverStrategy::Immediate {
             return;
@@ -160,7 +166,12 @@ impl Controller {
         let left = grace_ends.since(now()).saturating_sub(SHUTDOWN_RESERVE);
         let switchover_request = SwitchoverRequest {
             timeout: configured_timeout.min(left),
-            ..self.build_switchover_request(None, None, Cause::PodDeleted, "end of the pod")
+            ..self.build_switchover_request(
+                None,
+                Some(strategy),
+                Cause::PodDeleted,
+                "end of the pod",
+            )
         };
         // If the move is refused, the pod still ends, without waiting for calls.
         self.begin_if_possible(switchover_request);

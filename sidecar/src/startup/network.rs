@@ -95,7 +95,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
             .endpoint
             .as_ref()
             .and_then(|own| own.address.parse().ok()),
-        recovers: config.file.calls.recover,
+        settings: config.file.calls.clone(),
         metrics: metrics.calls.clone(),
         losses: inputs.losses,
         handovers: inputs.handover_notices,

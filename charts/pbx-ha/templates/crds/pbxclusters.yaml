@@ -3020,6 +3020,26 @@ spec:
               calls:
                 description: The handling of answered calls whose Asterisk has died.
                 properties:
+                  excludeVariables:
+                    description: |-
+                      Channel variables that are not sent to the other nodes, such as PINs and card numbers: names without leading underscores, where a
+                      final `*` stands for any rest. A call that has one does not go on in the dialplan after its Dial.
+                    items:
+                      maxLength: 80
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    type: array
+                  fallbackContext:
+                    description: A dialplan context whose extension `s` gets each answered caller who cannot be put back, as from AGI or Stasis. Without it such calls end.
+                    nullable: true
+                    pattern: ^[A-Za-z0-9_.-]{1,79}$
+                    type: string
+                  gosubContext:
+                    description: A dialplan context whose extension `s` runs by Gosub on each recovered channel, once its state is restored. It must end with Return.
+                    nullable: true
+                    pattern: ^[A-Za-z0-9_.-]{1,79}$
+                    type: string
                   recover:
                     default: false
                     description: |-

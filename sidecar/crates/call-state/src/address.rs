@@ -38,11 +38,16 @@ pub fn user(uri: &str) -> Option<&str> {
     Some(rest.split_once('@')?.0)
 }
 
-/// The socket address of a URI whose host is an IP address.
-pub fn socket_address(uri: &str) -> Option<SocketAddr> {
+/// The host of a URI, with its port if it has one.
+pub fn host_and_port(uri: &str) -> Option<&str> {
     let (_, rest) = uri.split_once(':')?;
     let end = rest.find(['?', ';']).unwrap_or(rest.len());
-    let host = rest[..end].rsplit('@').next()?.trim();
+    Some(rest[..end].rsplit('@').next()?.trim())
+}
+
+/// The socket address of a URI whose host is an IP address.
+pub fn socket_address(uri: &str) -> Option<SocketAddr> {
+    let host = host_and_port(uri)?;
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let without_port = bare.parse::<IpAddr>().ok();
     let without_port = without_port.map(|ip| SocketAddr::new(ip, SIP_PORT));

@@ -1,23 +1,23 @@
-//! The application that a single caller is in: a queue, conference, parking space, menu or mailbox. The new PBX sends the caller back there, but only into
-//! applications that are safe to run twice.
+//! The application that a single caller is in: a queue, conference, parking space, menu, mailbox, or a Dial that still rings. The new PBX sends the
+//! caller back there, but only into applications that are safe to run twice.
 
 use serde::{Deserialize, Serialize};
 
-/// Started again with the arguments that they had. Never AGI, System, Dial, or anything else that acts outside the call.
-const REPEATABLE: [&str; 9] = [
-    QUEUE,
-    PARK,
-    CONFBRIDGE,
-    "Echo",
-    "MusicOnHold",
-    "Playback",
-    "VoiceMail",
-    "VoiceMailMain",
-    "Wait",
+use crate::arguments::{fits, split};
+use crate::snapshot::{Assignment, DialplanStep};
+
+/// Started again with the arguments that they had. Never AGI, System, or anything else that acts outside the call.
+#[rustfmt::skip]
+pub const REPEATABLE: [&str; 22] = [
+    QUEUE, PARK, CONFBRIDGE, DIAL, "Answer", "Authenticate", "ControlPlayback", "Echo", "Milliwatt", "MusicOnHold", "Playback", "Read", "Record",
+    "SayAlpha", "SayDigits", "SayNumber", "SayPhonetic", "SayUnixTime", "VoiceMail", "VoiceMailMain", "Wait", "WaitForSilence",
 ];
 /// These match DTMF digits against the current context, so the caller goes back to the original dialplan step.
-const MENUS: [&str; 2] = ["BackGround", "WaitExten"];
-const GOTO: &str = "Goto";
+const MENUS: [&str; 4] = ["BackGround", "Directory", "ReadExten", "WaitExten"];
+/// Stands for a menu.
+pub const GOTO: &str = "Goto";
+/// The application that rings phones.
+pub const DIAL: &str = "Dial";
 /// The application of queues.
 pub const QUEUE: &str = "Queue";
 /// The application of conferences.
@@ -26,9 +26,18 @@ pub const CONFBRIDGE: &str = "ConfBridge";
 pub const PARK: &str = "Park";
 /// The variable that says whether the caller's number and name may be shown.
 pub const PRESENTATION: &str = "CALLERID(pres)";
-/// Limit that lets an escaped string fit into one AMI line.
-const MAX_TEXT_BYTES: usize = 450;
 const MAX_VARIABLES: usize = 8;
+/// The place of the timeout among Queue's arguments.
+const QUEUE_TIMEOUT: usize = 4;
+/// What a member hears or is asked for on entering a conference.
+const ENTRY_OPTIONS: [(&str, &str); 6] = [
+    ("pin", ""),
+    ("announcement", ""),
+    ("announce_join_leave", "no"),
+    ("announce_join_leave_review", "no"),
+    ("announce_only_user", "no"),
+    ("announce_user_count", "no"),
+];
 
 /// An application, and what a new channel needs to run it as the old one did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,19 +51,23 @@ pub struct Application {
     /// `context,extension,priority` of the next dialplan step; empty if the call ends with the application.
     #[serde(rename = "next")]
     pub next_step: Box<str>,
-    /// Names and values: the caller's number, the language, the parking space.
-    pub variables: Vec<(Box<str>, Box<str>)>,
+    /// The caller's number, the language, the parking space: all that a node of release 0.1.0 restores.
+    pub variables: Vec<Assignment>,
     /// The caller's `QUEUE_PRIO`.
     #[serde(rename = "priority")]
     pub queue_priority: i32,
     /// When the caller entered the application, by the clock of the node that was active.
     pub since: u64,
+    /// The Unix time at which the caller's time in a queue or a parking space is over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<u64>,
     /// None until the caller has entered the conference, and from a node of an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<Member>,
 }
 
-/// Why the others in a conference may not hear a member.
+/// A member's state in a conference.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Member {
@@ -62,45 +75,45 @@ pub struct Member {
     pub is_muted: bool,
     /// For a marked user (`wait_marked`).
     pub is_waiting: bool,
+    /// The member is an administrator.
+    pub is_admin: bool,
+    /// The member is a marked user.
+    pub is_marked: bool,
+    /// The conference is locked.
+    pub is_locked: bool,
+    /// The conference is being recorded.
+    pub is_recorded: bool,
 }
 
 impl Application {
-    /// The application of a step of the dialplan; none if it must not be repeated.
-    pub fn from_dialplan_step(
-        application: &str,
-        data: &str,
-        (context, extension, priority): (&str, &str, u32),
-    ) -> Option<Self> {
-        let is_match = |known: &&str| known.eq_ignore_ascii_case(application);
-        // A caller may choose the extension, and Goto splits at commas, GotoIf also at a colon.
-        if context.contains([',', ':']) || extension.contains([',', ':']) {
-            return None;
-        }
-        if MENUS.iter().any(is_match) {
+    /// The application of a step of the dialplan that began at the Unix time `began_at`; none if it must not be repeated.
+    pub fn from_dialplan_step(step: &DialplanStep, began_at: u64) -> Option<Self> {
+        if MENUS.iter().any(|menu| step.runs(menu)) {
             return Some(Self {
                 name: GOTO.into(),
-                data: format!("{context},{extension},{priority}").into(),
+                data: step.target(0)?,
                 ..Self::default()
             });
         }
+        let arguments = split(&step.data, ',');
+        let timeout = arguments.get(QUEUE_TIMEOUT).filter(|_| step.runs(QUEUE));
+        let timeout = timeout.and_then(|seconds| seconds.trim().parse::<u32>().ok());
         Some(Self {
-            name: REPEATABLE.into_iter().find(is_match)?.into(),
-            data: data.into(),
-            next_step: format!("{context},{extension},{}", priority.saturating_add(1)).into(),
+            name: REPEATABLE.into_iter().find(|name| step.runs(name))?.into(),
+            data: step.data.clone(),
+            next_step: step.target(1)?,
+            expires_at: timeout.map(|seconds| began_at + u64::from(seconds)),
             ..Self::default()
         })
     }
 
     /// Whether the application is on the list, and the texts can be given to the PBX.
     pub fn is_valid(&self) -> bool {
-        let variables = self
-            .variables
-            .iter()
-            .flat_map(|(name, value)| [name, value]);
-        let mut texts = variables.chain([&self.data, &self.next_step]);
         (REPEATABLE.contains(&&*self.name) || *self.name == *GOTO)
             && self.variables.len() <= MAX_VARIABLES
-            && texts.all(|text| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control))
+            && self.variables.iter().all(|(name, value)| fits(name, value))
+            && fits("", &self.data)
+            && fits("", &self.next_step)
     }
 
     /// Whether the caller has a number or a name, and is not known to allow its presentation. A node of an older release does not send that.
@@ -112,33 +125,44 @@ impl Application {
                 .any(|(name, value)| **name == *PRESENTATION && value.starts_with("allowed"))
     }
 
-    /// The application for the new channel; none if a member of a conference might become audible.
-    pub fn keeping_mute(&self) -> Option<Self> {
+    /// The application for the new channel at the Unix time `now`; none if a member of a conference might become audible. `has_profile`: the
+    /// new channel gets all that the dialplan had written to `CONFBRIDGE()`.
+    pub fn resumed(&self, now: u64, has_profile: bool) -> Option<Self> {
         let mut application = self.clone();
-        if self.conference().is_none() {
-            return Some(application);
+        let mut arguments: Vec<String> =
+            split(&self.data, ',').into_iter().map(Into::into).collect();
+        if let Some(left) = self.expires_at.map(|at| at.saturating_sub(now).max(1)) {
+            match arguments.get_mut(QUEUE_TIMEOUT) {
+                Some(timeout) => *timeout = left.to_string(),
+                None => arguments.last_mut()?.extend(["t(", &left.to_string(), ")"]),
+            }
         }
-        let member = self.member?;
-        let mut arguments: Vec<&str> = self.data.split(',').collect();
-        // `CONFBRIDGE(user,…)` counts only if the arguments name no user profile.
-        let profile = arguments.get_mut(2).map(std::mem::take).unwrap_or_default();
-        if member.is_muted {
-            // Asterisk does not split at a comma that is quoted, escaped or in brackets.
-            if arguments.len() > 2 && self.data.contains(['"', '\\', '(', '[']) {
+        if self.conference().is_some() {
+            let Some(member) = self.member else {
+                return has_profile.then_some(application);
+            };
+            // `CONFBRIDGE(user,…)` counts only if the arguments name no user profile, and a template overwrites all options.
+            let profile = arguments.get_mut(2).map(std::mem::take).unwrap_or_default();
+            if profile.contains(['"', '\\'])
+                || (member.is_waiting && profile.is_empty() && !has_profile)
+            {
                 return None;
             }
-            // Originate sets its variables from the last to the first, and a template overwrites all options.
-            let options = [("startmuted", "yes"), ("template", profile)];
-            let options = options.into_iter().filter(|(_, value)| !value.is_empty());
-            application
-                .variables
-                .extend(options.map(|(name, value)| {
-                    (format!("CONFBRIDGE(user,{name})").into(), value.into())
-                }));
-            application.data = arguments.join(",").into();
+            let template = [("template", &*profile)]
+                .into_iter()
+                .filter(|_| !profile.is_empty());
+            let roles = [("admin", member.is_admin), ("marked", member.is_marked)];
+            let roles = roles
+                .into_iter()
+                .filter_map(|(role, has)| has.then_some((role, "yes")));
+            let mute = ("startmuted", if member.is_muted { "yes" } else { "no" });
+            let options = template.chain(ENTRY_OPTIONS).chain(roles).chain([mute]);
+            let options = options
+                .map(|(name, value)| (format!("CONFBRIDGE(user,{name})").into(), value.into()));
+            application.variables.extend(options);
         }
-        // A profile that the dialplan has built is lost, and with it `wait_marked`.
-        (!member.is_waiting || !profile.is_empty()).then_some(application)
+        application.data = arguments.join(",").into();
+        Some(application)
     }
 
     /// The name of the conference, if this is one.
@@ -154,44 +178,64 @@ impl Application {
 }
 
 #[cfg(test)]
+impl Application {
+    /// The application at `in,5,1`.
+    pub(crate) fn example(name: &str, data: &str) -> Option<Self> {
+        let step = DialplanStep {
+            context: "in".into(),
+            extension: "5".into(),
+            priority: 1,
+            application: name.into(),
+            data: data.into(),
+        };
+        Self::from_dialplan_step(&step, 100)
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_extension_cannot_name_another_target() {
         for extension in ["1,2", "1:2"] {
-            assert_eq!(
-                Application::from_dialplan_step("Wait", "9", ("in", extension, 3)),
-                None
-            );
+            let step = DialplanStep {
+                extension: extension.into(),
+                application: "Wait".into(),
+                ..DialplanStep::default()
+            };
+            assert_eq!(Application::from_dialplan_step(&step, 0), None);
         }
     }
 
     #[test]
     fn only_harmless_applications_are_repeated() {
-        let of =
-            |application| Application::from_dialplan_step(application, "help,t", ("in", "s", 3));
+        let of = |application| Application::example(application, "help,t");
         assert_eq!(
-            ["AGI", "System", "Dial", "Goto"].map(of),
+            ["AGI", "System", "Stasis", "Goto"].map(of),
             [None, None, None, None]
         );
         let queue = of("queue").unwrap();
-        assert_eq!((queue.queue(), &*queue.next_step), (Some("help"), "in,s,4"));
-        assert_eq!(&*of("Background").unwrap().data, "in,s,3");
+        assert_eq!((queue.queue(), &*queue.next_step), (Some("help"), "in,5,2"));
+        assert_eq!(&*of("Background").unwrap().data, "in,5,1");
         assert!(queue.is_valid());
+        let (name, data) = ("System".into(), "a\r\nAction: Command".into());
         assert!(
             !Application {
-                name: "System".into(),
+                name,
                 ..queue.clone()
             }
             .is_valid()
         );
-        assert!(
-            !Application {
-                data: "a\r\nAction: Command".into(),
-                ..queue
-            }
-            .is_valid()
+        assert!(!Application { data, ..queue }.is_valid());
+    }
+
+    #[test]
+    fn the_time_in_a_queue_goes_on() {
+        let queue = Application::example("Queue", "help,tb(a,b),,,60,,sub").unwrap();
+        assert_eq!(
+            &*queue.resumed(145, false).unwrap().data,
+            "help,tb(a,b),,,15,,sub"
         );
     }
 }

@@ -10,10 +10,12 @@ use crate::leg::Leg;
 pub struct Cdr {
     /// The call's linkedid, if it is known.
     pub linkedid: Option<Box<str>>,
-    /// The calling number, as the first INVITE had it.
+    /// The caller ID's number, or else the calling number of the first INVITE.
     pub from: Box<str>,
-    /// The called number.
+    /// The extension, or else the called number of the first INVITE.
     pub to: Box<str>,
+    /// The account code.
+    pub account_code: Box<str>,
     /// The Unix time of the answer, in seconds.
     pub answered_at: u64,
     /// Seconds from the answer until the takeover.
@@ -27,7 +29,11 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
         let first = calls
             .entry(leg.linkedid.as_ref().unwrap_or(&leg.call_id))
             .or_insert(leg);
-        if leg.is_caller {
+        if leg
+            .snapshot
+            .as_ref()
+            .map_or(leg.is_caller, |snapshot| snapshot.is_first)
+        {
             *first = leg;
         }
     }
@@ -37,11 +43,16 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
         } else {
             [&leg.local, &leg.remote]
         };
-        let [from, to] = sides.map(|side| user(uri(side)).unwrap_or_default().into());
+        let [from, to] = sides.map(|side| user(uri(side)).unwrap_or_default());
+        let snapshot = leg.snapshot.as_deref();
+        let setting = |name| snapshot.and_then(|snapshot| snapshot.setting(name));
+        let extension = snapshot.map(|snapshot| &*snapshot.extension);
+        let linkedid = snapshot.map(|snapshot| snapshot.linkedid.clone());
         Cdr {
-            linkedid: leg.linkedid.clone(),
-            from,
-            to,
+            linkedid: linkedid.or(leg.linkedid.clone()),
+            from: setting("CALLERID(num)").unwrap_or(from).into(),
+            to: extension.filter(|it| !it.is_empty()).unwrap_or(to).into(),
+            account_code: setting("CHANNEL(accountcode)").unwrap_or_default().into(),
             answered_at: leg.answered_at,
             billsec: now.saturating_sub(leg.answered_at),
         }

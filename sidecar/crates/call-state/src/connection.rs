@@ -17,7 +17,6 @@ use crate::leg::Leg;
 use crate::leg_store::LegStore;
 use crate::message::{Message, StartLine};
 use crate::relay::is_dial_safe;
-use crate::transfer::percent_encode;
 
 /// A transport with connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,8 +78,8 @@ pub(crate) fn supports_replaces(captured: &CapturedMessage) -> bool {
         && options.any(|option| option.eq_ignore_ascii_case("replaces"))
 }
 
-/// The dial string of an INVITE that replaces the leg's dialog at the phone at `address`. The PBX uses its connection to that address if it has one.
-pub(crate) fn replaces_dial_string(leg: &Leg, address: SocketAddr) -> Option<String> {
+/// The dial string of an INVITE to the phone at `address`, and the value of its `Replaces`. The PBX uses its connection to that address if it has one.
+pub(crate) fn replacing_invite(leg: &Leg, address: SocketAddr) -> Option<(String, String)> {
     let transport = leg
         .connection
         .filter(|connection| connection.supports_replaces)?
@@ -90,13 +89,12 @@ pub(crate) fn replaces_dial_string(leg: &Leg, address: SocketAddr) -> Option<Str
     let user = user(&leg.remote_target)
         .map(|user| format!("{user}@"))
         .unwrap_or_default();
-    let dialog = percent_encode(&format!(
+    let dialog = format!(
         "{};to-tag={};from-tag={}",
         leg.call_id, leg.remote_tag, leg.local_tag
-    ));
-    (is_dial_safe(endpoint) && is_dial_safe(&user)).then(|| {
-        format!("PJSIP/{endpoint}/sip:{user}{address};transport={transport}?Replaces={dialog}")
-    })
+    );
+    let dial_string = format!("PJSIP/{endpoint}/sip:{user}{address};transport={transport}");
+    (is_dial_safe(endpoint) && is_dial_safe(&user)).then_some((dial_string, dialog))
 }
 
 /// How far the search for a phone has come.
@@ -143,7 +141,7 @@ impl PhoneSearch {
                 } else {
                     Reachability::Direct(address)
                 };
-            } else if replaces_dial_string(leg, address).is_none() {
+            } else if replacing_invite(leg, address).is_none() {
                 *reachability = Reachability::Unreachable;
             }
         }
@@ -162,7 +160,7 @@ impl PhoneSearch {
             let is_same = leg.endpoint.as_deref() == account
                 && leg.next_hop.ip() == captured.remote.ip()
                 && transport.is_some_and(|new| leg.uses(new));
-            if !is_same || replaces_dial_string(leg, captured.remote).is_none() {
+            if !is_same || replacing_invite(leg, captured.remote).is_none() {
                 continue;
             }
             match (&captured.message.start, captured.is_outgoing) {

@@ -1,18 +1,18 @@
 //! From captured messages to legs: which INVITE or SUBSCRIBE began a dialog, what has changed in it since, when it ended.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::{IpAddr, SocketAddr};
 
 use pbx_core::BootTime;
 
-use crate::address::{entries, next_hop, socket_address, tag, uri, without_tag};
+use crate::address::{entries, host_and_port, next_hop, socket_address, tag, uri, without_tag};
 use crate::connection::{Connection, Transport, supports_replaces};
 use crate::identity::Identity;
 use crate::leg::{CSEQ_STEP, Leg, name};
 use crate::leg_store::LegStore;
 use crate::message::{Message, StartLine};
 use crate::ringing::Ringing;
-use crate::sdp::origin_and_media;
+use crate::sdp::{self, PayloadType};
 
 /// Limit on unanswered initial requests; the oldest is evicted.
 const MAX_PENDING_REQUESTS: usize = 4096;
@@ -44,12 +44,23 @@ struct InitialRequest {
     routes: Vec<Box<str>>,
     /// The Event header of a SUBSCRIBE.
     event: Option<Box<str>>,
-    /// The PBX's session description, if it has one.
-    sdp: Option<(Box<str>, Vec<Box<str>>)>,
+    /// The highest `CSeq` that the PBX has sent, in the early dialog too.
+    sent_cseq: u32,
+    /// The PBX's last session description, if it has one.
+    sdp: Option<SentSdp>,
     /// The identity, if the PBX sent the request.
     identity: Option<Identity>,
     /// Is stored with the first provisional response.
     ringing: Option<Ringing>,
+}
+
+/// What is kept of an SDP that the PBX has sent.
+#[derive(Clone, Debug, Default)]
+struct SentSdp {
+    origin: Box<str>,
+    media: Vec<Box<str>>,
+    payload_types: Vec<PayloadType>,
+    address: Option<IpAddr>,
 }
 
 /// Both sides of a dialog, as a message has them.
@@ -83,6 +94,7 @@ impl DialogTracker {
         now: BootTime,
         store: &mut LegStore,
         captured: &CapturedMessage,
+        local_ips: &BTreeSet<IpAddr>,
         is_active: bool,
     ) -> Option<Leg> {
         let message = &captured.message;
@@ -101,6 +113,7 @@ impl DialogTracker {
         };
         let request_key = name(call_id, tag(from).unwrap_or_default());
         end_ringing(store, message, call_id, (cseq, method));
+        self.on_early_dialog(captured, &sides, cseq);
         match (&message.start, method) {
             (StartLine::Response(..200), "INVITE")
                 if is_active && self.is_pending(&request_key, cseq) =>
@@ -131,7 +144,8 @@ impl DialogTracker {
                 if self.is_pending(&request_key, cseq) =>
             {
                 let invite = self.invites.remove(&request_key);
-                let leg = invite.and_then(|invite| establish_dialog(&invite, captured, &sides))?;
+                let leg = invite
+                    .and_then(|invite| establish_dialog(&invite, captured, &sides, local_ips))?;
                 let is_new = store.get(&leg.name()).is_none();
                 if is_active && is_new && leg.is_within_limits() {
                     store.upsert(leg, true);
@@ -145,6 +159,22 @@ impl DialogTracker {
             _ => return on_in_dialog(store, captured, &sides, (cseq, method)),
         }
         None
+    }
+
+    /// Follows what the PBX sends before the final response: a 183, an UPDATE or a PRACK.
+    fn on_early_dialog(&mut self, captured: &CapturedMessage, sides: &DialogSides, cseq: u32) {
+        if !captured.is_outgoing {
+            return;
+        }
+        for tag in [sides.local, sides.remote].into_iter().filter_map(tag) {
+            if let Some(invite) = self.invites.get_mut(&name(sides.call_id, tag)) {
+                if let StartLine::Request(_) = captured.message.start {
+                    invite.sent_cseq = invite.sent_cseq.max(cseq);
+                }
+                invite.sdp = pbx_sdp(captured).or(invite.sdp.take());
+                invite.identity = sent_identity(captured).or(invite.identity.take());
+            }
+        }
     }
 
     fn is_pending(&self, request_key: &str, cseq: u32) -> bool {
@@ -191,6 +221,7 @@ fn invite(captured: &CapturedMessage, cseq: u32, ringing: Option<Ringing>) -> In
         supports_replaces: supports_replaces(captured),
         is_outgoing: captured.is_outgoing,
         cseq,
+        sent_cseq: if captured.is_outgoing { cseq } else { 0 },
         contact: captured
             .message
             .get("contact")
@@ -212,6 +243,7 @@ fn establish_dialog(
     invite: &InitialRequest,
     captured: &CapturedMessage,
     sides: &DialogSides,
+    local_ips: &BTreeSet<IpAddr>,
 ) -> Option<Leg> {
     let response_contact = captured.message.get("contact").map(uri);
     let request_contact = invite.contact.as_deref();
@@ -224,23 +256,33 @@ fn establish_dialog(
     };
     let target: Box<str> = remote_contact.unwrap_or_else(|| uri(sides.remote)).into();
     // A PBX bound to the wildcard address sends from the route's preferred source address.
-    let local_ip = local_contact
-        .and_then(socket_address)
-        .map_or(captured.local.ip(), |local_ip| local_ip.ip());
-    let (origin, media) = pbx_sdp(captured)
+    let advertised = local_contact.and_then(socket_address);
+    let own = advertised.filter(|address| local_ips.contains(&address.ip()));
+    // HEP names the first UDP transport's port for all of them.
+    let port = own
+        .filter(|_| captured.is_udp)
+        .unwrap_or(captured.local)
+        .port();
+    let sdp = pbx_sdp(captured)
         .or_else(|| invite.sdp.clone())
         .unwrap_or_default();
     let identity = sent_identity(captured).or_else(|| invite.identity.clone());
     let hop = next_hop(&routes, &target, captured.remote).unwrap_or(captured.remote);
     Some(Leg {
-        sdp_origin: origin,
-        sdp_media: media,
+        sdp_origin: sdp.origin,
+        sdp_media: sdp.media,
+        payload_types: sdp.payload_types,
+        external_signaling_address: local_contact
+            .filter(|_| own.is_none())
+            .and_then(host_and_port)
+            .map(Into::into),
+        external_media_address: sdp.address.filter(|ip| !local_ips.contains(ip)),
         identity: Some(identity.unwrap_or_default()),
         local: without_tag(sides.local).into(),
         local_tag: tag(sides.local)?.into(),
         remote: without_tag(sides.remote).into(),
         remote_tag: tag(sides.remote)?.into(),
-        cseq: if invite.is_outgoing { invite.cseq } else { 0 },
+        cseq: invite.sent_cseq,
         is_udp: captured.is_udp,
         connection: Transport::of(&captured.message)
             .filter(|_| !captured.is_udp)
@@ -256,19 +298,22 @@ fn establish_dialog(
         event: invite.event.clone(),
         ..Leg::new(
             sides.call_id,
-            SocketAddr::new(local_ip, captured.local.port()),
+            SocketAddr::new(advertised.unwrap_or(captured.local).ip(), port),
             hop,
         )
     })
 }
 
-/// Origin and media lines of the SDP, if the PBX sent the message.
-fn pbx_sdp(captured: &CapturedMessage) -> Option<(Box<str>, Vec<Box<str>>)> {
-    let body = &captured.message.body;
-    captured
-        .is_outgoing
-        .then(|| origin_and_media(body))
-        .flatten()
+/// The SDP, if the PBX sent the message.
+fn pbx_sdp(captured: &CapturedMessage) -> Option<SentSdp> {
+    let body = Some(&captured.message.body).filter(|_| captured.is_outgoing)?;
+    let (origin, media) = sdp::origin_and_media(body)?;
+    Some(SentSdp {
+        origin,
+        media,
+        payload_types: sdp::payload_types(body),
+        address: sdp::own_address(body),
+    })
 }
 
 fn sent_identity(captured: &CapturedMessage) -> Option<Identity> {
@@ -292,8 +337,9 @@ fn on_in_dialog(
     }
     let is_request = matches!(captured.message.start, StartLine::Request(_));
     let is_final = !matches!(captured.message.start, StartLine::Response(..200));
-    // On a relayed leg, the response still has to be forwarded.
-    let is_over = is_final && (known.relay_dialog.is_none() || !is_request);
+    // On a relayed leg the response still has to be forwarded, and after a challenge the request again.
+    let is_challenge = matches!(captured.message.start, StartLine::Response(401 | 407));
+    let is_over = is_final && (known.relay_dialog.is_none() || !(is_request || is_challenge));
     if method == "BYE" && is_over {
         return store.end(&name);
     }
@@ -322,8 +368,9 @@ fn on_in_dialog(
     {
         (connection.remote, connection.port) = (captured.remote, captured.local.port());
     }
-    if let Some((origin, media)) = pbx_sdp(captured) {
-        (leg.sdp_origin, leg.sdp_media) = (origin, media);
+    if let Some(sdp) = pbx_sdp(captured) {
+        (leg.sdp_origin, leg.sdp_media) = (sdp.origin, sdp.media);
+        leg.payload_types = sdp.payload_types;
     }
     if let Some(identity) = sent_identity(captured) {
         leg.identity = Some(identity);

@@ -7,7 +7,7 @@ use pbx_core::BootTime;
 use crate::application::Application;
 use crate::hep::{self, HepPacket};
 use crate::recovery::BRIDGE_DELAY;
-use crate::{ChannelLocation, ChannelUpdate, RoleState, Step, Tracker};
+use crate::{ChannelUpdate, RoleState, Step, Tracker};
 
 const PBX: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 50)), 5060);
 const PHONE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 21)), 5060);
@@ -89,17 +89,21 @@ fn destinations(
             },
         );
     }
-    let application =
-        Application::from_dialplan_step("Echo", "", ("in", "5", 1)).unwrap_or_default();
+    let application = Application {
+        name: "Echo".into(),
+        ..Application::default()
+    };
     tracker.on_channel_update(
         now,
         "1",
         &ChannelUpdate {
             linkedid: "x".into(),
-            location: ChannelLocation::InApplication("a".into(), Box::new(application)),
+            endpoint: Some("a".into()),
+            application: Some(Box::new(application)),
+            snapshot: None,
         },
     );
-    tracker.on_pbx_ended();
+    tracker.on_pbx_ended(now);
     tracker.on_pbx_started(now);
     for (from, message) in [(PBX, new_invite), (PHONE, new_answer), (PHONE, transfer)] {
         drain(&mut tracker, now);

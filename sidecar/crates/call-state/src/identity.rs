@@ -1,5 +1,5 @@
-//! What a phone was sent about its partner (RFC 3323, RFC 3325). The new PBX does not know what the dialplan had withheld or substituted, so the
-//! [relay](crate::relay) repeats the dead PBX's headers in place of the new one's.
+//! What a phone was sent about its partner (RFC 3323, RFC 3325). The dialplan may have added such headers itself, so the [relay](crate::relay) repeats
+//! the dead PBX's in place of the new one's, until the new PBX names another partner.
 
 use std::collections::BTreeMap;
 

@@ -1,17 +1,19 @@
 //! The dialog state of a leg: enough to send in-dialog requests from another machine.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::address::next_hop;
+use crate::address::{next_hop, uri};
 use crate::application::Application;
 use crate::connection::{Connection, Transport};
 use crate::identity::Identity;
 use crate::message::to_bytes;
 use crate::relay::RelayDialog;
 use crate::ringing::Ringing;
-use crate::sdp;
+use crate::sdp::{self, PayloadType};
+use crate::snapshot::ChannelSnapshot;
 
 /// Added to the `CSeq` to exceed every request of the dead PBX, including those whose HEP packets were lost.
 pub(crate) const CSEQ_STEP: u32 = 1000;
@@ -71,23 +73,35 @@ pub struct Leg {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "media")]
     pub sdp_media: Vec<Box<str>>,
+    /// The dynamic payload types of that SDP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub payload_types: Vec<PayloadType>,
+    /// Host and port of the PBX's Contact, if they are not this machine's: the PBX is behind NAT.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_signaling_address: Option<Box<str>>,
+    /// The address in the PBX's first SDP, if it is not this machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external_media_address: Option<IpAddr>,
     /// The identity that the PBX last sent to the phone. None if the leg came from a node of an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
     /// The Event header of a subscription, such as BLF or MWI. None for the leg of a call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<Box<str>>,
-    /// Asterisk's linkedid, which the legs of a call share; none before they were joined.
+    /// The name of the call, which the legs of a conversation share: the unique ID of its first channel. None before the PBX has reported one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "call")]
     pub linkedid: Option<Box<str>>,
-    /// Asterisk's endpoint, while the leg talks with just one other or is in an application.
+    /// Asterisk's endpoint, while the leg's channel is in a state that can be recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<Box<str>>,
     /// The application that the phone talks to, if it can be repeated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "station")]
     pub application: Option<Box<Application>>,
+    /// What the leg's channel carries. None if the leg came from a node of an older release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<Arc<ChannelSnapshot>>,
     /// The new PBX's dialog with the relay, if the leg was recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "passage")]
@@ -121,6 +135,10 @@ impl Leg {
             local_address,
             sdp_origin: "".into(),
             sdp_media: Vec::new(),
+            payload_types: Vec::new(),
+            external_signaling_address: None,
+            external_media_address: None,
+            snapshot: None,
             identity: None,
             event: None,
             linkedid: None,
@@ -173,12 +191,30 @@ impl Leg {
         }
     }
 
+    /// The Request-URI and the Route headers of a request to the phone. A strict router takes the place of the target (RFC 3261, 12.2.1.1).
+    pub(crate) fn request_route(&self) -> (&str, Vec<Box<str>>) {
+        let is_loose = |route: &str| {
+            let mut names = uri(route)
+                .split(';')
+                .skip(1)
+                .filter_map(|it| it.split('=').next());
+            names.any(|name| name.trim().eq_ignore_ascii_case("lr"))
+        };
+        match self.routes.split_first() {
+            Some((first, rest)) if !is_loose(first) => {
+                let target = format!("<{}>", self.remote_target).into();
+                (uri(first), [rest, &[target]].concat())
+            }
+            _ => (&self.remote_target, self.routes.clone()),
+        }
+    }
+
     /// The leg's unique key. It starts with the Call-ID and a space.
     pub fn name(&self) -> String {
         name(&self.call_id, &self.local_tag)
     }
 
-    /// Whether the leg's strings fit into [`MAX_TEXT_BYTES`].
+    /// Whether the dialog's strings fit into [`MAX_TEXT_BYTES`].
     pub fn is_within_limits(&self) -> bool {
         let fixed = [&self.call_id, &self.local, &self.local_tag, &self.remote];
         let more = [&self.remote_tag, &self.remote_target, &self.sdp_origin].into_iter();
@@ -188,8 +224,19 @@ impl Leg {
             .ringing
             .iter()
             .flat_map(|one| one.invite.iter().chain([&one.teardown_message]));
-        let all = fixed.into_iter().chain(more).chain(lists).chain(ringing);
+        let encodings = self.payload_types.iter().map(|one| &one.encoding);
+        let all = fixed
+            .into_iter()
+            .chain(more)
+            .chain(lists)
+            .chain(ringing)
+            .chain(encodings);
         all.map(|text| text.len()).sum::<usize>() <= MAX_TEXT_BYTES
+    }
+
+    /// The size of the leg's snapshot.
+    pub(crate) fn snapshot_size(&self) -> usize {
+        self.snapshot.as_deref().map_or(0, ChannelSnapshot::size)
     }
 
     /// Advances `CSeq` and SDP version once for each epoch missed before `epoch`, whose PBX may have sent requests that were never replicated. A phone
@@ -225,10 +272,8 @@ impl Leg {
                 ),
             ),
         };
-        let routes = self
-            .routes
-            .iter()
-            .map(|route| format!("Route: {route}\r\n"));
+        let (target, routes) = self.request_route();
+        let routes = routes.iter().map(|route| format!("Route: {route}\r\n"));
         let text = format!(
             "{method} {target} SIP/2.0\r\n\
              Via: {protocol} {source};rport;branch=z9hG4bKpbxha{local_tag}\r\n\
@@ -241,7 +286,6 @@ impl Leg {
             routes = routes.collect::<String>(),
             number = self.cseq.saturating_add(CSEQ_STEP),
             protocol = self.protocol(),
-            target = self.remote_target,
             local = self.local,
             local_tag = self.local_tag,
             remote = self.remote,

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
-use crate::application::{Application, Member};
+use crate::application::Application;
 use crate::cdr::{self, Cdr};
 use crate::connection::Transport;
 use crate::leg::Leg;
+use crate::snapshot::ChannelSnapshot;
 
 /// Limit on tracked legs, for calls and for subscriptions each: 10 MiB of the sidecar's memory.
 pub const MAX_LEGS: usize = 10_000;
@@ -19,6 +20,8 @@ pub const MAX_LEGS: usize = 10_000;
 const MAX_RINGING: usize = 1000;
 /// Legs per batch.
 const BATCH_SIZE: usize = 64;
+/// A batch ends with the leg that brings its snapshots to this size, so that it stays below the stream's limit on a message.
+const BATCH_SNAPSHOT_BYTES: usize = 96 << 10;
 
 /// One message of the active's replication stream.
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -47,60 +50,38 @@ pub struct Batch {
     pub is_complete: bool,
 }
 
-/// A channel's call and location, as reported by the PBX.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A channel's call and state, as reported by the PBX.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelUpdate {
-    /// The ID that all channels of the call share.
+    /// The name of the call, which all channels of a conversation share.
     pub linkedid: Box<str>,
-    /// How the channel is connected.
-    pub location: ChannelLocation,
-}
-
-/// How a channel is joined with others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChannelLocation {
-    /// Bridged with one other channel. Holds this channel's endpoint.
-    Bridged(Box<str>),
-    /// In a conference, a queue of parked calls, or the like.
-    MultiParty,
-    /// Running an application that can be repeated. Holds the channel's endpoint and the application.
-    InApplication(Box<str>, Box<Application>),
-    /// Still in its conference. Holds the member's mute state.
-    Member(Member),
-    /// Neither bridged nor in such an application.
-    InDialplan,
-    /// Bridged, but the bridge's type is unknown.
-    Unknown,
+    /// `None`: the channel cannot be recovered.
+    pub endpoint: Option<Box<str>>,
+    /// The application of a single caller, if it can be repeated.
+    pub application: Option<Box<Application>>,
+    /// `None`: the leg's snapshot stays.
+    pub snapshot: Option<Arc<ChannelSnapshot>>,
 }
 
 impl ChannelUpdate {
+    /// What is known of a leg's channel.
+    fn of(leg: &Leg) -> Self {
+        Self {
+            linkedid: leg.linkedid.clone().unwrap_or_default(),
+            endpoint: leg.endpoint.clone(),
+            application: leg.application.clone(),
+            snapshot: leg.snapshot.clone(),
+        }
+    }
+
     /// Returns whether the leg has changed.
     fn apply(&self, leg: &mut Leg) -> bool {
-        let (endpoint, application) = match &self.location {
-            // The bridge of its conference or its parking lot.
-            ChannelLocation::MultiParty | ChannelLocation::Unknown if leg.application.is_some() => {
-                return false;
-            }
-            ChannelLocation::Member(member) => {
-                let application = leg.application.as_mut();
-                return application.is_some_and(|application| {
-                    application.member.replace(*member) != Some(*member)
-                });
-            }
-            ChannelLocation::Bridged(endpoint) => (Some(endpoint.clone()), None),
-            ChannelLocation::InApplication(endpoint, application) if application.is_valid() => {
-                (Some(endpoint.clone()), Some(application.clone()))
-            }
-            ChannelLocation::InApplication(..)
-            | ChannelLocation::MultiParty
-            | ChannelLocation::InDialplan => (None, None),
-            ChannelLocation::Unknown => (leg.endpoint.clone(), None),
-        };
-        let linkedid = Some(self.linkedid.clone());
-        let is_new = (&linkedid, &endpoint, &application)
-            != (&leg.linkedid, &leg.endpoint, &leg.application);
-        (leg.linkedid, leg.endpoint, leg.application) = (linkedid, endpoint, application);
-        is_new
+        let before = Self::of(leg);
+        leg.linkedid = Some(self.linkedid.clone());
+        leg.endpoint.clone_from(&self.endpoint);
+        leg.application.clone_from(&self.application);
+        leg.snapshot = self.snapshot.clone().or(leg.snapshot.take());
+        before != Self::of(leg)
     }
 }
 
@@ -113,6 +94,24 @@ struct Entry {
     is_listed: bool,
     /// The PBX has listed its channels at least once since this leg appeared.
     was_in_channel_list: bool,
+}
+
+/// What a batch holds so far.
+#[derive(Default)]
+struct BatchSize {
+    legs: usize,
+    snapshot_bytes: usize,
+}
+
+impl BatchSize {
+    fn add(&mut self, leg: Option<&Leg>) {
+        self.legs += 1;
+        self.snapshot_bytes += leg.map_or(0, Leg::snapshot_size);
+    }
+
+    fn is_full(&self) -> bool {
+        self.legs == BATCH_SIZE || self.snapshot_bytes >= BATCH_SNAPSHOT_BYTES
+    }
 }
 
 /// Replication state of one connected peer.
@@ -213,6 +212,11 @@ impl LegStore {
         self.clock = clock;
     }
 
+    /// The Unix time in seconds.
+    pub fn clock(&self) -> u64 {
+        self.clock
+    }
+
     /// The records of the calls of these legs, which end now.
     pub fn cdrs(&self, names: &[Arc<str>]) -> Vec<Cdr> {
         cdr::build_cdrs(names.iter().filter_map(|name| self.get(name)), self.clock)
@@ -263,6 +267,11 @@ impl LegStore {
     /// A leg by its name.
     pub fn get(&self, name: &str) -> Option<&Leg> {
         self.entries.get(name).map(|entry| &entry.leg)
+    }
+
+    /// Whether a leg belongs to this node's running PBX.
+    pub fn is_local(&self, name: &str) -> bool {
+        self.entries.get(name).is_some_and(|entry| entry.is_local)
     }
 
     /// Inserts or updates a leg. `is_local`: the leg belongs to this node's PBX.
@@ -334,24 +343,25 @@ impl LegStore {
     }
 
     fn store_early_update(&mut self, call_id: &str, update: &ChannelUpdate) {
-        match update.location {
-            ChannelLocation::Bridged(_) | ChannelLocation::InApplication(..)
-                if self.early_updates.len() < MAX_LEGS =>
-            {
-                drop(self.early_updates.insert(call_id.into(), update.clone()));
-            }
-            ChannelLocation::Member(member) => {
-                if let Some(ChannelLocation::InApplication(_, application)) = self
-                    .early_updates
-                    .get_mut(call_id)
-                    .map(|early_updates| &mut early_updates.location)
-                {
-                    application.member = Some(member);
-                }
-            }
-            ChannelLocation::MultiParty | ChannelLocation::Unknown => {}
-            _ => drop(self.early_updates.remove(call_id)),
+        if update.endpoint.is_none() {
+            self.early_updates.remove(call_id);
+        } else if self.early_updates.len() < MAX_LEGS {
+            self.early_updates.insert(call_id.into(), update.clone());
         }
+    }
+
+    /// What is known of the channel with this Call-ID.
+    pub fn channel(&self, call_id: &str) -> Option<ChannelUpdate> {
+        let begin = format!("{call_id} ");
+        let from = (Bound::Included(&*begin), Bound::Unbounded);
+        let found = self.entries.range::<str, _>(from);
+        let mut found = found.take_while(|(name, _)| name.starts_with(&begin));
+        found.find_map(|(_, entry)| {
+            entry
+                .leg
+                .is_answered()
+                .then(|| ChannelUpdate::of(&entry.leg))
+        })
     }
 
     /// Ends the legs missing from the PBX's channel list. A leg that appeared since the previous list is spared, as it may be newer than this list.
@@ -461,6 +471,8 @@ impl LegStore {
             return false;
         };
         (entry.leg.is_lost, entry.leg.relay_dialog) = (true, None);
+        // Its end is in `queue_log` now, and its variables are of no more use.
+        entry.leg.snapshot = None;
         let is_udp = entry.leg.is_udp;
         self.enqueue(name);
         is_udp
@@ -540,12 +552,14 @@ impl LegStore {
             begins_list: std::mem::take(&mut peer.begins_list),
             ..Batch::default()
         };
-        for _ in 0..BATCH_SIZE {
-            let Some(name) = peer.pending.pop_first() else {
-                break;
-            };
-            match self.entries.get(&name) {
-                Some(entry) => batch.legs.push(entry.leg.clone()),
+        let mut size = BatchSize::default();
+        while !size.is_full()
+            && let Some(name) = peer.pending.pop_first()
+        {
+            let leg = self.entries.get(&name).map(|entry| &entry.leg);
+            size.add(leg);
+            match leg {
+                Some(leg) => batch.legs.push(leg.clone()),
                 None => batch.ended.push((*name).into()),
             }
         }
@@ -555,15 +569,21 @@ impl LegStore {
 
     /// All legs, in batches, for an active whose sidecar has restarted and lost them.
     pub fn batches(&self, epoch: u64) -> Vec<Batch> {
-        let legs: Vec<&Leg> = self.entries.values().map(|entry| &entry.leg).collect();
-        let mut batches: Vec<Batch> = legs
-            .chunks(BATCH_SIZE)
-            .map(|legs| Batch {
-                epoch,
-                legs: legs.iter().map(|leg| (*leg).clone()).collect(),
-                ..Batch::default()
-            })
-            .collect();
+        let (mut legs, mut batches) = (self.entries.values().peekable(), Vec::new());
+        while legs.peek().is_some() {
+            let (mut batch, mut size) = (
+                Batch {
+                    epoch,
+                    ..Batch::default()
+                },
+                BatchSize::default(),
+            );
+            while let Some(entry) = legs.next_if(|_| !size.is_full()) {
+                size.add(Some(&entry.leg));
+                batch.legs.push(entry.leg.clone());
+            }
+            batches.push(batch);
+        }
         batches.push(Batch {
             epoch,
             is_complete: true,

@@ -10,7 +10,8 @@
 //! - Tracking: [`leg`] (the state of one), [`hep`], [`message`] and [`address`] (parsers), [`dialog_tracker`] (from messages to legs), [`leg_store`]
 //!   (all legs, and what each peer still needs), [`tracker`] (the state machine that joins these).
 //! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records).
-//! - Recovering them: [`recovery`] (which, and when), [`relay`] (between old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
+//! - Recovering them: [`recovery`] (which, and when), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
+//!   old and new dialogs), [`application`] and [`arguments`] (queues, conferences, menus), [`sdp`],
 //!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets).
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
 //!
@@ -18,6 +19,7 @@
 
 pub mod address;
 pub mod application;
+pub mod arguments;
 pub mod cdr;
 pub mod connection;
 pub mod dialog_tracker;
@@ -28,16 +30,18 @@ pub mod leg;
 pub mod leg_store;
 pub mod message;
 pub mod recovery;
+pub mod redial;
 pub mod refusals;
 pub mod relay;
 pub mod ringing;
 #[cfg(test)]
 mod sample_tests;
 pub mod sdp;
+pub mod snapshot;
 pub mod teardown;
 pub mod tracker;
 pub mod transfer;
 
 pub use leg::Leg;
-pub use leg_store::{ChannelLocation, ChannelUpdate};
+pub use leg_store::ChannelUpdate;
 pub use tracker::{RoleState, Step, Tracker};

@@ -112,11 +112,9 @@ impl Message {
     /// A minimal response to this request, such as `481 Call/Transaction Does Not Exist`.
     #[must_use]
     pub fn response(&self, status: u16, reason: &str) -> Self {
-        Self {
-            start: StartLine::Response(status),
-            line: format!("SIP/2.0 {status} {reason}").into(),
-            ..self.with_only(&["via", "from", "to", "call-id", "cseq"])
-        }
+        let mut response = self.with_only(&["via", "from", "to", "call-id", "cseq"]);
+        response.set_response(status, reason);
+        response
     }
 
     /// A copy with these headers alone, and no body.
@@ -143,6 +141,12 @@ impl Message {
     pub fn set_request(&mut self, method: &str, uri: &str) {
         self.start = StartLine::Request(method.into());
         self.line = format!("{method} {uri} SIP/2.0").into();
+    }
+
+    /// Replaces the start line with a status line.
+    pub fn set_response(&mut self, status: u16, reason: &str) {
+        self.start = StartLine::Response(status);
+        self.line = format!("SIP/2.0 {status} {reason}").into();
     }
 
     /// Sets the first header called `name`, adding it if missing.

@@ -8,6 +8,7 @@
 //! The new dialog's state is kept in the leg ([`RelayDialog`]), so that a restarted sidecar gets it back with the leg.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,16 @@ use crate::transfer::percent_encode;
 
 /// Where the relay listens, on the address that phones know.
 pub const RELAY_PORT: u16 = 15061;
+/// The user in a Request-URI that names no phone. The fence turns such a request to the relay, wherever the PBX sends it.
+pub const RELAY_USER: &str = "pbxha-relay";
+/// The reason phrase of the sidecar's 481. The fence holds back only those with the PBX's, which begins with `Call`.
+pub const UNKNOWN_DIALOG: &str = "Unknown Call or Transaction";
+/// A datagram to the relay's port on loopback that has the fence hold back the PBX's 481 responses.
+pub const HOLD_481_REQUEST: [u8; 8] = *b"pbxh-481";
+/// How long the fence does so. Longer than the takeover of a thousand calls, and shorter than the 32 s for which a phone retransmits.
+pub const HOLD_481_TIME: Duration = Duration::from_secs(20);
+/// The branch of the relay's own UPDATE begins with this.
+const OWN_BRANCH: &str = "pbxha-update";
 /// Suffix of a request's branch, so that branches differ on the two sides of the relay.
 const TO_PHONE: &str = "r";
 const TO_PBX: &str = "p";
@@ -64,6 +75,12 @@ pub struct RelayDialog {
     /// Number of media lines in the PBX's last SDP.
     #[serde(rename = "media")]
     pub media_count: usize,
+    /// The identity that the PBX sent last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity: Option<Identity>,
+    /// The phone is offered other payload types than the PBX has named, and the PBX does not know them yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_renumbered: bool,
 }
 
 impl RelayDialog {
@@ -81,6 +98,12 @@ impl RelayDialog {
             cseq_offset: leg.cseq.saturating_add(CSEQ_STEP).wrapping_sub(number),
             sdp_version: sdp::version(&message.body).unwrap_or_default(),
             media_count: sdp::media(&message.body),
+            identity: Identity::of(message),
+            // The answer of ICE or DTLS is no valid offer.
+            is_renumbered: sdp::renumber(&message.body, &leg.payload_types).is_some()
+                && !["a=ice-ufrag:", "a=fingerprint:"]
+                    .iter()
+                    .any(|line| message.body.contains(line)),
         })
     }
 
@@ -93,42 +116,55 @@ impl RelayDialog {
         format!("{TO_PHONE}{}", self.cseq_offset)
     }
 
-    /// Records the version and media count of the PBX's SDP; returns whether `body` is an SDP.
-    pub fn on_sdp(&mut self, body: &str) -> bool {
-        let version = sdp::version(body);
+    /// Records the SDP's version and media count, and the identity, of a message from the PBX; returns whether it has any of them.
+    pub fn on_pbx_message(&mut self, message: &Message) -> bool {
+        let (version, identity) = (sdp::version(&message.body), Identity::of(message));
+        let has_any = version.is_some() || identity.is_some();
         if let Some(version) = version {
             self.sdp_version = version.wrapping_add(1);
-            self.media_count = sdp::media(body);
+            self.media_count = sdp::media(&message.body);
         }
-        version.is_some()
+        self.identity = identity.or(self.identity.take());
+        has_any
     }
 }
 
-/// The token in the first Route of the PBX's INVITE: the tag that the dead PBX had in the old dialog.
+/// The token in the relay's Route of the PBX's INVITE: the tag that the dead PBX had in the old dialog. An `outbound_proxy` comes before it.
 pub fn route_token(message: &Message) -> Option<&str> {
-    let route = entries(message.all("route")).next().map(uri)?;
+    let route = entries(message.all("route")).last().map(uri)?;
     route.split_once(':')?.1.split('@').next()
 }
 
-/// The dial string that routes the PBX's INVITE through the relay. It names the phone's own address, which trunks use in digest authentication. None if a
-/// name or address contains a character that is special to the PBX.
-pub fn relay_dial_string(leg: &Leg, relay: SocketAddr) -> Option<String> {
+/// Whether a response from the PBX accepts the relay's own UPDATE.
+pub fn accepts_own_update(message: &Message) -> bool {
+    matches!(message.start, StartLine::Response(..300))
+        && branch(message).is_some_and(|branch| branch.starts_with(OWN_BRANCH))
+}
+
+/// The dial string that routes the PBX's INVITE for `target` through the relay. None if a name or address contains a character that is special
+/// to the PBX.
+pub fn relay_dial_string(leg: &Leg, target: &str, relay: SocketAddr) -> Option<String> {
     let endpoint = leg.endpoint.as_deref()?;
-    let is_safe =
-        is_dial_safe(endpoint) && is_dial_safe(&leg.remote_target) && is_dial_safe(&leg.local_tag);
-    is_safe.then_some(())?;
     let (route_token, transport) = (&leg.local_tag, percent_encode(transport(leg)));
+    [endpoint, target, route_token]
+        .into_iter()
+        .all(is_dial_safe)
+        .then_some(())?;
     let relay = relay.to_string().replace('[', "%5B").replace(']', "%5D");
     Some(format!(
-        "PJSIP/{endpoint}/{}?Route=%3Csip:{route_token}%40{relay}{transport}%3Blr%3E",
-        leg.remote_target
+        "PJSIP/{endpoint}/{target}?Route=%3Csip:{route_token}%40{relay}{transport}%3Blr%3E"
     ))
+}
+
+/// A target in place of the phone's own, which the relay puts back. Only the URI in a digest's response still shows it.
+pub fn placeholder_target(leg: &Leg) -> String {
+    format!("sip:{RELAY_USER}@{}{}", leg.next_hop, transport(leg))
 }
 
 /// Whether a text has no character that is special in a dial string.
 pub fn is_dial_safe(text: &str) -> bool {
     text.bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"@:.;=_-+*~[]".contains(&byte))
+        .all(|byte| byte.is_ascii_alphanumeric() || b"@:.;=_-+*~[]%".contains(&byte))
 }
 
 /// The parameter of the relay's URI. The PBX uses the phone's transport too, since an endpoint may allow no other.
@@ -147,6 +183,8 @@ pub struct RelayedLeg<'a> {
     pub relay: SocketAddr,
     /// Where requests to the phone come from.
     pub source: SocketAddr,
+    /// The relay is at an address that the dead PBX had, so NAT leads to it as before.
+    pub is_at_vip: bool,
 }
 
 impl RelayedLeg<'_> {
@@ -157,6 +195,63 @@ impl RelayedLeg<'_> {
             self.relay,
             transport(self.leg)
         )
+    }
+
+    /// Where the phone reaches the relay. Over UDP that is the PBX's own port, whose messages are captured.
+    fn address_for_phone(&self) -> String {
+        let external = self.leg.external_signaling_address.as_deref();
+        match external.filter(|_| self.is_at_vip) {
+            None => self.source.to_string(),
+            Some(external) if self.leg.is_udp => external.to_owned(),
+            Some(external) => {
+                let host = external
+                    .rsplit_once(':')
+                    .filter(|(_, port)| !port.ends_with(']'));
+                format!("{}:{RELAY_PORT}", host.map_or(external, |(host, _)| host))
+            }
+        }
+    }
+
+    /// Offers the PBX what the phone has answered in `response`, as the PBX gets it. The PBX takes the payload types that it
+    /// receives from an offer, and never from an answer (`set_caps` in `res_pjsip_sdp_rtp.c`).
+    pub fn build_update(&self, response: &OutgoingMessage) -> OutgoingMessage {
+        let mut message = response
+            .message
+            .with_only(&["call-id", "contact", "content-type"]);
+        message.set_request("UPDATE", &self.relay_dialog.contact);
+        let (protocol, tag) = (self.leg.protocol(), &self.leg.local_tag);
+        message.prepend(
+            "via",
+            format!(
+                "{protocol} {};branch={MAGIC_COOKIE}{OWN_BRANCH}{tag}",
+                self.relay
+            ),
+        );
+        message.set("from", self.phone_in_relay_dialog());
+        message.set("to", self.relay_dialog.from.clone());
+        // Below the phone's own requests.
+        message.set("cseq", "0 UPDATE");
+        message.set("max-forwards", "70");
+        // Without this header the session timer would end. The refresher stays, and the roles are swapped (RFC 4028, 7.4).
+        if let Some(timer) = response
+            .message
+            .get("session-expires")
+            .or(response.message.get("x"))
+        {
+            let timer = timer.to_ascii_lowercase();
+            let (old, new) = if timer.contains("uac") {
+                ("uac", "uas")
+            } else {
+                ("uas", "uac")
+            };
+            message.set("session-expires", timer.replace(old, new));
+            message.set("supported", "timer");
+        }
+        message.body.clone_from(&response.message.body);
+        OutgoingMessage {
+            message,
+            ..*response
+        }
     }
 
     /// Translates a message from the PBX into the phone's dialog.
@@ -189,7 +284,6 @@ impl RelayedLeg<'_> {
     /// The ACK for a final response that the PBX does not get (RFC 3261, 17.1.1.3 and 13.2.2.4).
     pub fn build_ack(&self, response: &Message) -> Option<OutgoingMessage> {
         let mut message = response.with_only(&["from", "to", "call-id"]);
-        message.set_request("ACK", &self.leg.remote_target);
         message.set("cseq", format!("{} ACK", response.cseq()?.0));
         message.set("max-forwards", "70");
         // The ACK of a success is a transaction of its own.
@@ -198,7 +292,7 @@ impl RelayedLeg<'_> {
         } else {
             ""
         };
-        self.route_to_phone(&mut message, &(branch(response)? + suffix));
+        self.route_to_phone(&mut message, "ACK", &(branch(response)? + suffix));
         Some(OutgoingMessage {
             from: self.source,
             to: self.leg.destination()?,
@@ -215,12 +309,15 @@ impl RelayedLeg<'_> {
         mut message: Message,
     ) -> Option<OutgoingMessage> {
         let mut to = self.relay_dialog.pbx;
-        // An identity that a trunk asserts would replace the presentation that the dialplan had set.
-        if self
-            .leg
-            .application
-            .as_deref()
-            .is_some_and(Application::is_withheld)
+        // An identity that a trunk asserts would replace the caller ID and the presentation that the dialplan had set.
+        let is_restored =
+            self.leg.snapshot.is_some() && matches!(message.start, StartLine::Response(_));
+        if is_restored
+            || self
+                .leg
+                .application
+                .as_deref()
+                .is_some_and(Application::is_withheld)
         {
             Identity::default().write(&mut message);
         }
@@ -251,7 +348,13 @@ impl RelayedLeg<'_> {
         let method = method.to_owned();
         let branch = branch(message)? + &self.relay_dialog.branch_suffix();
         let leg = &self.leg;
-        message.set_request(&method, &leg.remote_target);
+        let is_first_offer = message.get("to").is_some_and(|to| tag(to).is_none());
+        if is_first_offer
+            && self.relay_dialog.is_renumbered
+            && let Some(body) = sdp::renumber(&message.body, &leg.payload_types)
+        {
+            message.body = body.into();
+        }
         message.set("from", format!("{};tag={}", leg.local, leg.local_tag));
         message.set("to", format!("{};tag={}", leg.remote, leg.remote_tag));
         message.set("call-id", leg.call_id.clone());
@@ -261,16 +364,18 @@ impl RelayedLeg<'_> {
         }
         message.remove("route");
         message.remove("record-route");
-        self.route_to_phone(message, &branch);
+        self.route_to_phone(message, &method, &branch);
         self.rewrite_for_phone(message);
         Some(())
     }
 
-    fn route_to_phone(&self, message: &mut Message, branch: &str) {
-        for route in self.leg.routes.iter().rev() {
-            message.prepend("route", route.clone());
+    fn route_to_phone(&self, message: &mut Message, method: &str, branch: &str) {
+        let (target, routes) = self.leg.request_route();
+        message.set_request(method, target);
+        for route in routes.into_iter().rev() {
+            message.prepend("route", route);
         }
-        let (protocol, source) = (self.leg.protocol(), self.source);
+        let (protocol, source) = (self.leg.protocol(), self.address_for_phone());
         let via = format!("{protocol} {source};rport;branch={MAGIC_COOKIE}{branch}");
         message.prepend("via", via);
     }
@@ -365,6 +470,9 @@ impl RelayedLeg<'_> {
         };
         let ip = value("received")?.trim_matches(['[', ']']).parse().ok()?;
         let to = SocketAddr::new(ip, value("rport")?.parse().ok()?);
+        if message.start == StartLine::Response(481) {
+            message.set_response(481, UNKNOWN_DIALOG);
+        }
         let leg = &self.leg;
         message.set("from", format!("{};tag={}", leg.remote, leg.remote_tag));
         message.set("to", format!("{};tag={}", leg.local, leg.local_tag));
@@ -373,14 +481,30 @@ impl RelayedLeg<'_> {
         Some(to)
     }
 
-    /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines. The partner's identity stays too.
+    /// Rewrites the SDP so that the phone sees one session: same origin, growing version, and no fewer media lines. The partner's identity stays until it changes.
     fn rewrite_for_phone(&self, message: &mut Message) {
         let has_identity = matches!(message.cseq(), Some((_, "INVITE" | "UPDATE")));
-        let identity = self.leg.identity.clone().filter(|_| has_identity);
-        identity.unwrap_or_default().write(message);
+        // Without a snapshot the new PBX does not know what the dialplan had withheld.
+        let is_new = |new: &Identity| {
+            self.leg.snapshot.is_some() && self.relay_dialog.identity.as_ref() != Some(new)
+        };
+        let identity = Identity::of(message)
+            .filter(is_new)
+            .or(self.leg.identity.clone());
+        identity
+            .filter(|_| has_identity)
+            .unwrap_or_default()
+            .write(message);
         if message.get("contact").is_some() {
-            let contact = format!("<{}>", self.relay_uri());
-            message.set("contact", contact);
+            let (tag, address) = (&self.leg.local_tag, self.address_for_phone());
+            message.set(
+                "contact",
+                format!("<sip:{tag}@{address}{}>", transport(self.leg)),
+            );
+        }
+        if let Some(external) = self.leg.external_media_address.filter(|_| self.is_at_vip) {
+            let own = [self.relay.ip(), self.relay_dialog.pbx.ip()];
+            message.body = sdp::replace_address(&message.body, &own, external).into();
         }
         let (origin, media) = (&self.leg.sdp_origin, &self.leg.sdp_media);
         if let Some(body) =

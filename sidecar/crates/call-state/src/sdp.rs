@@ -1,4 +1,108 @@
-//! Origin, version and media lines of an SDP (RFC 8866). Keys of encrypted media are in other lines, which are forwarded and never stored.
+//! Origin, version, media lines and payload types of an SDP (RFC 8866). Keys of encrypted media are in other lines, which are forwarded and never stored.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+/// Lower numbers have a fixed meaning (RFC 3551, 6).
+const FIRST_DYNAMIC: u8 = 35;
+/// Attributes whose value begins with a payload type.
+const FORMAT_ATTRIBUTES: [&str; 3] = ["a=rtpmap:", "a=fmtp:", "a=rtcp-fb:"];
+
+/// A dynamic payload type.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PayloadType {
+    /// The index of its media line.
+    pub media: usize,
+    /// Its number.
+    pub number: u8,
+    /// Name and clock rate, in lower case: `opus/48000`.
+    pub encoding: Box<str>,
+}
+
+/// Each line with the index of its media section; `None` before the first.
+fn sections(body: &str) -> impl Iterator<Item = (Option<usize>, &str)> {
+    body.lines().scan(0_usize, |count, line| {
+        *count += usize::from(line.starts_with("m="));
+        Some((count.checked_sub(1), line))
+    })
+}
+
+/// The dynamic payload types of an SDP.
+pub fn payload_types(body: &str) -> Vec<PayloadType> {
+    let found = sections(body).filter_map(|(media, line)| {
+        let (number, encoding) = line.strip_prefix("a=rtpmap:")?.split_once(' ')?;
+        let encoding: Vec<&str> = encoding.trim().split('/').take(2).collect();
+        Some(PayloadType {
+            media: media?,
+            number: number.parse().ok().filter(|it| *it >= FIRST_DYNAMIC)?,
+            encoding: encoding.join("/").to_ascii_lowercase().into(),
+        })
+    });
+    found.collect()
+}
+
+/// The offer with the numbers in `known`, and without other dynamic payload types, whose numbers the phone may have used (RFC 3264, 8.3.2). `None` if
+/// no number differs, or if a media line would be left without a format.
+pub fn renumber(body: &str, known: &[PayloadType]) -> Option<String> {
+    let offered = payload_types(body);
+    let old_number = |new: &PayloadType| {
+        let is_same = |old: &&PayloadType| (old.media, &old.encoding) == (new.media, &new.encoding);
+        let is_first = offered.iter().find(is_same) == Some(new);
+        known
+            .iter()
+            .find(is_same)
+            .filter(|_| is_first)
+            .map(|old| old.number)
+    };
+    let differs = |new: &PayloadType| old_number(new).is_some_and(|old| old != new.number);
+    offered.iter().any(differs).then_some(())?;
+    let translate = |media: Option<usize>, format: &str| {
+        let mut found = offered.iter();
+        match found.find(|it| Some(it.media) == media && format.parse() == Ok(it.number)) {
+            Some(dynamic) => old_number(dynamic).map(|number| number.to_string()),
+            None => Some(format.to_owned()),
+        }
+    };
+    let mut text = String::new();
+    for (media, line) in sections(body) {
+        let attribute = FORMAT_ATTRIBUTES.iter().find_map(|name| {
+            let (format, rest) = line.strip_prefix(name)?.split_once(' ')?;
+            Some(translate(media, format).map(|format| format!("{name}{format} {rest}")))
+        });
+        let line = if line.starts_with("m=") {
+            let mut words = line.split(' ');
+            let mut kept: Vec<String> = words.by_ref().take(3).map(Into::into).collect();
+            kept.extend(words.filter_map(|format| translate(media, format)));
+            Some((kept.len() > 3).then(|| kept.join(" "))?)
+        } else {
+            attribute.unwrap_or_else(|| Some(line.to_owned()))
+        };
+        text.extend(line.map(|line| line + "\r\n"));
+    }
+    Some(text)
+}
+
+/// The address of the SDP's origin, if its media go there too.
+pub fn own_address(body: &str) -> Option<IpAddr> {
+    let address = |name| {
+        body.lines()
+            .find_map(|line| line.strip_prefix(name))?
+            .rsplit(' ')
+            .next()
+    };
+    address("c=")
+        .filter(|it| address("o=") == Some(it))?
+        .parse()
+        .ok()
+}
+
+/// Has media go to `external` that would go to one of the addresses `own`.
+pub fn replace_address(body: &str, own: &[IpAddr], external: IpAddr) -> String {
+    let line = |ip: &IpAddr| format!("c=IN IP{} {ip}\r\n", if ip.is_ipv4() { 4 } else { 6 });
+    let replace = |body: String, ip| body.replace(&line(ip), &line(&external));
+    own.iter().fold(body.to_owned(), replace)
+}
 
 /// The origin of an SDP, and its media lines without ports: `audio RTP/AVP 0 8`.
 pub fn origin_and_media(body: &str) -> Option<(Box<str>, Vec<Box<str>>)> {
@@ -105,6 +209,17 @@ mod tests {
         let offer = continue_session(NEW, &origin, &media, 40).unwrap();
         assert_eq!(offer.matches("m=video 0 ").count(), 9, "{offer}");
         assert_eq!(super::media(&truncate_media(&offer, 1)), 1);
+    }
+
+    #[test]
+    fn an_offer_gets_the_payload_types_that_the_phone_knows() {
+        let old = "m=audio 1 RTP/AVP 96 101\r\na=rtpmap:96 opus/48000/2\r\na=rtpmap:101 telephone-event/48000\r\n";
+        let new = "m=audio 2 RTP/AVP 107 8 101 102\r\na=rtpmap:107 OPUS/48000/2\r\na=fmtp:107 x\r\na=rtpmap:8 PCMA/8000\r\n\
+                   a=rtpmap:101 telephone-event/8000\r\na=fmtp:101 0-16\r\na=rtpmap:102 telephone-event/48000\r\n";
+        let expected = "m=audio 2 RTP/AVP 96 8 101\r\na=rtpmap:96 OPUS/48000/2\r\na=fmtp:96 x\r\na=rtpmap:8 PCMA/8000\r\n\
+                        a=rtpmap:101 telephone-event/48000\r\n";
+        assert_eq!(renumber(new, &payload_types(old)).unwrap(), expected);
+        assert_eq!(renumber(new, &payload_types(new)), None);
     }
 
     #[test]

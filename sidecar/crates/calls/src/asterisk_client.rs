@@ -1,45 +1,49 @@
-//! Follows channels by AMI, to learn which legs form a call and which ended without a HEP packet.
+//! The AMI sessions of one Asterisk process: feeds [`Channels`] with events and answers, and carries out the tracker's requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
-use pbx_call_state::application::PRESENTATION;
+use pbx_asterisk::config::Dialplan;
+use pbx_call_state::ChannelUpdate;
 use pbx_call_state::cdr::Cdr;
-use pbx_call_state::recovery::{Redial, Unrecoverable};
-use pbx_call_state::{ChannelLocation, ChannelUpdate};
-use pbx_support::clock::now;
-use tokio::sync::{mpsc, watch};
+use pbx_call_state::redial::{Redial, Unrecoverable};
+use pbx_call_state::snapshot::QueueLogEntry;
+use pbx_crds::calls::CallsSpec;
+use pbx_support::clock::unix_time;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::cdr_writer;
-use super::channel_state::{self, ChannelStates};
-use super::conferences::Conferences;
-use super::originate::Originator;
+use super::channels::{self, Channels, Effect, Question};
+use super::conferences::{Conferences, list};
+use super::originate::{self, Originator};
+use super::{cdr_writer, dialplan};
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
-/// Capacity of the event queue. The next channel list makes up for an overflow.
-const EVENT_QUEUE_CAPACITY: usize = 4096;
+/// Capacity of the event queue. After an overflow the channels are listed, and their snapshots count as incomplete.
+const EVENT_QUEUE_CAPACITY: usize = 16_384;
 /// Events handled together. A redial waits for them.
-const EVENT_BATCH_SIZE: usize = 64;
+const EVENT_BATCH_SIZE: usize = 1024;
+/// Channels that Asterisk is asked about at once.
+const QUESTION_BATCH_SIZE: usize = 64;
+/// An active checks this often whether a reload has removed the sidecar's dialplan, which its recovered calls need at their end.
+const DIALPLAN_INTERVAL: Duration = Duration::from_secs(1);
 /// An active lists its channels this often: HEP packets are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A result or event from Asterisk.
 pub enum AsteriskEvent {
-    /// The leg with this Call-ID belongs to a call.
-    ChannelUpdate {
-        /// The leg's SIP Call-ID.
-        call_id: Box<str>,
-        /// The call, and how the leg's channel is connected.
-        update: ChannelUpdate,
-    },
+    /// The state of channels, by the SIP Call-IDs of their legs.
+    ChannelUpdates(Vec<(Box<str>, ChannelUpdate)>),
+    /// Asks what the leg with this Call-ID tells of its channel.
+    ChannelWanted(Box<str>, oneshot::Sender<Option<ChannelUpdate>>),
     /// The Call-IDs of all channels that there are.
     ChannelList(BTreeSet<Box<str>>),
     /// This many events or list entries had a line break in a value.
@@ -55,8 +59,10 @@ pub enum AsteriskEvent {
 pub enum AsteriskRequest {
     /// To take a call over.
     Dial(Box<Redial>),
-    /// To write the records of a dead Asterisk.
+    /// To write the records of a dead Asterisk, whose calls are all recovered or given up.
     WriteCdrs(Vec<Cdr>),
+    /// To write the ends of its lost queue calls.
+    WriteQueueLog(Vec<QueueLogEntry>),
     /// To flush all pending events.
     Flush,
 }
@@ -64,7 +70,7 @@ pub enum AsteriskRequest {
 /// Follows one Asterisk process and places its redials, until the future is dropped.
 pub async fn listen(
     configured: &BuiltConfig,
-    recovers: bool,
+    settings: CallsSpec,
     is_active: watch::Receiver<bool>,
     event_tx: mpsc::Sender<AsteriskEvent>,
     requests: mpsc::Receiver<AsteriskRequest>,
@@ -74,15 +80,18 @@ pub async fn listen(
         is_active,
         event_tx,
         requests,
-        recovers,
-        channel_states: ChannelStates::default(),
+        channels: Channels::new(settings.clone()),
+        settings,
         conferences: Conferences::new(),
-        call_ids: BTreeMap::new(),
+        originator: Originator::default(),
+        dialplan: None,
+        has_recovered_calls: false,
         cdrs: Vec::new(),
     };
     loop {
         let Err(error) = client.session().await;
         tracing::debug!(reason = error.reason(), "AMI connection for calls closed");
+        client.channels.on_gap();
         sleep(RECONNECT_DELAY).await;
     }
 }
@@ -92,65 +101,94 @@ struct AsteriskClient<'a> {
     is_active: watch::Receiver<bool>,
     event_tx: mpsc::Sender<AsteriskEvent>,
     requests: mpsc::Receiver<AsteriskRequest>,
-    /// Calls are taken over, so each step of the dialplan counts.
-    recovers: bool,
-    channel_states: ChannelStates,
+    settings: CallsSpec,
+    channels: Channels,
     conferences: Conferences,
+    originator: Originator,
+    /// The snapshot of the configuration that Asterisk reads, and the hash of its dialplan.
+    dialplan: Option<(PathBuf, Box<str>)>,
+    has_recovered_calls: bool,
     /// CDRs that are not written yet.
     cdrs: Vec<Cdr>,
-    /// SIP Call-IDs by channel.
-    call_ids: BTreeMap<Box<str>, Box<str>>,
 }
 
 impl AsteriskClient<'_> {
     async fn session(&mut self) -> Result<Infallible, AmiError> {
         // A standby connects too, though it has no calls, so that a takeover does not wait for the login.
-        let wanted = channel_state::events(self.recovers);
+        let recovers = self.settings.recover;
         let (feed, mut events) = self
             .configured
-            .subscribe(AMI_TIMEOUT, wanted, EVENT_QUEUE_CAPACITY)
+            .subscribe(
+                AMI_TIMEOUT,
+                channels::events(recovers),
+                EVENT_QUEUE_CAPACITY,
+            )
             .await?;
         let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
-        let classes = if self.recovers {
-            "call,dialplan"
+        let classes = if recovers {
+            "call,dialplan,agent"
         } else {
             "call"
         };
         feed.action("Events", &[("EventMask", classes)]).await?;
-        let mut originator = Originator::default();
-        let (mut list_at, mut cdr_at) = (Instant::now(), Instant::now());
+        if recovers {
+            let filter = [
+                ("Operation", "Add"),
+                ("Filter", channels::IGNORED_VARIABLES),
+            ];
+            feed.action("Filter", &filter).await?;
+            self.keep_dialplan(&ami).await?;
+        }
+        // Before any event: a restarted sidecar first takes its channels' state from the legs.
+        self.list(&ami).await?;
+        let (mut list_at, mut cdr_at, mut dialplan_at) = (
+            Instant::now() + LIST_INTERVAL,
+            Instant::now(),
+            Instant::now(),
+        );
         loop {
             tokio::select! {
                 // Redials come first: callers are waiting.
                 biased;
                 Some(request) = self.requests.recv() => match request {
-                    AsteriskRequest::Dial(redial) => if originator.has_outbound_proxy(&ami, &redial).await? {
-                        self.emit(AsteriskEvent::Unrecoverable(redial.leg, Unrecoverable::OutboundProxy)).await;
-                    } else {
-                        originator.originate(&ami, &redial).await?;
-                    },
+                    AsteriskRequest::Dial(redial) => self.dial(&ami, *redial).await?,
                     AsteriskRequest::WriteCdrs(more) => {
                         self.cdrs.extend(more);
                         cdr_at = Instant::now() + cdr_writer::FIRST_WRITE_DELAY;
                     }
+                    AsteriskRequest::WriteQueueLog(entries) => for entry in &entries {
+                        cdr_writer::write_queue_log(&ami, entry).await?;
+                    },
                     AsteriskRequest::Flush => {
                         // Asterisk sends the events that wait before it answers.
                         feed.action("Ping", &[]).await?;
                         while let Ok(event) = events.try_recv() {
-                            self.on_events(&ami, event, &mut events).await?;
+                            self.on_events(&ami, &event, &mut events).await?;
                         }
                         self.scan_conferences(&ami).await?;
                         self.emit(AsteriskEvent::Flushed).await;
                     }
                 },
-                () = self.conferences.due(), if self.recovers => self.scan_conferences(&ami).await?,
-                event = events.recv() => match event {
-                    Some(event) => self.on_events(&ami, event, &mut events).await?,
-                    None => return Err(AmiError::Lost { action: "an event".to_owned() }),
-                },
+                () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
                 () = sleep_until(cdr_at), if !self.cdrs.is_empty() => {
+                    self.conferences.restore(&ami).await?;
                     cdr_writer::write(&ami, &self.cdrs.swap_remove(0)).await?;
                     cdr_at = Instant::now() + cdr_writer::WRITE_INTERVAL;
+                }
+                event = events.recv() => match event {
+                    Some(event) => {
+                        if events.len() + 1 >= EVENT_QUEUE_CAPACITY {
+                            self.channels.on_gap();
+                            list_at = Instant::now();
+                        }
+                        self.on_events(&ami, &event, &mut events).await?;
+                    }
+                    None => return Err(AmiError::Lost { action: "an event".to_owned() }),
+                },
+                () = sleep_until(dialplan_at), if self.has_recovered_calls => {
+                    self.keep_dialplan(&ami).await?;
+                    self.has_recovered_calls = self.channels.has_recovered();
+                    dialplan_at = Instant::now() + DIALPLAN_INTERVAL;
                 }
                 () = list_due(&mut self.is_active, list_at) => {
                     self.list(&ami).await?;
@@ -160,110 +198,132 @@ impl AsteriskClient<'_> {
         }
     }
 
-    /// Handles `first` and the events that wait behind it. All their channels are queried at once: each round trip may cost a batching pause.
-    async fn on_events(
-        &mut self,
-        ami: &Ami,
-        first: Message,
-        events: &mut mpsc::Receiver<Message>,
-    ) -> Result<(), AmiError> {
-        let waiting = std::iter::from_fn(|| events.try_recv().ok()).take(EVENT_BATCH_SIZE);
-        let batch: Vec<Message> = std::iter::once(first).chain(waiting).collect();
-        for conference in batch.iter().filter_map(|event| event.get("Conference")) {
-            self.conferences.invalidate(conference);
+    async fn dial(&mut self, ami: &Ami, redial: Redial) -> Result<(), AmiError> {
+        if let Some(application) = &redial.first.application {
+            self.conferences.on_redial(application);
         }
-        let updates = batch
-            .iter()
-            .filter_map(|event| self.channel_states.on_event(now(), event));
-        let call_ids = &self.call_ids;
-        let completed = updates.map(|(channel, mut update)| async move {
-            if let ChannelLocation::InApplication(_, application) = &mut update.location
-                && application.queue().is_some()
-            {
-                let priority = get_variable(ami, channel, "QUEUE_PRIO").await?;
-                application.queue_priority = priority
-                    .and_then(|text| text.parse().ok())
-                    .unwrap_or_default();
-            }
-            // No event has the presentation.
-            if let ChannelLocation::InApplication(_, application) = &mut update.location
-                && application.is_withheld()
-                && let Some(value) = get_variable(ami, channel, PRESENTATION).await?
-            {
-                application.variables.push((PRESENTATION.into(), value));
-            }
-            let call_id = call_id(ami, call_ids, channel).await?;
-            Ok::<_, AmiError>(call_id.map(|call_id| (channel, call_id, update)))
-        });
-        let completed = try_join_all(completed.collect::<Vec<_>>()).await?;
-        for (channel, call_id, update) in completed.into_iter().flatten() {
-            // The step may come after the member's ConfbridgeJoin.
-            if let ChannelLocation::InApplication(_, application) = &update.location
-                && let Some(conference) = application.conference()
-            {
-                self.conferences.invalidate(conference);
-            }
-            self.call_ids.insert(channel.into(), call_id.clone());
-            self.emit(AsteriskEvent::ChannelUpdate { call_id, update })
-                .await;
+        self.has_recovered_calls = true;
+        let (leg, dialplan) = (redial.leg.clone(), self.dialplan_hash());
+        let placed =
+            self.originator
+                .originate(ami, (&self.settings, &dialplan), &mut self.channels, redial);
+        if let Some(reason) = placed.await? {
+            self.emit(AsteriskEvent::Unrecoverable(leg, reason)).await;
         }
-        self.report_ambiguous().await;
         Ok(())
     }
 
-    async fn report_ambiguous(&mut self) {
-        match self.channel_states.take_ambiguous() {
-            0 => {}
-            count => self.emit(AsteriskEvent::Ambiguous(count)).await,
+    async fn keep_dialplan(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        if !dialplan::is_installed(ami).await? {
+            dialplan::install(ami, &self.settings).await?;
         }
+        Ok(())
+    }
+
+    /// Empty if the files cannot be read. They are read once for each snapshot, whose two copies have one dialplan.
+    fn dialplan_hash(&mut self) -> Box<str> {
+        let link = &self.configured.snapshot.config_dir;
+        let mut snapshot = std::fs::read_link(link).unwrap_or_default();
+        snapshot.pop();
+        let known = self.dialplan.take().filter(|(path, _)| *path == snapshot);
+        let read = || {
+            (
+                snapshot,
+                Dialplan::read(link).map(|it| it.hash).unwrap_or_default(),
+            )
+        };
+        self.dialplan.insert(known.unwrap_or_else(read)).1.clone()
+    }
+
+    /// Handles `first` and the events that wait behind it.
+    async fn on_events(
+        &mut self,
+        ami: &Ami,
+        first: &Message,
+        events: &mut mpsc::Receiver<Message>,
+    ) -> Result<(), AmiError> {
+        self.on_event(first);
+        for event in std::iter::from_fn(|| events.try_recv().ok()).take(EVENT_BATCH_SIZE) {
+            self.on_event(&event);
+        }
+        self.report(ami).await
+    }
+
+    fn on_event(&mut self, event: &Message) {
+        self.conferences.on_event(event);
+        self.channels.on_event(unix_time(), event);
+    }
+
+    /// Brings the tracker up to date. Many channels are asked about at once: each round trip may cost a batching pause.
+    async fn report(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        for effect in self.channels.take_effects() {
+            match effect {
+                Effect::Record(channel, recording) => {
+                    originate::record(ami, &channel, &recording).await?;
+                }
+                Effect::QueueLog(entry) => cdr_writer::write_queue_log(ami, &entry).await?,
+            }
+        }
+        for questions in self.channels.questions().chunks(QUESTION_BATCH_SIZE) {
+            let answers = questions
+                .iter()
+                .map(|it| ask(ami, it, self.settings.recover));
+            for (question, (status, call_id)) in questions.iter().zip(try_join_all(answers).await?)
+            {
+                self.channels
+                    .on_answer(&question.channel, status.as_ref(), call_id);
+            }
+        }
+        for (channel, call_id) in self.channels.missed() {
+            let (reply, known) = oneshot::channel();
+            self.emit(AsteriskEvent::ChannelWanted(call_id, reply))
+                .await;
+            if let Ok(Some(known)) = known.await {
+                self.channels.on_known(&channel, known);
+                self.has_recovered_calls = true;
+            }
+        }
+        if self.settings.recover && self.channels.has_changes() {
+            let hash = self.dialplan_hash();
+            self.channels.set_dialplan(&hash);
+        }
+        let updates = self.channels.take_updates();
+        if !updates.is_empty() {
+            self.emit(AsteriskEvent::ChannelUpdates(updates)).await;
+        }
+        if let count @ 1.. = self.channels.take_ambiguous() {
+            self.emit(AsteriskEvent::Ambiguous(count)).await;
+        }
+        Ok(())
     }
 
     async fn scan_conferences(&mut self, ami: &Ami) -> Result<(), AmiError> {
         for (channel, member) in self.conferences.scan(ami).await? {
-            if let Some(call_id) = call_id(ami, &self.call_ids, &channel).await? {
-                // The member stays in its call.
-                let (linkedid, location) = (Box::default(), ChannelLocation::Member(member));
-                let update = ChannelUpdate { linkedid, location };
-                self.emit(AsteriskEvent::ChannelUpdate { call_id, update })
-                    .await;
-            }
+            self.channels.on_member(&channel, member);
         }
-        Ok(())
+        self.report(ami).await
     }
 
     async fn list(&mut self, ami: &Ami) -> Result<(), AmiError> {
         // Events may have been lost.
-        self.conferences = Conferences::new();
+        self.conferences.invalidate();
+        if self.settings.recover {
+            let hash = self.dialplan_hash();
+            self.channels.set_dialplan(&hash);
+        }
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
-        let mut found = Vec::new();
-        for batch in rows.chunks(EVENT_BATCH_SIZE) {
-            let call_ids = &self.call_ids;
-            let lookups = batch.iter().filter_map(|row| {
-                let channel = row.get("Channel")?;
-                Some(async move {
-                    let call_id = call_id(ami, call_ids, channel).await?;
-                    Ok::<_, AmiError>(call_id.map(|call_id| (row, channel, call_id)))
-                })
-            });
-            found.extend(try_join_all(lookups.collect::<Vec<_>>()).await?);
-        }
-        let mut live_call_ids = BTreeSet::new();
-        let mut channels = BTreeSet::new();
-        for (row, channel, call_id) in found.into_iter().flatten() {
-            self.call_ids.insert(channel.into(), call_id.clone());
-            if let Some(update) = self.channel_states.on_listed(channel, row) {
-                let call_id = call_id.clone();
-                self.emit(AsteriskEvent::ChannelUpdate { call_id, update })
-                    .await;
+        let bridges = list(ami, "BridgeList", &[]).await?;
+        self.channels.on_lists(unix_time(), &bridges, &rows);
+        for channels in self.channels.without_call_id().chunks(QUESTION_BATCH_SIZE) {
+            let call_ids =
+                try_join_all(channels.iter().map(|channel| call_id(ami, channel))).await?;
+            for (channel, call_id) in channels.iter().zip(call_ids) {
+                self.channels.on_answer(channel, None, call_id);
             }
-            live_call_ids.insert(call_id);
-            channels.insert(channel);
         }
-        self.call_ids
-            .retain(|channel, _| channels.contains(&**channel));
-        self.channel_states.retain(&channels);
-        self.report_ambiguous().await;
-        self.emit(AsteriskEvent::ChannelList(live_call_ids)).await;
+        self.report(ami).await?;
+        self.emit(AsteriskEvent::ChannelList(self.channels.call_ids()))
+            .await;
         Ok(())
     }
 
@@ -281,30 +341,32 @@ async fn list_due(is_active: &mut watch::Receiver<bool>, at: Instant) {
     sleep_until(at).await;
 }
 
-/// The Call-ID of a channel's dialog, if it has one.
-async fn call_id(
+/// A channel's entry of `Status`, and its Call-ID if that is asked for. Neither if the channel has just ended.
+async fn ask(
     ami: &Ami,
-    known: &BTreeMap<Box<str>, Box<str>>,
-    channel: &str,
-) -> Result<Option<Box<str>>, AmiError> {
-    match known.get(channel) {
-        None if channel.starts_with("PJSIP/") => {
-            get_variable(ami, channel, "CHANNEL(pjsip,call-id)").await
+    question: &Question,
+    recovers: bool,
+) -> Result<(Option<Message>, Option<Box<str>>), AmiError> {
+    let functions = if recovers { channels::FUNCTIONS } else { "" };
+    let headers = [("Channel", &*question.channel), ("Variables", functions)];
+    let call_id = async {
+        if question.needs_call_id {
+            call_id(ami, &question.channel).await
+        } else {
+            Ok(None)
         }
-        found => Ok(found.cloned()),
-    }
+    };
+    let (rows, call_id) = futures::try_join!(list(ami, "Status", &headers), call_id)?;
+    Ok((rows.into_iter().next(), call_id))
 }
 
-/// Reads a channel variable; `None` if it is empty or the channel has just ended.
-async fn get_variable(ami: &Ami, channel: &str, name: &str) -> Result<Option<Box<str>>, AmiError> {
-    match ami
-        .action("Getvar", &[("Channel", channel), ("Variable", name)])
-        .await
-    {
+async fn call_id(ami: &Ami, channel: &str) -> Result<Option<Box<str>>, AmiError> {
+    let headers = [("Channel", channel), ("Variable", "CHANNEL(pjsip,call-id)")];
+    match ami.action("Getvar", &headers).await {
         Ok(answer) => Ok(answer
             .message
             .get("Value")
-            .filter(|value| !value.is_empty())
+            .filter(|it| !it.is_empty())
             .map(Into::into)),
         Err(AmiError::Refused { .. }) => Ok(None),
         Err(error) => Err(error),

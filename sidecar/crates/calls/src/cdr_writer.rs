@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use pbx_asterisk::ami_client::{Ami, AmiError};
 use pbx_call_state::cdr::Cdr;
+use pbx_call_state::snapshot::QueueLogEntry;
 
-use super::originate::{add_extension, is_accepted};
+use super::dialplan::{add_steps, is_accepted};
 
 /// The pause between two records, which leaves Asterisk time for new calls.
 pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,7 +17,7 @@ pub const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 pub const FIRST_WRITE_DELAY: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "pbxha-records";
 /// Not the extension `h`, which Asterisk runs after a hangup.
-const EXTENSION_PATTERN: &str = "_[0-9A-Za-gi-z+*]!";
+const EXTENSION_PATTERN: &str = "_[0-9A-Za-gi-z+*#]!";
 /// CEL reads the channel's userfield, not the CDR's.
 const STEPS: [(&str, &str); 3] = [
     ("Set", "CDR(userfield)=${PBXHA_RECORD}"),
@@ -25,7 +26,7 @@ const STEPS: [(&str, &str); 3] = [
 ];
 
 pub async fn write(ami: &Ami, cdr: &Cdr) -> Result<(), AmiError> {
-    if !add_extension(ami, CONTEXT, EXTENSION_PATTERN, &STEPS).await? {
+    if !add_steps(ami, CONTEXT, EXTENSION_PATTERN, 1, &STEPS).await? {
         return Ok(());
     }
     let Cdr {
@@ -44,15 +45,28 @@ pub async fn write(ami: &Ami, cdr: &Cdr) -> Result<(), AmiError> {
         ),
         // A Local channel has two halves, and this one would have a record too.
         ("Variable", "CDR_PROP(disable)=1"),
+        ("Account", &cdr.account_code),
         ("Application", "NoOp"),
         ("Async", "true"),
     ];
     is_accepted(ami.action("Originate", &headers).await).map(drop)
 }
 
+/// Writes a line of `queue_log` for a call that `app_queue` does not know.
+pub async fn write_queue_log(ami: &Ami, entry: &QueueLogEntry) -> Result<(), AmiError> {
+    let headers = [
+        ("Queue", &*entry.queue),
+        ("Uniqueid", &entry.id),
+        ("Interface", &entry.agent),
+        ("Event", entry.event),
+        ("Message", &entry.message),
+    ];
+    is_accepted(ami.action("QueueLog", &headers).await).map(drop)
+}
+
 /// A caller chooses the numbers, and must not choose the context that is dialled.
 fn sanitize(text: Option<&str>) -> &str {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+*.-_".contains(&byte);
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"+*#.-_".contains(&byte);
     text.filter(|text| (1..80).contains(&text.len()) && text.bytes().all(is_plain))
         .unwrap_or("unknown")
 }

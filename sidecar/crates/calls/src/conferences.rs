@@ -1,18 +1,24 @@
-//! Asks Asterisk who is muted in its conferences. Events alone do not do: the menu action `admin_toggle_mute_participants` raises none.
+//! Asks Asterisk for the state of its conferences' members, and restores a conference's lock and recording. Events alone do not do: the menu action `admin_toggle_mute_participants` raises none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
-use pbx_call_state::application::Member;
+use pbx_call_state::application::{Application, Member};
 use tokio::time::{Instant, sleep_until};
+
+use crate::dialplan::is_accepted;
 
 /// The pause between two scans, which also merges the events of a large conference.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Conferences {
-    /// By name in lower case: whether the whole conference was muted when its members were listed.
-    listed: BTreeMap<String, bool>,
+    /// By name in lower case: whether the whole conference was muted and locked when its members were listed.
+    listed: BTreeMap<String, [bool; 2]>,
+    /// The conferences that are being recorded, in lower case.
+    recorded: BTreeSet<String>,
+    /// Actions for recovered conferences, which wait until all members are back.
+    restorations: BTreeSet<(&'static str, Box<str>)>,
     /// There may be conferences that are not listed.
     is_stale: bool,
     scan_at: Instant,
@@ -23,15 +29,53 @@ impl Conferences {
     pub fn new() -> Self {
         Self {
             listed: BTreeMap::new(),
+            recorded: BTreeSet::new(),
+            restorations: BTreeSet::new(),
             is_stale: true,
             scan_at: Instant::now(),
         }
     }
 
-    /// Has the next scan list the members of this conference.
-    pub fn invalidate(&mut self, conference: &str) {
-        self.listed.remove(&conference.to_lowercase());
+    /// Has the next scan list the members of the event's conference, if it has one.
+    pub fn on_event(&mut self, event: &Message) {
+        let is_of_conference = event.event().is_some_and(|it| it.starts_with("Confbridge"));
+        let Some(name) = event.get("Conference").filter(|_| is_of_conference) else {
+            return;
+        };
+        let name = name.to_lowercase();
+        self.listed.remove(&name);
         self.is_stale = true;
+        match event.event() {
+            Some("ConfbridgeRecord") => drop(self.recorded.insert(name)),
+            Some("ConfbridgeStopRecord") => drop(self.recorded.remove(&name)),
+            _ => {}
+        }
+    }
+
+    /// Has the next scan list all members.
+    pub fn invalidate(&mut self) {
+        (self.listed, self.is_stale) = (BTreeMap::new(), true);
+    }
+
+    /// A caller is put back into this application.
+    pub fn on_redial(&mut self, application: &Application) {
+        if let Some((name, member)) = application.conference().zip(application.member) {
+            let actions = [
+                ("ConfbridgeLock", member.is_locked),
+                ("ConfbridgeStartRecord", member.is_recorded),
+            ];
+            let due = actions.into_iter().filter(|(_, is_due)| *is_due);
+            self.restorations
+                .extend(due.map(|(action, _)| (action, name.into())));
+        }
+    }
+
+    /// All members are back. Asterisk refuses to start a recording that the bridge profile has started.
+    pub async fn restore(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        while let Some((action, name)) = self.restorations.pop_first() {
+            is_accepted(ami.action(action, &[("Conference", &name)]).await)?;
+        }
+        Ok(())
     }
 
     /// Waits until a scan is due, which is never while there is no conference.
@@ -48,18 +92,25 @@ impl Conferences {
         let mut members = Vec::new();
         for room in list(ami, "ConfbridgeListRooms", &[]).await? {
             let name = room.get("Conference").unwrap_or_default();
-            let (key, is_muted) = (name.to_lowercase(), is_set(&room, "Muted"));
-            if before.get(&key) != Some(&is_muted) {
+            let (key, flags) = (
+                name.to_lowercase(),
+                [is_set(&room, "Muted"), is_set(&room, "Locked")],
+            );
+            if before.get(&key) != Some(&flags) {
                 let rows = list(ami, "ConfbridgeList", &[("Conference", name)]).await?;
                 members.extend(rows.iter().filter_map(|row| {
                     let member = Member {
                         is_muted: is_set(row, "Muted"),
                         is_waiting: is_set(row, "Waiting"),
+                        is_admin: row.only("Admin") == Some("Yes"),
+                        is_marked: row.only("MarkedUser") == Some("Yes"),
+                        is_locked: flags[1],
+                        is_recorded: self.recorded.contains(&key),
                     };
                     Some((row.only("Channel")?.into(), member))
                 }));
             }
-            self.listed.insert(key, is_muted);
+            self.listed.insert(key, flags);
         }
         (self.is_stale, self.scan_at) = (false, Instant::now() + SCAN_INTERVAL);
         Ok(members)
@@ -72,7 +123,11 @@ fn is_set(row: &Message, header: &str) -> bool {
 }
 
 /// Asterisk refuses to list nothing.
-async fn list(ami: &Ami, action: &str, headers: &[(&str, &str)]) -> Result<Vec<Message>, AmiError> {
+pub async fn list(
+    ami: &Ami,
+    action: &str,
+    headers: &[(&str, &str)],
+) -> Result<Vec<Message>, AmiError> {
     match ami.action(action, headers).await {
         Ok(answer) => Ok(answer.entries),
         Err(AmiError::Refused { .. }) => Ok(Vec::new()),

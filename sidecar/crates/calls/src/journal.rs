@@ -1,7 +1,7 @@
 //! The active's answered calls in a file beside the record, so that a restarted sidecar knows them even if no peer is left to return them.
 //!
 //! The tracker treats the journal as one more peer. Each line is a batch in JSON, as on the stream: first a full list, then the changes. When the
-//! changes outgrow the list, a new file replaces the old one.
+//! changes outgrow the list, a new file replaces the old one. Variables and arguments may hold PINs, so snapshots are written only to a file in memory.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -14,7 +14,9 @@ use pbx_core::BootTime;
 
 /// The number is that of the format.
 const FILE_NAME: &str = "calls-1.jsonl";
-/// About 3,000 legs.
+/// statfs(2).
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+/// About 2,000 legs with few variables.
 const MAX_LIST_BYTES: usize = 3 << 20;
 /// A file is replaced when it is this much longer than twice its list.
 const SLACK_BYTES: usize = 256 << 10;
@@ -40,6 +42,7 @@ pub struct Journal {
     written_bytes: usize,
     /// `None` while the list is being written.
     list_bytes: Option<usize>,
+    is_in_memory: bool,
     has_warned: bool,
 }
 
@@ -52,6 +55,7 @@ impl Journal {
             file: None,
             written_bytes: 0,
             list_bytes: None,
+            is_in_memory: rustix::fs::statfs(folder).is_ok_and(|it| it.f_type == TMPFS_MAGIC),
             has_warned: false,
         }
     }
@@ -98,6 +102,9 @@ impl Journal {
             (self.file, self.written_bytes, self.list_bytes) = (Some(self.create()?), 0, None);
         }
         batch.legs.retain(Leg::is_answered);
+        for leg in batch.legs.iter_mut().filter(|_| !self.is_in_memory) {
+            leg.snapshot = None;
+        }
         let mut line = serde_json::to_vec(&batch).expect("a batch serializes to JSON");
         line.push(b'\n');
         self.written_bytes += line.len();

@@ -6,10 +6,11 @@
 //!
 //! All decisions are made in `pbx-call-state`; this crate does the I/O. Reading order, after this file's loop:
 //!
-//! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channel_state` (which legs form a call, and which application a single caller is
-//!   in), `conferences` (who is muted), `batching` (fewer wake-ups under load).
+//! - From Asterisk: `capture` (HEP packets), `asterisk_client` and `channels` (which legs form a call, and what their channels
+//!   carry), `conferences` (their members' state), `batching` (fewer wake-ups under load).
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file).
-//! - Recovery and teardown: `originate` (how Asterisk takes a call over), `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
+//! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over),
+//!   `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
 //!   UDP and TCP), `cdr_writer` (call detail records).
 //! - [`metrics`], which `reporting` updates.
 //!
@@ -19,8 +20,9 @@ mod asterisk_client;
 mod batching;
 mod capture;
 mod cdr_writer;
-mod channel_state;
+mod channels;
 mod conferences;
+mod dialplan;
 mod journal;
 pub mod metrics;
 mod originate;
@@ -28,6 +30,7 @@ mod relay_socket;
 mod relay_tcp;
 mod replication_stream;
 mod reporting;
+mod restore;
 #[cfg(test)]
 mod sample_tests;
 mod sip_sender;
@@ -41,8 +44,11 @@ use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::HTTP_PORT;
 use pbx_call_state::cdr::Cdr;
 use pbx_call_state::leg_store::{Batch, MAX_LEGS};
+use pbx_call_state::redial::Destination;
+use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_call_state::tracker::{CallLoss, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
+use pbx_crds::calls::CallsSpec;
 use pbx_peer::stream::{Dialer, Incoming};
 use pbx_support::clock::{now, unix_time};
 use pbx_support::role::RoleState;
@@ -96,8 +102,8 @@ pub struct Inputs {
     pub vips: Vec<IpAddr>,
     /// This pod's address, in mode Pod.
     pub pod: Option<IpAddr>,
-    /// Whether calls are taken over; otherwise they are only ended.
-    pub recovers: bool,
+    /// Whether and how calls are taken over; otherwise they are only ended.
+    pub settings: CallsSpec,
     /// Where calls are counted.
     pub metrics: CallMetrics,
     /// Publishes lost calls for the failover history.
@@ -171,7 +177,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         tokio::spawn(replication_stream::run_sender(
             dialer,
             seat,
-            inputs.recovers,
+            inputs.settings.recover,
             active_rx,
             batch_rx,
             events,
@@ -182,12 +188,15 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         .vips
         .iter()
         .chain(&inputs.pod)
-        .filter(|_| inputs.recovers);
+        .filter(|_| inputs.settings.recover);
     let addresses: Vec<IpAddr> = addresses.copied().collect();
     let mut tracker = match inputs.pod {
-        Some(pod_ip) if inputs.recovers => Tracker::at_pod_address(pod_ip),
+        Some(pod_ip) if inputs.settings.recover => Tracker::at_pod_address(pod_ip),
         _ => Tracker::new(addresses.clone()),
     };
+    if inputs.settings.fallback_context.is_some() {
+        tracker.enable_fallback();
+    }
     // Websockets come through the sidecar's proxy.
     tracker.add_port(HTTP_PORT);
     let mut call_task = CallTask {
@@ -195,7 +204,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         relay_socket: RelaySocket::open(&addresses),
         connections: RelayConnections::open(&addresses, events.clone()),
         is_in_pod: inputs.pod.is_some(),
-        recovers: inputs.recovers,
+        settings: inputs.settings,
         capture: HepCapture::open(),
         sip_sender: SipSender::new(inputs.vips),
         is_active,
@@ -205,6 +214,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         own_seat: inputs.own_seat,
         connection: None,
         cdrs: Vec::new(),
+        queue_log: Vec::new(),
         events,
         metrics: MetricsReporter::new(inputs.metrics),
         losses: inputs.losses,
@@ -256,7 +266,7 @@ struct CallTask {
     connections: RelayConnections,
     /// A pod has no raw sockets.
     is_in_pod: bool,
-    recovers: bool,
+    settings: CallsSpec,
     sip_sender: SipSender,
     is_active: watch::Sender<bool>,
     batch_senders: Vec<(usize, mpsc::Sender<Batch>)>,
@@ -267,6 +277,7 @@ struct CallTask {
     connection: Option<AsteriskConnection>,
     /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
     cdrs: Vec<Cdr>,
+    queue_log: Vec<QueueLogEntry>,
     events: mpsc::Sender<Event>,
     metrics: MetricsReporter,
     losses: watch::Sender<Option<CallLoss>>,
@@ -321,7 +332,7 @@ impl CallTask {
         let before = self.connection.take().map(|process| process.process_number);
         let process_number = process.as_ref().map(|process| process.number);
         if before.is_some() && before != process_number {
-            self.tracker.on_pbx_ended();
+            self.tracker.on_pbx_ended(now());
             self.connections.retain(|_| false);
             self.capture.set_server(None);
         }
@@ -337,9 +348,9 @@ impl CallTask {
             self.is_active.subscribe(),
         );
         let (requests, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let recovers = self.recovers;
+        let settings = self.settings.clone();
         let client_task = tokio::spawn(async move {
-            asterisk_client::listen(&configured, recovers, active_rx, asterisk_event, request_rx)
+            asterisk_client::listen(&configured, settings, active_rx, asterisk_event, request_rx)
                 .await;
         });
         let events = self.events.clone();
@@ -386,12 +397,13 @@ impl CallTask {
             Event::Batch(batch) => self.tracker.on_batch(now(), batch),
             Event::Asterisk(process_number, asterisk_event) if is_current(process_number) => {
                 match asterisk_event {
-                    AsteriskEvent::ChannelUpdate {
-                        call_id,
-                        mut update,
-                    } => {
-                        update.linkedid = originate::original_channel_id(&update.linkedid).into();
-                        self.tracker.on_channel_update(now(), &call_id, &update);
+                    AsteriskEvent::ChannelUpdates(updates) => {
+                        for (call_id, update) in updates {
+                            self.tracker.on_channel_update(now(), &call_id, &update);
+                        }
+                    }
+                    AsteriskEvent::ChannelWanted(call_id, reply) => {
+                        drop(reply.send(self.tracker.channel(&call_id)));
                     }
                     AsteriskEvent::ChannelList(call_ids) => {
                         self.tracker.on_channel_list(now(), &call_ids);
@@ -479,12 +491,20 @@ impl CallTask {
                     self.cdrs.extend(cdrs);
                     self.cdrs.truncate(MAX_LEGS);
                 }
+                Step::WriteQueueLog(entry) if self.queue_log.len() < MAX_LEGS => {
+                    self.queue_log.push(entry);
+                }
+                Step::WriteQueueLog(_) => {}
+                Step::Hold481 => RelaySocket::hold_481(),
                 Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
                 Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
                 Step::Send(outgoing) => self.sip_sender.send_raw(&outgoing),
                 Step::Replay(outgoing) => self.sip_sender.replay(&outgoing),
                 // Without an Asterisk the redial times out.
                 Step::Dial(redial) => {
+                    if redial.destination == Destination::Fallback {
+                        self.metrics.on_fallback();
+                    }
                     self.send_request(AsteriskRequest::Dial(redial));
                 }
                 Step::Lost(loss) => {
@@ -500,6 +520,10 @@ impl CallTask {
         if self.connection.is_some() && !self.cdrs.is_empty() {
             let cdrs = std::mem::take(&mut self.cdrs);
             self.send_request(AsteriskRequest::WriteCdrs(cdrs));
+        }
+        if self.connection.is_some() && !self.queue_log.is_empty() {
+            let entries = std::mem::take(&mut self.queue_log);
+            self.send_request(AsteriskRequest::WriteQueueLog(entries));
         }
         if self.tracker.is_replicated()
             && let Some(handover) = self.handover.take()

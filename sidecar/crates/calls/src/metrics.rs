@@ -21,6 +21,8 @@ pub struct CallMetrics {
     pub lost: Counter,
     /// Calls whose Asterisk died, and that went on through this node's.
     pub recovered: Counter,
+    /// Callers who were dialled for `calls.fallbackContext`.
+    pub fallback: Counter,
     /// Legs of lost calls, by how they ended.
     pub ended_legs: Family<Reason, Counter>,
     /// Lost calls whose recovery would have done harm.
@@ -62,6 +64,11 @@ impl CallMetrics {
                 metrics_registry,
                 "calls_recovered",
                 "Calls whose Asterisk died, and that went on through this node's",
+            ),
+            fallback: register(
+                metrics_registry,
+                "calls_fallback",
+                "Callers who could not be put back, and were sent to calls.fallbackContext",
             ),
             ended_legs: register(
                 metrics_registry,

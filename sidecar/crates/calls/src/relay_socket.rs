@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use pbx_call_state::Tracker;
-use pbx_call_state::relay::{OutgoingMessage, RELAY_PORT};
+use pbx_call_state::relay::{HOLD_481_REQUEST, OutgoingMessage, RELAY_PORT};
 use pbx_core::BootTime;
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
@@ -44,6 +44,13 @@ impl RelaySocket {
         if let Some(socket) = &self.socket {
             let _ = SockRef::from(socket).send_to(&outgoing.message.bytes(), &outgoing.to.into());
         }
+    }
+
+    /// Has the fence hold back Asterisk's 481 responses. Its rule drops the request, which the sender sees as an error.
+    pub fn hold_481() {
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
+        let _ =
+            socket.and_then(|it| it.send_to(&HOLD_481_REQUEST, (Ipv4Addr::LOCALHOST, RELAY_PORT)));
     }
 
     /// Waits until the socket is readable.

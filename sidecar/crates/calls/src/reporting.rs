@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pbx_call_state::Tracker;
 use pbx_call_state::leg_store::MAX_LEGS;
-use pbx_call_state::recovery::Unrecoverable;
+use pbx_call_state::redial::Unrecoverable;
 use pbx_call_state::refusals::RefusedCounts;
 use pbx_call_state::tracker::{CallLoss, TeardownOutcome};
 use pbx_core::BootTime;
@@ -94,6 +94,10 @@ impl MetricsReporter {
         );
         self.metrics.lost.inc_by(ended.into());
         self.metrics.recovered.inc_by(loss.recovered.into());
+    }
+
+    pub fn on_fallback(&self) {
+        self.metrics.fallback.inc();
     }
 
     pub fn on_unrecoverable(&self, reason: Unrecoverable) {

@@ -33,7 +33,10 @@ impl Fixture {
     fn start(name: &str, endpoint_options: &str) -> Self {
         let phone = |number: &&str| phone_section(number, endpoint_options);
         let hosts = BareHosts::start_with(BareSettings {
-            calls: CallsSpec { recover: true },
+            calls: CallsSpec {
+                recover: true,
+                ..CallsSpec::default()
+            },
             clients: 4,
             has_vip: true,
             files: vec![

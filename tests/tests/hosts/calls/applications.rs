@@ -50,7 +50,10 @@ fn start(name: &str) -> (BareHosts, Phone) {
         ("phones.conf", &phone_section("100", "")),
     ];
     let hosts = BareHosts::start_with(BareSettings {
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 2,
         has_vip: true,
         files: files.map(|(name, text)| (name.into(), text.into())).into(),
@@ -108,7 +111,7 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     let (hosts, agent) = start("queue");
     let mut calls = ["11", "12", "19", "13"].map(|extension| call(&hosts, extension));
     let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let mut before = queued_callers(&hosts, active);
+    let before = queued_callers(&hosts, active);
     assert!(
         before
             .iter()
@@ -116,9 +119,6 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
             .eq(["5519", "5511", "5512", "5513"]),
         "{before:?}"
     );
-    for (_, id) in &mut before {
-        id.push_str("-pbxha");
-    }
     // The standbys learn a caller's queue position a moment after the call itself.
     std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {

@@ -76,7 +76,10 @@ fn sessions(hosts: &BareHosts, index: usize) -> BTreeSet<[String; 2]> {
 #[test]
 fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
     let hosts = BareHosts::start_with(BareSettings {
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 1,
         has_vip: true,
         files: [("extensions.conf".into(), DIALPLAN.into())].into(),
@@ -136,12 +139,12 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
     let closed = &before[successor] - &sessions(&hosts, successor);
     assert_eq!(
         locations,
-        ["10@default", "17@default"],
+        ["10@default", "16@default", "17@default"],
         "closed AMI sessions: {closed:?}"
     );
     assert_eq!(closed, BTreeSet::new());
-    hosts.wait_recovered(active, 2).unwrap();
+    hosts.wait_recovered(active, 3).unwrap();
     let history = hosts.report(successor).unwrap().ledger.history();
-    assert_eq!(history[0].calls_lost, Some(6));
+    assert_eq!(history[0].calls_lost, Some(5));
     assert!(metrics.contains("pbxha_calls_refused_total{reason=\"LineBreak\"}"));
 }

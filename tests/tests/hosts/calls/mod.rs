@@ -3,7 +3,10 @@
 mod after_recovery;
 mod applications;
 mod caller_text;
+mod channel_state;
+mod fixture;
 mod floating_address;
+mod parties;
 mod recovery;
 mod safety;
 mod switchover;

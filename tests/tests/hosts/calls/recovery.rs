@@ -29,7 +29,10 @@ const PASSWORD: &str = "auth=101\n[101]\ntype=auth\nusername=101\npassword=none"
 
 fn hosts(name: &str, recover: bool) -> BareHosts {
     BareHosts::start_with(BareSettings {
-        calls: CallsSpec { recover },
+        calls: CallsSpec {
+            recover,
+            ..CallsSpec::default()
+        },
         clients: 2,
         has_vip: true,
         files: vec![

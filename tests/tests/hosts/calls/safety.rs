@@ -39,7 +39,10 @@ fn start(name: &str, options: &str) -> (BareHosts, Phone) {
         ("phones.conf", &phone_section("100", options)),
     ];
     let hosts = BareHosts::start_with(BareSettings {
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 2,
         has_vip: true,
         files: files.map(|(name, text)| (name.into(), text.into())).into(),
@@ -158,22 +161,36 @@ fn members_stay_muted_by_profile_menu_cli_and_admin() {
 }
 
 #[test]
-fn trunk_with_an_outbound_proxy_gets_a_bye_and_no_second_call() {
+fn trunk_with_an_outbound_proxy_keeps_its_call_and_gets_no_second_one() {
     let (hosts, trunk) = start("proxy", &format!("outbound_proxy=sip:{PROXY}\\;lr"));
+    let mut outside = [call(&hosts, "20")];
+    let call_id = || {
+        trunk
+            .last_invite()
+            .lines()
+            .find(|it| it.starts_with("Call-ID"))
+            .map(str::to_owned)
+    };
+    let before = call_id();
+    fail_over(&hosts, &mut outside);
+    assert_eq!((trunk.calls(), call_id()), (2, before));
+    trunk.hang_up().unwrap();
+    let [outside] = outside;
+    outside.wait_bye(TIMEOUT).unwrap();
+}
+
+#[test]
+fn trunk_with_a_strict_outbound_proxy_gets_a_bye_and_no_second_call() {
+    let (hosts, trunk) = start("strict", &format!("outbound_proxy=sip:{PROXY}"));
     let outside = call(&hosts, "20");
-    // In this call both legs are the trunk's.
-    let active = hosts.wait_healthy(TIMEOUT).unwrap();
     hosts
-        .console(active, "channel originate PJSIP/100 extension 20@default")
-        .unwrap();
-    hosts
-        .wait_metrics(&["pbxha_calls 2", "pbxha_call_legs 4"], TIMEOUT)
+        .wait_metrics(&["pbxha_calls 1", "pbxha_call_legs 2"], TIMEOUT)
         .unwrap();
     let invites = trunk.calls();
     let active = fail_over(&hosts, &mut []);
     assert_eq!(trunk.calls(), invites);
     outside.wait_bye(TIMEOUT).unwrap();
-    wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 3)).unwrap();
-    let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 2\n";
+    wait_until("the trunk's BYE", TIMEOUT, || Ok(trunk.ended() >= 1)).unwrap();
+    let metric = "pbxha_calls_unrecoverable_total{reason=\"OutboundProxy\"} 1\n";
     assert!(hosts.metrics(active).unwrap().contains(metric));
 }

@@ -30,7 +30,10 @@ fn start(name: &str, strategy: SwitchoverStrategy) -> BareHosts {
             switchover,
             ..FailoverSpec::default()
         },
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 4,
         has_vip: true,
         files: vec![

@@ -41,7 +41,10 @@ fn hosts_with(
     let transports =
         format!("[tcp]\ntype=transport\nprotocol=tcp\nbind={PBX}\n") + &tls_transport(VIP);
     let hosts = BareHosts::start_with(BareSettings {
-        calls: CallsSpec { recover },
+        calls: CallsSpec {
+            recover,
+            ..CallsSpec::default()
+        },
         standby,
         clients: 2,
         has_vip: true,

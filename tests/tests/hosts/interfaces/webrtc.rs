@@ -27,7 +27,10 @@ fn webrtc_call_survives_switchover_and_failover() {
         has_vip: true,
         clients: 1,
         has_webrtc: true,
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         files: files(),
         ..BareSettings::plain("webrtc", 3)
     })

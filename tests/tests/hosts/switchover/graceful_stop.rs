@@ -103,7 +103,10 @@ fn drained_asterisk_that_restarts_itself_becomes_a_standby() {
 #[test]
 fn active_that_cannot_drain_takes_its_calls_along() {
     let settings = BareSettings {
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 2,
         has_vip: true,
         files: vec![("extensions.conf".into(), format!("[default]\n{DIALPLAN}"))],

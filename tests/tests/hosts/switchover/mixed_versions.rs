@@ -40,7 +40,10 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
     let hosts = BareHosts::start_with(BareSettings {
         release: Release::Previous,
         upgraded: vec![NEW],
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         clients: 2,
         has_vip: true,
         files: vec![
@@ -124,7 +127,10 @@ fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, 
         standby,
         release: Release::Previous,
         upgraded: vec![2],
-        calls: CallsSpec { recover: true },
+        calls: CallsSpec {
+            recover: true,
+            ..CallsSpec::default()
+        },
         has_vip: true,
         files: vec![
             ("voicemail.conf".into(), MAILBOX.into()),

@@ -1,4 +1,4 @@
-//! Calls through the Service outlive their Asterisk.
+//! Calls through the Service outlive their Asterisk and their pod.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -91,13 +91,28 @@ fn calls_through_the_service_survive_failover() {
         call.wait_reinvite(SHORT_TIMEOUT).expect(route);
     }
     std::thread::sleep(Duration::from_secs(2));
-    for (route, call) in calls {
+    for (route, call) in &calls {
         let pause = call.take_audio_gap().unwrap();
         println!("{route}: the sound paused for {pause:?}");
         assert!(
             pause < Duration::from_secs(2),
             "{route}: the echo has not come back"
         );
+    }
+    let active = wait_healthy();
+    let delete = [
+        "--namespace",
+        NAMESPACE,
+        "delete",
+        "pod",
+        &active,
+        "--wait=false",
+    ];
+    cluster.kubectl(&delete).unwrap();
+    for (route, call) in &mut calls {
+        call.wait_reinvite(WAIT_TIMEOUT).expect(route);
+    }
+    for (route, call) in calls {
         call.hang_up().expect(route);
     }
     remove_namespace(cluster, NAMESPACE).unwrap();

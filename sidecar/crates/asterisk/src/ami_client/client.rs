@@ -187,10 +187,7 @@ impl Ami {
             ),
             added => added?,
         }
-        for event in events {
-            add(&format!("^Event: {event}[[:space:]]")).await?;
-        }
-        Ok(())
+        add(&format!("^Event: ({})[[:space:]]", events.join("|"))).await
     }
 
     /// Sends an action and waits for its answer, lists included. An answer of `Response: Error` is

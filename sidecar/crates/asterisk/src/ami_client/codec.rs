@@ -80,16 +80,21 @@ impl Message {
     /// Whether each of these headers occurs once, on consecutive lines. Then none of them is forged, and none but the last is cut short by
     /// a line break. `prefix` is part of every name, as in `ParkeeChannel`.
     pub fn has_run(&self, prefix: &str, names: &[&str]) -> bool {
-        let mut previous = None;
-        names.iter().all(|name| {
-            let name = format!("{prefix}{name}");
-            let lines = self.text.lines().enumerate();
-            let mut found = lines.filter(|(_, line)| value_of(line, &name).is_some());
-            let (Some((index, _)), None) = (found.next(), found.next()) else {
-                return false;
+        let (mut next, mut previous) = (0, None);
+        for (number, line) in self.text.lines().enumerate() {
+            let name = line.split_once(':').map_or("", |(name, _)| name);
+            let Some((start, name)) = name.split_at_checked(prefix.len()) else {
+                continue;
             };
-            previous.replace(index).is_none_or(|last| last + 1 == index)
-        })
+            let index = names.iter().position(|it| it.eq_ignore_ascii_case(name));
+            if let Some(index) = index.filter(|_| start.eq_ignore_ascii_case(prefix)) {
+                if index != next || previous.replace(number).is_some_and(|it| it + 1 != number) {
+                    return false;
+                }
+                next += 1;
+            }
+        }
+        next == names.len()
     }
 
     /// Whether this header is the last line.

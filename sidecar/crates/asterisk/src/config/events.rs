@@ -66,10 +66,13 @@ mod tests {
 
     #[test]
     fn only_events_of_features_in_use_are_enabled() {
-        let sample = "[general]\ndisabledevents = Newexten, VarSet\n";
+        let sample = "[general]\ndisabledevents = Newexten, RTCPSent\n";
         assert_eq!(overlaid("manager.conf", sample, false), sample);
         let enabled = overlaid("manager.conf", sample, true);
-        assert!(enabled.ends_with("disabledevents = VarSet\n"), "{enabled}");
+        assert!(
+            enabled.ends_with("disabledevents = RTCPSent\n"),
+            "{enabled}"
+        );
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub const SELF_ENDPOINT: &str = "pbx-ha-self";
 /// SIP, its OPTIONS and its registrations: what the sidecar asks Asterisk for. With `autoload = no`, Asterisk 22 does not load what a module depends on
 /// (its symbols are then missing), so dependencies are listed too. The last eight are ARI's, for the registrations of phones, and those that capture
 /// SIP messages (`hep.rs`).
-const NEEDED_MODULES: [&str; 26] = [
+const NEEDED_MODULES: [&str; 29] = [
     "res_pjproject.so",
     "res_sorcery_astdb.so",
     "res_sorcery_config.so",
@@ -47,6 +47,7 @@ const NEEDED_MODULES: [&str; 26] = [
     "res_pjsip_session.so",
     "res_rtp_asterisk.so",
     // Functions and applications, which do nothing unless they are called (`requirements.rs`).
+    "app_bridgeaddchan.so",
     "app_dial.so",
     "app_stack.so",
     "func_callerid.so",
@@ -54,7 +55,9 @@ const NEEDED_MODULES: [&str; 26] = [
     "func_channel.so",
     "func_dialplan.so",
     "func_frame_drop.so",
+    "func_groupcount.so",
     "func_strings.so",
+    "func_timeout.so",
     "res_pjsip_outbound_registration.so",
     "chan_pjsip.so",
     "res_http_websocket.so",

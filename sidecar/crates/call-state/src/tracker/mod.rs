@@ -23,9 +23,11 @@ use crate::hep::HepPacket;
 use crate::leg::Leg;
 use crate::leg_store::{Batch, ChannelUpdate, LegStore};
 use crate::message::{Message, to_bytes};
-use crate::recovery::{self, Recovery, Unrecoverable};
+use crate::recovery::{self, Recovery};
+use crate::redial::{Redial, Unrecoverable};
 use crate::refusals::{RefusedCounts, ResponseLimiter};
 use crate::relay::{OutgoingMessage, RELAY_PORT};
+use crate::snapshot::QueueLogEntry;
 use crate::teardown::{self, Due, TeardownSchedule};
 use crate::transfer::DelayedRefers;
 
@@ -97,13 +99,17 @@ pub enum Step {
     /// Send the phone the request that ends this leg.
     Teardown(Box<Leg>),
     /// Have the PBX take a call over.
-    Dial(Box<recovery::Redial>),
+    Dial(Box<Redial>),
     /// Make the phone notice that this leg's connection is dead.
     ResetConnection(Box<Leg>),
     /// Connect from the first address to a phone's port, then call [`Tracker::on_probed`].
     Probe(IpAddr, SocketAddr),
     /// Have the PBX write the records that the dead one did not.
     WriteCdrs(Vec<Cdr>),
+    /// Have the PBX write the end of a lost call into `queue_log`.
+    WriteQueueLog(QueueLogEntry),
+    /// Have the fence hold back the PBX's 481 responses, for [`HOLD_481_TIME`](crate::relay::HOLD_481_TIME) from now.
+    Hold481,
     /// Send a SIP message.
     Send(Box<OutgoingMessage>),
     /// Give a caller's INVITE to this node's PBX, with the caller's source address.
@@ -145,6 +151,8 @@ pub struct Tracker {
     replicate_at: Option<BootTime>,
     /// Until this time, peers may still return calls that belong to this node.
     learning_until: Option<BootTime>,
+    /// When the fence last began to hold back the PBX's 481 responses.
+    held_481_at: Option<BootTime>,
     steps: VecDeque<Step>,
 }
 
@@ -164,6 +172,11 @@ impl Tracker {
             recovery: Recovery::new(vec![local], false),
             ..Self::default()
         }
+    }
+
+    /// Callers who cannot be put back are dialled too, for the owner's context.
+    pub fn enable_fallback(&mut self) {
+        self.recovery.enable_fallback();
     }
 
     /// Adds a port on which the PBX serves clients of this machine.
@@ -200,6 +213,8 @@ impl Tracker {
         }
         if role.is_active && !before.is_active {
             self.learning_until = Some(now.after(recovery::RECOVERY_TIMEOUT));
+            // The fence begins by itself when it opens.
+            self.held_481_at = self.recovery.is_fenced().then_some(now);
             if std::mem::take(&mut self.is_source_draining) {
                 self.store.forget_draining_calls();
             }
@@ -250,7 +265,11 @@ impl Tracker {
     }
 
     /// This node's PBX has exited; the next PBX to serve handles its legs.
-    pub fn on_pbx_ended(&mut self) {
+    pub fn on_pbx_ended(&mut self, now: BootTime) {
+        // An Asterisk that is restarted in place answers SIP before it is fully booted.
+        if self.role.is_active && self.recovery.is_fenced() && self.legs() > 0 {
+            self.hold_481(now);
+        }
         self.stop_recovery();
         self.store.on_pbx_ended();
     }
@@ -338,9 +357,9 @@ impl Tracker {
 
     fn on_captured(&mut self, now: BootTime, captured: &CapturedMessage) {
         let is_active = self.role.is_active;
-        let ended = self
-            .dialogs
-            .on_message(now, &mut self.store, captured, is_active);
+        let ended =
+            self.dialogs
+                .on_message(now, &mut self.store, captured, &self.local_ips, is_active);
         if ended.is_some_and(|leg| leg.is_lost && leg.is_answered()) {
             self.steps
                 .push_back(Step::Ended(TeardownOutcome::Acknowledged));
@@ -350,10 +369,22 @@ impl Tracker {
 
     /// Assigns the leg with this Call-ID to a call.
     pub fn on_channel_update(&mut self, now: BootTime, call_id: &str, update: &ChannelUpdate) {
-        let taken_over = self.recovery.name_of(call_id);
-        let old = taken_over.and_then(|name| name.split(' ').next());
-        self.store.apply_update(old.unwrap_or(call_id), update);
+        let old = self.old_call_id(call_id).to_owned();
+        self.store.apply_update(&old, update);
         self.schedule_replication(now);
+    }
+
+    /// What the leg with this Call-ID tells of its channel, for a restarted sidecar that has missed the events.
+    pub fn channel(&self, call_id: &str) -> Option<ChannelUpdate> {
+        self.store.channel(self.old_call_id(call_id))
+    }
+
+    /// The Call-ID that the phone knows for a dialog of the PBX.
+    fn old_call_id<'a>(&'a self, call_id: &'a str) -> &'a str {
+        let taken_over = self.recovery.name_of(call_id);
+        taken_over
+            .and_then(|name| name.split(' ').next())
+            .unwrap_or(call_id)
     }
 
     /// The Call-IDs of all channels that the PBX has.
@@ -462,6 +493,9 @@ impl Tracker {
         }
         self.report_loss();
         self.release_transfers(now);
+        if self.next_481_hold().is_some_and(|at| at <= now) {
+            self.hold_481(now);
+        }
         if let Some(step) = self.steps.pop_front() {
             return Some(step);
         }
@@ -513,6 +547,7 @@ impl Tracker {
                 .bridged_at()
                 .filter(|_| !self.transfers.is_empty()),
             self.handover.map(|(_, until)| until),
+            self.next_481_hold(),
             self.replicate_at,
         ];
         due.into_iter().flatten().min()
@@ -603,6 +638,10 @@ impl Tracker {
     fn tear_down(&mut self, now: BootTime, names: Vec<Arc<str>>) {
         let (mut calls, mut subscriptions) = (Vec::new(), Vec::new());
         for name in names {
+            let leg = self.store.get(&name);
+            let queue_call = leg.and_then(|leg| leg.snapshot.as_ref()?.queue_call.as_ref());
+            let end = queue_call.map(|call| call.end(self.store.clock(), true));
+            self.steps.extend(end.map(Step::WriteQueueLog));
             if !self.store.give_up(&name) {
                 let bye = self.store.get(&name).and_then(bye_over_tcp);
                 self.steps.extend(bye.map(Box::new).map(Step::Send));

@@ -1,7 +1,7 @@
 //! Decides which messages pass the [relay](crate::relay), and what a phone is answered in the *gap* between the promotion and the return of its call.
 //!
-//! A 481 would make the phone hang up. The new PBX gives that answer to a request in an old dialog, so the fence holds the PBX's 481 back, and the
-//! captured request is handled here.
+//! A 481 would make the phone hang up. The new PBX gives that answer to a request in an old dialog, so the fence holds back all its 481s while such
+//! dialogs exist. Their captured requests are handled here, and the 481s for all other dialogs are sent again.
 
 use std::net::SocketAddr;
 
@@ -12,7 +12,9 @@ use crate::address::tag;
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::{Leg, name};
 use crate::message::{Message, StartLine};
-use crate::relay::{OutgoingMessage, RelayDialog};
+use crate::relay::{
+    HOLD_481_TIME, OutgoingMessage, RelayDialog, UNKNOWN_DIALOG, accepts_own_update,
+};
 use crate::transfer;
 
 impl Tracker {
@@ -63,9 +65,48 @@ impl Tracker {
             return false;
         }
         if captured.is_outgoing {
-            return captured.message.start == StartLine::Response(481);
+            let is_481 = captured.message.start == StartLine::Response(481);
+            if is_481 {
+                self.on_pbx_481(now, captured);
+            }
+            return is_481;
         }
         self.on_phone_message(now, captured).is_some()
+    }
+
+    /// Sends a 481 that the fence may have held back, unless its dialog goes on or may still become known.
+    fn on_pbx_481(&mut self, now: BootTime, captured: &CapturedMessage) -> Option<()> {
+        // The kernel's timeout began a little later than this node's.
+        self.held_481_at
+            .filter(|at| now.since(*at) < HOLD_481_TIME * 2)?;
+        let message = &captured.message;
+        let pbx_tag = tag(message.get("to")?).unwrap_or_default();
+        let name = name(message.get("call-id")?, pbx_tag);
+        let goes_on = match self.store.get(&name) {
+            Some(leg) => {
+                leg.is_answered()
+                    && !leg.is_lost
+                    && (leg.relay_dialog.is_some() || !self.store.is_local(&name))
+            }
+            None => self.learning_until.is_some_and(|until| now < until),
+        };
+        if !goes_on {
+            self.respond(captured, 481, UNKNOWN_DIALOG);
+        }
+        Some(())
+    }
+
+    /// When the fence is asked again to hold back 481s. If the sidecar dies, they pass after [`HOLD_481_TIME`].
+    pub(super) fn next_481_hold(&self) -> Option<BootTime> {
+        let is_needed = self.role.is_active && self.recovery.has_old_dialogs();
+        self.held_481_at
+            .filter(|_| is_needed)
+            .map(|at| at.after(HOLD_481_TIME / 4))
+    }
+
+    pub(super) fn hold_481(&mut self, now: BootTime) {
+        self.held_481_at = Some(now);
+        self.steps.push_back(Step::Hold481);
     }
 
     /// `None` unless the message's leg is being taken over, or has been.
@@ -155,7 +196,7 @@ impl Tracker {
             && !(is_in_dialog && is_learning)
             && (is_pbx || self.response_limiter.try_acquire(now))
         {
-            self.respond(captured, 481, "Call/Transaction Does Not Exist");
+            self.respond(captured, 481, UNKNOWN_DIALOG);
         }
     }
 
@@ -185,12 +226,15 @@ impl Tracker {
 
     /// Relays a message from this node's PBX to a phone.
     fn on_pbx_message(&mut self, now: BootTime, pbx: SocketAddr, message: &Message) -> Option<()> {
+        if accepts_own_update(message) {
+            return Some(());
+        }
         let mut leg = self.recovery.leg_of(&mut self.store, pbx, message)?;
         let relayed = self.recovery.relayed(&leg)?;
         let outgoing = relayed.from_pbx(message.clone())?;
         let mut relay_dialog = leg.relay_dialog.take();
-        let has_sdp = |relay_dialog: &mut Box<RelayDialog>| relay_dialog.on_sdp(&message.body);
-        if relay_dialog.as_mut().is_some_and(has_sdp) {
+        let is_changed = |dialog: &mut Box<RelayDialog>| dialog.on_pbx_message(message);
+        if relay_dialog.as_mut().is_some_and(is_changed) {
             leg.relay_dialog = relay_dialog;
             self.store.upsert(leg, true);
         }
@@ -219,7 +263,16 @@ impl Tracker {
             transfer::translate_replaces(&mut message, replaced);
         }
         let outgoing = relayed.from_phone(captured.remote, captured.local.port(), message)?;
+        let is_answer = matches!(outgoing.message.start, StartLine::Response(200..300))
+            && !outgoing.message.body.is_empty();
+        let update = (is_answer && relayed.relay_dialog.is_renumbered)
+            .then(|| (relayed.build_update(&outgoing), relayed.leg.clone()));
         self.steps.push_back(Step::Send(Box::new(outgoing)));
+        if let Some((update, mut leg)) = update {
+            self.steps.push_back(Step::Send(Box::new(update)));
+            leg.relay_dialog.as_mut()?.is_renumbered = false;
+            self.store.upsert(leg, true);
+        }
         self.on_captured(now, captured);
         Some(())
     }

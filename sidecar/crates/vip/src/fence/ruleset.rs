@@ -26,7 +26,7 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pbx_call_state::relay::RELAY_PORT;
+use pbx_call_state::relay::{HOLD_481_REQUEST, HOLD_481_TIME, RELAY_PORT, RELAY_USER};
 
 use super::renewal::{Request, Secrets};
 use super::timeout_steps::{FRESH_WINDOW, TimeoutSteps};
@@ -36,9 +36,6 @@ use crate::plan::{PortRange, Vip, VipPlan};
 const PRIORITY: i32 = -310;
 /// The link's hooks have no other users that matter; the earliest usual place.
 const LINK_PRIORITY: i32 = -500;
-
-/// Longer than the takeover of a thousand calls. Shorter than the 32 s for which a phone retransmits, so a request that deserves a 481 still gets one.
-const DROP_481_SECONDS: u32 = 20;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
@@ -97,6 +94,7 @@ fn write_address_table(
     }
     if plan.recovers_calls {
         write_481_filter(text, &table, plan, secrets);
+        write_relay_redirect(text, &table, plan);
     }
     line(
         text,
@@ -130,8 +128,9 @@ fn write_address_table(
     }
 }
 
-/// Drops Asterisk's 481 responses after a promotion: Asterisk does not know the dialogs that are being taken over, and their phones would hang up.
-/// Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. These rules let nothing pass.
+/// Drops Asterisk's 481 responses after a promotion and while recovered calls last: Asterisk does not know their old dialogs, and their phones would
+/// hang up. Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. Later the tracker of calls
+/// renews it, and sends the 481s that other dialogs deserve. These rules let nothing pass.
 fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
     line(
         text,
@@ -141,13 +140,20 @@ fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Sec
         "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
         secrets.request
     );
+    let renew = format!(
+        "update @gap {{ {KEY} timeout {}s }}",
+        HOLD_481_TIME.as_secs()
+    );
+    line(text, &format!("add rule {table} out {is_closed} {renew}"));
+    let is_request = format!(
+        "oifname \"lo\" udp dport {RELAY_PORT} {}",
+        payload_begins(&HOLD_481_REQUEST)
+    );
     line(
         text,
-        &format!(
-            "add rule {table} out {is_closed} update @gap {{ {KEY} timeout {DROP_481_SECONDS}s }}"
-        ),
+        &format!("add rule {table} out {is_request} {renew} drop"),
     );
-    let start = u128::from_be_bytes(*b"\0\0\0\0SIP/2.0 481 ");
+    let is_481 = payload_begins(b"SIP/2.0 481 Call");
     for Vip { ip, .. } in &plan.addresses {
         let from_asterisk = format!(
             "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
@@ -155,9 +161,42 @@ fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Sec
         );
         line(
             text,
-            &format!("add rule {table} out {from_asterisk} @th,64,96 {start:#x} {KEY} @gap drop"),
+            &format!("add rule {table} out {from_asterisk} {is_481} {KEY} @gap drop"),
         );
     }
+}
+
+/// Turns the requests that recover a call to the relay, which Asterisk would send to an endpoint's `outbound_proxy`.
+fn write_relay_redirect(text: &mut String, table: &str, plan: &VipPlan) {
+    let hook = format!(
+        " {{ type route hook output priority {}; policy accept; }}",
+        PRIORITY - 1
+    );
+    add_chain(text, &format!("{table} relay"), &hook);
+    for method in ["INVITE", "CANCEL", "ACK"] {
+        let is_placeholder = payload_begins(format!("{method} sip:{RELAY_USER}@").as_bytes());
+        for Vip { ip, .. } in &plan.addresses {
+            let redirect = format!(
+                "{} daddr set {ip} udp dport set {RELAY_PORT}",
+                family_of(*ip)
+            );
+            line(
+                text,
+                &format!(
+                    "add rule {table} relay udp dport != {RELAY_PORT} {is_placeholder} {redirect}"
+                ),
+            );
+        }
+    }
+}
+
+/// Matches the first bytes of a datagram; nftables compares at most 16.
+fn payload_begins(start: &[u8]) -> String {
+    let start = &start[..start.len().min(16)];
+    let number = start
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | u128::from(*byte));
+    format!("@th,64,{} {number:#x}", start.len() * 8)
 }
 
 fn family_of(ip: IpAddr) -> &'static str {

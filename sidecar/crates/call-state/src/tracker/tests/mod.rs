@@ -3,11 +3,14 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::application::Application;
 use crate::hep;
 use crate::hep::tests::packet;
-use crate::leg_store::ChannelLocation;
+use crate::redial::{Destination, Party};
 
+mod dialog;
 mod mute;
+mod plan;
 mod privacy;
 mod route;
 
@@ -90,7 +93,8 @@ fn steps(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
         if let Step::Replicate(seat, _) = &step {
             tracker.on_sent(*seat);
         }
-        steps.push(step);
+        // The tests in `dialog` ask for this step themselves.
+        steps.extend((step != Step::Hold481).then_some(step));
     }
     steps
 }
@@ -116,7 +120,8 @@ fn byes(steps: &[Step]) -> Vec<String> {
 fn bridged(call: &str, endpoint: &str) -> ChannelUpdate {
     ChannelUpdate {
         linkedid: call.into(),
-        location: ChannelLocation::Bridged(endpoint.into()),
+        endpoint: Some(endpoint.into()),
+        ..ChannelUpdate::default()
     }
 }
 
@@ -312,7 +317,7 @@ fn restarted_sidecar_gets_its_calls_from_a_peer() {
     assert_eq!(restarted.legs(), 2);
     assert_eq!(byes(&steps(&mut restarted, at(50))), [""; 0]);
     // Its Asterisk dies, and is started again in place.
-    restarted.on_pbx_ended();
+    restarted.on_pbx_ended(at(0));
     assert_eq!(byes(&steps(&mut restarted, at(100))), [""; 0]);
     restarted.on_pbx_started(at(600));
     assert_eq!(byes(&steps(&mut restarted, at(601))).len(), 2);
@@ -348,7 +353,7 @@ fn forged_contact_does_not_redirect_bye() {
     let answered = format!("{to};tag=p");
     let ok = message("SIP/2.0 200 OK", from, &answered, "1", "CSeq: 7 INVITE");
     capture(&mut tracker, PBX, ALICE, &ok);
-    tracker.on_pbx_ended();
+    tracker.on_pbx_ended(at(0));
     tracker.on_pbx_started(at(1));
     let steps = steps(&mut tracker, at(2));
     let hops = steps.iter().filter_map(|step| match step {
@@ -427,7 +432,7 @@ fn blf_subscription_is_terminated_and_not_counted_as_call() {
     );
 
     // A restarted PBX restores the subscription.
-    primary.on_pbx_ended();
+    primary.on_pbx_ended(at(0));
     primary.on_pbx_started(at(60));
     assert_eq!(steps(&mut primary, at(60)), []);
 
@@ -509,13 +514,13 @@ fn promoted_with(legs: Vec<Leg>) -> (Tracker, Vec<Step>) {
 }
 
 /// The same for Alice alone, in an application.
-fn promoted_in(application: crate::application::Application) -> (Tracker, Vec<Step>) {
+fn promoted_in(application: Application) -> (Tracker, Vec<Step>) {
     let mut leg = legs_of_call().remove(0);
     leg.application = Some(Box::new(application));
     promoted_with(vec![leg])
 }
 
-fn redial(steps: &[Step]) -> &recovery::Redial {
+fn redial(steps: &[Step]) -> &Redial {
     match steps {
         [Step::Dial(redial)] => redial,
         _ => panic!("{steps:?}"),
@@ -525,10 +530,10 @@ fn redial(steps: &[Step]) -> &recovery::Redial {
 fn dial_strings(steps: &[Step]) -> [String; 2] {
     let mut dial_strings = steps.iter().filter_map(|step| match step {
         Step::Dial(redial) => match &redial.destination {
-            recovery::Destination::Partner(second) => {
-                Some([redial.dial_string.clone(), second.clone()])
+            Destination::Partner(second) => {
+                Some([redial.first.dial_string.clone(), second.dial_string.clone()])
             }
-            recovery::Destination::Application(_) => None,
+            _ => None,
         },
         _ => None,
     });
@@ -549,7 +554,8 @@ fn sent(steps: &[Step]) -> (String, String, String) {
 }
 
 const RELAY: &str = "192.0.2.50:15061";
-const SDP: &str = "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nm=audio 6000 RTP/AVP 0\r\n";
+const SDP: &str =
+    "v=0\r\no=- 9 40 IN IP4 192.0.2.50\r\ns=-\r\nc=IN IP4 192.0.2.50\r\nm=audio 6000 RTP/AVP 0\r\n";
 
 /// The PBX calls by way of the relay, and the phone answers to the PBX's own port; returns the re-INVITE that the phone received.
 fn accept_reinvite(successor: &mut Tracker, phone: &str, dial_string: &str, id: &str) -> String {
@@ -603,7 +609,7 @@ fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
         "\r\nFrom: <sip:500@192.0.2.50>;tag=p1\r\n",
         "\r\nTo: \"A\" <sip:alice@192.0.2.50>;tag=a\r\n",
         "\r\nCall-ID: 1\r\nCSeq: 1000 INVITE\r\n",
-        "\r\nContact: <sip:p1@192.0.2.50:15061>\r\n",
+        "\r\nContact: <sip:p1@192.0.2.50:5060>\r\n",
     ] {
         assert!(asked.contains(line), "{line} is missing in {asked}");
     }
@@ -623,7 +629,7 @@ fn recovered_call_keeps_its_dialogs_and_ends_by_bye() {
     });
     assert_eq!(lost, Some((1, 1)), "{actions:?}");
 
-    // Alice hangs up, at the relay that she knows now.
+    // Alice hangs up at the relay's own port, which release 0.1.0 has named.
     let bye = message(
         "BYE sip:p1@192.0.2.50 SIP/2.0",
         "<sip:alice@192.0.2.50>;tag=a",
@@ -772,7 +778,7 @@ fn a_transfer_waits_until_the_pbx_has_bridged_the_call() {
     let due = successor.next_deadline().unwrap();
     let (_, to, text) = sent(&steps(&mut successor, due));
     assert!(to == PBX && text.starts_with("REFER "), "{text}");
-    assert_eq!(successor.next_deadline(), None);
+    assert_eq!(successor.next_deadline(), successor.next_481_hold());
 }
 
 #[test]
@@ -881,19 +887,20 @@ fn a_target_with_dialplan_syntax_is_not_dialled() {
     let (primary, _) = pair();
     let mut leg = primary.greeting()[0].legs[0].clone();
     let relay = RELAY.parse().unwrap();
-    assert!(crate::relay::relay_dial_string(&leg, relay).is_some());
+    let dial_string = |leg: &Leg| Party::relayed(leg, relay, true).unwrap().dial_string;
+    let placeholder =
+        "PJSIP/alice/sip:pbxha-relay@192.0.2.21:5099?Route=%3Csip:p1%40192.0.2.50:15061%3Blr%3E";
+    leg.remote_target = "sip:%2331%23555@b".into();
+    assert!(dial_string(&leg).starts_with("PJSIP/alice/sip:%2331%23555@b?"));
     for target in [
         "sip:a@b&Local/0900@out",
         "sip:a@b,30,g",
         "sip:${SHELL(x)}@b",
         "sip:a@b?c",
+        &format!("sip:a@b;token={}", "x".repeat(200)),
     ] {
         leg.remote_target = target.into();
-        assert_eq!(
-            crate::relay::relay_dial_string(&leg, relay),
-            None,
-            "{target}"
-        );
+        assert_eq!(dial_string(&leg), placeholder, "{target}");
     }
 }
 
@@ -914,7 +921,7 @@ proptest! {
             capture(&mut tracker, from, to, &text);
             steps(&mut tracker, at(10));
         }
-        tracker.on_pbx_ended();
+        tracker.on_pbx_ended(at(0));
         tracker.on_pbx_started(at(20));
         steps(&mut tracker, at(30));
     }
@@ -966,7 +973,7 @@ fn ringing(body: &str) -> Tracker {
 }
 
 fn restart_pbx(tracker: &mut Tracker, now: BootTime) -> Vec<Step> {
-    tracker.on_pbx_ended();
+    tracker.on_pbx_ended(at(0));
     tracker.on_pbx_started(now);
     steps(tracker, now)
 }
@@ -1048,14 +1055,12 @@ fn lost_tls_call() -> Tracker {
             "CSeq: 1 INVITE",
         ),
     );
-    let echo =
-        crate::application::Application::from_dialplan_step("Echo", "", ("in", "5", 1)).unwrap();
     tracker.on_channel_update(
         at(0),
         "1",
         &ChannelUpdate {
-            linkedid: "x.1".into(),
-            location: ChannelLocation::InApplication("alice".into(), Box::new(echo)),
+            application: Application::example("Echo", "").map(Box::new),
+            ..bridged("x.1", "alice")
         },
     );
     tracker.set_clock(1060);
@@ -1095,7 +1100,7 @@ fn a_call_goes_only_to_an_accepted_registration_of_its_own_phone() {
         panic!("not dialled")
     };
     assert_eq!(
-        redial.dial_string,
+        redial.first.dial_string,
         "PJSIP/alice/sip:desk@192.0.2.21:4;transport=tls?Replaces=1%3Bto-tag%3Da%3Bfrom-tag%3Dp"
     );
 }
@@ -1136,6 +1141,7 @@ fn call_without_reconnect_is_lost_and_gets_a_cdr() {
         linkedid: Some("x.1".into()),
         from: "alice".into(),
         to: "5".into(),
+        account_code: "".into(),
         answered_at: 1000,
         billsec: 60,
     };

@@ -1,19 +1,18 @@
 //! A recovery makes no member of a conference audible.
 
 use super::*;
-use crate::application::{Application, Member};
+use crate::application::Member;
 
-const MUTED: Member = Member {
-    is_muted: true,
-    is_waiting: false,
-};
-const WAITING: Member = Member {
-    is_muted: false,
-    is_waiting: true,
-};
+fn member(is_muted: bool, is_waiting: bool) -> Member {
+    Member {
+        is_muted,
+        is_waiting,
+        ..Member::default()
+    }
+}
 
 fn conference(data: &str, member: Option<Member>) -> Application {
-    let application = Application::from_dialplan_step("ConfBridge", data, ("in", "5", 1)).unwrap();
+    let application = Application::example("ConfBridge", data).unwrap();
     Application {
         member,
         ..application
@@ -21,25 +20,47 @@ fn conference(data: &str, member: Option<Member>) -> Application {
 }
 
 #[test]
-fn muted_member_rejoins_muted_with_the_same_profile() {
-    let muted = ("CONFBRIDGE(user,startmuted)", "yes");
-    let template = ("CONFBRIDGE(user,template)", "guest");
-    for (data, member, new_data, variables) in [
-        ("room", MUTED, "room", &[muted][..]),
-        ("room,b,guest,m", MUTED, "room,b,,m", &[muted, template]),
-        ("room,b,guest", Member::default(), "room,b,guest", &[]),
-        ("room,b,guest", WAITING, "room,b,guest", &[]),
+fn member_rejoins_with_the_same_profile_and_mute_and_without_a_pin() {
+    for (data, member, new_data, template, muted) in [
+        ("room", member(true, false), "room", None, "yes"),
+        (
+            "room,b,guest,m",
+            member(true, false),
+            "room,b,,m",
+            Some("guest"),
+            "yes",
+        ),
+        (
+            "\"a,b\",c,guest",
+            member(false, false),
+            "\"a,b\",c,",
+            Some("guest"),
+            "no",
+        ),
+        (
+            "room,b,guest",
+            member(false, true),
+            "room,b,",
+            Some("guest"),
+            "no",
+        ),
     ] {
         let (_, steps) = promoted_in(conference(data, Some(member)));
-        let recovery::Destination::Application(application) = &redial(&steps).destination else {
+        let Destination::Application(application) = &redial(&steps).destination else {
             panic!("{steps:?}")
         };
-        let set = application
+        let set: Vec<_> = application
             .variables
             .iter()
-            .map(|(name, value)| (&**name, &**value));
+            .map(|(name, value)| (&**name, &**value))
+            .collect();
         assert_eq!(&*application.data, new_data);
-        assert_eq!(set.collect::<Vec<_>>(), variables);
+        assert_eq!(
+            (set[0].0 == "CONFBRIDGE(user,template)").then_some(set[0].1),
+            template
+        );
+        assert!(set.contains(&("CONFBRIDGE(user,pin)", "")), "{set:?}");
+        assert_eq!(set.last(), Some(&("CONFBRIDGE(user,startmuted)", muted)));
     }
 }
 
@@ -47,8 +68,8 @@ fn muted_member_rejoins_muted_with_the_same_profile() {
 fn member_who_might_become_audible_is_ended_and_counted() {
     for (data, member) in [
         ("room", None),
-        ("room", Some(WAITING)),
-        ("\"a,b\",c,guest", Some(MUTED)),
+        ("room", Some(member(false, true))),
+        ("room,c,\"guest\"", Some(member(true, false))),
     ] {
         let (_, steps) = promoted_in(conference(data, member));
         assert_eq!(steps[0], Step::Unrecoverable(Unrecoverable::MuteUnknown));
@@ -63,26 +84,17 @@ fn mute_is_kept_whether_it_comes_before_or_after_the_answer() {
         if !is_early {
             call(&mut active, "1");
         }
-        let application = Box::new(conference("room", None));
-        for way in [
-            ChannelLocation::InApplication("alice".into(), application),
-            ChannelLocation::Member(MUTED),
-            ChannelLocation::MultiParty,
-        ] {
-            let call = "x.1".into();
-            active.on_channel_update(
-                at(0),
-                "1",
-                &ChannelUpdate {
-                    linkedid: call,
-                    location: way,
-                },
-            );
+        for member in [None, Some(member(true, false))] {
+            let update = ChannelUpdate {
+                application: Some(Box::new(conference("room", member))),
+                ..bridged("x.1", "alice")
+            };
+            active.on_channel_update(at(0), "1", &update);
         }
         if is_early {
             call(&mut active, "1");
         }
         let application = active.greeting()[0].legs[0].application.clone();
-        assert_eq!(application.unwrap().member, Some(MUTED));
+        assert_eq!(application.unwrap().member, Some(member(true, false)));
     }
 }

@@ -1,7 +1,7 @@
 //! A recovery shows no number that was withheld.
 
 use super::*;
-use crate::application::{Application, PRESENTATION};
+use crate::application::PRESENTATION;
 
 /// The redial of the call between Alice and Bob, after the old PBX has sent Bob an UPDATE with these headers.
 fn recovered_after(headers: &str) -> (Tracker, Vec<Step>) {
@@ -11,6 +11,13 @@ fn recovered_after(headers: &str) -> (Tracker, Vec<Step>) {
     let update = message("UPDATE sip:bob SIP/2.0", from, to, "1-out", &more);
     capture(&mut active, PBX, BOB, &update);
     promoted_with(active.greeting().remove(0).legs)
+}
+
+/// Whether the first and the second phone's own number is withheld.
+fn withheld(steps: &[Step]) -> [bool; 2] {
+    let redial = redial(steps);
+    let second = matches!(&redial.destination, Destination::Partner(it) if it.is_withheld);
+    [redial.first.is_withheld, second]
 }
 
 #[test]
@@ -36,11 +43,11 @@ fn privacy_in_any_header_withholds_the_partners_number() {
         ("P-Asserted-Identity: <sip:1@h>", false),
     ] {
         let (_, steps) = recovered_after(headers);
-        assert_eq!(redial(&steps).withheld, [is_withheld, false], "{headers}");
+        assert_eq!(withheld(&steps), [is_withheld, false], "{headers}");
     }
     let mut legs = legs_of_call();
     legs[1].local = "\"Anonymous\" <sip:account@h>".into();
-    assert_eq!(redial(&promoted_with(legs).1).withheld, [true, false]);
+    assert_eq!(withheld(&promoted_with(legs).1), [true, false]);
 }
 
 #[test]
@@ -50,7 +57,7 @@ fn call_from_an_older_release_counts_as_withheld() {
         leg.identity = None;
     }
     let (mut successor, steps) = promoted_with(legs);
-    assert_eq!(redial(&steps).withheld, [true, true]);
+    assert_eq!(withheld(&steps), [true, true]);
     let invite = accept_reinvite(&mut successor, ALICE, &dial_strings(&steps)[0], "1");
     assert!(!invite.contains("desk"), "{invite}");
 }
@@ -62,14 +69,13 @@ fn single_caller_is_withheld_unless_known_to_be_allowed() {
         (Some("prohib_passed_screen"), true),
         (None, true),
     ] {
-        let mut application =
-            Application::from_dialplan_step("Queue", "help", ("in", "5", 1)).unwrap();
+        let mut application = Application::example("Queue", "help").unwrap();
         application
             .variables
             .push(("CALLERID(num)".into(), "1".into()));
         let variable = presentation.map(|value| (PRESENTATION.into(), value.into()));
         application.variables.extend(variable);
         let (_, steps) = promoted_in(application);
-        assert_eq!(redial(&steps).withheld[0], is_withheld, "{presentation:?}");
+        assert_eq!(withheld(&steps)[0], is_withheld, "{presentation:?}");
     }
 }

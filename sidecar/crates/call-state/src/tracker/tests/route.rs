@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn call_with_an_outbound_proxy_ends_at_once_and_is_counted() {
     let (mut successor, first) = promoted_with(legs_of_call());
-    assert_eq!(redial(&first).endpoints, ["alice".into(), "bob".into()]);
+    assert_eq!(&*redial(&first).first.endpoint, "alice");
     successor.on_unrecoverable(at(20), &redial(&first).leg, Unrecoverable::OutboundProxy);
     let steps = [at(20), at(21)]
         .map(|now| steps(&mut successor, now))
@@ -19,7 +19,7 @@ fn call_with_an_outbound_proxy_ends_at_once_and_is_counted() {
 #[test]
 fn dial_string_that_asterisk_would_cut_is_not_dialled() {
     let mut legs = legs_of_call();
-    legs[0].remote_target = format!("sip:alice@192.0.2.21;token={}", "x".repeat(200)).into();
+    legs[0].endpoint = Some("x".repeat(200).into());
     let (_, steps) = promoted_with(legs);
     assert_eq!(steps[0], Step::Unrecoverable(Unrecoverable::LongUri));
     assert_eq!(byes(&steps).len(), 2);

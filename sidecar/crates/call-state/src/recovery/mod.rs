@@ -3,24 +3,27 @@
 //! The PBX dials one phone of a call, and when that has answered the other: both by way of the [relay](crate::relay), so that neither rings. A call with a
 //! [connection](crate::connection) waits until its phones are found.
 
-use std::cmp::Reverse;
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use crate::address::{uri, user};
+use self::plan::{Call, Kind};
 use crate::application::Application;
-use crate::connection::{PhoneSearch, Reachability, replaces_dial_string};
+use crate::connection::{PhoneSearch, Reachability};
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::Leg;
-use crate::leg_store::{ChannelLocation, ChannelUpdate, LegStore};
+use crate::leg_store::LegStore;
 use crate::message::{Message, StartLine};
-use crate::relay::{
-    RELAY_PORT, RelayDialog, RelayedLeg, is_dial_safe, relay_dial_string, route_token,
+use crate::redial::{
+    Destination, Party, Redial, Unrecoverable, is_past_channel_id, unique_channel_id,
 };
+use crate::relay::{RELAY_PORT, RelayDialog, RelayedLeg, route_token};
 
 /// Concurrent recoveries. With more, a PBX on two processors falls behind SIP's retransmission timers, which slows it further.
 const MAX_CONCURRENT: usize = 16;
@@ -28,60 +31,11 @@ const MAX_CONCURRENT: usize = 16;
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time allowed to the PBX from a phone's answer until the call's channels are in a bridge.
 pub const BRIDGE_DELAY: Duration = Duration::from_millis(500);
-
-/// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
-const MAX_DIAL_STRING: usize = 255;
-
-/// Why a call is ended although its phones can be reached: its recovery would do harm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unrecoverable {
-    /// The PBX would send the INVITE to an endpoint's `outbound_proxy` instead of the relay.
-    OutboundProxy,
-    /// The PBX would cut the dial string.
-    LongUri,
-    /// A member of a conference might become audible.
-    MuteUnknown,
-}
+/// Queues and third parties wait no longer than this for another call, whose phone does not answer.
+const DEFERRAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Names of legs.
 type LegNames = Vec<Arc<str>>;
-
-/// A call for the new PBX to place.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Redial {
-    /// The first phone's dial string.
-    pub dial_string: String,
-    /// Where that phone is connected once it has answered.
-    pub destination: Destination,
-    /// The caller for the first and for the second phone, where a new dialog replaces the old one.
-    pub caller_ids: [Option<CallerId>; 2],
-    /// The first phone's leg.
-    pub leg: Arc<str>,
-    /// The phones' endpoints.
-    pub endpoints: Vec<Box<str>>,
-    /// Whether the first and the second phone's own number is withheld.
-    pub withheld: [bool; 2],
-    /// The old linkedid. As the first channel's ID it becomes the new call's too, which joins their records.
-    pub channel_id: Option<Box<str>>,
-}
-
-/// The caller in an INVITE with `Replaces`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CallerId {
-    /// The number that the phone has shown so far.
-    pub number: Box<str>,
-    /// Linphone is busy for the address that it already talks to. A trunk, which is found at its own port, may insist on its domain.
-    pub has_new_domain: bool,
-}
-
-/// The other end of a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Destination {
-    /// The other phone's dial string.
-    Partner(String),
-    /// An application.
-    Application(Box<Application>),
-}
 
 /// A recovery action that is due.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +51,7 @@ pub enum Due {
 #[derive(Debug)]
 struct Attempt {
     legs: LegNames,
+    kind: Kind,
     is_recovered: Vec<bool>,
     /// For each leg, the Call-ID of the INVITE that replaces it.
     replacing_call_ids: Vec<Option<Box<str>>>,
@@ -110,11 +65,16 @@ pub struct Recovery {
     addresses: Vec<IpAddr>,
     /// The addresses are those that the dead PBX had.
     are_vips: bool,
+    /// The owner has named a context for callers who cannot be put back.
+    has_fallback: bool,
     search: PhoneSearch,
     /// Calls with a phone that is not found yet.
-    searching: Vec<LegNames>,
+    searching: Vec<Call>,
     search_deadline: BootTime,
-    waiting: VecDeque<LegNames>,
+    waiting: VecDeque<Call>,
+    /// Calls that follow all others, from `deferred_at` on.
+    deferred: VecDeque<Call>,
+    deferred_at: BootTime,
     /// The channel IDs given out so far: the PBX refuses a second channel with the same one.
     used_channel_ids: BTreeSet<Box<str>>,
     attempts: Vec<Attempt>,
@@ -132,6 +92,21 @@ impl Recovery {
             are_vips,
             ..Self::default()
         }
+    }
+
+    /// Callers who cannot be put back are dialled too, for [`Destination::Fallback`].
+    pub fn enable_fallback(&mut self) {
+        self.has_fallback = true;
+    }
+
+    /// Whether the relay is at floating addresses, and so behind the fence.
+    pub fn is_fenced(&self) -> bool {
+        self.are_vips && !self.addresses.is_empty()
+    }
+
+    /// Whether a phone may send a request in a dialog that the PBX does not know, and that goes on.
+    pub fn has_old_dialogs(&self) -> bool {
+        !self.is_finished() || !self.legs.is_empty()
     }
 
     /// Whether an address is the PBX's, as phones know it.
@@ -164,6 +139,7 @@ impl Recovery {
             relay_dialog: leg.relay_dialog.as_deref()?,
             relay,
             source: SocketAddr::new(relay.ip(), port),
+            is_at_vip: self.are_vips,
         })
     }
 
@@ -186,16 +162,14 @@ impl Recovery {
         store.preserve_queue_order();
         self.used_channel_ids.clear();
         let (calls, others) = self.group(store, lost);
-        for mut legs in calls {
-            // Caller first: the PBX has sent more requests to the callee.
-            legs.sort_by_key(|name| store.get(name).map(|leg| leg.cseq));
-            for name in &legs {
+        for call in calls {
+            for name in &call.legs {
                 store.claim(name);
                 if store.get(name).is_some_and(|leg| !leg.is_udp) {
                     self.search.begin(name.clone());
                 }
             }
-            self.searching.push(legs);
+            self.searching.push(call);
         }
         self.search_deadline = now.after(RECOVERY_TIMEOUT);
         self.queue_found();
@@ -231,23 +205,9 @@ impl Recovery {
             }
             (StartLine::Request(_), "INVITE", true) => {
                 let old = message.get("replaces")?.split(';').next();
-                let (name, replacing_call_id) =
+                let (_, replacing_call_id) =
                     legs.find(|(name, _)| name.split(' ').next() == old)?;
                 *replacing_call_id = Some(call_id.into());
-                // The PBX reports no application for a channel that was taken over.
-                let Leg {
-                    linkedid: call,
-                    endpoint,
-                    application,
-                    ..
-                } = store.get(name)?.clone();
-                store.apply_update(
-                    call_id,
-                    &ChannelUpdate {
-                        linkedid: call?,
-                        location: ChannelLocation::InApplication(endpoint?, application?),
-                    },
-                );
             }
             (StartLine::Response(status @ 200..), "INVITE", false) => {
                 let name = legs
@@ -266,119 +226,113 @@ impl Recovery {
 
     fn queue_found(&mut self) {
         let is_decided =
-            |legs: &mut LegNames| !legs.iter().any(|name| self.search.is_pending(name));
-        self.waiting
-            .extend(self.searching.extract_if(.., is_decided));
+            |call: &mut Call| !call.legs.iter().any(|name| self.search.is_pending(name));
+        for call in self.searching.extract_if(.., is_decided) {
+            if call.kind.is_deferred() {
+                self.deferred.push_back(call);
+            } else {
+                self.waiting.push_back(call);
+            }
+        }
     }
 
     /// Calls that could be taken over.
     pub fn recoverable(&self, store: &LegStore) -> usize {
         let calls = self.group(store, store.names()).0.into_iter();
         calls
-            .filter(|legs| self.obstacle(store, legs).is_none())
+            .filter(|call| call.kind != Kind::ThirdParty && self.obstacle(store, call).is_none())
             .count()
     }
 
-    fn obstacle(&self, store: &LegStore, legs: &[Arc<str>]) -> Option<Unrecoverable> {
-        let mut legs = legs.iter().filter_map(|name| store.get(name));
+    fn obstacle(&self, store: &LegStore, call: &Call) -> Option<Unrecoverable> {
+        let mut legs = call.legs.iter().filter_map(|name| store.get(name));
         legs.find_map(|leg| {
-            if leg
-                .application
-                .as_ref()
-                .is_some_and(|application| application.keeping_mute().is_none())
-            {
+            if leg.application.is_some() && resumed_application(store, leg).is_none() {
                 return Some(Unrecoverable::MuteUnknown);
             }
-            let is_long = self.dial_string(leg)?.len() > MAX_DIAL_STRING;
-            is_long.then_some(Unrecoverable::LongUri)
+            self.party(leg)?
+                .is_too_long()
+                .then_some(Unrecoverable::LongUri)
         })
     }
 
-    /// The legs of each call that can be taken over, and all other legs. Conversations come first, so that their agents are busy before a queue
-    /// looks for one; then the callers at the head of the queues.
-    fn group(&self, store: &LegStore, legs: LegNames) -> (Vec<LegNames>, LegNames) {
-        let mut joined = BTreeMap::<&str, LegNames>::new();
-        let (mut single, mut others) = (Vec::new(), Vec::new());
-        for name in legs {
+    /// The calls that can be taken over, and all other legs.
+    fn group(&self, store: &LegStore, names: LegNames) -> (Vec<Call>, LegNames) {
+        let (mut legs, mut others) = (Vec::new(), Vec::new());
+        for name in names {
             match store.get(&name).filter(|leg| self.may_recover(leg)) {
-                Some(Leg {
-                    application: Some(application),
-                    ..
-                }) => single.push((Reverse(application.queue_priority), name)),
-                Some(Leg {
-                    linkedid: Some(call),
-                    ..
-                }) => joined.entry(call).or_default().push(name),
-                _ => others.push(name),
+                Some(leg) => legs.push((name, leg)),
+                None => others.push(name),
             }
         }
-        let (mut calls, unpaired): (Vec<LegNames>, Vec<LegNames>) =
-            joined.into_values().partition(|legs| legs.len() == 2);
-        others.extend(unpaired.into_iter().flatten());
-        single.sort();
-        calls.extend(single.into_iter().map(|(_, name)| vec![name]));
+        let (calls, unpaired) = plan::group(&legs, self.has_fallback);
+        others.extend(unpaired);
         (calls, others)
     }
 
-    fn redial(&mut self, store: &LegStore, legs: &[Arc<str>]) -> Option<Redial> {
-        let first = store.get(legs.first()?)?;
-        let destination = if let Some(partner) = legs.get(1) {
-            Destination::Partner(self.dial_string(store.get(partner)?)?)
-        } else {
-            let application = first
-                .application
-                .as_ref()
-                .filter(|application| application.is_valid())?;
-            Destination::Application(Box::new(application.keeping_mute()?))
-        };
-        let withheld = match &destination {
-            Destination::Partner(_) => {
-                [1, 0].map(|at| store.get(&legs[at]).is_none_or(Leg::is_partner_withheld))
+    fn redial(&mut self, store: &LegStore, call: &Call) -> Option<Redial> {
+        let leg = store.get(call.legs.first()?)?;
+        let mut first = self.party(leg)?;
+        let destination = match call.kind {
+            Kind::Conversation { .. } => {
+                let other = store.get(call.legs.get(1)?)?;
+                first.is_withheld = other.is_partner_withheld();
+                Destination::Partner(Box::new(Party {
+                    is_withheld: leg.is_partner_withheld(),
+                    ..self.party(other)?
+                }))
             }
-            Destination::Application(application) => [application.is_withheld(), false],
+            Kind::Queued | Kind::Application => {
+                leg.application.as_ref()?.is_valid().then_some(())?;
+                Destination::Application(Box::new(resumed_application(store, leg)?))
+            }
+            Kind::ThirdParty => Destination::Bridge(unique_channel_id(leg.linkedid.as_ref()?)),
+            Kind::Held => Destination::Held,
+            Kind::Fallback => Destination::Fallback,
         };
-        let endpoints = legs
-            .iter()
-            .filter_map(|name| store.get(name)?.endpoint.clone());
+        let name = leg
+            .linkedid
+            .as_deref()
+            .filter(|_| call.kind != Kind::ThirdParty);
         Some(Redial {
-            leg: legs.first()?.clone(),
-            endpoints: endpoints.collect(),
-            withheld,
-            dial_string: self.dial_string(first)?,
+            leg: call.legs.first()?.clone(),
+            first,
             destination,
-            caller_ids: [0, 1].map(|at| self.caller_id(store.get(legs.get(at)?)?)),
-            channel_id: first
-                .linkedid
-                .clone()
-                .filter(|call| self.used_channel_ids.insert(call.clone())),
+            channel_id: name.and_then(|name| self.channel_id(name, call.kind, store.clock())),
+            held_channel_id: call.holds.as_deref().map(unique_channel_id),
         })
     }
 
-    fn dial_string(&self, leg: &Leg) -> Option<String> {
+    /// A waiting caller keeps its ID if the PBX will take it, since `queue_log` knows the call by it.
+    fn channel_id(&mut self, name: &str, kind: Kind, now: u64) -> Option<Box<str>> {
+        let mut later = self
+            .used_channel_ids
+            .range::<str, _>((Bound::Included(name), Bound::Unbounded));
+        let is_free = !later.next().is_some_and(|used| used.starts_with(name));
+        let id = if kind == Kind::Queued && is_free && is_past_channel_id(name, now) {
+            name.into()
+        } else {
+            unique_channel_id(name)
+        };
+        self.used_channel_ids.insert(id.clone()).then_some(id)
+    }
+
+    fn party(&self, leg: &Leg) -> Option<Party> {
         match self.search.reachability(&leg.name()) {
-            None | Some(Reachability::Relayed) => relay_dial_string(leg, self.relay_of(leg)?),
-            Some(Reachability::Direct(address)) => replaces_dial_string(leg, *address),
+            None | Some(Reachability::Relayed) => {
+                Party::relayed(leg, self.relay_of(leg)?, self.are_vips)
+            }
+            Some(Reachability::Direct(address)) => Party::replaced(leg, *address),
             Some(_) => None,
         }
-    }
-
-    fn caller_id(&self, leg: &Leg) -> Option<CallerId> {
-        let Reachability::Direct(address) = self.search.reachability(&leg.name())? else {
-            return None;
-        };
-        let number = user(uri(&leg.local)).filter(|number| is_dial_safe(number));
-        Some(CallerId {
-            number: number.unwrap_or("anonymous").into(),
-            has_new_domain: leg.listen_address() != Some(*address),
-        })
     }
 
     fn may_recover(&self, leg: &Leg) -> bool {
         let relayed = leg
             .destination()
-            .and_then(|_| relay_dial_string(leg, self.relay_of(leg)?));
+            .and_then(|_| Party::relayed(leg, self.relay_of(leg)?, self.are_vips));
         relayed.is_some()
-            || (!self.addresses.is_empty() && replaces_dial_string(leg, leg.next_hop).is_some())
+            || (!self.addresses.is_empty() && Party::replaced(leg, leg.next_hop).is_some())
     }
 
     /// Whether a leg is to be taken over, and its phone has not agreed yet.
@@ -388,13 +342,21 @@ impl Recovery {
             .iter()
             .flat_map(|attempt| attempt.legs.iter().zip(&attempt.is_recovered));
         let dialled = dialled.filter_map(|(leg, is_recovered)| (!is_recovered).then_some(leg));
-        let queued = self.searching.iter().chain(&self.waiting).flatten();
+        let queued = self
+            .searching
+            .iter()
+            .chain(&self.waiting)
+            .chain(&self.deferred);
+        let queued = queued.flat_map(|call| &call.legs);
         dialled.chain(queued).any(|leg| **leg == *name)
     }
 
     /// Whether there is nothing left to take over.
     pub fn is_finished(&self) -> bool {
-        self.searching.is_empty() && self.waiting.is_empty() && self.attempts.is_empty()
+        self.searching.is_empty()
+            && self.waiting.is_empty()
+            && self.deferred.is_empty()
+            && self.attempts.is_empty()
     }
 
     /// From when on all recovered calls are in their bridges; `None` while calls are being taken over.
@@ -412,6 +374,7 @@ impl Recovery {
         self.search = PhoneSearch::default();
         self.searching.clear();
         self.waiting.clear();
+        self.deferred.clear();
         self.attempts.clear();
         self.legs.clear();
     }
@@ -419,9 +382,9 @@ impl Recovery {
     /// The next due action, if any.
     pub fn next(&mut self, now: BootTime, store: &LegStore) -> Option<Due> {
         if now >= self.search_deadline
-            && let Some(legs) = self.searching.pop()
+            && let Some(call) = self.searching.pop()
         {
-            return Some(Due::GiveUp(legs));
+            return Some(Due::GiveUp(call.legs));
         }
         let has_failed = |attempt: &Attempt| {
             // A phone ends the dialog that is being replaced, and stays in the call.
@@ -443,30 +406,43 @@ impl Recovery {
         if self.attempts.len() == MAX_CONCURRENT {
             return None;
         }
-        let legs = self.waiting.pop_front()?;
-        if let Some(reason) = self.obstacle(store, &legs) {
-            return Some(Due::Refuse(legs, reason));
-        }
-        let Some(redial) = self.redial(store, &legs) else {
-            return Some(Due::GiveUp(legs));
+        let call = match self.waiting.pop_front() {
+            Some(call) => call,
+            None if self.deferred_due().is_some_and(|at| at <= now) => self.deferred.pop_front()?,
+            None => return None,
         };
+        if let Some(reason) = self.obstacle(store, &call) {
+            return Some(Due::Refuse(call.legs, reason));
+        }
+        let Some(redial) = self.redial(store, &call) else {
+            return Some(Due::GiveUp(call.legs));
+        };
+        if !call.kind.is_deferred() {
+            self.deferred_at = now.after(DEFERRAL_TIMEOUT);
+        }
         self.attempts.push(Attempt {
-            is_recovered: vec![false; legs.len()],
-            replacing_call_ids: vec![None; legs.len()],
-            legs,
+            is_recovered: vec![false; call.legs.len()],
+            replacing_call_ids: vec![None; call.legs.len()],
+            legs: call.legs,
+            kind: call.kind,
             deadline: now.after(RECOVERY_TIMEOUT),
         });
         Some(Due::Dial(Box::new(redial)))
     }
 
+    /// When the next call that follows all others is dialled, unless it waits for something else than the time.
+    fn deferred_due(&self) -> Option<BootTime> {
+        let is_awaited = |call: &Call| call.kind == Kind::Conversation { is_awaited: true };
+        let is_blocked =
+            self.attempts.len() == MAX_CONCURRENT || self.searching.iter().any(is_awaited);
+        (!self.deferred.is_empty() && !is_blocked).then_some(self.deferred_at)
+    }
+
     /// When the next action is due.
     pub fn next_deadline(&self) -> Option<BootTime> {
         let search = self.searching.first().map(|_| self.search_deadline);
-        self.attempts
-            .iter()
-            .map(|attempt| attempt.deadline)
-            .chain(search)
-            .min()
+        let attempts = self.attempts.iter().map(|attempt| attempt.deadline);
+        attempts.chain(search).chain(self.deferred_due()).min()
     }
 
     /// The leg that a message from the PBX belongs to. The first INVITE creates the leg's relay dialog.
@@ -531,9 +507,12 @@ impl Recovery {
             401 | 407 => return,
             _ => attempt.deadline = now,
         }
-        if !attempt.is_recovered.contains(&false) {
-            self.attempts.swap_remove(at);
-            self.recovered += 1;
+        if attempt.is_recovered.contains(&false) {
+            return;
+        }
+        self.recovered += u32::from(self.attempts.swap_remove(at).kind != Kind::ThirdParty);
+        if self.attempts.iter().all(|it| it.kind.is_deferred()) {
+            self.deferred_at = self.deferred_at.min(now);
         }
     }
 
@@ -549,4 +528,15 @@ impl Recovery {
     pub fn forget_ended(&mut self, store: &LegStore) {
         self.legs.retain(|_, name| store.get(name).is_some());
     }
+}
+
+/// The leg's application for its new channel.
+fn resumed_application(store: &LegStore, leg: &Leg) -> Option<Application> {
+    let has_profile = leg
+        .snapshot
+        .as_ref()
+        .is_some_and(|snapshot| snapshot.is_complete);
+    leg.application
+        .as_ref()?
+        .resumed(store.clock(), has_profile)
 }

@@ -1,0 +1,81 @@
+//! The dialplan in a copy of a snapshot: whether two nodes have the same, and which contexts it has.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use sha2::{Digest as _, Sha256};
+
+use super::error::ConfigError;
+use super::extconfig::RealtimeMappings;
+use super::snapshot::hex;
+use super::sources::{self, Files};
+use super::tree::{OnUnresolved, Tree};
+
+const EXTENSIONS: &str = "extensions.conf";
+const OTHER_LANGUAGES: [&str; 2] = ["extensions.ael", "extensions.lua"];
+
+/// What is known of a dialplan from its files.
+#[derive(Debug)]
+pub struct Dialplan {
+    /// Over extensions.conf with its includes and without comments, and over extensions.ael and extensions.lua.
+    pub hash: Box<str>,
+    /// `None` if there may be others than those of extensions.conf.
+    contexts: Option<BTreeSet<String>>,
+}
+
+impl Dialplan {
+    /// Reads the folder that Asterisk reads.
+    pub fn read(dir: &Path) -> Result<Self, ConfigError> {
+        Self::of(&sources::read_dir(dir)?)
+    }
+
+    /// Whether Asterisk certainly has no such context.
+    pub fn lacks(&self, context: &str) -> bool {
+        let contexts = self.contexts.as_ref();
+        contexts.is_some_and(|contexts| !contexts.contains(context))
+    }
+
+    fn of(files: &Files) -> Result<Self, ConfigError> {
+        let sections = Tree::load(files, EXTENSIONS, OnUnresolved::Ignore)?.sections;
+        let mut hasher = Sha256::new();
+        for section in &sections {
+            hasher.update(format!("[{}]\n", section.name));
+            for (name, value) in &section.variables {
+                hasher.update(format!("{name}={value}\n"));
+            }
+        }
+        let mut has_others = RealtimeMappings::read(files)?
+            .mapping_for(EXTENSIONS)
+            .is_some();
+        for text in OTHER_LANGUAGES.iter().filter_map(|name| files.get(*name)) {
+            hasher.update(text);
+            has_others = true;
+        }
+        let names = sections.into_iter().map(|section| section.name);
+        Ok(Self {
+            hash: hex(&hasher.finalize()[..6]).into(),
+            contexts: (!has_others).then(|| names.collect()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dialplan(included: &str) -> Dialplan {
+        let files = [
+            (EXTENSIONS, "#include more.conf\n"),
+            ("more.conf", included),
+        ];
+        Dialplan::of(&files.map(|(name, text)| (name.into(), text.into())).into()).unwrap()
+    }
+
+    #[test]
+    fn a_step_changes_the_hash_and_a_comment_does_not() {
+        let first = dialplan("[in]\nexten => s,1,Wait(1)\n");
+        assert_eq!(first.hash, dialplan("[in] ; x\nexten=>s,1,Wait(1)\n").hash);
+        assert_ne!(first.hash, dialplan("[in]\nexten => s,1,Wait(2)\n").hash);
+        assert!(first.lacks("out") && !first.lacks("in"));
+    }
+}

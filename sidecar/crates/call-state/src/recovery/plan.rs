@@ -1,0 +1,102 @@
+//! Sorts the legs of a dead PBX into calls, in the order in which they are dialled.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::leg::Leg;
+
+/// What one order to the PBX recovers.
+#[derive(Clone, Debug)]
+pub(super) struct Call {
+    /// The first is dialled first.
+    pub(super) legs: Vec<Arc<str>>,
+    pub(super) kind: Kind,
+    /// The name of the call whose caller waits for the end of this one.
+    pub(super) holds: Option<Box<str>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Two phones. `is_awaited`: one is a queue's agent, or further parties follow.
+    Conversation { is_awaited: bool },
+    /// A further party of a conversation.
+    ThirdParty,
+    /// A caller who waits in a queue.
+    Queued,
+    /// A caller in another application.
+    Application,
+    /// A caller whose partner consults somebody.
+    Held,
+    /// A caller who cannot be put back.
+    Fallback,
+}
+
+impl Kind {
+    /// Whether it waits for all other calls: a queue would ring an agent who talks, and a third party would find no bridge.
+    pub(super) fn is_deferred(self) -> bool {
+        matches!(self, Self::Queued | Self::ThirdParty)
+    }
+}
+
+/// The calls among `legs`, and the legs that are in none. Conversations come first, then marked users of conferences and the heads of the queues.
+pub(super) fn group(legs: &[(Arc<str>, &Leg)], has_fallback: bool) -> (Vec<Call>, Vec<Arc<str>>) {
+    let call = |kind, legs: &[&(Arc<str>, &Leg)]| Call {
+        legs: legs.iter().map(|(name, _)| name.clone()).collect(),
+        kind,
+        holds: None,
+    };
+    let (mut by_name, mut single, mut unpaired) =
+        (BTreeMap::<_, Vec<_>>::new(), Vec::new(), Vec::new());
+    for entry @ (_, leg) in legs {
+        match (&leg.application, &leg.linkedid) {
+            (Some(application), _) => single.push((application, entry)),
+            (None, Some(name)) => by_name.entry(name).or_default().push(entry),
+            (None, None) => unpaired.push(entry),
+        }
+    }
+    // Each call's index, by its name.
+    let (mut calls, mut indices) = (Vec::new(), BTreeMap::new());
+    for (name, mut legs) in by_name {
+        // A node of release 0.1.0 names no first party, and gives one name to all channels with a common origin.
+        let snapshots = || legs.iter().filter_map(|(_, leg)| leg.snapshot.as_ref());
+        if legs.len() == 1 || (legs.len() > 2 && snapshots().count() < legs.len()) {
+            unpaired.extend(legs);
+            continue;
+        }
+        let is_awaited = legs.len() > 2 || snapshots().any(|it| it.queue_call.is_some());
+        legs.sort_by_key(|(_, leg)| {
+            (
+                leg.snapshot.as_ref().is_some_and(|it| !it.is_first),
+                leg.cseq,
+            )
+        });
+        indices.insert(name, calls.len());
+        calls.push(call(Kind::Conversation { is_awaited }, &legs[..2]));
+        calls.extend(legs[2..].iter().map(|leg| call(Kind::ThirdParty, &[leg])));
+    }
+    single.sort_by_key(|(application, (name, _))| {
+        let is_marked = application.member.is_some_and(|member| member.is_marked);
+        (!is_marked, Reverse(application.queue_priority), name)
+    });
+    for (application, entry @ (_, leg)) in single {
+        let kind = application
+            .queue()
+            .map_or(Kind::Application, |_| Kind::Queued);
+        indices.extend(leg.linkedid.as_ref().map(|name| (name, calls.len())));
+        calls.push(call(kind, &[entry]));
+    }
+    let mut others = Vec::new();
+    for entry @ (name, leg) in unpaired {
+        let snapshot = leg.snapshot.as_deref();
+        if let Some(&holder) = snapshot.and_then(|it| indices.get(it.held_by.as_ref()?)) {
+            calls[holder].holds.clone_from(&leg.linkedid);
+            calls.push(call(Kind::Held, &[entry]));
+        } else if has_fallback && snapshot.is_some_and(|it| it.step.is_some()) {
+            calls.push(call(Kind::Fallback, &[entry]));
+        } else {
+            others.push(name.clone());
+        }
+    }
+    (calls, others)
+}

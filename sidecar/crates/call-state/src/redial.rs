@@ -1,0 +1,172 @@
+//! The order to the new PBX to place one call again: whom it dials, and where it connects them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::address::{uri, user};
+use crate::application::Application;
+use crate::connection::replacing_invite;
+use crate::leg::Leg;
+use crate::relay::{is_dial_safe, placeholder_target, relay_dial_string};
+use crate::snapshot::ChannelSnapshot;
+use crate::transfer::percent_encode;
+
+/// Originate silently cuts a longer `Channel`. The route to the relay and `Replaces` stand at the end, and without them the INVITE is a new call.
+const MAX_DIAL_STRING: usize = 255;
+const CHANNEL_ID_SUFFIX: &str = "-pbxha";
+
+/// Why a call is ended although its phones can be reached: its recovery would do harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unrecoverable {
+    /// The PBX would send the INVITE to an endpoint's `outbound_proxy` instead of the relay.
+    OutboundProxy,
+    /// The PBX would cut the dial string.
+    LongUri,
+    /// A member of a conference might become audible.
+    MuteUnknown,
+}
+
+/// A call for the new PBX to place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Redial {
+    /// The first phone's leg.
+    pub leg: Arc<str>,
+    /// The phone that is dialled first.
+    pub first: Party,
+    /// Where that phone is connected once it has answered.
+    pub destination: Destination,
+    /// The first channel's unique ID, which becomes the new call's linkedid.
+    pub channel_id: Option<Box<str>>,
+    /// The channel ID of a caller who waits for the end of this call, which is a consultation.
+    pub held_channel_id: Option<Box<str>>,
+}
+
+/// A phone to dial.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Party {
+    /// Its endpoint.
+    pub endpoint: Box<str>,
+    /// What the PBX dials.
+    pub dial_string: String,
+    /// What it dials if the endpoint has an `outbound_proxy`; `None` if that INVITE would reach the proxy.
+    pub dial_string_with_proxy: Option<String>,
+    /// Set where a new dialog replaces the old one.
+    pub replacement: Option<Replacement>,
+    /// Its own number is withheld, as far as the dialogs tell.
+    pub is_withheld: bool,
+    /// What its channel carried.
+    pub snapshot: Option<Arc<ChannelSnapshot>>,
+    /// The application as it was replicated.
+    pub application: Option<Box<Application>>,
+}
+
+/// The parts of an INVITE with `Replaces`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Replacement {
+    /// The number that the phone has shown so far.
+    pub number: Box<str>,
+    /// Linphone is busy for the address that it already talks to. A trunk, which is found at its own port, may insist on its domain.
+    pub has_new_domain: bool,
+    /// The value of `Replaces`, if it is too long for the dial string.
+    pub header: Option<String>,
+}
+
+/// The other end of a call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// The other phone.
+    Partner(Box<Party>),
+    /// An application.
+    Application(Box<Application>),
+    /// The bridge of the channel with this ID: the phone is a third party.
+    Bridge(Box<str>),
+    /// Music, until a consultation is over.
+    Held,
+    /// The context that the owner has named for all other callers.
+    Fallback,
+}
+
+impl Party {
+    /// A phone that gets a re-INVITE by way of `relay`. Its own URI is dialled where that is possible, since trunks may check it in a digest.
+    /// `is_fenced`: the fence can turn a request to the relay.
+    pub(crate) fn relayed(leg: &Leg, relay: SocketAddr, is_fenced: bool) -> Option<Self> {
+        let placeholder = relay_dial_string(leg, &placeholder_target(leg), relay)?;
+        let own = relay_dial_string(leg, &leg.remote_target, relay);
+        let own = own.filter(|text| text.len() <= MAX_DIAL_STRING);
+        let is_turned = is_fenced && leg.is_udp && placeholder.len() <= MAX_DIAL_STRING;
+        Some(Self {
+            dial_string_with_proxy: is_turned.then(|| placeholder.clone()),
+            dial_string: own.unwrap_or(placeholder),
+            ..Self::of(leg)
+        })
+    }
+
+    /// A phone at `address` that gets an INVITE with `Replaces`.
+    pub(crate) fn replaced(leg: &Leg, address: SocketAddr) -> Option<Self> {
+        let (plain, dialog) = replacing_invite(leg, address)?;
+        let whole = format!("{plain}?Replaces={}", percent_encode(&dialog));
+        let fits = whole.len() <= MAX_DIAL_STRING;
+        let number = user(uri(&leg.local)).filter(|number| is_dial_safe(number));
+        Some(Self {
+            dial_string: if fits { whole } else { plain },
+            replacement: Some(Replacement {
+                number: number.unwrap_or("anonymous").into(),
+                has_new_domain: leg.listen_address() != Some(address),
+                header: (!fits).then_some(dialog),
+            }),
+            ..Self::of(leg)
+        })
+    }
+
+    pub(crate) fn is_too_long(&self) -> bool {
+        self.dial_string.len() > MAX_DIAL_STRING
+    }
+
+    fn of(leg: &Leg) -> Self {
+        Self {
+            endpoint: leg.endpoint.clone().unwrap_or_default(),
+            is_withheld: leg
+                .application
+                .as_deref()
+                .is_some_and(Application::is_withheld),
+            snapshot: leg.snapshot.clone(),
+            application: leg.application.clone(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Asterisk refuses to dial under an ID with which another channel's ID begins (`get_by_uniqueid` compares prefixes). Without the suffix `1800.2`
+/// would fail after `1800.20`, and so would an ID that this Asterisk has made itself.
+pub(crate) fn unique_channel_id(old: &str) -> Box<str> {
+    format!("{old}{CHANNEL_ID_SUFFIX}").into()
+}
+
+/// The ID that a channel had before its recoveries. Legs are replicated one by one, so a second crash would separate the two legs of a call whose
+/// name changes.
+pub fn original_channel_id(id: &str) -> &str {
+    id.strip_suffix(CHANNEL_ID_SUFFIX).unwrap_or(id)
+}
+
+/// Whether an ID such as `pbx-1800.2` is of a second before the Unix time `now`, so that the new PBX makes none that begins with it.
+pub(crate) fn is_past_channel_id(id: &str, now: u64) -> bool {
+    let second = id.rsplit('-').next().and_then(|id| id.split('.').next());
+    second
+        .and_then(|it| it.parse::<u64>().ok())
+        .is_some_and(|second| second < now)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn channel_ids_are_prefix_free_and_reversible() {
+        assert!(!unique_channel_id("1800.20").starts_with(&*unique_channel_id("1800.2")));
+        assert_eq!(
+            original_channel_id(&unique_channel_id("pbx-a-1800.2")),
+            "pbx-a-1800.2"
+        );
+        assert!(is_past_channel_id("pbx-a-1800.2", 1801) && !is_past_channel_id("1800.2", 1800));
+    }
+}

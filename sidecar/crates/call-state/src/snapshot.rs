@@ -1,0 +1,292 @@
+//! What a channel carries beside its dialog: identity, variables, its place in the dialplan, recordings, limits. The active replicates it with the
+//! leg, and the new PBX's channel gets it back.
+
+use serde::{Deserialize, Serialize};
+
+use crate::arguments::{options, split};
+
+/// Limit on a snapshot, by [`ChannelSnapshot::size`].
+pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
+/// What a text takes in memory beside its bytes.
+const TEXT_OVERHEAD: usize = 32;
+
+/// A variable or a dialplan function, and its value.
+pub type Assignment = (Box<str>, Box<str>);
+
+/// The state of a phone's channel, together with that of the Local channels that stand for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ChannelSnapshot {
+    /// Asterisk's linkedid.
+    pub linkedid: Box<str>,
+    /// This party is dialled first, and runs the dialplan.
+    pub is_first: bool,
+    /// What Asterisk was asked for: caller ID, connected line, account code, language, music class, DTMF features, groups.
+    pub settings: Vec<Assignment>,
+    /// Variables with their leading underscores, and writes to dialplan functions, in the order of their setting.
+    pub variables: Vec<Assignment>,
+    /// The Gosub stack, the outermost frame first.
+    pub frames: Vec<Frame>,
+    /// The oldest first.
+    pub hangup_handlers: Vec<Box<str>>,
+    /// `None` for a channel that runs no dialplan.
+    pub step: Option<DialplanStep>,
+    /// The last extension outside subroutines, which a CDR has as `dst`.
+    pub extension: Box<str>,
+    /// The hash of the dialplan that `step` and `frames` refer to.
+    pub dialplan: Box<str>,
+    /// No variable and no event is missing.
+    pub is_complete: bool,
+    /// The names of the formats in use, audio first.
+    pub codecs: Vec<Box<str>>,
+    /// The Unix time of `TIMEOUT(absolute)` or of Dial's `S()`; zero for none.
+    pub hangup_at: u64,
+    /// Dial's `L()`.
+    pub time_limit: Option<TimeLimit>,
+    /// Running instances of `MixMonitor`.
+    pub recordings: Vec<Recording>,
+    /// The caller's way through a queue.
+    pub queue_call: Option<QueueCall>,
+    /// The caller waits while its partner consults, by the feature `atxfer`, in the call of this name.
+    pub held_by: Option<Box<str>>,
+}
+
+/// A step of the dialplan.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DialplanStep {
+    /// The context.
+    pub context: Box<str>,
+    /// The extension, which a caller may have chosen.
+    pub extension: Box<str>,
+    /// The priority.
+    pub priority: u32,
+    /// The application, or the one that Exec or `ExecIf` runs.
+    pub application: Box<str>,
+    /// Its arguments, with variables expanded.
+    pub data: Box<str>,
+}
+
+/// A frame of the Gosub stack.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Frame {
+    /// Where Return goes: `context,extension,priority`.
+    pub return_to: Box<str>,
+    /// `ARG1` to `ARGC`, and what `LOCAL()` has set.
+    pub locals: Vec<Assignment>,
+}
+
+/// The end of a conversation by Dial's `L(x:y:z)`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TimeLimit {
+    /// In Unix milliseconds.
+    pub ends_at_ms: u64,
+    /// `y:z`, or nothing.
+    pub warnings: Box<str>,
+}
+
+/// An instance of `MixMonitor`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Recording {
+    /// The file, as it was named at the start.
+    pub file: Box<str>,
+    /// The options at the start.
+    pub options: Box<str>,
+    /// The command that runs at its end.
+    pub command: Box<str>,
+    /// How often it was continued in another file.
+    pub recoveries: u32,
+    /// What the channel says is left out.
+    pub is_read_muted: bool,
+    /// What it hears is left out.
+    pub is_write_muted: bool,
+}
+
+/// A call in a queue, as `queue_log` knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct QueueCall {
+    /// The queue's name.
+    pub queue: Box<str>,
+    /// The unique ID of the channel that entered it.
+    pub id: Box<str>,
+    /// Its position then.
+    pub position: u32,
+    /// The Unix time of that.
+    pub entered_at: u64,
+    /// `None` while the caller waits.
+    pub agent: Option<Agent>,
+    /// The conversation is a recovered one, of which `app_queue` knows nothing.
+    pub is_recovered: bool,
+}
+
+/// The member that has answered a queue's caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Agent {
+    /// The member's name.
+    pub name: Box<str>,
+    /// What the queue has dialled.
+    pub interface: Box<str>,
+    /// The Unix time of the answer.
+    pub connected_at: u64,
+}
+
+/// A line for `queue_log`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueLogEntry {
+    /// The queue's name.
+    pub queue: Box<str>,
+    /// The call's ID.
+    pub id: Box<str>,
+    /// The member's name, or `NONE`.
+    pub agent: Box<str>,
+    /// Such as `ABANDON`.
+    pub event: &'static str,
+    /// The event's fields.
+    pub message: String,
+}
+
+impl ChannelSnapshot {
+    /// The value of a setting.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        let found = self.settings.iter().find(|(found, _)| **found == *name);
+        found.map(|(_, value)| &**value)
+    }
+
+    /// About what its lists take in memory.
+    pub fn size(&self) -> usize {
+        let locals = self.frames.iter().flat_map(|frame| &frame.locals);
+        let assignments = self.settings.iter().chain(&self.variables).chain(locals);
+        let recordings = self.recordings.iter();
+        let recordings = recordings.flat_map(|one| [&one.file, &one.options, &one.command]);
+        let texts = assignments.flat_map(|(name, value)| [name, value]);
+        let texts = texts.chain(&self.hangup_handlers).chain(recordings);
+        texts.map(|text| text_size(text)).sum()
+    }
+}
+
+/// What a text counts towards [`ChannelSnapshot::size`].
+pub fn text_size(text: &str) -> usize {
+    text.len() + TEXT_OVERHEAD
+}
+
+impl DialplanStep {
+    /// The step that is `ahead` priorities later, for Goto. `None` if its extension would name another: Goto splits at commas, `GotoIf` also at a colon.
+    pub fn target(&self, ahead: u32) -> Option<Box<str>> {
+        let (context, extension) = (&self.context, &self.extension);
+        let priority = self.priority.saturating_add(ahead);
+        (!context.contains([',', ':']) && !extension.contains([',', ':']))
+            .then(|| format!("{context},{extension},{priority}").into())
+    }
+
+    /// Whether this is a step of that application.
+    pub fn runs(&self, application: &str) -> bool {
+        self.application.eq_ignore_ascii_case(application)
+    }
+}
+
+impl TimeLimit {
+    /// The limit in the arguments of a Dial whose bridge began at `bridged_at_ms`.
+    pub fn of_dial(data: &str, bridged_at_ms: u64) -> Option<Self> {
+        let mut found = options(split(data, ',').get(2)?);
+        let limit = found.find(|(letter, _)| *letter == 'L')?.1?;
+        let (length, warnings) = limit.split_once(':').unwrap_or((limit, ""));
+        let is_plain = warnings.chars().all(|it| it.is_ascii_digit() || it == ':');
+        Some(Self {
+            ends_at_ms: bridged_at_ms.saturating_add(length.trim().parse().ok()?),
+            warnings: if is_plain { warnings } else { "" }.into(),
+        })
+    }
+
+    /// Dial's option for the time that is left. Dial refuses zero.
+    pub fn option(&self, now_ms: u64) -> String {
+        let left = self.ends_at_ms.saturating_sub(now_ms).max(1);
+        format!("L({left}:{})", self.warnings)
+    }
+}
+
+impl Recording {
+    /// The file, options and command of the present part. `call.wav` goes on in `call.part2.wav`: the first part stays as it is.
+    pub fn arguments(&self) -> [String; 3] {
+        let file = self.part_of(&self.file);
+        let options = options(&self.options).map(|option| match option {
+            // The beep and the delay belong to the start.
+            ('p' | 's', _) => String::new(),
+            (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
+            (letter, Some(argument)) => format!("{letter}({argument})"),
+            (letter, None) => letter.into(),
+        });
+        let [old, new] = [&*self.file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
+        let command = self.command.replace(old, new);
+        [file, options.collect(), command]
+    }
+
+    fn part_of(&self, file: &str) -> String {
+        let part = self.recoveries.saturating_add(1);
+        match file.rsplit_once('.').filter(|(_, end)| !end.contains('/')) {
+            Some((name, format)) => format!("{name}.part{part}.{format}"),
+            None if file.is_empty() => String::new(),
+            None => format!("{file}-part{part}"),
+        }
+    }
+}
+
+impl QueueCall {
+    /// The line that `app_queue` writes for a call that ends at the Unix time `now`.
+    pub fn end(&self, now: u64, is_by_caller: bool) -> QueueLogEntry {
+        let position = self.position;
+        let (agent, event, message) = if let Some(agent) = &self.agent {
+            let waited = agent.connected_at.saturating_sub(self.entered_at);
+            let talked = now.saturating_sub(agent.connected_at);
+            let event = if is_by_caller {
+                "COMPLETECALLER"
+            } else {
+                "COMPLETEAGENT"
+            };
+            (&*agent.name, event, format!("{waited}|{talked}|{position}"))
+        } else {
+            let waited = now.saturating_sub(self.entered_at);
+            ("NONE", "ABANDON", format!("{position}|{position}|{waited}"))
+        };
+        QueueLogEntry {
+            queue: self.queue.clone(),
+            id: self.id.clone(),
+            agent: agent.into(),
+            event,
+            message,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recording_goes_on_in_files_named_after_the_first() {
+        let recording = Recording {
+            file: "2026/a.b.wav".into(),
+            options: "bpr(in.wav)i(ID)".into(),
+            command: "lame /m/2026/a.b.wav".into(),
+            recoveries: 1,
+            ..Recording::default()
+        };
+        let expected = [
+            "2026/a.b.part2.wav",
+            "br(in.part2.wav)i(ID)",
+            "lame /m/2026/a.b.part2.wav",
+        ];
+        assert_eq!(recording.arguments(), expected);
+    }
+
+    #[test]
+    fn a_time_limit_goes_on_with_what_is_left() {
+        let limit = TimeLimit::of_dial("PJSIP/1,30,tU(L^1)L(60000:10000)", 5_000).unwrap();
+        assert_eq!(limit.option(25_000), "L(40000:10000)");
+        assert_eq!(limit.option(99_000), "L(1:10000)");
+    }
+}

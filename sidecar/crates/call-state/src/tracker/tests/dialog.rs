@@ -1,0 +1,162 @@
+//! The old dialog looks as before to the phone: addresses, port, sequence numbers, routes, payload types.
+
+use super::*;
+
+const PUBLIC: &str = "203.0.113.7";
+
+/// The legs of a call that the PBX has answered with these headers and this body, after it has sent `early` in the early dialog.
+fn answered(early: Option<&str>, more: &str) -> Vec<Leg> {
+    let mut active = tracker(active(1));
+    let (alice, pbx) = ("<sip:alice@h>;tag=a", "<sip:500@h>;tag=p1");
+    let invite = "CSeq: 7 INVITE\r\nContact: <sip:alice@192.0.2.21>";
+    capture(
+        &mut active,
+        ALICE,
+        PBX,
+        &message(
+            "INVITE sip:500@h SIP/2.0",
+            alice,
+            "<sip:500@h>",
+            "1",
+            invite,
+        ),
+    );
+    if let Some(more) = early {
+        capture(
+            &mut active,
+            PBX,
+            ALICE,
+            &message("UPDATE sip:alice SIP/2.0", pbx, alice, "1", more),
+        );
+    }
+    let ok = message(
+        "SIP/2.0 200 OK",
+        alice,
+        pbx,
+        "1",
+        &format!("CSeq: 7 INVITE\r\n{more}"),
+    );
+    capture(&mut active, PBX, ALICE, &ok);
+    let update = ChannelUpdate {
+        application: Application::example("Echo", "").map(Box::new),
+        ..bridged("x.1", "alice")
+    };
+    active.on_channel_update(at(0), "1", &update);
+    active.greeting().remove(0).legs
+}
+
+/// The re-INVITE that the leg's phone gets.
+fn reinvite(legs: Vec<Leg>) -> String {
+    let (mut successor, steps) = promoted_with(legs);
+    accept_reinvite(
+        &mut successor,
+        ALICE,
+        &redial(&steps).first.dial_string,
+        "1",
+    )
+}
+
+#[test]
+fn behind_nat_the_reinvite_names_the_public_address() {
+    let sdp =
+        format!("v=0\r\no=- 1 1 IN IP4 {PUBLIC}\r\nc=IN IP4 {PUBLIC}\r\nm=audio 4000 RTP/AVP 0");
+    let invite = reinvite(answered(
+        None,
+        &format!("Contact: <sip:{PUBLIC}:5070>\r\n\r\n{sdp}"),
+    ));
+    assert!(
+        !invite.contains("192.0.2.50;") && !invite.contains("IP4 192.0.2.50"),
+        "{invite}"
+    );
+    assert!(
+        invite.contains(&format!("Contact: <sip:p1@{PUBLIC}:5070>")),
+        "{invite}"
+    );
+    assert!(
+        invite.contains(&format!("c=IN IP4 {PUBLIC}\r\n")),
+        "{invite}"
+    );
+}
+
+#[test]
+fn the_port_of_a_second_transport_is_that_of_its_contact() {
+    let legs = answered(None, "Contact: <sip:192.0.2.50:5070>");
+    assert_eq!(legs[0].local_address.port(), 5070);
+}
+
+#[test]
+fn cseq_goes_on_after_an_update_in_the_early_dialog() {
+    let invite = reinvite(answered(
+        Some("CSeq: 20000 UPDATE"),
+        "Contact: <sip:192.0.2.50>",
+    ));
+    assert!(invite.contains("\r\nCSeq: 21000 INVITE\r\n"), "{invite}");
+}
+
+#[test]
+fn a_strict_router_gets_its_own_uri_and_the_target_as_the_last_route() {
+    let mut legs = answered(None, "Contact: <sip:192.0.2.50>");
+    legs[0].routes = vec!["<sip:192.0.2.21>".into(), "<sip:b;lr>".into()];
+    let bye = String::from_utf8(legs[0].teardown_message(legs[0].local_address)).unwrap();
+    for request in [bye, reinvite(legs)] {
+        assert!(
+            request.contains("E sip:192.0.2.21 SIP/2.0\r\n"),
+            "{request}"
+        );
+        assert!(
+            request.contains("Route: <sip:b;lr>\r\nRoute: <sip:alice@192.0.2.21>\r\n"),
+            "{request}"
+        );
+    }
+}
+
+#[test]
+fn a_challenged_bye_is_relayed_again() {
+    let mut successor = recovered();
+    for (number, status, legs) in [
+        (6, "407 Proxy Authentication Required", 2),
+        (7, "200 OK", 1),
+    ] {
+        let bye = asked(&mut successor, number, "BYE", "\r\n");
+        let (_, headers) = bye.split_once("\r\n").unwrap();
+        capture(
+            &mut successor,
+            ALICE,
+            PBX,
+            &format!("SIP/2.0 {status}\r\n{headers}"),
+        );
+        assert_eq!(sent(&steps(&mut successor, at(30))).1, PBX);
+        assert_eq!(successor.legs(), legs);
+    }
+}
+
+#[test]
+fn only_other_dialogs_get_their_481_and_the_hold_ends_with_the_last_call() {
+    let mut successor = recovered();
+    successor.learning_until = None;
+    let refusal = |id| {
+        let (from, to) = ("<sip:alice@h>;tag=a", "<sip:500@h>;tag=p1");
+        message(
+            "SIP/2.0 481 Call/Transaction Does Not Exist",
+            from,
+            to,
+            id,
+            "CSeq: 9 INVITE",
+        )
+    };
+    capture(&mut successor, PBX, ALICE, &refusal("1"));
+    assert_eq!(steps(&mut successor, at(30)), []);
+    capture(&mut successor, PBX, ALICE, &refusal("other"));
+    let (from, to, text) = sent(&steps(&mut successor, at(30)));
+    assert!(
+        from == PBX && to == ALICE && text.starts_with("SIP/2.0 481 Unknown"),
+        "{text}"
+    );
+    assert_eq!(successor.next_deadline(), Some(at(5015)));
+    assert_eq!(successor.next_step(at(5015)), Some(Step::Hold481));
+    for _ in 0..2 {
+        successor.on_channel_list(at(6000), &BTreeSet::new());
+    }
+    steps(&mut successor, at(6000));
+    assert_eq!(successor.next_deadline(), None);
+}

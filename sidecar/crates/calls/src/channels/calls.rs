@@ -1,0 +1,290 @@
+//! Finds calls by their bridges, through any chain of Local channels, and makes the tracker's update for each of their phones.
+//!
+//! The new Asterisk connects the phones directly. So what a Local channel carries goes to the phone that it stands for.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use pbx_call_state::ChannelUpdate;
+use pbx_call_state::application::{DIAL, QUEUE};
+use pbx_call_state::redial::original_channel_id;
+use pbx_call_state::snapshot::{Assignment, ChannelSnapshot, MAX_SNAPSHOT_BYTES};
+
+use super::channel::{Answer, Channel, History};
+use super::variables::bare;
+use super::{BridgeKind, Channels};
+use crate::dialplan::GROUP_CATEGORIES;
+
+/// A channel with its name.
+pub type Named<'a> = (&'a str, &'a Channel);
+
+impl Channels {
+    /// All channels that hear `name`, itself included.
+    pub(super) fn call_of(&self, name: &str) -> Vec<Named<'_>> {
+        let mut members: Vec<Named> = self.named(name).into_iter().collect();
+        let mut seen = BTreeSet::from([name]);
+        let mut next = 0;
+        while let Some(&(name, channel)) = members.get(next) {
+            let neighbours = self.partners(channel).chain(self.other_half(name));
+            members.extend(neighbours.filter(|(name, _)| seen.insert(name)));
+            next += 1;
+        }
+        members
+    }
+
+    /// The update of each phone in a call, by its Call-ID. None while the call is between two states.
+    pub(super) fn updates_of(&self, members: &[Named]) -> Option<Vec<(Box<str>, ChannelUpdate)>> {
+        let phones = phones(members);
+        let linkedid = self.name_of(members)?;
+        let is_over = |(_, it): &Named| {
+            it.is_ending || it.has_hung_up || matches!(it.answer, Answer::Ambiguous)
+        };
+        let updates = match phones[..] {
+            _ if members.iter().any(is_over) => vec![ChannelUpdate::default(); phones.len()],
+            [phone] => vec![self.single_caller(phone, members)?],
+            _ => {
+                let parties = phones.iter().enumerate();
+                parties
+                    .map(|(at, phone)| self.party(*phone, members, at == 0))
+                    .collect::<Option<_>>()?
+            }
+        };
+        let updates = phones
+            .iter()
+            .zip(updates)
+            .filter_map(|((_, phone), update)| {
+                let linkedid = linkedid.clone();
+                Some((phone.call_id.clone()?, ChannelUpdate { linkedid, ..update }))
+            });
+        Some(updates.collect())
+    }
+
+    /// The unique ID of the call's first phone, or of the channel that runs a single caller's application.
+    fn name_of(&self, members: &[Named]) -> Option<Box<str>> {
+        let (name, channel) = match phones(members)[..] {
+            [phone] => self.end_of(members).unwrap_or(phone),
+            ref phones => *phones.first()?,
+        };
+        let id = channel
+            .status()
+            .map_or(name, |status| original_channel_id(&status.unique_id));
+        Some(id.into())
+    }
+
+    /// The member that is in no conversation, and so talks to an application.
+    fn end_of<'a>(&self, members: &[Named<'a>]) -> Option<Named<'a>> {
+        members
+            .iter()
+            .copied()
+            .find(|(_, channel)| self.conversation_of(channel).is_none())
+    }
+
+    fn party(&self, phone: Named, members: &[Named], is_first: bool) -> Option<ChannelUpdate> {
+        let side = self.side_of(phone);
+        let mut snapshot = self.snapshot(phone.1, phone.1, &side, is_first)?;
+        let channels = || members.iter().map(|(_, channel)| *channel);
+        if is_first {
+            let limits = channels().filter_map(|channel| channel.state.time_limit.clone());
+            snapshot.time_limit = limits.min_by_key(|limit| limit.ends_at_ms);
+            snapshot.queue_call = channels().find_map(|channel| channel.state.queue_call.clone());
+        } else {
+            (snapshot.time_limit, snapshot.queue_call) = (None, None);
+        }
+        Some(self.update(phone, snapshot))
+    }
+
+    fn single_caller(&self, phone: Named, members: &[Named]) -> Option<ChannelUpdate> {
+        let end = self.end_of(members).map(|(_, channel)| channel);
+        let dialplan = end
+            .filter(|end| end.history == History::Known)
+            .unwrap_or(phone.1);
+        let others = members.iter().filter(|(name, _)| *name != phone.0);
+        let side: Vec<&Channel> = [phone.1]
+            .into_iter()
+            .chain(others.map(|(_, it)| *it))
+            .collect();
+        let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
+        let mut application = None;
+        if end.is_some() {
+            application = dialplan.application();
+            let is_in_stasis = snapshot
+                .step
+                .as_ref()
+                .is_some_and(|step| step.runs("Stasis"));
+            if application.is_none() && dialplan.has_left_bridge && !is_in_stasis {
+                return Some(ChannelUpdate::default());
+            }
+            let is_elsewhere = snapshot.step.as_ref().is_some_and(|step| step.priority > 0)
+                && !dialplan.is_at_step();
+            if application.is_none() && is_elsewhere && !dialplan.is_restored() {
+                return None;
+            }
+        } else if let Some(bridge) = members.iter().find_map(|(_, channel)| {
+            self.conversation_of(channel)
+                .filter(|it| it.members.len() == 1 && it.kind == BridgeKind::Basic)
+        }) {
+            // Its partner is about to enter, or consults somebody.
+            snapshot.held_by = self.name_of(&self.call_of(bridge.last_left.as_ref()?));
+        }
+        Some(ChannelUpdate {
+            application: application.map(Box::new),
+            ..self.update(phone, snapshot)
+        })
+    }
+
+    fn update(&self, (name, phone): Named, snapshot: ChannelSnapshot) -> ChannelUpdate {
+        // Until a restarted sidecar knows the leg, it knows less than the leg does.
+        let is_better = phone.history == History::Known || !self.settings.recover;
+        ChannelUpdate {
+            endpoint: endpoint(name).map(Into::into),
+            snapshot: is_better.then(|| Arc::new(snapshot)),
+            ..ChannelUpdate::default()
+        }
+    }
+
+    /// The phone's channel, and the Local channels that face the other party as it does.
+    fn side_of<'a>(&'a self, (name, phone): Named<'a>) -> Vec<&'a Channel> {
+        let (mut side, mut current) = (vec![phone], (name, phone));
+        while side.len() <= self.by_name.len() {
+            let mut others = self
+                .partners(current.1)
+                .filter(|(name, _)| *name != current.0);
+            let only = others.next().filter(|_| others.next().is_none());
+            let Some(half) = only.and_then(|(name, _)| self.other_half(name)) else {
+                break;
+            };
+            side.push(half.1);
+            current = half;
+        }
+        side
+    }
+
+    /// `dialplan` is the channel whose dialplan the new one goes on with. `side` begins with the phone's.
+    fn snapshot(
+        &self,
+        phone: &Channel,
+        dialplan: &Channel,
+        side: &[&Channel],
+        is_first: bool,
+    ) -> Option<ChannelSnapshot> {
+        let (status, own) = (phone.status()?, dialplan.status()?);
+        let mut snapshot = ChannelSnapshot {
+            linkedid: original_channel_id(&status.linkedid).into(),
+            is_first,
+            settings: own.own.clone(),
+            ..ChannelSnapshot::default()
+        };
+        if !self.settings.recover {
+            return Some(snapshot);
+        }
+        snapshot
+            .settings
+            .extend(status.connected_line.iter().cloned());
+        if is_first {
+            snapshot.settings.extend(own.numbers.iter().cloned());
+            snapshot.frames = dialplan.variables.frames();
+            snapshot.step.clone_from(&dialplan.state.step);
+            snapshot.queue_call.clone_from(&dialplan.state.queue_call);
+            snapshot.held_by.clone_from(&phone.state.held_by);
+        }
+        snapshot.variables = dialplan.variables.plain().to_vec();
+        snapshot.extension.clone_from(&phone.state.extension);
+        snapshot.dialplan.clone_from(&self.dialplan);
+        snapshot.codecs.clone_from(&status.codecs);
+        snapshot.is_complete = dialplan.state.is_complete && !dialplan.variables.is_incomplete;
+        if snapshot.step.is_some() {
+            // Not if an AGI script or a transfer has put it there.
+            let is_bridge_of_step = |step: &str| {
+                [DIAL, QUEUE].contains(&step) || self.conversation_of(dialplan).is_none()
+            };
+            snapshot.is_complete &=
+                dialplan.is_at_step() && is_bridge_of_step(&own.step.application);
+        }
+        let mut features = BTreeSet::new();
+        for channel in side {
+            let status = channel.status()?;
+            merge(&mut snapshot, channel, std::ptr::eq(*channel, dialplan));
+            features.extend(status.dtmf_features.chars());
+            add_missing(
+                &mut snapshot.settings,
+                status.groups.iter().filter_map(|it| group(it)),
+            );
+            if status.hangup_at != 0
+                && (snapshot.hangup_at == 0 || status.hangup_at < snapshot.hangup_at)
+            {
+                snapshot.hangup_at = status.hangup_at;
+            }
+        }
+        if !features.is_empty() {
+            snapshot.settings.push((
+                "CHANNEL(dtmf_features)".into(),
+                features.into_iter().collect(),
+            ));
+        }
+        if snapshot.size() > MAX_SNAPSHOT_BYTES {
+            (snapshot.variables, snapshot.is_complete) = (Vec::new(), false);
+        }
+        Some(snapshot)
+    }
+}
+
+/// The phones of a call. The first runs the dialplan: the oldest that has one.
+pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
+    let mut phones: Vec<Named> = members
+        .iter()
+        .copied()
+        .filter(|(name, _)| endpoint(name).is_some())
+        .collect();
+    // Without `calls.recover` no steps are known. A dialled channel runs `AppDial` or `AppQueue`.
+    let is_dialled = |it: &Channel| {
+        it.status()
+            .is_some_and(|it| it.step.application.starts_with("App"))
+    };
+    phones.sort_by_key(|(_, it)| {
+        (
+            it.state.step.is_none(),
+            !it.state.is_first,
+            is_dialled(it),
+            it.number,
+        )
+    });
+    phones
+}
+
+/// `PJSIP/100-00000001` belongs to the endpoint `100`.
+pub(super) fn endpoint(channel: &str) -> Option<&str> {
+    Some(channel.strip_prefix("PJSIP/")?.rsplit_once('-')?.0)
+}
+
+/// Adds a channel's recordings and hangup handlers, the latter with the variables that they may read.
+fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool) {
+    let state = &channel.state;
+    snapshot.recordings.extend(state.recordings.iter().cloned());
+    // The last one runs first, and the phone's channel is the first to end.
+    snapshot
+        .hangup_handlers
+        .splice(..0, state.hangup_handlers.iter().cloned());
+    if !has_variables && !state.hangup_handlers.is_empty() {
+        let variables = channel.variables.plain().iter();
+        add_missing(
+            &mut snapshot.variables,
+            variables.filter(|(name, _)| !name.ends_with(')')).cloned(),
+        );
+    }
+}
+
+fn add_missing(list: &mut Vec<Assignment>, more: impl Iterator<Item = Assignment>) {
+    for (name, value) in more {
+        if !list.iter().any(|(known, _)| bare(known) == bare(&name)) {
+            list.push((name, value));
+        }
+    }
+}
+
+/// The assignment for an entry of `GROUP_LIST()`, unless the sidecar has set it for a recovery.
+fn group(entry: &str) -> Option<Assignment> {
+    let (name, category) = entry.split_once('@').unwrap_or((entry, ""));
+    let is_plain = !category.contains(['(', ')', '=', ',', '"', '\\', '[']);
+    (is_plain && !GROUP_CATEGORIES.contains(&category))
+        .then(|| (format!("GROUP({category})").into(), name.into()))
+}

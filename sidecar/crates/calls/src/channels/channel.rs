@@ -1,0 +1,384 @@
+//! One channel: what its events have told, and what Asterisk has answered when it was asked.
+
+use std::time::Duration;
+
+use pbx_asterisk::ami_client::Message;
+use pbx_call_state::ChannelUpdate;
+use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK};
+use pbx_call_state::arguments::{fits, split};
+use pbx_call_state::snapshot::{
+    Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
+};
+
+use super::headers::Status;
+use super::steps;
+use super::variables::Variables;
+use crate::dialplan::CONTEXT;
+
+/// Further hangup handlers and recordings of a channel are not kept.
+const MAX_LIST_LENGTH: usize = 8;
+
+/// How much of a channel's past is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum History {
+    /// It began before this sidecar listened, and its leg has not told the rest yet.
+    #[default]
+    Missed,
+    /// All events, or a snapshot and the events since.
+    Known,
+    /// It is a recovered channel, whose events do not count until its state is restored.
+    Restoring,
+}
+
+/// What Asterisk has answered to `Status`.
+#[derive(Clone, Debug, Default)]
+pub enum Answer {
+    /// Something has changed since the last one.
+    #[default]
+    Outdated,
+    /// A value has a line break.
+    Ambiguous,
+    Current(Box<Status>),
+}
+
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Debug, Default)]
+pub struct Channel {
+    pub call_id: Option<Box<str>>,
+    pub history: History,
+    pub answer: Answer,
+    /// The parts of its snapshot that events tell, but for the variables.
+    pub state: ChannelSnapshot,
+    pub variables: Variables,
+    /// Counts up with each new channel.
+    pub number: u64,
+    pub bridge: Option<Box<str>>,
+    /// Where its partner may wait for the end of a consultation.
+    pub previous_bridge: Option<Box<str>>,
+    /// It has left a bridge in its present step, and is in none.
+    pub has_left_bridge: bool,
+    pub member: Option<Member>,
+    /// Its phone has hung up.
+    pub has_hung_up: bool,
+    /// It runs the extension `h`.
+    pub is_ending: bool,
+    /// Its state came from a snapshot.
+    pub is_recovered: bool,
+    /// The tracker has had an update of it.
+    pub is_reported: bool,
+    /// Its last step returns at once, so another event follows.
+    pub is_running: bool,
+    /// Starts of `MixMonitor` that the sidecar has asked for itself.
+    pub own_recording_starts: usize,
+    /// The newest step, also one of a handler.
+    last_step: DialplanStep,
+    /// The Unix times at which `state.step` began, and at which the channel entered its bridge.
+    step_at: Duration,
+    bridged_at: Duration,
+    parking: Option<Application>,
+    /// It has taken no step since its snapshot was restored, which came with this application.
+    restored: Option<Restored>,
+}
+
+#[derive(Debug)]
+struct Restored {
+    application: Option<Box<Application>>,
+}
+
+impl Channel {
+    /// A channel whose events are all seen.
+    pub fn new(number: u64) -> Self {
+        let mut channel = Self {
+            history: History::Known,
+            number,
+            ..Self::default()
+        };
+        channel.state.is_complete = true;
+        channel
+    }
+
+    /// A channel that was found in Asterisk's list, or by a later event.
+    pub fn found(number: u64) -> Self {
+        Self {
+            number,
+            ..Self::default()
+        }
+    }
+
+    pub fn status(&self) -> Option<&Status> {
+        match &self.answer {
+            Answer::Current(status) => Some(status),
+            Answer::Outdated | Answer::Ambiguous => None,
+        }
+    }
+
+    /// Goes on from what a leg tells of this channel, or of the one that it replaces.
+    pub fn restore(&mut self, known: ChannelUpdate) {
+        let mut state = known.snapshot.as_deref().cloned().unwrap_or_default();
+        self.variables = Variables::of(&state);
+        (state.variables, state.frames, state.settings) = Default::default();
+        (self.state, self.history) = (state, History::Known);
+        self.restored = Some(Restored {
+            application: known.application,
+        });
+        (self.is_running, self.is_recovered) = (false, true);
+    }
+
+    /// A step of the dialplan; `None` if its event has a line break in a value.
+    pub fn on_step(&mut self, now: Duration, step: Option<DialplanStep>) {
+        let is_own = step.as_ref().is_some_and(|step| *step.context == *CONTEXT);
+        self.last_step = step.unwrap_or_else(|| DialplanStep {
+            application: "?".into(),
+            ..DialplanStep::default()
+        });
+        let step = &self.last_step;
+        if *step.extension == *"h" && !self.variables.is_in_subroutine() {
+            self.is_ending = true;
+        }
+        if is_own || self.variables.is_in_handler() {
+            return;
+        }
+        if !self.variables.is_in_subroutine() {
+            self.state.extension.clone_from(&step.extension);
+        }
+        self.is_running = steps::is_instant(step);
+        // The event of a parking may overtake that of its step.
+        if !step.runs(PARK) {
+            self.parking = None;
+        }
+        let is_known = !step.context.is_empty();
+        self.state.step = is_known.then(|| step.clone());
+        if let Some(step) = self
+            .state
+            .step
+            .as_mut()
+            .filter(|step| !fits("", &step.data))
+        {
+            // Neither repeated nor continued.
+            (step.data, step.priority) = (Box::default(), 0);
+        }
+        (
+            self.step_at,
+            self.has_left_bridge,
+            self.restored,
+            self.member,
+        ) = (now, false, None, None);
+        (self.state.time_limit, self.state.held_by) = (None, None);
+        self.state.queue_call.take_if(|call| !call.is_recovered);
+    }
+
+    /// The writes to functions in the step that has just begun.
+    pub fn property_writes(&self) -> Vec<Assignment> {
+        let writes =
+            steps::property_writes(&self.last_step).filter(|_| *self.last_step.context != *CONTEXT);
+        writes
+            .map(|(name, value)| (name.into(), value.into()))
+            .collect()
+    }
+
+    pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
+        let step = &self.last_step;
+        let is_gosub = step.runs("Gosub") || step.runs("GosubIf");
+        let mut has_target = true;
+        self.variables.on_set(name, value, || {
+            let target = step.target(1).filter(|_| is_gosub);
+            has_target = target.is_some() || !is_gosub;
+            target
+        });
+        self.state.is_complete &= has_target;
+    }
+
+    pub fn on_bridge_enter(&mut self, now: Duration, bridge: &str, is_conversation: bool) {
+        (self.bridge, self.has_left_bridge, self.bridged_at) = (Some(bridge.into()), false, now);
+        self.is_running = false;
+        if is_conversation {
+            (self.parking, self.state.held_by) = (None, None);
+        }
+    }
+
+    /// The channel takes the place of one that rang, with its variables, and leaves its own dialplan.
+    pub fn on_pickup(&mut self, variables: &[Assignment]) {
+        for (name, value) in variables {
+            self.variables.put(name, Some(value));
+        }
+        (self.state.step, self.is_running) = (None, false);
+    }
+
+    pub fn on_status(&mut self, status: Status) {
+        if self.bridge.is_some() && self.state.time_limit.is_none() && status.step.runs(DIAL) {
+            self.state.time_limit =
+                TimeLimit::of_dial(&status.step.data, self.bridged_at.as_millis() as u64);
+        }
+        self.answer = Answer::Current(Box::new(status));
+    }
+
+    pub fn on_hangup_handler(&mut self, pushed: Option<&str>) {
+        let handlers = &mut self.state.hangup_handlers;
+        match pushed {
+            Some(handler) if fits("", handler) && handlers.len() < MAX_LIST_LENGTH => {
+                handlers.push(handler.into());
+            }
+            Some(_) => self.state.is_complete = false,
+            None => drop(handlers.pop()),
+        }
+    }
+
+    /// The event names no file. A recording that AMI, a queue or a feature has started goes on without options.
+    pub fn on_recording_start(&mut self) {
+        if let Some(rest) = self.own_recording_starts.checked_sub(1) {
+            self.own_recording_starts = rest;
+            return;
+        }
+        let recording = if self.last_step.runs("MixMonitor") {
+            let data = &*self.last_step.data;
+            let mut arguments = split(data, ',').into_iter();
+            let [file, options] = [(); 2].map(|()| arguments.next().unwrap_or_default());
+            let command = data
+                .get(file.len() + options.len() + 2..)
+                .unwrap_or_default();
+            fits("", data).then_some([file, options, command])
+        } else {
+            self.variables
+                .get("MIXMONITOR_FILENAME")
+                .map(|file| [file, "", ""])
+        };
+        match recording.filter(|_| self.state.recordings.len() < MAX_LIST_LENGTH) {
+            Some([file, options, command]) => self.state.recordings.push(Recording {
+                file: file.into(),
+                options: options.into(),
+                command: command.into(),
+                ..Recording::default()
+            }),
+            None => self.state.is_complete = false,
+        }
+    }
+
+    /// The event does not say which one has stopped. In doubt none goes on: it may have been stopped for a caller's secret.
+    pub fn on_recording_stop(&mut self) {
+        let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
+        let variables = &self.variables;
+        let is_named = |recording: &Recording| {
+            let mut options = pbx_call_state::arguments::options(&recording.options);
+            options.any(|option| matches!(option, ('i', Some(name)) if id.is_some() && variables.get(name) == id))
+        };
+        match self.state.recordings.iter().position(is_named) {
+            Some(at) => drop(self.state.recordings.remove(at)),
+            None => self.state.recordings.clear(),
+        }
+    }
+
+    pub fn on_recording_mute(&mut self, event: &Message) {
+        let direction = event.only("Direction").unwrap_or("both");
+        let is_muted = event.only("State") != Some("0");
+        for recording in &mut self.state.recordings {
+            if !direction.eq_ignore_ascii_case("write") {
+                recording.is_read_muted = is_muted;
+            }
+            if !direction.eq_ignore_ascii_case("read") {
+                recording.is_write_muted = is_muted;
+            }
+        }
+    }
+
+    pub fn on_queue_join(&mut self, now: Duration, event: &Message) -> Option<()> {
+        let id = event.only("Uniqueid")?;
+        // A recovered caller enters again.
+        if self.restored.is_none()
+            || self
+                .state
+                .queue_call
+                .as_ref()
+                .is_none_or(|call| *call.id != *id)
+        {
+            self.state.queue_call = Some(QueueCall {
+                queue: event.only("Queue")?.into(),
+                id: id.into(),
+                position: event.only("Position")?.parse().ok()?,
+                entered_at: now.as_secs(),
+                ..QueueCall::default()
+            });
+        }
+        Some(())
+    }
+
+    pub fn on_agent_connect(&mut self, now: Duration, event: &Message) -> Option<()> {
+        self.state.queue_call.as_mut()?.agent = Some(Agent {
+            name: event.only("MemberName")?.into(),
+            interface: event.only("Interface")?.into(),
+            connected_at: now.as_secs(),
+        });
+        Some(())
+    }
+
+    pub fn on_parked(&mut self, now: Duration, event: &Message) -> Option<()> {
+        // Park takes the phone that is rung after the timeout from BLINDTRANSFER, the name of a channel.
+        let parker = format!("{}-0", event.get("ParkerDialString")?);
+        let seconds = event
+            .get("ParkingTimeout")?
+            .parse::<u32>()
+            .ok()
+            .filter(|it| *it > 0);
+        self.parking = Some(Application {
+            name: PARK.into(),
+            // Without the announcement of the space, which the parked caller would hear.
+            data: format!("{},s", event.get("Parkinglot")?).into(),
+            variables: vec![
+                ("PARKINGEXTEN".into(), event.get("ParkingSpace")?.into()),
+                ("BLINDTRANSFER".into(), parker.into()),
+            ],
+            expires_at: seconds.map(|seconds| now.as_secs() + u64::from(seconds)),
+            ..Application::default()
+        });
+        Some(())
+    }
+
+    /// Whether the channel is still in the step that its events name. If not, more events are on the way.
+    pub fn is_at_step(&self) -> bool {
+        let (Some(status), Some(step)) = (self.status(), &self.state.step) else {
+            return false;
+        };
+        let now = &status.step;
+        (self.restored.is_some() && *now.context == *CONTEXT)
+            || (&now.context, &now.extension, now.priority)
+                == (&step.context, &step.extension, step.priority)
+    }
+
+    /// Whether it runs the application that a recovery has put it into.
+    pub fn is_restored(&self) -> bool {
+        self.restored.is_some()
+    }
+
+    /// What a new channel would run in its place.
+    pub fn application(&self) -> Option<Application> {
+        let status = self.status()?;
+        let mut application = match (&self.parking, &self.restored) {
+            (Some(parking), _) => parking.clone(),
+            (None, _) if self.has_left_bridge => return None,
+            (None, Some(Restored { application })) => {
+                let application = application.as_deref()?;
+                // After a restart of the sidecar, steps may have been missed.
+                let is_same = *status.step.context == *CONTEXT
+                    || [PARK, GOTO].contains(&&*application.name)
+                    || status.step.runs(&application.name);
+                let mut application = is_same.then(|| application.clone())?;
+                application.member = self.member.or(application.member);
+                return Some(application);
+            }
+            (None, None) => {
+                let step = self.state.step.as_ref().filter(|_| self.is_at_step())?;
+                let priority = self
+                    .variables
+                    .get("QUEUE_PRIO")
+                    .and_then(|it| it.parse().ok());
+                Application {
+                    queue_priority: priority.unwrap_or(0),
+                    since: self.step_at.as_nanos() as u64,
+                    member: self.member,
+                    ..Application::from_dialplan_step(step, self.step_at.as_secs())?
+                }
+            }
+        };
+        application.variables.extend(status.own.iter().cloned());
+        application.is_valid().then_some(application)
+    }
+}

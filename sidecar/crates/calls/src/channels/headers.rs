@@ -1,0 +1,164 @@
+//! Reads the headers that describe a channel, in events and in the answer to the action `Status`.
+//!
+//! A caller's number, the dialled extension and an application's arguments may hold line breaks, and so headers. Nothing is taken from such a message.
+
+use pbx_asterisk::ami_client::Message;
+use pbx_call_state::application::PRESENTATION;
+use pbx_call_state::arguments::fits;
+use pbx_call_state::snapshot::{Assignment, DialplanStep};
+
+/// The headers that describe a channel, as `ast_manager_build_channel_state_string_prefix` prints them.
+#[rustfmt::skip]
+const CHANNEL: [&str; 14] = [
+    "Channel", "ChannelState", "ChannelStateDesc", "CallerIDNum", "CallerIDName", "ConnectedLineNum", "ConnectedLineName", "Language", "AccountCode",
+    "Context", "Exten", "Priority", "Uniqueid", "Linkedid",
+];
+/// The further headers of `generate_status`.
+#[rustfmt::skip]
+const STATUS: [&str; 16] = [
+    "Type", "DNID", "EffectiveConnectedLineNum", "EffectiveConnectedLineName", "TimeToHangup", "BridgeID", "Application", "Data", "Nativeformats",
+    "Readformat", "Readtrans", "Writeformat", "Writetrans", "Callgroup", "Pickupgroup", "Seconds",
+];
+/// What no event tells. Asterisk reads these with the channel locked, so none may wait for another thread, as `CHANNEL(pjsip,…)` and `CDR()` do.
+pub const FUNCTIONS: &str = "CALLERID(pres),CONNECTEDLINE(pres),CALLERID(ani),CALLERID(rdnis),CHANNEL(musicclass),CHANNEL(dtmf_features),GROUP_LIST()";
+
+/// A channel at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct Status {
+    pub unique_id: Box<str>,
+    pub linkedid: Box<str>,
+    /// Its place in the dialplan, with the innermost application.
+    pub step: DialplanStep,
+    /// Caller ID, language, account code and music class.
+    pub own: Vec<Assignment>,
+    /// What only a dialplan reads: the dialled number, ANI and RDNIS.
+    pub numbers: Vec<Assignment>,
+    pub connected_line: Vec<Assignment>,
+    /// Letters such as `T` and `K`.
+    pub dtmf_features: Box<str>,
+    /// `group@category`.
+    pub groups: Vec<Box<str>>,
+    pub codecs: Vec<Box<str>>,
+    pub hangup_at: u64,
+}
+
+impl Status {
+    /// `None` if a value has a line break.
+    pub fn of(row: &Message) -> Option<Self> {
+        (is_intact(row, "", &STATUS) && row.ends_with("ActionID")).then_some(())?;
+        let header = |name| {
+            row.get(name)
+                .filter(|value| !["", "<unknown>", "(null)"].contains(value))
+        };
+        let function = |name: &str| {
+            let mut values = row
+                .all("Variable")
+                .filter_map(|it| it.strip_prefix(name)?.strip_prefix('='));
+            values
+                .next()
+                .filter(|value| !value.is_empty() && values.next().is_none())
+        };
+        let name = |name| {
+            header(name)
+                .map(unescape)
+                .map(|it| it.replace(char::is_control, " "))
+        };
+        let (caller_name, connected_name) = (name("CallerIDName"), name("ConnectedLineName"));
+        let (number, connected) = (header("CallerIDNum"), header("ConnectedLineNum"));
+        let has_caller = number.or(caller_name.as_deref());
+        let has_connected = connected.or(connected_name.as_deref());
+        let formats = header("Nativeformats")
+            .unwrap_or_default()
+            .trim_matches(['(', ')']);
+        Some(Self {
+            unique_id: row.get("Uniqueid")?.into(),
+            linkedid: row.get("Linkedid")?.into(),
+            step: step(
+                row,
+                header("Application").unwrap_or_default(),
+                header("Data").unwrap_or_default(),
+            )?,
+            own: assignments([
+                ("CALLERID(num)", number),
+                ("CALLERID(name)", caller_name.as_deref()),
+                (PRESENTATION, has_caller.and(function(PRESENTATION))),
+                ("CHANNEL(language)", header("Language")),
+                ("CHANNEL(accountcode)", header("AccountCode")),
+                ("CHANNEL(musicclass)", function("CHANNEL(musicclass)")),
+            ]),
+            numbers: assignments([
+                ("CALLERID(dnid)", header("DNID")),
+                ("CALLERID(ani)", function("CALLERID(ani)")),
+                ("CALLERID(rdnis)", function("CALLERID(rdnis)")),
+            ]),
+            // The option `i` sends no update.
+            connected_line: assignments([
+                ("CONNECTEDLINE(num,i)", connected),
+                ("CONNECTEDLINE(name,i)", connected_name.as_deref()),
+                (
+                    "CONNECTEDLINE(pres,i)",
+                    has_connected.and(function("CONNECTEDLINE(pres)")),
+                ),
+            ]),
+            dtmf_features: function("CHANNEL(dtmf_features)")
+                .unwrap_or_default()
+                .into(),
+            groups: function("GROUP_LIST()")
+                .unwrap_or_default()
+                .split_whitespace()
+                .map(Into::into)
+                .collect(),
+            codecs: formats
+                .split('|')
+                .filter(|it| !["", "nothing", "none"].contains(it))
+                .map(Into::into)
+                .collect(),
+            hangup_at: header("TimeToHangup")
+                .and_then(|it| it.parse().ok())
+                .unwrap_or(0),
+        })
+    }
+}
+
+/// Whether the channel's headers and `others` are Asterisk's own, and all but the last of each are complete.
+pub fn is_intact(message: &Message, prefix: &str, others: &[&str]) -> bool {
+    message.has_run(prefix, &CHANNEL) && (others.is_empty() || message.has_run("", others))
+}
+
+/// The channel's place in the dialplan, where it runs `application`.
+pub fn step(message: &Message, application: &str, data: &str) -> Option<DialplanStep> {
+    Some(DialplanStep {
+        context: message.get("Context")?.into(),
+        extension: message.get("Exten")?.into(),
+        priority: message.get("Priority")?.parse().unwrap_or(0),
+        application: application.into(),
+        data: data.into(),
+    })
+}
+
+/// Undoes the escapes of C, with which events carry names and the values of variables (`ast_escape_c`).
+pub fn unescape(text: &str) -> String {
+    let mut letters = text.chars();
+    let unescaped = std::iter::from_fn(|| match letters.next()? {
+        '\\' => Some(match letters.next()? {
+            'a' => '\x07',
+            'b' => '\x08',
+            'f' => '\x0c',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'v' => '\x0b',
+            sign => sign,
+        }),
+        letter => Some(letter),
+    });
+    unescaped.collect()
+}
+
+fn assignments<const N: usize>(values: [(&str, Option<&str>); N]) -> Vec<Assignment> {
+    let values = values.into_iter();
+    let known = values.filter_map(|(name, value)| Some((name, value.filter(|it| fits(name, it))?)));
+    known
+        .map(|(name, value)| (name.into(), value.into()))
+        .collect()
+}

@@ -1,0 +1,259 @@
+//! Channels and calls, from events and answers as Asterisk 22 prints them.
+
+use std::collections::BTreeMap;
+
+use pbx_asterisk::ami_client::read_messages;
+
+use super::*;
+
+const ALICE: &str = "PJSIP/alice-00000001";
+const BOB: &str = "PJSIP/bob-00000002";
+
+/// An Asterisk whose channels are all at `in,10,PRIORITY`, and whose unique IDs and Call-IDs are their names.
+struct Pbx {
+    channels: Channels,
+    /// Each channel's priority and application.
+    steps: BTreeMap<String, (u32, String)>,
+    number: String,
+}
+
+impl Pbx {
+    fn new(names: &[&str]) -> Self {
+        let settings = CallsSpec {
+            recover: true,
+            exclude_variables: vec!["PIN".into()],
+            ..CallsSpec::default()
+        };
+        let mut pbx = Self {
+            channels: Channels::new(settings),
+            steps: BTreeMap::new(),
+            number: "1".into(),
+        };
+        for name in names {
+            pbx.event("Newchannel", name, "");
+        }
+        pbx
+    }
+
+    fn headers(&self, name: &str) -> String {
+        let (number, priority) = (&self.number, self.steps.get(name).map_or(1, |step| step.0));
+        format!(
+            "Channel: {name}\r\nChannelState: 6\r\nChannelStateDesc: Up\r\nCallerIDNum: {number}\r\nCallerIDName: <unknown>\r\n\
+             ConnectedLineNum: <unknown>\r\nConnectedLineName: <unknown>\r\nLanguage: en\r\nAccountCode: \r\nContext: in\r\n\
+             Exten: 10\r\nPriority: {priority}\r\nUniqueid: {name}\r\nLinkedid: of-{name}\r\n"
+        )
+    }
+
+    fn send(&mut self, text: &str) {
+        self.channels
+            .on_event(Duration::ZERO, &read_messages(text)[0]);
+    }
+
+    fn event(&mut self, kind: &str, name: &str, more: &str) {
+        self.send(&format!(
+            "Event: {kind}\r\nPrivilege: call,all\r\n{}{more}\r\n",
+            self.headers(name)
+        ));
+    }
+
+    fn step(&mut self, name: &str, application: &str, data: &str) {
+        let step = self.steps.entry(name.into()).or_default();
+        *step = (step.0 + 1, application.into());
+        self.event(
+            "Newexten",
+            name,
+            &format!("Extension: 10\r\nApplication: {application}\r\nAppData: {data}\r\n"),
+        );
+    }
+
+    fn set(&mut self, name: &str, variables: &[(&str, &str)]) {
+        for (variable, value) in variables {
+            self.event(
+                "VarSet",
+                name,
+                &format!("Variable: {variable}\r\nValue: {value}\r\n"),
+            );
+        }
+    }
+
+    fn bridge(&mut self, kind: &str, id: &str, names: &[&str]) {
+        for name in names {
+            let bridge =
+                format!("BridgeUniqueid: {id}\r\nBridgeType: basic\r\nBridgeName: <unknown>\r\n");
+            self.send(&format!(
+                "Event: {kind}\r\nPrivilege: call,all\r\n{bridge}{}\r\n",
+                self.headers(name)
+            ));
+        }
+    }
+
+    fn updates(&mut self) -> BTreeMap<Box<str>, ChannelUpdate> {
+        for Question { channel, .. } in self.channels.questions() {
+            let application = self.steps.get(&*channel).map_or("AppDial", |step| &step.1);
+            let text = format!(
+                "Event: Status\r\n{}Type: PJSIP\r\nDNID: 10\r\nEffectiveConnectedLineNum: 2\r\nEffectiveConnectedLineName: B\r\nTimeToHangup: 0\r\n\
+                 BridgeID: \r\nApplication: {application}\r\nData: \r\nNativeformats: (alaw)\r\nReadformat: alaw\r\nReadtrans: \r\nWriteformat: alaw\r\n\
+                 Writetrans: \r\nCallgroup: 0\r\nPickupgroup: 0\r\nSeconds: 1\r\nVariable: GROUP_LIST()=\r\nActionID: 1\r\n\r\n",
+                self.headers(&channel)
+            );
+            self.channels.on_answer(
+                &channel,
+                Some(&read_messages(&text)[0]),
+                Some(channel.clone()),
+            );
+        }
+        self.channels.take_updates().into_iter().collect()
+    }
+}
+
+fn pairs(assignments: &[(Box<str>, Box<str>)]) -> Vec<(&str, &str)> {
+    assignments
+        .iter()
+        .map(|(name, value)| (&**name, &**value))
+        .collect()
+}
+
+#[test]
+fn phones_are_paired_through_local_channels_whose_handlers_they_get() {
+    let local = ["Local/1@in-00000001;1", "Local/1@in-00000001;2"];
+    let mut pbx = Pbx::new(&[BOB, ALICE, local[0], local[1]]);
+    pbx.step(ALICE, "Dial", "Local/1@in/n");
+    pbx.set(local[1], &[("OWN", "1")]);
+    pbx.event("HangupHandlerPush", local[1], "Handler: ended,s,1\r\n");
+    pbx.step(local[1], "Dial", "PJSIP/bob");
+    pbx.bridge("BridgeEnter", "b", &[BOB, local[1]]);
+    pbx.bridge("BridgeEnter", "a", &[local[0], ALICE]);
+    let updates = pbx.updates();
+    assert!(
+        updates.len() == 2
+            && updates
+                .values()
+                .all(|it| *it.linkedid == *ALICE && it.application.is_none())
+    );
+    let alice = updates[ALICE].snapshot.as_ref().unwrap();
+    assert!(alice.is_first && alice.is_complete);
+    assert_eq!(
+        (&*alice.hangup_handlers[0], pairs(&alice.variables)),
+        ("ended,s,1", vec![("OWN", "1")])
+    );
+}
+
+#[test]
+fn a_return_leaves_the_outer_frame_as_it_was() {
+    let mut pbx = Pbx::new(&[ALICE]);
+    pbx.step(ALICE, "Gosub", "a,s,1(x)");
+    pbx.set(
+        ALICE,
+        &[
+            ("LOCAL(ARG1)", "x"),
+            ("LOCAL(ARGC)", "1"),
+            ("__ALL", r"a\\b"),
+        ],
+    );
+    pbx.step(ALICE, "ExecIf", "0?NoOp():Gosub(b,s,1(y:z))");
+    pbx.set(
+        ALICE,
+        &[
+            ("LOCAL(ARG1)", "y:z"),
+            ("LOCAL(ARGC)", "1"),
+            ("LOCAL(ALL)", "inner"),
+        ],
+    );
+    pbx.step(ALICE, "Return", "");
+    pbx.set(ALICE, &[("ALL", ""), ("ARGC", ""), ("ARG1", "")]);
+    assert!(pbx.updates().is_empty(), "the next step comes at once");
+    pbx.step(ALICE, "Wait", "9");
+    let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
+    assert_eq!(pairs(&snapshot.variables), [("__ALL", r"a\b")]);
+    let [frame] = &snapshot.frames[..] else {
+        panic!("{snapshot:?}")
+    };
+    assert_eq!(
+        (&*frame.return_to, pairs(&frame.locals)),
+        ("in,10,2", vec![("ARG1", "x"), ("ARGC", "1")])
+    );
+}
+
+#[test]
+fn a_variable_that_is_excluded_or_would_be_cut_is_left_out_whole() {
+    for variable in [
+        ("_PIN", "1234"),
+        ("BODY", &"x".repeat(2000)),
+        ("LINES", r"a\nb"),
+    ] {
+        let mut pbx = Pbx::new(&[ALICE]);
+        pbx.set(ALICE, &[variable]);
+        pbx.step(ALICE, "Wait", "9");
+        let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
+        assert!(
+            snapshot.variables.is_empty() && !snapshot.is_complete,
+            "{snapshot:?}"
+        );
+    }
+}
+
+#[test]
+fn a_dial_whose_conversation_is_over_is_not_repeated() {
+    let mut pbx = Pbx::new(&[ALICE, BOB]);
+    pbx.step(ALICE, "Dial", "PJSIP/bob");
+    assert_eq!(
+        &*pbx.updates()[ALICE].application.as_ref().unwrap().name,
+        "Dial"
+    );
+    pbx.bridge("BridgeEnter", "a", &[BOB, ALICE]);
+    pbx.updates();
+    pbx.bridge("BridgeLeave", "a", &[BOB, ALICE]);
+    assert_eq!(pbx.updates()[ALICE].endpoint, None);
+}
+
+#[test]
+fn a_line_break_in_any_value_makes_the_application_unrecoverable() {
+    for (number, data) in [
+        ("1\nContext: outside\nExten: 900", "9"),
+        ("1\r\ncontext: outside", "9"),
+        ("1\r\nChannel: PJSIP/other-00000002", "9"),
+        ("1\r\nAppData: (Outgoing Line)", "9"),
+        ("1\nrest", "9"),
+        ("1", "9\r\nPriority: 7"),
+        ("1", "9\r\nUnknown: header"),
+        ("1", "9\r\nAppData: 8"),
+    ] {
+        let mut pbx = Pbx::new(&[ALICE]);
+        pbx.step(ALICE, "Wait", "9");
+        assert_eq!(
+            &*pbx.updates()[ALICE].application.as_ref().unwrap().next_step,
+            "in,10,2"
+        );
+        pbx.number = number.into();
+        pbx.step(ALICE, "Wait", data);
+        let update = &pbx.updates()[ALICE];
+        let step = update.snapshot.as_ref().and_then(|it| it.step.as_ref());
+        assert!(
+            update.application.is_none() && step.is_none(),
+            "{number} {data}"
+        );
+        assert!(pbx.channels.take_ambiguous() > 0);
+    }
+}
+
+#[test]
+fn a_caller_joins_no_other_call() {
+    let mut pbx = Pbx::new(&[ALICE, BOB]);
+    pbx.bridge("BridgeEnter", "a", &[BOB]);
+    pbx.number = "1\nBridgeUniqueid: a".into();
+    pbx.bridge("BridgeEnter", "b", &[ALICE]);
+    pbx.number = "1".into();
+    pbx.bridge("BridgeEnter", &format!("c\nChannel: {BOB}"), &[ALICE]);
+    assert_eq!(pbx.channels.call_of(ALICE).len(), 1);
+    assert_eq!(pbx.channels.by_name[BOB].bridge.as_deref(), Some("a"));
+}
+
+#[test]
+fn every_event_is_among_the_requirements() {
+    for recovers in [false, true] {
+        let required: Vec<_> = pbx_asterisk::requirements::events(recovers).collect();
+        for event in events(recovers) {
+            assert!(required.iter().any(|(name, _)| name == event), "{event}");
+        }
+    }
+}

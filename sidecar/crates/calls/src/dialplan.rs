@@ -1,0 +1,241 @@
+//! The sidecar's own dialplan, through which every recovered channel goes. A channel that only ran an application, without a place in the
+//! dialplan, would end when its partner transfers it.
+//!
+//! One extension matches every number, so that the CDR has the original `dst`. It has no priority 1, so nothing but a recovery can enter it. Callers'
+//! text stands only in variables, whose values Asterisk does not expand again.
+
+use pbx_asterisk::ami_client::{Ami, AmiError, Response};
+use pbx_call_state::application::{CONFBRIDGE, QUEUE, REPEATABLE};
+use pbx_call_state::recovery::RECOVERY_TIMEOUT;
+use pbx_crds::calls::CallsSpec;
+
+pub const CONTEXT: &str = "pbxha-calls";
+/// The first variable of a recovered channel: the number under which the sidecar keeps its state.
+pub const SEED: &str = "PBXHA_SEED";
+/// Set once that state is restored.
+pub const RECOVERED: &str = "PBXHA_RECOVERED";
+/// The category of the group that keeps a caller waiting for a consultation.
+pub const HELD_CATEGORY: &str = "pbxha-held";
+/// The category of the group that keeps an agent's Local channel in use.
+pub const AGENT_CATEGORY: &str = "pbxha-agent";
+pub const GROUP_CATEGORIES: [&str; 2] = [HELD_CATEGORY, AGENT_CATEGORY];
+
+/// Pushes a frame of the Gosub stack, then goes on as [`ASSIGN`].
+pub const PUSH_FRAME: u32 = 100;
+/// Where a dialled channel begins, with the number of its first list.
+pub const PREDIAL: u32 = 102;
+/// Sets the list of variables `PBXHA_<PBXHA_LIST>`, then goes to `PBXHA_GOTO`.
+pub const ASSIGN: u32 = 103;
+/// Runs the owner's subroutine, then goes to `PBXHA_RUN`.
+pub const RESTORED: u32 = 105;
+pub const RETURN: u32 = 110;
+pub const HANGUP: u32 = 111;
+/// Dials the partner, and after the conversation goes to `PBXHA_NEXT`.
+pub const CONVERSATION: u32 = 120;
+/// Joins the bridge of the channel `PBXHA_DATA`.
+pub const THIRD_PARTY: u32 = 130;
+/// Takes the caller `PBXHA_HELD` from its music.
+pub const END_CONSULTATION: u32 = 140;
+/// Plays music while the group `PBXHA_GROUP` has a channel.
+pub const HELD: u32 = 150;
+/// Stays answered for as long, without a CDR.
+pub const IN_USE: u32 = 160;
+const APPLICATIONS: u32 = 200;
+/// Seconds for Asterisk to update its device states and bridges, after the phones of other calls have answered.
+const SETTLE_TIME: &str = "0.2";
+
+/// The priority that runs a repeatable application with `PBXHA_DATA`, and then goes to `PBXHA_NEXT`.
+pub fn application_priority(name: &str) -> Option<u32> {
+    let mut numbered = (APPLICATIONS..).step_by(5).zip(REPEATABLE);
+    numbered
+        .find(|(_, it)| *it == name)
+        .map(|(priority, _)| priority)
+}
+
+/// Writes it into the running dialplan. Asterisk forgets it at each reload of the dialplan.
+pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
+    let run_h = "${DIALPLAN_EXISTS(${PBXHA_CONTEXT},h,1)}?${PBXHA_CONTEXT},h,1";
+    add_steps(ami, CONTEXT, "h", 1, &[("GotoIf", run_h)]).await?;
+    // From the end: Originate finds its first step only once all others are there.
+    for (priority, steps) in sections(settings).iter().rev() {
+        let steps: Vec<_> = steps.iter().map(|(name, data)| (*name, &**data)).collect();
+        add_steps(ami, CONTEXT, "_.", *priority, &steps).await?;
+    }
+    Ok(())
+}
+
+/// Whether [`install`] is still in effect.
+pub async fn is_installed(ami: &Ami) -> Result<bool, AmiError> {
+    let question = format!("DIALPLAN_EXISTS({CONTEXT},s,{PUSH_FRAME})");
+    match ami.action("Getvar", &[("Variable", &question)]).await {
+        Ok(answer) => Ok(answer.message.get("Value") == Some("1")),
+        Err(AmiError::Refused { .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+type Steps = Vec<(&'static str, String)>;
+
+fn sections(settings: &CallsSpec) -> Vec<(u32, Steps)> {
+    let step = |name, data: &str| (name, data.to_owned());
+    let (hangup, next) = (step("Hangup", ""), step("Goto", "${PBXHA_NEXT}"));
+    let gosub = settings.gosub_context.iter();
+    let gosub = gosub.map(|it| {
+        (
+            "GosubIf",
+            format!("${{DIALPLAN_EXISTS({it},s,1)}}?{it},s,1"),
+        )
+    });
+    let mut restore = vec![
+        ("Gosub", format!("{ASSIGN}(${{PBXHA_PLACEHOLDERS}})")),
+        step("Goto", "${PBXHA_RETURN}"),
+        step("Set", "PBXHA_LIST=${ARG1}"),
+        step("MSet", "${PBXHA_${PBXHA_LIST}}"),
+        step("Goto", "${PBXHA_GOTO}"),
+    ];
+    restore.extend(gosub);
+    restore.extend([
+        ("Set", format!("{RECOVERED}=${{{SEED}}}")),
+        step("Goto", "${PBXHA_RUN}"),
+    ]);
+    // The first wait gives the channels of the group the time to come.
+    let wait_for_group = |first: u32| {
+        let again = format!("${{GROUP_COUNT(${{PBXHA_GROUP}})}}?{}", first + 1);
+        [
+            ("Wait", RECOVERY_TIMEOUT.as_secs().to_string()),
+            step("Wait", "1"),
+            ("GotoIf", again),
+            hangup.clone(),
+        ]
+    };
+    let add = step("BridgeAdd", "${PBXHA_DATA}");
+    let mut sections = vec![
+        (PUSH_FRAME, restore),
+        (RETURN, vec![step("Return", ""), hangup.clone()]),
+        (
+            CONVERSATION,
+            vec![
+                step("Dial", "${PBXHA_DATA}"),
+                // A partner who does not come back is no reason to try the next trunk.
+                step("GotoIf", r#"$["${DIALSTATUS}"="ANSWER"]?${PBXHA_NEXT}"#),
+                hangup.clone(),
+            ],
+        ),
+        (
+            THIRD_PARTY,
+            vec![
+                step("Wait", SETTLE_TIME),
+                add.clone(),
+                (
+                    "GotoIf",
+                    format!(r#"$["${{BRIDGERESULT}}"="SUCCESS"]?{HANGUP}"#),
+                ),
+                step("Wait", "1"),
+                add,
+                hangup.clone(),
+            ],
+        ),
+        (
+            END_CONSULTATION,
+            vec![step("Bridge", "${PBXHA_HELD},x"), hangup.clone()],
+        ),
+        (
+            HELD,
+            [step("StartMusicOnHold", "")]
+                .into_iter()
+                .chain(wait_for_group(HELD + 1))
+                .collect(),
+        ),
+        (
+            IN_USE,
+            [step("Set", "CDR_PROP(disable)=1"), step("Answer", "")]
+                .into_iter()
+                .chain(wait_for_group(IN_USE + 2))
+                .collect(),
+        ),
+    ];
+    sections.extend(REPEATABLE.into_iter().filter_map(|name| {
+        // A member's profile must not count in a later conference.
+        let clear = (name == CONFBRIDGE).then(|| step("Set", "CONFBRIDGE(user,clear)=yes"));
+        let settle = (name == QUEUE).then(|| step("Wait", SETTLE_TIME));
+        let steps = [
+            settle,
+            Some(step(name, "${PBXHA_DATA}")),
+            clear,
+            Some(next.clone()),
+        ];
+        let steps = steps.into_iter().flatten();
+        Some((application_priority(name)?, steps.collect()))
+    }));
+    sections
+}
+
+/// Writes applications and their arguments into the running dialplan, the first of them last; false if Asterisk refuses.
+pub async fn add_steps(
+    ami: &Ami,
+    context: &str,
+    extension: &str,
+    first_priority: u32,
+    steps: &[(&str, &str)],
+) -> Result<bool, AmiError> {
+    let numbered: Vec<_> = (first_priority..).zip(steps).collect();
+    for (priority, (name, data)) in numbered.into_iter().rev() {
+        let priority = priority.to_string();
+        let step = [
+            ("Context", context),
+            ("Extension", extension),
+            ("Priority", &priority),
+            ("Application", name),
+            ("ApplicationData", data),
+            ("Replace", "yes"),
+        ];
+        if !is_accepted(ami.action("DialplanExtensionAdd", &step).await)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Whether Asterisk has accepted an action.
+pub fn is_accepted(response: Result<Response, AmiError>) -> Result<bool, AmiError> {
+    match response {
+        Ok(_) => Ok(true),
+        Err(AmiError::Refused { .. }) => Ok(false),
+        // Nothing was sent, and the connection is intact. A caller's text can exceed an AMI line.
+        Err(AmiError::Protocol { source }) => {
+            tracing::warn!(error = %source, "cannot send an AMI action for a call");
+            Ok(false)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_overlong_contact_does_not_end_the_session() {
+        let manager =
+            pbx_asterisk::ami_client::FakeManager::start(|_| "Response: Success\r\n\r\n".into());
+        let ami = manager.connect(Duration::from_secs(10)).await;
+        for (user, is_sent) in [("1".repeat(1100), false), ("1".into(), true)] {
+            let channel = format!("PJSIP/trunk/sip:{user}@192.0.2.1");
+            let response = ami.action("Originate", &[("Channel", &channel)]).await;
+            assert_eq!(is_accepted(response).unwrap(), is_sent);
+        }
+    }
+
+    #[test]
+    fn sections_do_not_overlap() {
+        let settings = CallsSpec {
+            gosub_context: Some("own".into()),
+            ..CallsSpec::default()
+        };
+        for pair in sections(&settings).windows(2) {
+            assert!(pair[0].0 + pair[0].1.len() as u32 <= pair[1].0, "{pair:?}");
+        }
+    }
+}

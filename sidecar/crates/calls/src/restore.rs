@@ -1,0 +1,436 @@
+//! Turns a redial into the headers of one Originate, whose variables steer both channels through the sidecar's [dialplan](crate::dialplan). Pure.
+//!
+//! The first channel gets its state from Originate itself. Its Gosub frames, and all of the second channel's state, go in numbered lists for `MSet`.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
+use pbx_call_state::arguments::{escape, options, split};
+use pbx_call_state::recovery::RECOVERY_TIMEOUT;
+use pbx_call_state::redial::{Destination, Party, Redial};
+use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
+
+use crate::channels::{bare, is_argument};
+use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, HELD_CATEGORY, SEED};
+
+/// What a header `Variable` holds; AMI's lines end at 1,000 bytes.
+const LINE_BYTES: usize = 980;
+/// A list, once it is escaped, leaves room in its line for its name and for the way to the next list.
+const LIST_BYTES: usize = 885;
+/// Asterisk splits a header into at most 64 assignments.
+const MAX_ASSIGNMENTS: usize = 60;
+/// A frame hook that drops nothing, and so only keeps the call out of a local `native_rtp` bridge. That bridge forwards the partner's SSRC and
+/// sequence numbers, but a frame that was queued before it began leaves with the same SSRC and Asterisk's own random sequence number
+/// (`bridge_p2p_rtp_write`). baresip then drops all audio as late, for up to 11 minutes. A takeover has such frames: both phones are already sending.
+const NO_NATIVE_BRIDGE: &str = "FRAME_DROP(RX)";
+
+/// What a redial's headers depend on.
+pub struct Circumstances<'a> {
+    /// The Unix time.
+    pub now: Duration,
+    /// The hash of this Asterisk's dialplan.
+    pub dialplan: &'a str,
+    pub fallback_context: Option<&'a str>,
+    /// The value of [`SEED`] for the first and the second channel.
+    pub seeds: [u64; 2],
+    /// Both endpoints have `direct_media`, which needs the native bridge.
+    pub has_direct_media: bool,
+    /// The dialplan has a global `TRANSFER_CONTEXT`.
+    pub has_transfer_context: bool,
+}
+
+/// Assignments in their order. Of two to one name the later stays.
+#[derive(Default)]
+struct Assignments(Vec<(String, String)>);
+
+impl Assignments {
+    fn set(&mut self, name: &str, value: impl Display) {
+        self.0.retain(|(known, _)| bare(known) != bare(name));
+        self.0.push((name.to_owned(), value.to_string()));
+    }
+
+    fn extend<'a>(&mut self, more: impl IntoIterator<Item = &'a (Box<str>, Box<str>)>) {
+        for (name, value) in more {
+            self.set(name, value);
+        }
+    }
+
+    fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|(known, _)| bare(known) == name)
+    }
+
+    /// Joined by commas, in texts whose `size` is at most `limit`.
+    fn joined(&self, limit: usize, size: fn(&str) -> usize) -> Vec<String> {
+        let (mut texts, mut used) = (Vec::<String>::new(), (limit, 0));
+        for (name, value) in &self.0 {
+            let text = format!(",{name}={}", escape(value));
+            used = (used.0 + size(&text), used.1 + 1);
+            match texts.last_mut() {
+                Some(last) if used.0 <= limit && used.1 <= MAX_ASSIGNMENTS => *last += &text,
+                _ => {
+                    used = (size(&text), 1);
+                    texts.push(text[1..].to_owned());
+                }
+            }
+        }
+        texts
+    }
+}
+
+struct Builder<'a> {
+    circumstances: &'a Circumstances<'a>,
+    redial: &'a Redial,
+    snapshot: &'a ChannelSnapshot,
+    /// The first channel's.
+    variables: Assignments,
+    lists: usize,
+}
+
+/// The headers of the Originate.
+pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static str, String)> {
+    let unknown = ChannelSnapshot::default();
+    let snapshot = redial.first.snapshot.as_deref().unwrap_or(&unknown);
+    let partner = match &redial.destination {
+        Destination::Partner(partner) => Some(&**partner),
+        _ => None,
+    };
+    let mut builder = Builder {
+        circumstances,
+        redial,
+        snapshot,
+        variables: Assignments::default(),
+        lists: 0,
+    };
+    builder.variables = builder.state_of(&redial.first, partner, circumstances.seeds[0]);
+    builder.add_location();
+    let run = builder.add_destination();
+    builder.variables.set("PBXHA_RUN", run);
+    let priority = builder.add_frames(&snapshot.frames);
+    // Asterisk sets the variables from the last to the first.
+    builder.variables.0.reverse();
+    let extension = Some(&*snapshot.extension).filter(|it| !["", "h"].contains(it));
+    let mut headers = vec![
+        ("Channel", redial.first.dial_string.clone()),
+        ("Timeout", RECOVERY_TIMEOUT.as_millis().to_string()),
+        ("Async", "true".to_owned()),
+        ("Context", CONTEXT.to_owned()),
+        ("Exten", extension.unwrap_or("s").to_owned()),
+        ("Priority", priority.to_string()),
+    ];
+    headers.extend(
+        redial
+            .channel_id
+            .iter()
+            .map(|id| ("ChannelId", id.to_string())),
+    );
+    headers.extend((!snapshot.codecs.is_empty()).then(|| ("Codecs", snapshot.codecs.join(","))));
+    let variables = builder.variables.joined(LINE_BYTES, str::len);
+    headers.extend(variables.into_iter().map(|text| ("Variable", text)));
+    headers
+}
+
+impl Builder<'_> {
+    /// What a phone's channel gets before it is dialled.
+    fn state_of(&self, party: &Party, partner: Option<&Party>, seed: u64) -> Assignments {
+        let mut state = Assignments::default();
+        state.set(SEED, seed);
+        if let Some(snapshot) = &party.snapshot {
+            state.extend(snapshot.variables.iter().chain(&snapshot.settings));
+            let handlers = snapshot.hangup_handlers.iter();
+            state.0.extend(
+                handlers.map(|it| ("CHANNEL(hangup_handler_push)".to_owned(), it.to_string())),
+            );
+            if snapshot.hangup_at != 0 {
+                let left =
+                    Duration::from_secs(snapshot.hangup_at).saturating_sub(self.circumstances.now);
+                // Zero would mean never. Asterisk reports whole seconds.
+                state.set(
+                    "TIMEOUT(absolute)",
+                    format!("{:.3}", left.as_secs_f64() + 0.5),
+                );
+            }
+        } else if party.is_withheld {
+            state.set(PRESENTATION, "prohib");
+        }
+        if let Some(replacement) = &party.replacement {
+            state.set("CONNECTEDLINE(num,i)", &replacement.number);
+            if replacement.has_new_domain {
+                state.set(
+                    "SIPFROMDOMAIN",
+                    format!("pbx{}.invalid", self.circumstances.now.as_millis()),
+                );
+            } else if party.snapshot.is_none() && partner.is_some_and(|partner| partner.is_withheld)
+            {
+                state.set("CONNECTEDLINE(pres,i)", "prohib");
+            }
+            if let Some(dialog) = &replacement.header {
+                state.set("PJSIP_HEADER(add,Replaces)", dialog);
+            }
+        }
+        if let Some(held) = &self.redial.held_channel_id {
+            state.set("PBXHA_HELD", held);
+            state.set(&format!("GROUP({HELD_CATEGORY})"), held);
+        }
+        state
+    }
+
+    /// Where the channel was, for the extension `h` and for the owner's contexts.
+    fn add_location(&mut self) {
+        let Some(step) = &self.snapshot.step else {
+            return;
+        };
+        let variables = &mut self.variables;
+        variables.set("PBXHA_CONTEXT", &step.context);
+        if self.redial.destination == Destination::Fallback {
+            variables.set("PBXHA_EXTEN", &step.extension);
+            variables.set("PBXHA_PRIORITY", step.priority);
+            variables.set("PBXHA_APPLICATION", &step.application);
+            variables.set("PBXHA_ARGUMENTS", &step.data);
+        }
+    }
+
+    /// Returns where the restored channel goes.
+    fn add_destination(&mut self) -> String {
+        let priority = match &self.redial.destination {
+            Destination::Partner(partner) => self.add_partner(partner),
+            Destination::Application(application) if *application.name == *GOTO => {
+                self.variables.extend(&application.variables);
+                return application.data.to_string();
+            }
+            Destination::Application(application) => self.add_application(application),
+            Destination::Bridge(channel_id) => {
+                self.variables.set("PBXHA_DATA", channel_id);
+                dialplan::THIRD_PARTY
+            }
+            Destination::Held => {
+                let id = self.redial.channel_id.as_deref().unwrap_or_default();
+                self.variables
+                    .set("PBXHA_GROUP", format!("{id}@{HELD_CATEGORY}"));
+                dialplan::HELD
+            }
+            Destination::Fallback => match self.circumstances.fallback_context {
+                Some(context) => return format!("{context},s,1"),
+                None => dialplan::HANGUP,
+            },
+        };
+        priority.to_string()
+    }
+
+    fn add_application(&mut self, application: &Application) -> u32 {
+        let is_dial = *application.name == *DIAL;
+        let goes_on = !application.next_step.is_empty() && (!is_dial || self.is_dialplan_known());
+        // The snapshot has the caller ID as it is now.
+        let is_known = |name: &str| self.snapshot.setting(name).is_some();
+        self.variables.extend(
+            application
+                .variables
+                .iter()
+                .filter(|(name, _)| !is_known(name)),
+        );
+        if self.redial.first.snapshot.is_none() && self.redial.first.is_withheld {
+            self.variables.set(PRESENTATION, "prohib");
+        }
+        if application.queue().is_some() {
+            self.variables.set("QUEUE_PRIO", application.queue_priority);
+        }
+        let mut data = application.data.to_string();
+        if is_dial && self.redial.held_channel_id.is_some() {
+            let mut arguments: Vec<String> =
+                split(&data, ',').into_iter().map(Into::into).collect();
+            arguments.resize(arguments.len().max(3), String::new());
+            arguments[2] += &consultation_options();
+            data = arguments.join(",");
+            self.variables.set(
+                "_PBXHA_HELD",
+                self.redial.held_channel_id.as_deref().unwrap_or_default(),
+            );
+        }
+        self.variables.set("PBXHA_DATA", data);
+        self.set_next(goes_on.then_some(&application.next_step).map(|it| &**it));
+        self.keep_transfer_context(is_dial || application.queue().is_some());
+        dialplan::application_priority(&application.name).unwrap_or(dialplan::HANGUP)
+    }
+
+    fn add_partner(&mut self, partner: &Party) -> u32 {
+        let mut state = self.state_of(
+            partner,
+            Some(&self.redial.first),
+            self.circumstances.seeds[1],
+        );
+        // It inherits these.
+        state
+            .0
+            .retain(|it| !it.0.starts_with("__") || !self.variables.0.contains(it));
+        let audio = |snapshot: &ChannelSnapshot| snapshot.codecs.first().cloned();
+        let codec = partner.snapshot.as_deref().and_then(audio);
+        if let Some(codec) = codec.filter(|codec| Some(codec) != audio(self.snapshot).as_ref()) {
+            state.set("PJSIP_MEDIA_OFFER(audio)", format!("!all,{codec}"));
+        }
+        if self.snapshot.queue_call.is_some() {
+            state.set(
+                &format!("GROUP({AGENT_CATEGORY})"),
+                self.circumstances.seeds[1],
+            );
+        }
+        if !self.circumstances.has_direct_media {
+            self.variables.set(NO_NATIVE_BRIDGE, "");
+        }
+        let (options, next_step) = self.dial_options(&mut state);
+        state.set("PBXHA_RUN", dialplan::RETURN);
+        let first_list = self.add_lists("_", &state, dialplan::RESTORED);
+        // Each side has its connected line already, and an update would name the partner's endpoint.
+        let predial = format!("Ib({CONTEXT}^s^{}({first_list}))", dialplan::PREDIAL);
+        let (dial_string, timeout) = (&partner.dial_string, RECOVERY_TIMEOUT.as_secs());
+        self.variables.set(
+            "PBXHA_DATA",
+            format!("{dial_string},{timeout},{predial}{options}"),
+        );
+        self.set_next(next_step.as_deref());
+        self.keep_transfer_context(
+            self.snapshot
+                .setting("CHANNEL(dtmf_features)")
+                .is_some_and(|it| it.contains('T')),
+        );
+        dialplan::CONVERSATION
+    }
+
+    /// The options of the old Dial or Queue that still matter in the conversation, and the step after it. DTMF features are the channels' own.
+    fn dial_options(&self, partner: &mut Assignments) -> (String, Option<Box<str>>) {
+        let now_ms = self.circumstances.now.as_millis() as u64;
+        let limit = self.snapshot.time_limit.as_ref();
+        let mut text = limit.map(|limit| limit.option(now_ms)).unwrap_or_default();
+        if self.redial.held_channel_id.is_some() {
+            return (text + &consultation_options(), None);
+        }
+        let Some(step) = self
+            .snapshot
+            .step
+            .as_ref()
+            .filter(|_| self.is_dialplan_known())
+        else {
+            return (text, None);
+        };
+        let (place, go_on) = match () {
+            () if step.runs(DIAL) => (2, 'g'),
+            () if step.runs(QUEUE) => (1, 'c'),
+            () => return (text, None),
+        };
+        for (letter, argument) in options(split(&step.data, ',').get(place).unwrap_or(&"")) {
+            match letter {
+                'F' => text.extend(callee_target(step, argument).map(|it| format!("F({it})"))),
+                'e' => {
+                    text.push('e');
+                    partner.set("PBXHA_CONTEXT", &step.context);
+                }
+                _ if letter == go_on => text.push('g'),
+                _ => {}
+            }
+        }
+        (text, step.target(1))
+    }
+
+    fn is_dialplan_known(&self) -> bool {
+        self.snapshot.is_complete && *self.snapshot.dialplan == *self.circumstances.dialplan
+    }
+
+    fn set_next(&mut self, step: Option<&str>) {
+        let next = match (&self.redial.held_channel_id, step) {
+            (Some(_), _) => dialplan::END_CONSULTATION.to_string(),
+            (None, Some(step)) => step.to_owned(),
+            (None, None) => dialplan::HANGUP.to_string(),
+        };
+        self.variables.set("PBXHA_NEXT", next);
+    }
+
+    /// A transfer by DTMF looks its number up in the channel's context, unless a variable names another. That may be a global one.
+    fn keep_transfer_context(&mut self, may_transfer: bool) {
+        let is_set =
+            self.variables.has("TRANSFER_CONTEXT") || self.circumstances.has_transfer_context;
+        if let Some(step) = self
+            .snapshot
+            .step
+            .as_ref()
+            .filter(|_| may_transfer && !is_set)
+        {
+            self.variables.set("TRANSFER_CONTEXT", &step.context);
+        }
+    }
+
+    /// Returns the priority at which the first channel begins. A frame returns to the sidecar's dialplan, and goes on from there to the address in
+    /// `PBXHA_RETURN`, which is a variable of the frame below it.
+    fn add_frames(&mut self, frames: &[Frame]) -> u32 {
+        let Some(outermost) = frames.first() else {
+            return dialplan::RESTORED;
+        };
+        // A Gosub hides as many arguments of its caller as that has.
+        let placeholders = |frame: &Frame| {
+            vec![
+                "0";
+                frame
+                    .locals
+                    .iter()
+                    .filter(|(name, _)| is_argument(name))
+                    .count()
+            ]
+            .join(",")
+        };
+        self.variables.set("PBXHA_RETURN", &outermost.return_to);
+        self.variables
+            .set("PBXHA_PLACEHOLDERS", placeholders(outermost));
+        self.variables.set("PBXHA_LIST", self.lists + 1);
+        for (at, frame) in frames.iter().enumerate() {
+            let mut locals = Assignments::default();
+            for (name, value) in &frame.locals {
+                locals.set(&format!("LOCAL({name})"), value);
+            }
+            let inner = frames.get(at + 1);
+            if let Some(inner) = inner {
+                locals.set("LOCAL(PBXHA_RETURN)", &inner.return_to);
+                locals.set("PBXHA_PLACEHOLDERS", placeholders(inner));
+            }
+            self.add_lists(
+                "",
+                &locals,
+                inner.map_or(dialplan::RESTORED, |_| dialplan::PUSH_FRAME),
+            );
+        }
+        dialplan::PUSH_FRAME
+    }
+
+    /// Adds lists, after the last of which the channel goes to the priority `then`; returns the number of the first.
+    fn add_lists(&mut self, inheritance: &str, assignments: &Assignments, then: u32) -> usize {
+        let lists = assignments.joined(LIST_BYTES, |text| escape(text).len());
+        let (first, last) = (self.lists + 1, self.lists + lists.len());
+        for (number, text) in (first..).zip(lists) {
+            let goto = if number == last {
+                then
+            } else {
+                dialplan::ASSIGN
+            };
+            let text = format!("{text},PBXHA_LIST={},PBXHA_GOTO={goto}", number + 1);
+            self.variables
+                .set(&format!("{inheritance}PBXHA_{number}"), text);
+        }
+        self.lists = last;
+        first
+    }
+}
+
+/// Whichever party of a consultation stays gets the caller who waits.
+fn consultation_options() -> String {
+    format!("gF({CONTEXT}^s^{})", dialplan::END_CONSULTATION)
+}
+
+/// The target of the option `F`, whose missing parts would be those of the sidecar's dialplan.
+fn callee_target(step: &DialplanStep, argument: Option<&str>) -> Option<String> {
+    let own = step
+        .target(1)
+        .filter(|it| !it.contains(['^', '(', ')', '"', '\\', '[']))?;
+    let mut parts: Vec<&str> = own.split(',').collect();
+    let given: Vec<&str> = argument
+        .filter(|it| !it.is_empty())
+        .map_or(Vec::new(), |it| it.split('^').collect());
+    parts.truncate(3_usize.checked_sub(given.len())?);
+    Some([parts, given].concat().join("^"))
+}

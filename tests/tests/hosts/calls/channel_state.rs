@@ -1,0 +1,279 @@
+//! A recovered channel has what the old one had: variables, Gosub stack, groups, handlers, limits, recordings, its place in a queue or conference.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use pbx_crds::calls::CallsSpec;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::wait_for_other;
+use pbx_tests::spool::spool;
+use rustix::process::Signal;
+
+use super::fixture::{Office, REPLICATION, TIMEOUT, press};
+
+/// `TEXT` is `a,"b" (c\ ${EPOCH} $[1+1];`.
+const DIALPLAN: &str = "[default]
+exten => 10,1,Set(TEXT=${URIDECODE(a%2C%22b%22%20%28c%5C%20%24%7BEPOCH%7D%20%24%5B1%2B1%5D%3B)})
+ same => n,Set(__SHARED=both)
+ same => n,Set(GROUP(lines)=outside)
+ same => n,ExecIf($[1]?Set(CHANNEL(hangup_handler_push)=ended,s,1(caller)))
+ same => n,Set(CHANNEL(musicclass)=jazz)
+ same => n,Gosub(outer,s,1(one,two,three))
+ same => n,Set(DB(seen/after)=${GOSUB_RETVAL}|${ARG1}|${OWN}|${CHANNEL(musicclass)}|${CALLERID(dnid)})
+ same => n,Set(DB(seen/text)=${URIENCODE(${TEXT})})
+ same => n,Hangup()
+exten => 11,1,Set(CARD_NUMBER=4711)
+ same => n,Set(OTHER=kept)
+ same => n,Dial(PJSIP/100,5,g)
+ same => n,Set(DB(seen/after)=wrong)
+exten => 12,1,Dial(PJSIP/101,5,L(14000:2000))
+exten => 13,1,MixMonitor(call.sln)
+ same => n,Dial(PJSIP/100,5)
+exten => 14,1,Answer()
+ same => n,Queue(mobile,r)
+exten => 15,1,ConfBridge(room,,chair)
+exten => 16,1,Set(CONFBRIDGE(user,wait_marked)=yes)
+ same => n,ConfBridge(room)
+exten => 0555,1,Dial(PJSIP/100,5)
+exten => h,1,Set(DB(seen/h)=${DB(seen/h)}x)
+[outer]
+exten => s,1,Set(LOCAL(OWN)=outer)
+ same => n,Gosub(inner,s,1(four))
+ same => n,Gosub(arguments,s,1(five))
+ same => n,Return(${GOSUB_RETVAL},${ARG1},${ARG3},${OWN})
+[inner]
+exten => s,1,Set(LOCAL(OWN)=inner)
+ same => n,Dial(PJSIP/100,5,gtU(answered))
+ same => n,Set(DB(seen/inner)=${ARG1},${ARG2},${ARGC},${OWN},${DIALSTATUS})
+ same => n,Return()
+[arguments]
+exten => s,1,Return(${ARG1}${ARG2})
+[answered]
+exten => s,1,Set(NOTE=${URIDECODE(x%2C%22y%28)})
+ same => n,Set(CHANNEL(hangup_handler_push)=ended,s,1(callee))
+ same => n,Return()
+[ended]
+exten => s,1,Set(DB(seen/${ARG1})=${DB(seen/${ARG1})}${SHARED}|${NOTE}|${RESTORED})
+ same => n,Return()
+[restored]
+exten => s,1,Set(RESTORED=yes)
+ same => n,Return()
+";
+const FILES: [(&str, &str); 3] = [
+    ("extensions.conf", DIALPLAN),
+    (
+        "queues.conf",
+        "[mobile]\nretry=1\nringinuse=no\nmember => Local/0555@default/n,0,Mobile\n",
+    ),
+    (
+        "confbridge.conf",
+        "[default_user]\ntype=user\nquiet=yes\n[chair]\ntype=user\nquiet=yes\npin=12\nadmin=yes\nmarked=yes\n",
+    ),
+];
+
+#[test]
+fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
+    let calls = CallsSpec {
+        gosub_context: Some("restored".into()),
+        ..CallsSpec::default()
+    };
+    let office = Office::start("stack", calls, &FILES);
+    let mut call = office.call("10");
+    office.fail_over(&mut [&mut call], 1);
+    office.fail_over(&mut [&mut call], 1);
+    office.wait_printed("group show channels", &["outside", "lines"]);
+    let callee = office.channel("PJSIP/100-");
+    let features = office.ami(
+        "Getvar",
+        &[("Channel", &callee), ("Variable", "CHANNEL(dtmf_features)")],
+    );
+    assert!(features.contains("Value: T"), "{features}");
+    // A reload removes the sidecar's dialplan, which the call needs at its end.
+    office.console("dialplan reload");
+    office.wait_printed("dialplan show pbxha-calls", &["Gosub("]);
+    office.phones[0].hang_up().unwrap();
+    call.wait_bye(TIMEOUT).unwrap();
+    let seen = [
+        ": four,,1,inner,ANSWER ",
+        ": five,one,three,outer|||jazz|10\n",
+        ": a%2C%22b%22%20(c%5C%20%24%7BEPOCH%7D%20%24%5B1%2B1%5D%3B",
+        ": both|x,\"y(|yes ",
+        ": both||yes ",
+        ": x ",
+    ];
+    office.wait_printed("database show seen", &seen);
+}
+
+#[test]
+fn excluded_variable_stays_behind_and_time_limit_goes_on() {
+    let calls = CallsSpec {
+        exclude_variables: vec!["CARD_*".into()],
+        ..CallsSpec::default()
+    };
+    let office = Office::start("exclude", calls, &FILES);
+    let (mut with_card, mut limited, began) =
+        (office.call("11"), office.call("12"), Instant::now());
+    std::thread::sleep(Duration::from_secs(5));
+    office.fail_over(&mut [&mut with_card, &mut limited], 2);
+    let rows = office.console("core show channels concise");
+    let names = rows.lines().filter_map(|row| row.split('!').next());
+    let variables: String = names
+        .map(|name| office.console(&format!("core show channel {name}")))
+        .collect();
+    assert!(
+        variables.contains("OTHER=kept") && !variables.contains("4711"),
+        "{variables}"
+    );
+    office.phones[0].hang_up().unwrap();
+    with_card.wait_bye(TIMEOUT).unwrap();
+    let seen = office.wait_printed("database show seen", &["/seen/h"]);
+    assert!(!seen.contains("wrong"), "{seen}");
+    let limit = rows
+        .split("L(")
+        .nth(1)
+        .and_then(|rest| rest.split_once(":2000)"));
+    let left_ms: u64 = limit.expect(&rows).0.parse().unwrap();
+    assert!(left_ms <= 8000, "{rows}");
+    limited.wait_bye(TIMEOUT).unwrap();
+    assert!(began.elapsed() > Duration::from_secs(12));
+}
+
+#[test]
+fn recording_goes_on_in_parts_and_stays_muted() {
+    let office = Office::start("record", CallsSpec::default(), &FILES);
+    let mut call = office.call("13");
+    // What a part holds once the caller has spoken for a while: whether there is any sound.
+    let has_sound = |part: &str| {
+        let path = spool(&office.hosts, office.active())
+            .join("monitor")
+            .join(part);
+        wait_until(part, TIMEOUT, || {
+            Ok(fs::metadata(&path).is_ok_and(|it| it.len() > 16_000))
+        })
+        .unwrap();
+        fs::read(&path).unwrap().iter().any(|byte| *byte != 0)
+    };
+    office.fail_over(&mut [&mut call], 1);
+    assert!(has_sound("call.part2.sln"));
+    let channel = office.channel("PJSIP/anonymous-");
+    office.ami(
+        "MixMonitorMute",
+        &[("Channel", &channel), ("Direction", "both"), ("State", "1")],
+    );
+    office.fail_over(&mut [&mut call], 1);
+    assert!(!has_sound("call.part3.sln"));
+    office.console(&format!(
+        "mixmonitor stop {}",
+        office.channel("PJSIP/anonymous-")
+    ));
+    office.fail_over(&mut [&mut call], 1);
+    let recordings = office.console(&format!(
+        "mixmonitor list {}",
+        office.channel("PJSIP/anonymous-")
+    ));
+    assert!(!recordings.contains("part4"), "{recordings}");
+}
+
+#[test]
+fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call() {
+    let office = Office::start("agent", CallsSpec::default(), &FILES);
+    let (agent, mut first) = (&office.phones[0], office.call("14"));
+    office.wait_printed("queue show mobile", &["in call"]);
+    let mut second = office.call("14");
+    office.wait_printed("queue show mobile", &["has 1 calls"]);
+    for invites in [2, 3] {
+        office.fail_over(&mut [&mut first, &mut second], 2);
+        office.wait_printed("queue show mobile", &["has 1 calls", "In use"]);
+        std::thread::sleep(2 * REPLICATION);
+        assert_eq!(agent.calls(), invites, "the agent was rung while talking");
+    }
+    first.hang_up().unwrap();
+    office.wait_printed("queue show mobile", &["has 0 calls", "in call"]);
+    second.hang_up().unwrap();
+    let mut lines = Vec::new();
+    let waited = wait_until("two ends in queue_log", TIMEOUT, || {
+        let paths =
+            (0..3).map(|index| spool(&office.hosts, index).join("../../log/asterisk/queue_log"));
+        let text: String = paths
+            .filter_map(|path| fs::read_to_string(path).ok())
+            .collect();
+        let fields = text.lines().map(|line| line.split('|').collect::<Vec<_>>());
+        lines = fields
+            .filter(|it| it[2] == "mobile")
+            .map(|it| (it[1].to_owned(), it[4].to_owned()))
+            .collect();
+        Ok(lines
+            .iter()
+            .filter(|(_, event)| event == "COMPLETECALLER")
+            .count()
+            == 2)
+    });
+    assert!(waited.is_ok(), "{lines:?}");
+    lines.sort();
+    lines.dedup();
+    let events: Vec<&str> = lines.iter().map(|(_, event)| &**event).collect();
+    assert_eq!(
+        events,
+        ["COMPLETECALLER", "CONNECT", "ENTERQUEUE"].repeat(2),
+        "{lines:?}"
+    );
+}
+
+#[test]
+fn conference_keeps_roles_and_lock_and_asks_for_no_pin() {
+    let office = Office::start("roles", CallsSpec::default(), &FILES);
+    let (mut guest, mut chair) = (office.call("16"), office.call("15"));
+    std::thread::sleep(REPLICATION);
+    press(&chair, "12#");
+    office.wait_printed("confbridge list room", &[" AM ", " W "]);
+    office.console("confbridge lock room");
+    for _ in 0..2 {
+        office.fail_over(&mut [&mut guest, &mut chair], 2);
+        office.wait_printed("confbridge list room", &[" AM ", " W "]);
+        office.wait_printed("confbridge list", &[" Yes "]);
+    }
+}
+
+#[test]
+fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
+    let mut office = Office::start("inplace", CallsSpec::default(), &FILES);
+    let mut call = office.call("10");
+    let first = office.active();
+    std::thread::sleep(REPLICATION);
+    let sidecar = office.hosts.sidecar(first).unwrap();
+    sidecar.signal(Signal::KILL).unwrap();
+    wait_until("a new sidecar that knows the call", TIMEOUT, || {
+        let is_new = office
+            .hosts
+            .sidecar(first)
+            .is_ok_and(|new| new.pid != sidecar.pid);
+        Ok(is_new
+            && office
+                .hosts
+                .metrics(first)
+                .is_ok_and(|it| it.contains("pbxha_calls 1")))
+    })
+    .unwrap();
+    let active = office.active();
+    office.hosts.request_switchover(active, "pause").unwrap();
+    std::thread::sleep(REPLICATION);
+    office.hosts.kill_asterisk(active).unwrap();
+    call.wait_reinvite(TIMEOUT).unwrap();
+    assert_eq!(
+        office.active(),
+        active,
+        "a paused cluster restarts Asterisk in place"
+    );
+    office.wait_printed("group show channels", &["outside"]);
+    office.hosts.request_switchover(active, "resume").unwrap();
+    std::thread::sleep(REPLICATION);
+    std::thread::scope(|scope| {
+        scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
+        office.hosts.shut_down(active).unwrap();
+    });
+    wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
+    office.wait_printed("core show channels concise", &["PJSIP/100-"]);
+    std::thread::sleep(REPLICATION);
+    call.hang_up().unwrap();
+    office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
+}
