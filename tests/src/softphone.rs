@@ -77,13 +77,29 @@ impl Softphone {
         sip: IpAddr,
         account: &str,
     ) -> Result<Self> {
+        Self::start_configured(namespace, address, sip, account, "")
+    }
+
+    /// Like [`Self::start_as`], with lines of baresip's file `config` that take precedence over the usual ones.
+    pub fn start_configured(
+        namespace: &Path,
+        address: Ipv4Addr,
+        sip: IpAddr,
+        account: &str,
+        settings: &str,
+    ) -> Result<Self> {
         packages::ensure(&[SOFTPHONE])?;
-        let name = format!("pbxha-softphone-{}-{address}", std::process::id());
+        // Two sets of hosts have the same addresses.
+        let host = namespace.file_name().unwrap_or_default().display();
+        let name = format!("pbxha-softphone-{}-{host}-{address}", std::process::id());
         let folder = std::env::temp_dir().join(name);
         fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
         let account = format!("{account};auth_pass=none;regint=600\n");
         for (file, text) in [
-            ("config", config(address, (sip, 5060).into())),
+            (
+                "config",
+                settings.to_owned() + &config(address, (sip, 5060).into()),
+            ),
             ("accounts", account),
             ("contacts", String::new()),
         ] {
