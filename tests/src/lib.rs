@@ -9,6 +9,7 @@ pub mod bare_hosts;
 pub mod browser_phone;
 pub mod call;
 pub mod call_capture;
+pub mod call_flows;
 pub mod clock;
 pub mod cluster;
 pub mod conversations;

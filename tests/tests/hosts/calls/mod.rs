@@ -6,6 +6,7 @@ mod caller_text;
 mod channel_state;
 mod fixture;
 mod floating_address;
+mod flows;
 mod parties;
 mod recovery;
 mod safety;

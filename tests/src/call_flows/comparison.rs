@@ -1,0 +1,179 @@
+//! Runs a flow in two offices, step by step, and kills the active Asterisk of one. After each step it waits until both are as they should be.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use jiff::Timestamp;
+
+use super::differences::{self, Kill};
+use super::exemptions;
+use super::flow::Flow;
+use super::model::Model;
+use super::office::{HEALTHY_TIMEOUT, Office};
+use super::records::Records;
+use super::step::{PHONES, Phone, Step};
+use super::tones::Period;
+use crate::maintenance::wait_for_other;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Five frames of audio.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// So many polls in a row must find no difference, lest a passing state counts.
+const STEADY_POLLS: u32 = 3;
+/// A change takes about 0.3 s to reach the standbys, and nothing shows its arrival. The pause also puts the kill into a later second than any step.
+const REPLICATION_DELAY: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Comparison {
+    control: Office,
+    killed: Office,
+    model: Model,
+    /// The phones that have been on hold since the kill.
+    without_music: BTreeSet<Phone>,
+    /// The dialogs that each phone has had beyond those in the control.
+    further_dialogs: BTreeMap<Phone, usize>,
+}
+
+impl Comparison {
+    /// `name` has at most 7 bytes.
+    pub(super) fn start(name: &str) -> Result<Self> {
+        let (control, killed) = thread::scope(|scope| {
+            let control = scope.spawn(|| Office::start(&format!("{name}c")));
+            let killed = Office::start(&format!("{name}k"));
+            (control.join(), killed)
+        });
+        Ok(Self {
+            control: control.map_err(|_| anyhow!("the start of the control panicked"))??,
+            killed: killed?,
+            model: Model::default(),
+            without_music: BTreeSet::new(),
+            further_dialogs: BTreeMap::new(),
+        })
+    }
+
+    /// After an error the offices may still have calls.
+    pub(super) fn run(&mut self, flow: &Flow, has_kill: bool) -> Result<()> {
+        let began = Timestamp::now();
+        for office in [&mut self.control, &mut self.killed] {
+            office.begin(Period::BeforeKill)?;
+            Records::clear_logs(&office.roots())?;
+        }
+        flow.before
+            .iter()
+            .try_for_each(|step| self.perform(*step))?;
+        thread::sleep(REPLICATION_DELAY);
+        let active = self.killed.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+        let mut kill = Kill {
+            at: Timestamp::from_second(Timestamp::now().as_second())?,
+            answered_calls: 0,
+        };
+        if has_kill {
+            kill.answered_calls = self.model.answered_calls();
+            self.kill(active).context("at the kill")?;
+        }
+        self.control.begin(Period::AfterKill)?;
+        self.killed.begin(Period::AfterKill)?;
+        wait_for_none(|| self.phone_differences()).context("after the kill")?;
+        flow.after.iter().try_for_each(|step| self.perform(*step))?;
+        // The dead Asterisk's lines come first.
+        let mut roots = self.killed.roots();
+        roots.swap(0, active);
+        let ended = wait_for_none(|| {
+            let mut found = [self.control.leftovers()?, self.killed.leftovers()?].concat();
+            let control = Records::read(&self.control.roots(), began)?;
+            found.extend(differences::between(
+                flow,
+                &control,
+                &Records::read(&roots, began)?,
+                kill,
+            ));
+            Ok(found)
+        });
+        ended.context("at the end")
+    }
+
+    fn perform(&mut self, step: Step) -> Result<()> {
+        self.control.perform(step)?;
+        self.killed.perform(step)?;
+        self.model.apply(step);
+        self.without_music
+            .retain(|phone| self.model.holder_of(*phone).is_some());
+        wait_for_none(|| self.phone_differences()).with_context(|| format!("after {step:?}"))
+    }
+
+    /// Returns when the successor has counted every answered call as recovered.
+    fn kill(&mut self, active: usize) -> Result<()> {
+        for phone in PHONES {
+            let rung_again =
+                exemptions::ringing_phone_is_rung_again(&self.model.phone_state(phone));
+            *self.further_dialogs.entry(phone).or_default() += rung_again;
+            if exemptions::hold_has_no_music(&self.model, phone) {
+                self.without_music.insert(phone);
+            }
+        }
+        let hosts = &self.killed.hosts;
+        hosts.kill_asterisk(active)?;
+        let successor = wait_for_other(hosts, active, WAIT_TIMEOUT)?;
+        let calls = u32::try_from(self.model.answered_calls())?;
+        wait_for_none(|| {
+            let history = hosts.report(successor)?.ledger.history();
+            let counts = history
+                .first()
+                .map(|last| [last.calls_recovered, last.calls_lost].map(Option::unwrap_or_default));
+            let wrong = (counts != Some([calls, 0]))
+                .then(|| format!("recovered and lost of {calls} calls: {counts:?}"));
+            Ok(Vec::from_iter(wrong))
+        })
+    }
+
+    /// Calls and audio are compared to the model, which so is checked by the control. Dialogs are compared to the control.
+    fn phone_differences(&mut self) -> Result<Vec<String>> {
+        let mut found = Vec::new();
+        for phone in PHONES {
+            let mut expected = self.model.phone_state(phone);
+            let (control, killed) = (self.control.observe(phone)?, self.killed.observe(phone)?);
+            if control != expected {
+                found.push(format!(
+                    "phone {phone} in the control: {control:?}, in the model {expected:?}"
+                ));
+            }
+            expected.has_music &= killed.has_music || !self.without_music.contains(&phone);
+            if killed != expected {
+                found.push(format!(
+                    "phone {phone}: {killed:?}, instead of {expected:?}"
+                ));
+            }
+            let [control, killed] = [&self.control, &self.killed].map(|office| {
+                let reception = office.reception(phone);
+                let identities = reception.open_dialogs().map(|dialog| &dialog.identity);
+                (reception.dialogs.len(), identities.collect::<Vec<_>>())
+            });
+            let expected = (
+                control.0 + self.further_dialogs.get(&phone).unwrap_or(&0),
+                control.1,
+            );
+            if killed != expected {
+                found.push(format!("phone {phone}, dialogs so far and open ones: {killed:?}, instead of {expected:?}"));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Waits until no difference is found; the error lists the last ones.
+fn wait_for_none(mut differences: impl FnMut() -> Result<Vec<String>>) -> Result<()> {
+    let (began, mut steady) = (Instant::now(), 0);
+    while steady < STEADY_POLLS {
+        thread::sleep(POLL_INTERVAL);
+        let found = differences()?;
+        steady = if found.is_empty() { steady + 1 } else { 0 };
+        ensure!(
+            found.is_empty() || began.elapsed() < WAIT_TIMEOUT,
+            "\n    {}",
+            found.join("\n    ")
+        );
+    }
+    Ok(())
+}

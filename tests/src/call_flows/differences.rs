@@ -1,0 +1,138 @@
+//! Compares the records of a flow with a kill to those of the control. No IO.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use jiff::Timestamp;
+
+use super::exemptions;
+use super::flow::Flow;
+use super::records::{CallRecord, Parties, Records};
+
+/// What the records are compared by.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kill {
+    /// In whole seconds, like the times of a call record. No step is in the same second before it.
+    pub(super) at: Timestamp,
+    pub(super) answered_calls: usize,
+}
+
+/// A line for each difference that is not exempt.
+pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Kill) -> Vec<String> {
+    let both = [control, killed];
+    let queue_calls = unmatched(both.map(queue_calls), |one, other| {
+        is_same_queue_call(one, other)
+    });
+    let queue_calls = unmatched(queue_calls, |control, killed| {
+        exemptions::is_queue_call_with_other_end(flow, control, killed)
+    });
+    let mut recordings = unmatched(both.map(recordings), PartialEq::eq);
+    for side in &mut recordings {
+        side.retain(|name| !exemptions::is_recording_of_left_queue(flow, name));
+    }
+    let hangups = unmatched(both.map(|records| records.hangups.clone()), PartialEq::eq);
+    let mut hangups = unmatched(hangups, |control, killed| {
+        exemptions::is_h_of_phone_for_local_channel(control, killed)
+    });
+    hangups[0].retain(|line| !exemptions::is_h_of_local_channel(line));
+    let dead_parts = killed
+        .calls
+        .iter()
+        .filter(|record| exemptions::is_record_of_dead_part(record));
+    let (dead_parts, calls) = (dead_parts.count(), kill.answered_calls);
+    let found = [
+        (dead_parts != calls)
+            .then(|| format!("{dead_parts} call records up to the kill, for {calls} calls")),
+        describe("call records", &unmatched_calls(flow, both, kill)),
+        describe("queue_log", &queue_calls),
+        describe("hangup handlers and h", &hangups),
+        describe("voices in recordings", &recordings),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+fn describe<T: Debug>(what: &str, [control, killed]: &[Vec<T>; 2]) -> Option<String> {
+    let differs = !control.is_empty() || !killed.is_empty();
+    differs.then(|| format!("{what}: only without the kill {control:?}, only with it {killed:?}"))
+}
+
+/// Pairs the items of both sides, regardless of order, and returns the rest.
+fn unmatched<T>(
+    [mut control, mut killed]: [Vec<T>; 2],
+    is_same: impl Fn(&T, &T) -> bool,
+) -> [Vec<T>; 2] {
+    control.retain(|item| {
+        let at = killed.iter().position(|other| is_same(item, other));
+        at.map(|at| killed.remove(at)).is_none()
+    });
+    [control, killed]
+}
+
+/// The records that are missing after the kill, and those whose parties the control never had. They are not counted: Asterisk begins a further one
+/// whenever the channels of a bridge change.
+fn unmatched_calls<'a>(
+    flow: &Flow,
+    [control, killed]: [&'a Records; 2],
+    kill: Kill,
+) -> [Vec<&'a Parties>; 2] {
+    fn parties(records: &Records, counts: impl Fn(&CallRecord) -> bool) -> BTreeSet<&Parties> {
+        let counted = records.calls.iter().filter(|record| counts(record));
+        counted.map(|record| &record.parties).collect()
+    }
+    let due = parties(control, |record| {
+        record.end >= kill.at && !exemptions::is_record_of_local_channel(record)
+    });
+    let written = parties(killed, |record| {
+        record.end >= kill.at && !exemptions::is_record_of_dead_part(record)
+    });
+    let known = parties(control, |_| true);
+    let mut unknown = &parties(killed, |_| true) - &known;
+    unknown.retain(|written| {
+        !due.iter()
+            .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))
+    });
+    let mut missing = &due - &written;
+    missing.retain(|due| {
+        !written
+            .iter()
+            .any(|written| exemptions::has_dst_of_later_transfer(flow, due, written))
+    });
+    [missing, unknown].map(Vec::from_iter)
+}
+
+fn queue_calls(records: &Records) -> Vec<Vec<String>> {
+    let mut calls: Vec<_> = records.queue_calls.values().cloned().collect();
+    calls
+        .iter_mut()
+        .for_each(exemptions::drop_second_enterqueue);
+    calls
+}
+
+/// At a transfer Asterisk itself logs the transfer or the hangup of the phone that made it, whichever `app_queue` learns first.
+fn is_same_queue_call(one: &[String], other: &[String]) -> bool {
+    let is_transfer_for = |transfer: &str, hangup: &str| {
+        transfer.contains("TRANSFER ")
+            && hangup.starts_with("COMPLETE")
+            && transfer.split(' ').skip(1).eq(hangup.split(' ').skip(1))
+    };
+    let is_same = |(one, other): (&String, &String)| {
+        one == other || is_transfer_for(one, other) || is_transfer_for(other, one)
+    };
+    one.len() == other.len() && one.iter().zip(other).all(is_same)
+}
+
+/// The recordings with a voice after the kill, without the unique ID in their names.
+fn recordings(records: &Records) -> Vec<String> {
+    let with_voices = records
+        .recordings
+        .iter()
+        .filter(|(_, voices)| !voices.is_empty());
+    let described = with_voices.map(|(file, voices)| {
+        let first = exemptions::recording_goes_on_in_second_file(file);
+        if first.is_some_and(|first| !records.recordings.contains_key(&first)) {
+            return format!("{file} without its first part");
+        }
+        format!("{} {voices:?}", file.split('_').next().unwrap_or(file))
+    });
+    described.collect()
+}

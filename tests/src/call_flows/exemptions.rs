@@ -1,0 +1,102 @@
+//! Every way in which a flow with a kill may differ from the same flow without. docs/calls.md states each; nothing else is tolerated.
+
+use super::flow::Flow;
+use super::model::{Model, PhoneState};
+use super::records::{CallRecord, Parties};
+use super::step::{Phone, Step};
+
+/// A call that is on hold at the kill has no music until it is resumed.
+pub(super) fn hold_has_no_music(at_kill: &Model, phone: Phone) -> bool {
+    at_kill.holder_of(phone).is_some()
+}
+
+/// A phone that rings at the kill gets a CANCEL and a new INVITE. Returns the number of further dialogs.
+pub(super) fn ringing_phone_is_rung_again(at_kill: &PhoneState) -> usize {
+    at_kill.incoming
+}
+
+/// A recording goes on in a second file. Returns the name of the first, if `file` is a second.
+pub(super) fn recording_goes_on_in_second_file(file: &str) -> Option<String> {
+    Some(format!("{}.wav", file.strip_suffix(".part2.wav")?))
+}
+
+/// The part of an answered call before the kill has one record of its own, whose seconds are in the userfield. It replaces the records that the dead
+/// Asterisk had not written yet, such as that of the time before a transfer.
+pub(super) fn is_record_of_dead_part(record: &CallRecord) -> bool {
+    record.dcontext == "pbxha-records" && record.userfield.contains("billsec=")
+}
+
+/// Local channels are not recreated, so they get no further records.
+pub(super) fn is_record_of_local_channel(record: &CallRecord) -> bool {
+    record.channel.starts_with("Local/")
+}
+
+/// Local channels are not recreated, so `h` does not run for them. Their hangup handlers do run.
+pub(super) fn is_h_of_local_channel(hangup: &str) -> bool {
+    hangup.starts_with("h-Local ")
+}
+
+/// A transfer that would have sent a Local channel through the dialplan sends the phone's channel instead, and `h` runs for that one.
+pub(super) fn is_h_of_phone_for_local_channel(control: &str, killed: &str) -> bool {
+    is_h_of_local_channel(control) && control.replacen("Local", "PJSIP", 1) == killed
+}
+
+/// A caller who waits in a queue at the kill enters it a second time, under the same call ID.
+pub(super) fn drop_second_enterqueue(events: &mut Vec<String>) {
+    let is_repeated = |pair: &[String]| pair[0] == pair[1] && pair[0].starts_with("ENTERQUEUE ");
+    if let Some(at) = events.windows(2).position(is_repeated) {
+        events.remove(at);
+    }
+}
+
+/// An agent who is free at the kill gets the caller whose phone comes back first. The generator puts no kill at such a moment.
+pub(super) fn either_caller_gets_the_free_agent(at_kill: &Model) -> bool {
+    at_kill.has_free_agent_and_two_callers()
+}
+
+/// After a blind transfer of a recovered caller, the record of the conversation before it may have the `dst` of the transfer's target.
+pub(super) fn has_dst_of_later_transfer(flow: &Flow, due: &Parties, written: &Parties) -> bool {
+    let is_target = |step: &Step| matches!(step, Step::BlindTransfer(_, to) if to.number().to_string() == written.dst);
+    due.src == written.src && due.account == written.account && flow.after.iter().any(is_target)
+}
+
+/// A caller who reached a queue behind Local channels and transfers the agent away ends the queue call, which lasts longer without the kill.
+/// So its last line in `queue_log` may be another or missing.
+pub(super) fn is_queue_call_with_other_end(
+    flow: &Flow,
+    control: &[String],
+    killed: &[String],
+) -> bool {
+    let queues = queues_left_by_transfer(flow.before.iter().chain(&flow.after));
+    let is_left = |enter: &String| {
+        queues
+            .iter()
+            .any(|queue| enter.starts_with(&format!("ENTERQUEUE {queue} ")))
+    };
+    control.first().is_some_and(is_left)
+        && killed.len() <= control.len()
+        && killed.starts_with(&control[..control.len() - 1])
+}
+
+/// If such a transfer comes before the kill, the queue's recording may end.
+pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
+    let queues = queues_left_by_transfer(flow.before.iter());
+    queues
+        .iter()
+        .any(|queue| name.starts_with(&format!("queue-{queue}-")))
+}
+
+fn queues_left_by_transfer<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {
+    let (mut model, mut queues) = (Model::default(), Vec::new());
+    for &step in steps {
+        if let Step::BlindTransfer(phone, _) | Step::AttendedTransfer(phone) = step {
+            queues.extend(
+                model
+                    .local_queue_of(phone)
+                    .map(|agent| format!("40{agent}")),
+            );
+        }
+        model.apply(step);
+    }
+    queues
+}

@@ -1,0 +1,99 @@
+//! A flow of steps with the moment of the kill, and the generator that makes one from a seed. No IO.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use sha2::{Digest as _, Sha256};
+
+use super::exemptions;
+use super::model::Model;
+use super::step::{Step, Target};
+
+/// The steps of a generated flow before it begins to end its calls.
+const FREE_STEPS: usize = 7;
+
+/// Steps that begin and end without a call.
+#[derive(Clone, Debug)]
+pub struct Flow {
+    /// Names the flow in a failure.
+    pub name: String,
+    /// The steps before the kill.
+    pub before: Vec<Step>,
+    /// The steps after the kill.
+    pub after: Vec<Step>,
+}
+
+impl Flow {
+    /// The same flow for the same seed, on every machine.
+    pub fn generate(seed: u64) -> Self {
+        let mut state = Sha256::digest(seed.to_be_bytes());
+        let mut below = |limit: usize| {
+            state = Sha256::digest(state);
+            usize::from(u16::from_be_bytes([state[0], state[1]])) % limit
+        };
+        let (mut model, mut steps, mut moments) = (Model::default(), Vec::new(), Vec::new());
+        while steps.len() < FREE_STEPS || !model.is_idle() {
+            let is_free = steps.len() < FREE_STEPS;
+            let mut kinds = BTreeMap::<_, Vec<Step>>::new();
+            for step in model.possible_steps() {
+                if is_free
+                    || matches!(
+                        step,
+                        Step::Answer(_) | Step::AttendedTransfer(_) | Step::HangUp(_)
+                    )
+                {
+                    kinds.entry(kind(step)).or_default().push(step);
+                }
+            }
+            let weighted = kinds
+                .iter()
+                .flat_map(|((_, weight), steps)| vec![steps; *weight]);
+            let weighted: Vec<_> = weighted.collect();
+            let of_kind = weighted[below(weighted.len())];
+            let step = of_kind[below(of_kind.len())];
+            model.apply(step);
+            steps.push(step);
+            if is_free && !model.is_idle() && !exemptions::either_caller_gets_the_free_agent(&model)
+            {
+                moments.push(steps.len());
+            }
+        }
+        // The later of two draws: the first moments of all flows are much alike.
+        let moment = moments[below(moments.len()).max(below(moments.len()))];
+        Self {
+            name: format!("seed {seed}"),
+            after: steps.split_off(moment),
+            before: steps,
+        }
+    }
+}
+
+impl fmt::Display for Flow {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            out,
+            "{}: {:?}, kill, {:?}",
+            self.name, self.before, self.after
+        )
+    }
+}
+
+/// A step's kind, and the weight with which that kind is drawn. Kinds that are seldom possible weigh more.
+fn kind(step: Step) -> (&'static str, usize) {
+    match step {
+        Step::Dial(_, Target::Queue(..)) => ("queue", 2),
+        Step::Dial(_, Target::Conference(..)) => ("conference", 2),
+        Step::Dial(_, Target::Pickup(_)) => ("pickup", 5),
+        Step::Dial(_, Target::Unpark) => ("unpark", 10),
+        Step::Dial(..) => ("dial", 4),
+        Step::Answer(_) => ("answer", 14),
+        Step::Hold(_) => ("hold", 7),
+        Step::Resume(_) => ("resume", 4),
+        Step::Consult(..) => ("consult", 14),
+        Step::AttendedTransfer(_) => ("attended transfer", 20),
+        Step::BlindTransfer(_, Target::Park) => ("park", 3),
+        Step::BlindTransfer(..) => ("blind transfer", 5),
+        Step::ToggleMute(_) => ("mute", 10),
+        Step::HangUp(_) => ("hang up", 1),
+    }
+}

@@ -1,0 +1,58 @@
+//! Flows of calls between baresip phones, each run with a kill of the active Asterisk and, as the control, without. The two runs must agree in who
+//! hears whom, the identities that phones are told, recordings, call records, `queue_log` and hangup handlers, and must leave no channel and no leg.
+//! `exemptions.rs` has the differences that the manual states.
+//!
+//! `PBX_SEED=7` runs that seed instead of a test's own. `PBX_NO_KILL=1` compares the control with a second control, which checks a change of the
+//! generator or the dialplan.
+
+use std::env;
+use std::ops::Range;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+
+mod comparison;
+mod differences;
+mod exemptions;
+mod flow;
+mod model;
+mod office;
+mod reception;
+mod records;
+mod step;
+mod tones;
+
+use comparison::Comparison;
+pub use flow::Flow;
+pub use step::{Entry, Phone, Role, Route, Step, Target};
+
+/// Generates the flows of these seeds, or of the one in `PBX_SEED`.
+pub fn generate(seeds: Range<u64>) -> Result<Vec<Flow>> {
+    Ok(match env::var("PBX_SEED") {
+        Ok(seed) => vec![Flow::generate(seed.parse().context("read PBX_SEED")?)],
+        Err(_) => seeds.map(Flow::generate).collect(),
+    })
+}
+
+/// Runs the flows one after the other. The error has each flow that differs from its control, and the difference. `name` (at most 7 bytes) must be
+/// unique to the test.
+pub fn compare(name: &str, flows: &[Flow]) -> Result<()> {
+    let has_kill = env::var_os("PBX_NO_KILL").is_none();
+    let (mut offices, mut failures) = (None, Vec::new());
+    for flow in flows {
+        let mut comparison = offices.take().map_or_else(|| Comparison::start(name), Ok)?;
+        let began = Instant::now();
+        match comparison.run(flow, has_kill) {
+            Ok(()) => {
+                eprintln!("{flow}\n  agrees, in {:.0?}", began.elapsed());
+                offices = Some(comparison);
+            }
+            Err(error) => {
+                eprintln!("{flow}\n  differs {error:#}");
+                failures.push(format!("{flow}\n  {error:#}"));
+            }
+        }
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}

@@ -1,0 +1,386 @@
+//! The calls that a sequence of steps leads to: which steps are possible next, and what each phone should show and hear. No IO.
+
+use std::collections::BTreeSet;
+
+use super::step::{AGENTS, Entry, PHONES, Phone, Role, Route, Step, Target};
+
+/// The calls of the office, those in a queue in their order.
+#[derive(Debug, Default)]
+pub(super) struct Model {
+    calls: Vec<Call>,
+}
+
+#[derive(Debug)]
+struct Call {
+    caller: Phone,
+    state: State,
+    /// The agent whose queue the caller has entered behind Local channels.
+    local_queue: Option<Phone>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Ringing {
+        callees: Vec<Phone>,
+        is_answered: bool,
+    },
+    Talking {
+        callee: Phone,
+        holder: Option<Phone>,
+    },
+    Queued {
+        agent: Phone,
+        is_ringing: bool,
+    },
+    Conference {
+        role: Role,
+        is_muted: bool,
+    },
+    Parked,
+}
+
+/// What a phone shows and hears.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct PhoneState {
+    pub(super) established: usize,
+    pub(super) incoming: usize,
+    pub(super) outgoing: usize,
+    pub(super) voices: BTreeSet<Phone>,
+    pub(super) has_music: bool,
+}
+
+impl Call {
+    /// The caller, and the phone that has answered.
+    fn parties(&self) -> Vec<Phone> {
+        match self.state {
+            State::Talking { callee, .. } => vec![self.caller, callee],
+            _ => vec![self.caller],
+        }
+    }
+
+    fn ringing(&self) -> Vec<Phone> {
+        match &self.state {
+            State::Ringing { callees, .. } => callees.clone(),
+            State::Queued {
+                agent,
+                is_ringing: true,
+            } => vec![*agent],
+            _ => Vec::new(),
+        }
+    }
+
+    fn has(&self, phone: Phone) -> bool {
+        self.parties().contains(&phone) || self.ringing().contains(&phone)
+    }
+
+    fn is_answered(&self) -> bool {
+        !matches!(
+            self.state,
+            State::Ringing {
+                is_answered: false,
+                ..
+            }
+        )
+    }
+
+    fn holder(&self) -> Option<Phone> {
+        match self.state {
+            State::Talking { holder, .. } => holder,
+            _ => None,
+        }
+    }
+
+    /// The party that remains when `phone` leaves a conversation.
+    fn other(&self, phone: Phone) -> Phone {
+        let other = self.parties().into_iter().find(|party| *party != phone);
+        other.expect("a conversation has two parties")
+    }
+}
+
+impl Model {
+    pub(super) fn is_idle(&self) -> bool {
+        self.calls.is_empty()
+    }
+
+    pub(super) fn answered_calls(&self) -> usize {
+        self.calls.iter().filter(|call| call.is_answered()).count()
+    }
+
+    /// The agent whose queue `phone` has called behind Local channels.
+    pub(super) fn local_queue_of(&self, phone: Phone) -> Option<Phone> {
+        self.calls
+            .iter()
+            .filter(|call| call.caller == phone)
+            .find_map(|call| call.local_queue)
+    }
+
+    /// Whether an agent's phone rings while a further caller waits in that queue.
+    pub(super) fn has_free_agent_and_two_callers(&self) -> bool {
+        let has = |state| self.calls.iter().any(|call| call.state == state);
+        let has_both = |agent| {
+            [true, false]
+                .into_iter()
+                .all(|is_ringing| has(State::Queued { agent, is_ringing }))
+        };
+        AGENTS.into_iter().any(has_both)
+    }
+
+    /// The phone that has put `phone` on hold.
+    pub(super) fn holder_of(&self, phone: Phone) -> Option<Phone> {
+        let holder = self.calls_of(phone).find_map(Call::holder);
+        holder.filter(|holder| *holder != phone)
+    }
+
+    pub(super) fn phone_state(&self, phone: Phone) -> PhoneState {
+        let mut state = PhoneState::default();
+        for call in self.calls_of(phone) {
+            if call.ringing().contains(&phone) {
+                state.incoming += 1;
+                continue;
+            }
+            state.established += usize::from(call.is_answered());
+            state.outgoing += usize::from(!call.is_answered());
+            match call.state {
+                State::Ringing { .. } => {}
+                State::Talking { holder: None, .. } => state.voices = [call.other(phone)].into(),
+                State::Talking { holder, .. } => state.has_music = holder != Some(phone),
+                State::Conference { .. } if self.confers(phone) => {
+                    let members = self.conferring().into_iter();
+                    let heard = members.filter(|(other, is_muted)| *other != phone && !is_muted);
+                    state.voices = heard.map(|(other, _)| other).collect();
+                }
+                State::Conference { .. } | State::Queued { .. } | State::Parked => {
+                    state.has_music = true
+                }
+            }
+        }
+        state
+    }
+
+    pub(super) fn possible_steps(&self) -> Vec<Step> {
+        let mut steps = Vec::new();
+        let mut targets = Vec::new();
+        for call in &self.calls {
+            steps.extend(call.ringing().into_iter().map(Step::Answer));
+            steps.extend(self.steps_in(call));
+            match &call.state {
+                State::Ringing { callees, .. } => targets.push(Target::Pickup(callees[0])),
+                State::Parked => targets.push(Target::Unpark),
+                _ => {}
+            }
+        }
+        for phone in self.idle_phones() {
+            let all = [
+                self.phone_targets(phone),
+                application_targets(&[phone]),
+                targets.clone(),
+            ];
+            steps.extend(all.concat().into_iter().map(|to| Step::Dial(phone, to)));
+        }
+        steps
+    }
+
+    pub(super) fn apply(&mut self, step: Step) {
+        match step {
+            Step::Dial(phone, target) | Step::Consult(phone, target) => {
+                self.dial(phone, target, false)
+            }
+            Step::Answer(phone) => {
+                let at = self.position(phone);
+                self.calls[at].state = State::Talking {
+                    callee: phone,
+                    holder: None,
+                };
+            }
+            Step::Hold(phone) | Step::Resume(phone) | Step::ToggleMute(phone) => {
+                let at = self.position(phone);
+                match &mut self.calls[at].state {
+                    State::Talking { holder, .. } => *holder = holder.xor(Some(phone)),
+                    State::Conference { is_muted, .. } => *is_muted = !*is_muted,
+                    state => unreachable!("{step:?} in {state:?}"),
+                }
+            }
+            Step::AttendedTransfer(phone) => {
+                let [held, consulted] = [(); 2].map(|()| self.remove(phone).other(phone));
+                self.connect(held, consulted);
+            }
+            Step::BlindTransfer(phone, target) => {
+                let other = self.remove(phone).other(phone);
+                self.dial(other, target, true);
+            }
+            Step::HangUp(phone) => drop(self.remove(phone)),
+        }
+        for idle in self.idle_phones() {
+            let waiting = State::Queued {
+                agent: idle,
+                is_ringing: false,
+            };
+            if let Some(first) = self.calls.iter_mut().find(|call| call.state == waiting) {
+                first.state = State::Queued {
+                    agent: idle,
+                    is_ringing: true,
+                };
+            }
+        }
+    }
+
+    /// The steps of a call's parties. A consultation always ends in a transfer.
+    fn steps_in(&self, call: &Call) -> Vec<Step> {
+        let parties = call.parties();
+        if let Some(&phone) = parties
+            .iter()
+            .find(|party| self.calls_of(**party).count() == 2)
+        {
+            let is_consulting = call.holder().is_none() && parties.len() == 2;
+            return Vec::from_iter(is_consulting.then_some(Step::AttendedTransfer(phone)));
+        }
+        let mut steps = Vec::new();
+        for &phone in &parties {
+            steps.push(Step::HangUp(phone));
+            let mut targets = self.phone_targets(phone);
+            if call.holder() == Some(phone) {
+                steps.push(Step::Resume(phone));
+                steps.extend(targets.into_iter().map(|to| Step::Consult(phone, to)));
+            } else if call.holder().is_none() && parties.len() == 2 {
+                steps.push(Step::Hold(phone));
+                targets.extend(application_targets(&parties));
+                if self.calls.iter().all(|call| call.state != State::Parked) {
+                    targets.push(Target::Park);
+                }
+                steps.extend(targets.into_iter().map(|to| Step::BlindTransfer(phone, to)));
+            } else if self.confers(phone) {
+                steps.push(Step::ToggleMute(phone));
+            }
+        }
+        steps
+    }
+
+    /// The ways to ring idle phones other than `caller`.
+    fn phone_targets(&self, caller: Phone) -> Vec<Target> {
+        let routes = [
+            Route::Plain,
+            Route::Recorded,
+            Route::FollowMe,
+            Route::Forwarded,
+            Route::AnsweredFirst,
+        ];
+        let mut idle = self.idle_phones();
+        idle.retain(|phone| *phone != caller);
+        let extensions = idle
+            .iter()
+            .flat_map(|phone| routes.map(|route| Target::Extension(*phone, route)));
+        let groups = idle
+            .windows(2)
+            .map(|pair| Target::RingGroup(pair[0], pair[1]));
+        extensions.chain(groups).collect()
+    }
+
+    fn dial(&mut self, caller: Phone, target: Target, is_answered: bool) {
+        let state = match target {
+            Target::Extension(phone, route) => State::Ringing {
+                callees: vec![phone],
+                is_answered: is_answered || route == Route::AnsweredFirst,
+            },
+            Target::RingGroup(first, second) => State::Ringing {
+                callees: vec![first, second],
+                is_answered,
+            },
+            Target::Queue(agent, _) => State::Queued {
+                agent,
+                is_ringing: false,
+            },
+            Target::Conference(role, _) => State::Conference {
+                role,
+                is_muted: role == Role::StartsMuted,
+            },
+            Target::Park => State::Parked,
+            Target::Pickup(phone) => {
+                let other = self.remove(phone).caller;
+                return self.connect(other, caller);
+            }
+            Target::Unpark => {
+                let parked = self
+                    .calls
+                    .iter()
+                    .position(|call| call.state == State::Parked);
+                let other = self.calls.remove(parked.expect("a call is parked")).caller;
+                return self.connect(other, caller);
+            }
+        };
+        let local_queue = match target {
+            Target::Queue(agent, Entry::Local) => Some(agent),
+            _ => None,
+        };
+        self.calls.push(Call {
+            caller,
+            state,
+            local_queue,
+        });
+    }
+
+    fn connect(&mut self, caller: Phone, phone: Phone) {
+        let state = State::Talking {
+            callee: phone,
+            holder: None,
+        };
+        self.calls.push(Call {
+            caller,
+            state,
+            local_queue: None,
+        });
+    }
+
+    /// The members of the conference who do not wait for a marked user, and whether each is muted.
+    fn conferring(&self) -> Vec<(Phone, bool)> {
+        let members = self.calls.iter().filter_map(|call| match call.state {
+            State::Conference { role, is_muted } => Some((call.caller, role, is_muted)),
+            _ => None,
+        });
+        let has_marked = members.clone().any(|(_, role, _)| role == Role::Marked);
+        let admitted = members.filter(|(_, role, _)| has_marked || *role != Role::WaitsForMarked);
+        admitted
+            .map(|(phone, _, is_muted)| (phone, is_muted))
+            .collect()
+    }
+
+    /// Whether the phone is in the conference with others.
+    fn confers(&self, phone: Phone) -> bool {
+        let members = self.conferring();
+        members.len() > 1 && members.iter().any(|(member, _)| *member == phone)
+    }
+
+    fn idle_phones(&self) -> Vec<Phone> {
+        let is_idle = |phone: &Phone| self.calls_of(*phone).next().is_none();
+        PHONES.into_iter().filter(is_idle).collect()
+    }
+
+    fn calls_of(&self, phone: Phone) -> impl Iterator<Item = &Call> {
+        self.calls.iter().filter(move |call| call.has(phone))
+    }
+
+    fn position(&self, phone: Phone) -> usize {
+        let at = self.calls.iter().position(|call| call.has(phone));
+        at.expect("a step's phone has a call")
+    }
+
+    fn remove(&mut self, phone: Phone) -> Call {
+        self.calls.remove(self.position(phone))
+    }
+}
+
+/// The conference, and the queues of agents other than `parties`.
+fn application_targets(parties: &[Phone]) -> Vec<Target> {
+    let roles = [
+        Role::Member,
+        Role::StartsMuted,
+        Role::Marked,
+        Role::WaitsForMarked,
+    ];
+    let mut targets = Vec::new();
+    for entry in [Entry::Direct, Entry::Local] {
+        let agents = AGENTS.into_iter().filter(|agent| !parties.contains(agent));
+        targets.extend(agents.map(|agent| Target::Queue(agent, entry)));
+        targets.extend(roles.map(|role| Target::Conference(role, entry)));
+    }
+    targets
+}

@@ -1,0 +1,196 @@
+//! Hosts with the configuration in `asterisk/`, and four baresip phones that carry out steps. It judges nothing.
+
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, mem};
+
+use anyhow::{Context, Result};
+use pbx_crds::calls::CallsSpec;
+
+use super::model::PhoneState;
+use super::reception::Reception;
+use super::step::{PHONES, Phone, Step};
+use super::tones::{self, MUSIC_HERTZ, Period};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX};
+use crate::softphone::Softphone;
+
+pub(super) const HEALTHY_TIMEOUT: Duration = Duration::from_secs(90);
+/// baresip plays a file, and sends it as it is.
+const PHONE_SETTINGS: &str =
+    "module aufile.so\nmodule l16.so\nausrc_srate 8000\nausrc_channels 1\n";
+/// A tone is heard if it fills this many frames.
+const HEARD_FRAMES: usize = 2;
+
+#[derive(Debug)]
+pub(super) struct Office {
+    phones: Vec<Softphone>,
+    receptions: Vec<Reception>,
+    /// Each phone's established calls when it was last observed.
+    established: [usize; PHONES.len()],
+    period: Period,
+    pub(super) hosts: BareHosts,
+}
+
+impl Office {
+    pub(super) fn start(name: &str) -> Result<Self> {
+        let mut files = Vec::new();
+        let folder = pbx_testkit::repository().join("tests/src/call_flows/asterisk");
+        for file in fs::read_dir(folder).context("list Asterisk's files")? {
+            let file = file?;
+            let text = fs::read_to_string(file.path()).context("read a file of Asterisk")?;
+            files.push((file.file_name().to_string_lossy().into_owned(), text));
+        }
+        let hosts = BareHosts::start_with(BareSettings {
+            calls: CallsSpec {
+                recover: true,
+                ..CallsSpec::default()
+            },
+            clients: PHONES.len() as u8,
+            has_vip: true,
+            has_ami_hub: false,
+            files,
+            ..BareSettings::plain(name, 3)
+        })?;
+        let mut office = Self {
+            phones: Vec::new(),
+            receptions: Vec::new(),
+            established: [0; PHONES.len()],
+            period: Period::BeforeKill,
+            hosts,
+        };
+        for root in office.roots() {
+            fs::write(root.join("tmp/music.sln"), tones::second_of(MUSIC_HERTZ))
+                .context("write the music")?;
+            fs::write(root.join("tmp/click.sln"), [0; 320]).context("write a prompt")?;
+        }
+        office.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+        for phone in PHONES {
+            for period in [Period::BeforeKill, Period::AfterKill] {
+                fs::write(
+                    office.voice_file(phone, period),
+                    tones::voice(phone, period),
+                )
+                .context("write a phone's tone")?;
+            }
+            let host = office.hosts.host(office.hosts.count() + index(phone));
+            let account =
+                format!("<sip:10{phone}@{PBX}>;answermode=manual;audio_codecs=L16/8000/1");
+            let softphone = Softphone::start_configured(
+                &host.path(),
+                host.address,
+                host.address.into(),
+                &account,
+                PHONE_SETTINGS,
+            )?;
+            office.phones.push(softphone);
+            office.receptions.push(Reception::open(host)?);
+        }
+        Ok(office)
+    }
+
+    /// The root file system of each host's Asterisk.
+    pub(super) fn roots(&self) -> Vec<PathBuf> {
+        (0..self.hosts.count())
+            .map(|host| self.hosts.folder(host).join("root"))
+            .collect()
+    }
+
+    /// Gives each phone its tone of that period.
+    pub(super) fn begin(&mut self, period: Period) -> Result<()> {
+        self.period = period;
+        PHONES
+            .into_iter()
+            .try_for_each(|phone| self.set_tone(phone))
+    }
+
+    /// Applies to established and future calls. baresip cannot change the tone of a call that rings.
+    fn set_tone(&self, phone: Phone) -> Result<()> {
+        let command = format!(
+            "ausrc aufile,{}",
+            self.voice_file(phone, self.period).display()
+        );
+        self.phones[index(phone)].ask(&command).map(drop)
+    }
+
+    fn voice_file(&self, phone: Phone, period: Period) -> PathBuf {
+        self.hosts
+            .folder(0)
+            .join(format!("voice-{phone}-{period:?}.wav"))
+    }
+
+    pub(super) fn perform(&self, step: Step) -> Result<()> {
+        let (phone, command) = match step {
+            Step::Dial(phone, to) | Step::Consult(phone, to) => {
+                (phone, format!("dial sip:{}@{PBX}", to.number()))
+            }
+            Step::Answer(phone) => (phone, "accept".into()),
+            Step::Hold(phone) => (phone, "hold".into()),
+            Step::Resume(phone) => (phone, "resume".into()),
+            Step::BlindTransfer(phone, to) => {
+                (phone, format!("transfer sip:{}@{PBX}", to.number()))
+            }
+            Step::AttendedTransfer(phone) => {
+                let held = self
+                    .reception(phone)
+                    .open_dialogs()
+                    .next()
+                    .context("no call is on hold")?;
+                let softphone = &self.phones[index(phone)];
+                let consulted = softphone.last_placed()?;
+                softphone.ask(&format!("callfind {}", held.call_id))?;
+                let replaces = format!(
+                    "{}%3Bto-tag%3D{}%3Bfrom-tag%3D{}",
+                    consulted.call_id, consulted.other_tag, consulted.own_tag
+                );
+                (phone, format!("transfer sip:{PBX}?Replaces={replaces}"))
+            }
+            Step::ToggleMute(phone) => (phone, "sndcode 1".into()),
+            Step::HangUp(phone) => (phone, "hangup".into()),
+        };
+        self.phones[index(phone)].ask(&command).map(drop)
+    }
+
+    /// The calls that a phone shows, and what it has received since it was last observed.
+    pub(super) fn observe(&mut self, phone: Phone) -> Result<PhoneState> {
+        let calls = self.phones[index(phone)].ask("listcalls")?;
+        let [all, established, incoming] =
+            ["[line ", "ESTABLISHED", "INCOMING"].map(|word| calls.matches(word).count());
+        if mem::replace(&mut self.established[index(phone)], established) < established {
+            self.set_tone(phone)?;
+        }
+        let samples = self.receptions[index(phone)].receive();
+        Ok(PhoneState {
+            established,
+            incoming,
+            outgoing: all - established - incoming,
+            voices: tones::voices(&samples, self.period, HEARD_FRAMES),
+            has_music: tones::has_tone(&samples, MUSIC_HERTZ, HEARD_FRAMES),
+        })
+    }
+
+    /// What a phone had received when it was last observed.
+    pub(super) fn reception(&self, phone: Phone) -> &Reception {
+        &self.receptions[index(phone)]
+    }
+
+    /// The channels of the active's Asterisk, and the legs that any sidecar tracks.
+    pub(super) fn leftovers(&self) -> Result<Vec<String>> {
+        let active = *self.hosts.actives().first().context("no host is active")?;
+        let channels = self.hosts.console(active, "core show channels concise")?;
+        let mut found: Vec<_> = channels
+            .lines()
+            .map(|line| format!("channel {line}"))
+            .collect();
+        for host in 0..self.hosts.count() {
+            for metric in ["pbxha_call_legs", "pbxha_ringing_legs"] {
+                let legs = self.hosts.metric(host, metric)?;
+                found.extend((legs > 0.0).then(|| format!("{metric} {legs} on host {host}")));
+            }
+        }
+        Ok(found)
+    }
+}
+
+fn index(phone: Phone) -> usize {
+    usize::from(phone - 1)
+}

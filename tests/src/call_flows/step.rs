@@ -1,0 +1,102 @@
+//! What a phone's user can do, and the numbers of the dialplan in `asterisk/extensions.conf`.
+
+/// The last digit of a phone's number.
+pub type Phone = u8;
+/// The phones 101 to 104.
+pub(super) const PHONES: [Phone; 4] = [1, 2, 3, 4];
+/// Each has a queue of its own. The second is a member by a Local channel.
+pub(super) const AGENTS: [Phone; 2] = [1, 2];
+
+/// An action of the phone that is named first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Places a call.
+    Dial(Phone, Target),
+    /// Answers the call that rings.
+    Answer(Phone),
+    /// Puts the other party on hold.
+    Hold(Phone),
+    /// Ends the hold.
+    Resume(Phone),
+    /// Places a second call while the first is on hold.
+    Consult(Phone, Target),
+    /// Connects the party on hold with the consulted one.
+    AttendedTransfer(Phone),
+    /// Sends the other party to a target.
+    BlindTransfer(Phone, Target),
+    /// Presses the conference's key for mute.
+    ToggleMute(Phone),
+    /// Ends its call.
+    HangUp(Phone),
+}
+
+/// What a number leads to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// One phone.
+    Extension(Phone, Route),
+    /// Two phones, each behind Local channels. Recorded.
+    RingGroup(Phone, Phone),
+    /// The call that rings at this phone.
+    Pickup(Phone),
+    /// The queue of this agent. Recorded.
+    Queue(Phone, Entry),
+    /// The conference.
+    Conference(Role, Entry),
+    /// The parking lot.
+    Park,
+    /// The parked call.
+    Unpark,
+}
+
+/// How the dialplan reaches a phone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// By Dial.
+    Plain = 100,
+    /// With `MixMonitor` on the caller's channel.
+    Recorded = 110,
+    /// Through two pairs of Local channels, of which the first records.
+    FollowMe = 120,
+    /// Through Local channels that Asterisk optimizes away.
+    Forwarded = 130,
+    /// After the caller has been answered.
+    AnsweredFirst = 140,
+}
+
+/// How a caller enters a queue or the conference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Entry {
+    /// With the phone's own channel.
+    Direct = 0,
+    /// Behind Local channels.
+    Local = 10,
+}
+
+/// What the dialplan makes of a member of the conference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// No option.
+    Member = 500,
+    /// `startmuted`.
+    StartsMuted = 501,
+    /// `marked`.
+    Marked = 502,
+    /// `wait_marked`.
+    WaitsForMarked = 503,
+}
+
+impl Target {
+    /// The number to dial.
+    pub(super) fn number(self) -> u16 {
+        match self {
+            Self::Extension(phone, route) => route as u16 + u16::from(phone),
+            Self::RingGroup(first, second) => 200 + u16::from(10 * first + second),
+            Self::Pickup(phone) => 150 + u16::from(phone),
+            Self::Queue(agent, entry) => 400 + entry as u16 + u16::from(agent),
+            Self::Conference(role, entry) => role as u16 + entry as u16,
+            Self::Park => 600,
+            Self::Unpark => 701,
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Whole flows of calls with a kill of Asterisk between two steps, judged against the same flow without the kill.
+
+use pbx_tests::call_flows::Step::{Answer, BlindTransfer, Dial, HangUp};
+use pbx_tests::call_flows::Target::{Extension, Queue, RingGroup};
+use pbx_tests::call_flows::{Entry, Flow, Route, compare, generate};
+
+/// The dialplan is `tests/src/call_flows/asterisk/extensions.conf`.
+#[test]
+fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
+    let flows = [
+        Flow {
+            name: "a ring group and follow-me".into(),
+            before: vec![
+                Dial(4, RingGroup(1, 2)),
+                Answer(1),
+                Dial(3, Extension(2, Route::FollowMe)),
+                Answer(2),
+            ],
+            after: vec![
+                HangUp(3),
+                BlindTransfer(1, Extension(3, Route::Plain)),
+                Answer(3),
+                HangUp(4),
+            ],
+        },
+        Flow {
+            name: "an agent behind Local channels, and a caller who waits".into(),
+            before: vec![
+                Dial(4, Queue(2, Entry::Direct)),
+                Answer(2),
+                Dial(3, Queue(2, Entry::Direct)),
+            ],
+            after: vec![HangUp(4), Answer(2), HangUp(2)],
+        },
+    ];
+    compare("styled", &flows).unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn ten_generated_flows_are_the_same_after_a_kill() {
+        compare("flows", &generate(0..10).unwrap()).unwrap();
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn thirty_more_generated_flows_are_the_same_after_a_kill() {
+        compare("flows30", &generate(10..40).unwrap()).unwrap();
+    }
+}
