@@ -45,7 +45,7 @@ pub struct ChannelSnapshot {
     pub time_limit: Option<TimeLimit>,
     /// Running instances of `MixMonitor`.
     pub recordings: Vec<Recording>,
-    /// The caller's way through a queue.
+    /// The queue in which the channel waits, or whose call it has answered.
     pub queue_call: Option<QueueCall>,
     /// The caller waits while its partner consults, by the feature `atxfer`, in the call of this name.
     pub held_by: Option<Box<str>>,
@@ -119,6 +119,8 @@ pub struct QueueCall {
     pub entered_at: u64,
     /// `None` while the caller waits.
     pub agent: Option<Agent>,
+    /// This is the agent's channel.
+    pub is_with_agent: bool,
     /// The conversation is a recovered one, of which `app_queue` knows nothing.
     pub is_recovered: bool,
 }

@@ -56,7 +56,7 @@ impl Originator {
             Destination::Partner(partner) => Some(&mut **partner),
             _ => None,
         };
-        let (mut seeds, mut has_direct_media) = ([0; 2], true);
+        let (mut seeds, mut has_direct_media, mut agents) = ([0; 2], true, Vec::new());
         for (party, seed) in [&mut redial.first]
             .into_iter()
             .chain(partner)
@@ -70,6 +70,8 @@ impl Originator {
             }
             has_direct_media &= endpoint.has_direct_media;
             *seed = channels.add_seed(seed_of(party, dialplan));
+            let queue_call = party.snapshot.as_ref().and_then(|it| it.queue_call.clone());
+            agents.extend(queue_call.map(|call| (call, *seed)));
         }
         let circumstances = Circumstances {
             now: unix_time(),
@@ -88,13 +90,8 @@ impl Originator {
             dialplan::install(ami, settings).await?;
             is_accepted(ami.action("Originate", &headers).await)?;
         }
-        if let Some(call) = redial
-            .first
-            .snapshot
-            .as_ref()
-            .and_then(|it| it.queue_call.as_ref())
-        {
-            keep_agent_in_use(ami, call, seeds[1]).await?;
+        for (call, seed) in agents {
+            keep_agent_in_use(ami, &call, seed).await?;
         }
         Ok(None)
     }

@@ -141,6 +141,13 @@ impl Builder<'_> {
             state.0.extend(
                 handlers.map(|it| ("CHANNEL(hangup_handler_push)".to_owned(), it.to_string())),
             );
+            if snapshot
+                .queue_call
+                .as_ref()
+                .is_some_and(|it| it.is_with_agent)
+            {
+                state.set(&format!("GROUP({AGENT_CATEGORY})"), seed);
+            }
             if snapshot.hangup_at != 0 {
                 let left =
                     Duration::from_secs(snapshot.hangup_at).saturating_sub(self.circumstances.now);
@@ -258,25 +265,24 @@ impl Builder<'_> {
             Some(&self.redial.first),
             self.circumstances.seeds[1],
         );
-        // It inherits these.
-        state
-            .0
-            .retain(|it| !it.0.starts_with("__") || !self.variables.0.contains(it));
+        if partner.snapshot.is_some() {
+            self.correct_inheritance(&mut state);
+        }
         let audio = |snapshot: &ChannelSnapshot| snapshot.codecs.first().cloned();
         let codec = partner.snapshot.as_deref().and_then(audio);
         if let Some(codec) = codec.filter(|codec| Some(codec) != audio(self.snapshot).as_ref()) {
             state.set("PJSIP_MEDIA_OFFER(audio)", format!("!all,{codec}"));
         }
-        if self.snapshot.queue_call.is_some() {
-            state.set(
-                &format!("GROUP({AGENT_CATEGORY})"),
-                self.circumstances.seeds[1],
-            );
-        }
         if !self.circumstances.has_direct_media {
             self.variables.set(NO_NATIVE_BRIDGE, "");
         }
-        let (options, next_step) = self.dial_options(&mut state);
+        let (mut options, next_step) = self.dial_options(&mut state);
+        // A partner that ran a dialplan, as one that has fetched a parked call, has an `h` of its own. Dial takes only one of `e` and `F`.
+        let own_step = partner.snapshot.as_ref().and_then(|it| it.step.as_ref());
+        if let Some(step) = own_step.filter(|_| !options.contains("F(")) {
+            options.push('e');
+            state.set("PBXHA_CONTEXT", &step.context);
+        }
         state.set("PBXHA_RUN", dialplan::RETURN);
         let first_list = self.add_lists("_", &state, dialplan::RESTORED);
         // Each side has its connected line already, and an update would name the partner's endpoint.
@@ -293,6 +299,18 @@ impl Builder<'_> {
                 .is_some_and(|it| it.contains('T')),
         );
         dialplan::CONVERSATION
+    }
+
+    /// Dial passes the first channel's account code and inheritable variables on. The partner needs none of those again, and keeps none that it lacked.
+    fn correct_inheritance(&self, partner: &mut Assignments) {
+        let is_passed = |name: &str| name.starts_with('_') || name == "CHANNEL(accountcode)";
+        for passed in self.variables.0.iter().filter(|(name, _)| is_passed(name)) {
+            if !partner.has(bare(&passed.0)) {
+                partner.set(bare(&passed.0), "");
+            } else if passed.0.starts_with("__") {
+                partner.0.retain(|it| it != passed);
+            }
+        }
     }
 
     /// The options of the old Dial or Queue that still matter in the conversation, and the step after it. DTMF features are the channels' own.

@@ -6,9 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::application::{DIAL, QUEUE};
 use pbx_call_state::redial::original_channel_id;
-use pbx_call_state::snapshot::{Assignment, ChannelSnapshot, MAX_SNAPSHOT_BYTES};
+use pbx_call_state::snapshot::{Assignment, ChannelSnapshot, MAX_SNAPSHOT_BYTES, QueueCall};
 
 use super::channel::{Answer, Channel, History};
 use super::variables::bare;
@@ -86,10 +85,13 @@ impl Channels {
         if is_first {
             let limits = channels().filter_map(|channel| channel.state.time_limit.clone());
             snapshot.time_limit = limits.min_by_key(|limit| limit.ends_at_ms);
-            snapshot.queue_call = channels().find_map(|channel| channel.state.queue_call.clone());
-        } else {
-            (snapshot.time_limit, snapshot.queue_call) = (None, None);
         }
+        // An answered queue call is over when its agent leaves, so it goes with the agent.
+        snapshot.queue_call = channels().find_map(|channel| {
+            let call = channel.state.queue_call.as_ref()?;
+            let is_own_side = side.iter().any(|it| std::ptr::eq(*it, channel));
+            (is_own_side == call.is_with_agent).then(|| with_agent(call))?
+        });
         Some(self.update(phone, snapshot))
     }
 
@@ -104,6 +106,9 @@ impl Channels {
             .chain(others.map(|(_, it)| *it))
             .collect();
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
+        let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
+        let waiting = calls().find(|call| call.agent.is_none());
+        snapshot.queue_call = waiting.cloned().or_else(|| calls().find_map(with_agent));
         let mut application = None;
         if end.is_some() {
             application = dialplan.application();
@@ -183,23 +188,21 @@ impl Channels {
         if is_first {
             snapshot.settings.extend(own.numbers.iter().cloned());
             snapshot.frames = dialplan.variables.frames();
-            snapshot.step.clone_from(&dialplan.state.step);
-            snapshot.queue_call.clone_from(&dialplan.state.queue_call);
             snapshot.held_by.clone_from(&phone.state.held_by);
         }
         snapshot.variables = dialplan.variables.plain().to_vec();
-        snapshot.extension.clone_from(&phone.state.extension);
+        snapshot.step.clone_from(&dialplan.state.step);
+        let extensions = [&phone.state.extension, &dialplan.state.extension];
+        snapshot.extension = extensions
+            .into_iter()
+            .find(|it| !it.is_empty())
+            .cloned()
+            .unwrap_or_default();
         snapshot.dialplan.clone_from(&self.dialplan);
         snapshot.codecs.clone_from(&status.codecs);
-        snapshot.is_complete = dialplan.state.is_complete && !dialplan.variables.is_incomplete;
-        if snapshot.step.is_some() {
-            // Not if an AGI script or a transfer has put it there.
-            let is_bridge_of_step = |step: &str| {
-                [DIAL, QUEUE].contains(&step) || self.conversation_of(dialplan).is_none()
-            };
-            snapshot.is_complete &=
-                dialplan.is_at_step() && is_bridge_of_step(&own.step.application);
-        }
+        snapshot.is_complete = dialplan.state.is_complete
+            && !dialplan.variables.is_incomplete
+            && (snapshot.step.is_none() || dialplan.is_at_step());
         let mut features = BTreeSet::new();
         for channel in side {
             let status = channel.status()?;
@@ -254,6 +257,14 @@ pub(super) fn phones<'a>(members: &[Named<'a>]) -> Vec<Named<'a>> {
 /// `PJSIP/100-00000001` belongs to the endpoint `100`.
 pub(super) fn endpoint(channel: &str) -> Option<&str> {
     Some(channel.strip_prefix("PJSIP/")?.rsplit_once('-')?.0)
+}
+
+/// An answered call, for its agent's snapshot.
+fn with_agent(call: &QueueCall) -> Option<QueueCall> {
+    call.agent.is_some().then(|| QueueCall {
+        is_with_agent: true,
+        ..call.clone()
+    })
 }
 
 /// Adds a channel's recordings and hangup handlers, the latter with the variables that they may read.
