@@ -9,7 +9,6 @@ use pbx_core::MAX_NODES;
 use serde::{Deserialize, Serialize};
 
 use crate::application::Application;
-use crate::cdr::{self, Cdr};
 use crate::connection::Transport;
 use crate::leg::Leg;
 use crate::snapshot::ChannelSnapshot;
@@ -215,11 +214,6 @@ impl LegStore {
     /// The Unix time in seconds.
     pub fn clock(&self) -> u64 {
         self.clock
-    }
-
-    /// The records of the calls of these legs, which end now.
-    pub fn cdrs(&self, names: &[Arc<str>]) -> Vec<Cdr> {
-        cdr::build_cdrs(names.iter().filter_map(|name| self.get(name)), self.clock)
     }
 
     /// Whether a phone at this address has a leg over TCP.

@@ -7,4 +7,5 @@ use crate::leg_store::Batch;
 #[test]
 fn replication_messages() {
     assert_round_trip::<Batch>(include_str!("samples/0.1.0/stream.jsonl"));
+    assert_round_trip::<Batch>(include_str!("samples/0.2.0/stream.jsonl"));
 }

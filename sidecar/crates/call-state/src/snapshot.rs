@@ -37,6 +37,8 @@ pub struct ChannelSnapshot {
     pub dialplan: Box<str>,
     /// No variable and no event is missing.
     pub is_complete: bool,
+    /// The name of the first variable that was left out.
+    pub omitted: Option<Box<str>>,
     /// The names of the formats in use, audio first.
     pub codecs: Vec<Box<str>>,
     /// The Unix time of `TIMEOUT(absolute)` or of Dial's `S()`; zero for none.

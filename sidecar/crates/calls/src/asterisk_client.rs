@@ -141,11 +141,11 @@ impl AsteriskClient<'_> {
         }
         // Before any event: a restarted sidecar first takes its channels' state from the legs.
         self.list(&ami).await?;
-        let (mut list_at, mut cdr_at, mut dialplan_at) = (
-            Instant::now() + LIST_INTERVAL,
-            Instant::now(),
-            Instant::now(),
-        );
+        let [mut list_at, mut cdr_at, mut dialplan_at] = [Instant::now(); 3];
+        // The legs come only with the role. Otherwise a list would just delay the takeover.
+        if !self.channels.has_missed() {
+            list_at += LIST_INTERVAL;
+        }
         loop {
             tokio::select! {
                 // Redials come first: callers are waiting.

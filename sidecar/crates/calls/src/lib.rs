@@ -44,7 +44,6 @@ use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::HTTP_PORT;
 use pbx_call_state::cdr::Cdr;
 use pbx_call_state::leg_store::{Batch, MAX_LEGS};
-use pbx_call_state::redial::Destination;
 use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_call_state::tracker::{CallLoss, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
@@ -502,9 +501,7 @@ impl CallTask {
                 Step::Replay(outgoing) => self.sip_sender.replay(&outgoing),
                 // Without an Asterisk the redial times out.
                 Step::Dial(redial) => {
-                    if redial.destination == Destination::Fallback {
-                        self.metrics.on_fallback();
-                    }
+                    self.metrics.on_redial(&redial);
                     self.send_request(AsteriskRequest::Dial(redial));
                 }
                 Step::Lost(loss) => {

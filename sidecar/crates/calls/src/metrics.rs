@@ -23,6 +23,8 @@ pub struct CallMetrics {
     pub recovered: Counter,
     /// Callers who were dialled for `calls.fallbackContext`.
     pub fallback: Counter,
+    /// Calls that were dialled again without a part of their state.
+    pub incomplete: Counter,
     /// Legs of lost calls, by how they ended.
     pub ended_legs: Family<Reason, Counter>,
     /// Lost calls whose recovery would have done harm.
@@ -69,6 +71,11 @@ impl CallMetrics {
                 metrics_registry,
                 "calls_fallback",
                 "Callers who could not be put back, and were sent to calls.fallbackContext",
+            ),
+            incomplete: register(
+                metrics_registry,
+                "calls_incomplete",
+                "Calls that were dialled again without a variable or another part of their state",
             ),
             ended_legs: register(
                 metrics_registry,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pbx_call_state::Tracker;
 use pbx_call_state::leg_store::MAX_LEGS;
-use pbx_call_state::redial::Unrecoverable;
+use pbx_call_state::redial::{Destination, Redial, Unrecoverable};
 use pbx_call_state::refusals::RefusedCounts;
 use pbx_call_state::tracker::{CallLoss, TeardownOutcome};
 use pbx_core::BootTime;
@@ -96,8 +96,19 @@ impl MetricsReporter {
         self.metrics.recovered.inc_by(loss.recovered.into());
     }
 
-    pub fn on_fallback(&self) {
-        self.metrics.fallback.inc();
+    pub fn on_redial(&self, redial: &Redial) {
+        if redial.destination == Destination::Fallback {
+            self.metrics.fallback.inc();
+        }
+        let snapshot = redial.first.snapshot.as_deref();
+        if let Some(snapshot) = snapshot.filter(|it| !it.is_complete) {
+            self.metrics.incomplete.inc();
+            tracing::info!(
+                linkedid = &*snapshot.linkedid,
+                variable = snapshot.omitted.as_deref(),
+                "a call is recovered with an incomplete state, and will not go on after its Dial"
+            );
+        }
     }
 
     pub fn on_unrecoverable(&self, reason: Unrecoverable) {

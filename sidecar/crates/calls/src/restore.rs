@@ -106,7 +106,14 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     builder.add_location();
     let run = builder.add_destination();
     builder.variables.set("PBXHA_RUN", run);
-    let priority = builder.add_frames(&snapshot.frames);
+    builder.variables.set("PBXHA_LIST", builder.lists + 1);
+    let first_step = if snapshot.frames.is_empty() {
+        dialplan::RESTORED
+    } else {
+        dialplan::PUSH_FRAME
+    };
+    let priority = builder.add_pbx_timeouts(first_step);
+    builder.add_frames(&snapshot.frames);
     // Asterisk sets the variables from the last to the first.
     builder.variables.0.reverse();
     let extension = Some(&*snapshot.extension).filter(|it| !["", "h"].contains(it));
@@ -375,28 +382,34 @@ impl Builder<'_> {
         }
     }
 
-    /// Returns the priority at which the first channel begins. A frame returns to the sidecar's dialplan, and goes on from there to the address in
-    /// `PBXHA_RETURN`, which is a variable of the frame below it.
-    fn add_frames(&mut self, frames: &[Frame]) -> u32 {
+    /// Asterisk takes these only while a channel runs the dialplan. Returns the priority at which the first channel begins, in place of `then`.
+    fn add_pbx_timeouts(&mut self, then: u32) -> u32 {
+        let is_of_pbx = |(name, _): &mut (String, String)| {
+            ["TIMEOUT(digit)", "TIMEOUT(response)"]
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(name))
+        };
+        let timeouts = Assignments(self.variables.0.extract_if(.., is_of_pbx).collect());
+        if timeouts.0.is_empty() {
+            return then;
+        }
+        self.add_lists("", &timeouts, then);
+        dialplan::ASSIGN
+    }
+
+    /// A frame returns to the sidecar's dialplan, and goes on from there to the address in `PBXHA_RETURN`, which is a variable of the frame below it.
+    fn add_frames(&mut self, frames: &[Frame]) {
         let Some(outermost) = frames.first() else {
-            return dialplan::RESTORED;
+            return;
         };
         // A Gosub hides as many arguments of its caller as that has.
         let placeholders = |frame: &Frame| {
-            vec![
-                "0";
-                frame
-                    .locals
-                    .iter()
-                    .filter(|(name, _)| is_argument(name))
-                    .count()
-            ]
-            .join(",")
+            let arguments = frame.locals.iter().filter(|(name, _)| is_argument(name));
+            vec!["0"; arguments.count()].join(",")
         };
         self.variables.set("PBXHA_RETURN", &outermost.return_to);
         self.variables
             .set("PBXHA_PLACEHOLDERS", placeholders(outermost));
-        self.variables.set("PBXHA_LIST", self.lists + 1);
         for (at, frame) in frames.iter().enumerate() {
             let mut locals = Assignments::default();
             for (name, value) in &frame.locals {
@@ -413,7 +426,6 @@ impl Builder<'_> {
                 inner.map_or(dialplan::RESTORED, |_| dialplan::PUSH_FRAME),
             );
         }
-        dialplan::PUSH_FRAME
     }
 
     /// Adds lists, after the last of which the channel goes to the priority `then`; returns the number of the first.

@@ -12,14 +12,19 @@ use rustix::process::Signal;
 use super::fixture::{Office, REPLICATION, TIMEOUT, press};
 
 /// `TEXT` is `a,"b" (c\ ${EPOCH} $[1+1];`.
-const DIALPLAN: &str = "[default]
+const DIALPLAN: &str = "[general]
+extenpatternmatchnew=yes
+[default]
 exten => 10,1,Set(TEXT=${URIDECODE(a%2C%22b%22%20%28c%5C%20%24%7BEPOCH%7D%20%24%5B1%2B1%5D%3B)})
  same => n,Set(__SHARED=both)
+ same => n,Set(SHARED(ring)=group)
+ same => n,Set(TIMEOUT(digit)=2)
  same => n,Set(GROUP(lines)=outside)
  same => n,ExecIf($[1]?Set(CHANNEL(hangup_handler_push)=ended,s,1(caller)))
  same => n,Set(CHANNEL(musicclass)=jazz)
  same => n,Gosub(outer,s,1(one,two,three))
  same => n,Set(DB(seen/after)=${GOSUB_RETVAL}|${ARG1}|${OWN}|${CHANNEL(musicclass)}|${CALLERID(dnid)})
+ same => n,Set(DB(seen/more)=${SHARED(ring)}|${TIMEOUT(digit)})
  same => n,Set(DB(seen/text)=${URIENCODE(${TEXT})})
  same => n,Hangup()
 exten => 11,1,Set(CARD_NUMBER=4711)
@@ -34,7 +39,7 @@ exten => 14,1,Answer()
 exten => 15,1,ConfBridge(room,,chair)
 exten => 16,1,Set(CONFBRIDGE(user,wait_marked)=yes)
  same => n,ConfBridge(room)
-exten => 0555,1,Dial(PJSIP/100,5)
+exten => _0X.,1,Dial(PJSIP/100,5)
 exten => h,1,Set(DB(seen/h)=${DB(seen/h)}x)
 [outer]
 exten => s,1,Set(LOCAL(OWN)=outer)
@@ -100,6 +105,7 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
         ": both|x,\"y(|yes ",
         ": both||yes ",
         ": x ",
+        ": group|2.000 ",
     ];
     office.wait_printed("database show seen", &seen);
 }

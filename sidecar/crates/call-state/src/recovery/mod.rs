@@ -99,9 +99,14 @@ impl Recovery {
         self.has_fallback = true;
     }
 
+    /// Whether calls are recovered at all.
+    pub fn is_enabled(&self) -> bool {
+        !self.addresses.is_empty()
+    }
+
     /// Whether the relay is at floating addresses, and so behind the fence.
     pub fn is_fenced(&self) -> bool {
-        self.are_vips && !self.addresses.is_empty()
+        self.are_vips && self.is_enabled()
     }
 
     /// Whether a phone may send a request in a dialog that the PBX does not know, and that goes on.
@@ -331,8 +336,7 @@ impl Recovery {
         let relayed = leg
             .destination()
             .and_then(|_| Party::relayed(leg, self.relay_of(leg)?, self.are_vips));
-        relayed.is_some()
-            || (!self.addresses.is_empty() && Party::replaced(leg, leg.next_hop).is_some())
+        relayed.is_some() || (self.is_enabled() && Party::replaced(leg, leg.next_hop).is_some())
     }
 
     /// Whether a leg is to be taken over, and its phone has not agreed yet.

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use crate::cdr::Cdr;
+use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
 use crate::hep::HepPacket;
 use crate::leg::Leg;
@@ -603,7 +603,11 @@ impl Tracker {
             is_promotion,
         };
         self.loss = (loss.legs > 0).then_some(loss);
-        self.cdrs = self.store.cdrs(&orphaned);
+        // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's record.
+        let has_record =
+            |leg: &Leg| leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled();
+        let legs = orphaned.iter().filter_map(|name| self.store.get(name));
+        self.cdrs = build_cdrs(legs.filter(|leg| has_record(leg)), self.store.clock());
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
         self.probe_phones(&orphaned);
         self.report_loss();

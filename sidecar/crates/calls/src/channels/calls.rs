@@ -40,11 +40,15 @@ impl Channels {
         };
         let updates = match phones[..] {
             _ if members.iter().any(is_over) => vec![ChannelUpdate::default(); phones.len()],
+            // Its leg, once a restarted sidecar has it back, knows the application.
+            [(_, phone)] if phone.history == History::Missed && self.settings.recover => {
+                return None;
+            }
             [phone] => vec![self.single_caller(phone, members)?],
             _ => {
                 let parties = phones.iter().enumerate();
                 parties
-                    .map(|(at, phone)| self.party(*phone, members, at == 0))
+                    .map(|(at, phone)| self.party(*phone, members, at))
                     .collect::<Option<_>>()?
             }
         };
@@ -78,9 +82,20 @@ impl Channels {
             .find(|(_, channel)| self.conversation_of(channel).is_none())
     }
 
-    fn party(&self, phone: Named, members: &[Named], is_first: bool) -> Option<ChannelUpdate> {
-        let side = self.side_of(phone);
-        let mut snapshot = self.snapshot(phone.1, phone.1, &side, is_first)?;
+    /// `place` is the phone's among [`phones`].
+    fn party(&self, phone: Named, members: &[Named], place: usize) -> Option<ChannelUpdate> {
+        let (side, is_first) = (self.side_of(phone), place == 0);
+        // A phone that was called for a click-to-call, or that consults, has its dialplan run by a Local channel.
+        let dialplan = side.iter().find(|it| is_first && it.state.step.is_some());
+        let mut snapshot = self.snapshot(phone.1, dialplan.unwrap_or(&phone.1), &side, is_first)?;
+        // Local channels end with the party that they have dialled, while the caller may go on.
+        let locals = members
+            .iter()
+            .filter(|(name, _)| place == 1 && name.starts_with("Local/"));
+        add_groups(
+            &mut snapshot,
+            [phone.1].into_iter().chain(locals.map(|(_, it)| *it)),
+        );
         let channels = || members.iter().map(|(_, channel)| *channel);
         if is_first {
             let limits = channels().filter_map(|channel| channel.state.time_limit.clone());
@@ -106,6 +121,7 @@ impl Channels {
             .chain(others.map(|(_, it)| *it))
             .collect();
         let mut snapshot = self.snapshot(phone.1, dialplan, &side, true)?;
+        add_groups(&mut snapshot, side.iter().copied());
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
         let waiting = calls().find(|call| call.agent.is_none());
         snapshot.queue_call = waiting.cloned().or_else(|| calls().find_map(with_agent));
@@ -200,18 +216,15 @@ impl Channels {
             .unwrap_or_default();
         snapshot.dialplan.clone_from(&self.dialplan);
         snapshot.codecs.clone_from(&status.codecs);
+        snapshot.omitted.clone_from(&dialplan.variables.omitted);
         snapshot.is_complete = dialplan.state.is_complete
-            && !dialplan.variables.is_incomplete
+            && snapshot.omitted.is_none()
             && (snapshot.step.is_none() || dialplan.is_at_step());
         let mut features = BTreeSet::new();
         for channel in side {
             let status = channel.status()?;
             merge(&mut snapshot, channel, std::ptr::eq(*channel, dialplan));
             features.extend(status.dtmf_features.chars());
-            add_missing(
-                &mut snapshot.settings,
-                status.groups.iter().filter_map(|it| group(it)),
-            );
             if status.hangup_at != 0
                 && (snapshot.hangup_at == 0 || status.hangup_at < snapshot.hangup_at)
             {
@@ -282,6 +295,14 @@ fn merge(snapshot: &mut ChannelSnapshot, channel: &Channel, has_variables: bool)
             variables.filter(|(name, _)| !name.ends_with(')')).cloned(),
         );
     }
+}
+
+/// A channel has one group of each category, so the first stays.
+fn add_groups<'a>(snapshot: &mut ChannelSnapshot, channels: impl Iterator<Item = &'a Channel>) {
+    let groups = channels
+        .filter_map(Channel::status)
+        .flat_map(|status| &status.groups);
+    add_missing(&mut snapshot.settings, groups.filter_map(|it| group(it)));
 }
 
 fn add_missing(list: &mut Vec<Assignment>, more: impl Iterator<Item = Assignment>) {

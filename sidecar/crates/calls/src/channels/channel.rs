@@ -75,6 +75,7 @@ pub struct Channel {
     /// The Unix times at which `state.step` began, and at which the channel entered its bridge.
     step_at: Duration,
     bridged_at: Duration,
+    /// Its event, like those of conferences, may overtake those of the steps before it.
     parking: Option<Application>,
     /// It has taken no step since its snapshot was restored, which came with this application.
     restored: Option<Restored>,
@@ -142,10 +143,6 @@ impl Channel {
             self.state.extension.clone_from(&step.extension);
         }
         self.is_running = steps::is_instant(step);
-        // The event of a parking may overtake that of its step.
-        if !step.runs(PARK) {
-            self.parking = None;
-        }
         let is_known = !step.context.is_empty();
         self.state.step = is_known.then(|| step.clone());
         if let Some(step) = self
@@ -157,12 +154,7 @@ impl Channel {
             // Neither repeated nor continued.
             (step.data, step.priority) = (Box::default(), 0);
         }
-        (
-            self.step_at,
-            self.has_left_bridge,
-            self.restored,
-            self.member,
-        ) = (now, false, None, None);
+        (self.step_at, self.has_left_bridge, self.restored) = (now, false, None);
         (self.state.time_limit, self.state.held_by) = (None, None);
         self.state.queue_call.take_if(|call| !call.is_recovered);
     }
@@ -202,6 +194,11 @@ impl Channel {
             self.variables.put(name, Some(value));
         }
         (self.state.step, self.is_running) = (None, false);
+    }
+
+    pub fn on_bridge_leave(&mut self, bridge: Box<str>) {
+        (self.previous_bridge, self.has_left_bridge) = (Some(bridge), true);
+        self.parking = None;
     }
 
     pub fn on_status(&mut self, status: Status) {
@@ -351,7 +348,10 @@ impl Channel {
     /// What a new channel would run in its place.
     pub fn application(&self) -> Option<Application> {
         let status = self.status()?;
-        let mut application = match (&self.parking, &self.restored) {
+        let mut application = match (
+            self.parking.as_ref().filter(|_| self.bridge.is_some()),
+            &self.restored,
+        ) {
             (Some(parking), _) => parking.clone(),
             (None, _) if self.has_left_bridge => return None,
             (None, Some(Restored { application })) => {

@@ -27,6 +27,7 @@ use self::calls::Named;
 use self::channel::{Answer, Channel, History};
 pub use self::headers::FUNCTIONS;
 use self::headers::{Status, is_intact};
+use self::variables::argument_of;
 pub use self::variables::{bare, is_argument};
 use crate::dialplan::{RECOVERED, SEED};
 
@@ -129,9 +130,13 @@ impl Channels {
 
     /// `now` is the Unix time.
     pub fn on_event(&mut self, now: Duration, event: &Message) -> Option<()> {
-        let kind = event
-            .event()
-            .filter(|kind| !kind.starts_with("Confbridge"))?;
+        let kind = event.event()?;
+        if kind == "ConfbridgeLeave" {
+            self.by_name.get_mut(event.only("Channel")?)?.member = None;
+        }
+        if kind.starts_with("Confbridge") {
+            return None;
+        }
         let name = match kind {
             "ParkedCall" => event.get("ParkeeChannel")?,
             // The name of a bridge, which may be a caller's text, comes before the channel.
@@ -250,6 +255,13 @@ impl Channels {
     /// Whether [`Self::take_updates`] has anything to look at.
     pub fn has_changes(&self) -> bool {
         !self.changed.is_empty()
+    }
+
+    /// Whether there is a channel whose past is not known.
+    pub fn has_missed(&self) -> bool {
+        self.by_name
+            .values()
+            .any(|it| it.history == History::Missed)
     }
 
     /// Whether a channel may still need the sidecar's dialplan.
@@ -443,10 +455,10 @@ impl Channels {
 
     /// Whether a variable is not excluded, and there is room for it.
     fn may_keep(&self, channel: &str, variable: &str, value: &str) -> bool {
-        let local = variable
-            .strip_prefix("LOCAL(")
-            .and_then(|it| it.strip_suffix(')'));
-        let name = bare(local.unwrap_or(variable));
+        let scoped = ["LOCAL", "SHARED"]
+            .iter()
+            .find_map(|it| argument_of(it, variable));
+        let name = bare(scoped.unwrap_or(variable));
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
             None => name == pattern,
@@ -486,7 +498,7 @@ impl Channels {
     fn leave(&mut self, now: Duration, name: &str) -> Option<()> {
         let channel = self.by_name.get_mut(name)?;
         let id = channel.bridge.take()?;
-        (channel.previous_bridge, channel.has_left_bridge) = (Some(id.clone()), true);
+        channel.on_bridge_leave(id.clone());
         self.end_queue_call(now, name);
         let bridge = self.bridges.get_mut(&id)?;
         bridge.members.remove(name);

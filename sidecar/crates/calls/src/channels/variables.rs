@@ -22,8 +22,8 @@ pub struct Variables {
     /// Frames beyond [`MAX_FRAMES`].
     uncounted_frames: usize,
     size: usize,
-    /// A variable was left out.
-    pub is_incomplete: bool,
+    /// The first variable that was left out.
+    pub omitted: Option<Box<str>>,
 }
 
 impl Variables {
@@ -32,6 +32,7 @@ impl Variables {
             plain: snapshot.variables.clone(),
             frames: snapshot.frames.clone(),
             size: snapshot.size(),
+            omitted: snapshot.omitted.clone(),
             ..Self::default()
         }
     }
@@ -48,13 +49,16 @@ impl Variables {
         value: Option<&str>,
         return_to: impl FnOnce() -> Option<Box<str>>,
     ) {
-        let local = name
-            .strip_prefix("LOCAL(")
-            .and_then(|name| name.strip_suffix(')'));
+        let is_plain = |name: &str| !name.contains(['(', ')', '=', ',', '"', '\\', '[']);
+        if argument_of("SHARED", name).is_some_and(is_plain) {
+            return self.put(name, value);
+        }
+        let local = argument_of("LOCAL", name);
         let name = local.unwrap_or(name);
-        let kept = value
-            .filter(|value| fits(name, value) && !name.contains(['(', '=', ',', '"', '\\', '[']));
-        self.is_incomplete |= kept.is_none();
+        let kept = value.filter(|value| fits(name, value) && is_plain(name));
+        if kept.is_none() {
+            self.omit(name);
+        }
         let value = kept.unwrap_or_default();
         if local.is_some() && is_argument(name) {
             return self.arguments.push((name.into(), value.into()));
@@ -78,7 +82,7 @@ impl Variables {
     pub fn put(&mut self, name: &str, value: Option<&str>) {
         match value.filter(|value| fits(name, value)) {
             Some(value) => assign(&mut self.plain, &mut self.size, name, Some(value)),
-            None => self.is_incomplete = true,
+            None => self.omit(name),
         }
     }
 
@@ -110,12 +114,16 @@ impl Variables {
         frames.cloned().collect()
     }
 
+    fn omit(&mut self, name: &str) {
+        self.omitted
+            .get_or_insert_with(|| name.chars().take(80).collect());
+    }
+
     fn push_frame(&mut self, count: &str, return_to: Option<Box<str>>) {
         if self.frames.len() == MAX_FRAMES {
             self.arguments.clear();
             self.uncounted_frames += 1;
-            self.is_incomplete = true;
-            return;
+            return self.omit(ARGC);
         }
         self.frames.push(Frame {
             return_to: return_to.unwrap_or_default(),
@@ -172,6 +180,13 @@ impl Variables {
 pub fn bare(name: &str) -> &str {
     let name = name.strip_prefix('_').unwrap_or(name);
     name.strip_prefix('_').unwrap_or(name)
+}
+
+/// The `x` of `FUNCTION(x)`.
+pub fn argument_of<'a>(function: &str, name: &'a str) -> Option<&'a str> {
+    name.strip_prefix(function)?
+        .strip_prefix('(')?
+        .strip_suffix(')')
 }
 
 /// Whether a name is one of `ARG1` to `ARGn`.
