@@ -145,6 +145,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
         Event("AgentConnect", Some("queue_agent_connect_type")),
         Event("QueueCallerJoin", Some("queue_caller_join_type")),
     ]),
+    (F::Recovery, Optional("res_agi"), &[Event("AGIExecStart", Some("agi_exec_start_type"))]),
     (F::Recovery, Optional("res_musiconhold"), &[Application(&["MusicOnHold"])]),
     (F::Recovery, Optional("res_pjsip"), &[Action(&["PJSIPShowEndpoint"]), Function(&["PJSIP_MEDIA_OFFER"])]),
     (F::Recovery, Optional("res_pjsip_header_funcs"), &[Function(&["PJSIP_HEADER"])]),

@@ -83,6 +83,9 @@ pub struct Member {
     pub is_locked: bool,
     /// The conference is being recorded.
     pub is_recorded: bool,
+    /// `end_marked`. Only the active needs it.
+    #[serde(skip)]
+    pub leaves_with_marked: bool,
 }
 
 impl Application {

@@ -57,5 +57,15 @@ pub(crate) fn build_cdrs<'a>(legs: impl Iterator<Item = &'a Leg>, now: u64) -> V
             billsec: now.saturating_sub(leg.answered_at),
         }
     };
-    calls.into_values().map(cdr).collect()
+    let recorded = calls.into_values().filter(|leg| !is_cdr_disabled(leg));
+    recorded.map(cdr).collect()
+}
+
+/// By the dialplan, with a value that `ast_true` takes.
+fn is_cdr_disabled(leg: &Leg) -> bool {
+    let mut variables = leg.snapshot.iter().flat_map(|it| &it.variables);
+    variables.any(|(name, value)| {
+        name.eq_ignore_ascii_case("CDR_PROP(disable)")
+            && ["yes", "true", "y", "t", "1", "on"].contains(&&*value.to_ascii_lowercase())
+    })
 }

@@ -34,6 +34,8 @@ const EVENT_BATCH_SIZE: usize = 1024;
 const QUESTION_BATCH_SIZE: usize = 64;
 /// An active checks this often whether a reload has removed the sidecar's dialplan, which its recovered calls need at their end.
 const DIALPLAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two calls of [`Channels::recheck`].
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// An active lists its channels this often: HEP packets are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -126,7 +128,7 @@ impl AsteriskClient<'_> {
             .await?;
         let ami = self.configured.connect_without_events(AMI_TIMEOUT).await?;
         let classes = if recovers {
-            "call,dialplan,agent"
+            "call,dialplan,agent,agi"
         } else {
             "call"
         };
@@ -141,7 +143,7 @@ impl AsteriskClient<'_> {
         }
         // Before any event: a restarted sidecar first takes its channels' state from the legs.
         self.list(&ami).await?;
-        let [mut list_at, mut cdr_at, mut dialplan_at] = [Instant::now(); 3];
+        let [mut list_at, mut cdr_at, mut dialplan_at, mut recheck_at] = [Instant::now(); 4];
         // The legs come only with the role. Otherwise a list would just delay the takeover.
         if !self.channels.has_missed() {
             list_at += LIST_INTERVAL;
@@ -185,6 +187,11 @@ impl AsteriskClient<'_> {
                     }
                     None => return Err(AmiError::Lost { action: "an event".to_owned() }),
                 },
+                () = sleep_until(recheck_at), if self.channels.needs_recheck() => {
+                    self.channels.recheck();
+                    self.report(&ami).await?;
+                    recheck_at = Instant::now() + RECHECK_INTERVAL;
+                }
                 () = sleep_until(dialplan_at), if self.has_recovered_calls => {
                     self.keep_dialplan(&ami).await?;
                     self.has_recovered_calls = self.channels.has_recovered();

@@ -104,6 +104,7 @@ impl Conferences {
                         is_waiting: is_set(row, "Waiting"),
                         is_admin: row.only("Admin") == Some("Yes"),
                         is_marked: row.only("MarkedUser") == Some("Yes"),
+                        leaves_with_marked: is_set(row, "EndMarked"),
                         is_locked: flags[1],
                         is_recorded: self.recorded.contains(&key),
                     };

@@ -54,8 +54,13 @@ pub fn application_priority(name: &str) -> Option<u32> {
 
 /// Writes it into the running dialplan. Asterisk forgets it at each reload of the dialplan.
 pub async fn install(ami: &Ami, settings: &CallsSpec) -> Result<(), AmiError> {
-    let run_h = "${DIALPLAN_EXISTS(${PBXHA_CONTEXT},h,1)}?${PBXHA_CONTEXT},h,1";
-    add_steps(ami, CONTEXT, "h", 1, &[("GotoIf", run_h)]).await?;
+    // Asterisk looks for these in the channel's context: after a hangup, and after `TIMEOUT(absolute)`.
+    for extension in ["h", "T"] {
+        let own = format!("${{PBXHA_CONTEXT}},{extension},1");
+        let run_own = format!("${{DIALPLAN_EXISTS({own})}}?{own}");
+        let steps = [("GotoIf", &*run_own), ("Hangup", "")];
+        add_steps(ami, CONTEXT, extension, 1, &steps).await?;
+    }
     // From the end: Originate finds its first step only once all others are there.
     for (priority, steps) in sections(settings).iter().rev() {
         let steps: Vec<_> = steps.iter().map(|(name, data)| (*name, &**data)).collect();

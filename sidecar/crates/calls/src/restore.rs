@@ -116,7 +116,7 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
     builder.add_frames(&snapshot.frames);
     // Asterisk sets the variables from the last to the first.
     builder.variables.0.reverse();
-    let extension = Some(&*snapshot.extension).filter(|it| !["", "h"].contains(it));
+    let extension = Some(&*snapshot.extension).filter(|it| !["", "h", "T"].contains(it));
     let mut headers = vec![
         ("Channel", redial.first.dial_string.clone()),
         ("Timeout", RECOVERY_TIMEOUT.as_millis().to_string()),
@@ -212,7 +212,15 @@ impl Builder<'_> {
                 self.variables.extend(&application.variables);
                 return application.data.to_string();
             }
-            Destination::Application(application) => self.add_application(application),
+            Destination::Application(application) => {
+                let step = self.snapshot.step.as_ref().filter(|it| {
+                    it.runs(&application.name) && needs_own_context(it) && self.is_dialplan_known()
+                });
+                match step.and_then(|it| it.target(0)) {
+                    Some(target) if self.redial.held_channel_id.is_none() => return target.into(),
+                    _ => self.add_application(application),
+                }
+            }
             Destination::Bridge(channel_id) => {
                 self.variables.set("PBXHA_DATA", channel_id);
                 dialplan::THIRD_PARTY
@@ -445,6 +453,17 @@ impl Builder<'_> {
         self.lists = last;
         first
     }
+}
+
+/// Whether the application looks for an extension in the channel's context: `VoiceMail` after the keys `*` and `0`, Dial by its options.
+fn needs_own_context(step: &DialplanStep) -> bool {
+    let is_relative = |(letter, argument): (char, Option<&str>)| {
+        let target = argument.and_then(|it| it.split('(').next());
+        let parts = target.unwrap_or_default().split('^').count();
+        letter == 'd' || ("bBFG".contains(letter) && parts < 3)
+    };
+    let dial_options = split(&step.data, ',').get(2).copied().unwrap_or_default();
+    step.runs("VoiceMail") || (step.runs(DIAL) && options(dial_options).any(is_relative))
 }
 
 /// Whichever party of a consultation stays gets the caller who waits.

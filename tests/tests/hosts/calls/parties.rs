@@ -22,6 +22,13 @@ exten => 22,1,Answer()
  same => n,Read(CHOICE,,3,,1,60)
  same => n,Set(DB(seen/choice)=${CHOICE})
  same => n,Wait(60)
+exten => 23,1,Read(CHOICE,,3,,1,60)
+ same => n,Set(DB(seen/choice)=${CHOICE})
+ same => n,Wait(60)
+exten => 24,1,Answer()
+ same => n,Set(TIMEOUT(absolute)=8)
+ same => n,Wait(60)
+exten => T,1,Set(DB(seen/timeout)=ran)
 [apology]
 exten => s,1,Set(DB(seen/fallback)=${PBXHA_CONTEXT},${PBXHA_EXTEN},${PBXHA_PRIORITY},${PBXHA_APPLICATION},${PBXHA_ARGUMENTS},${TICKET})
  same => n,Wait(60)
@@ -147,4 +154,23 @@ fn answered_caller_is_rung_through_asked_again_or_given_to_the_fallback_context(
         missing.len() == 1 && missing[0].contains("[misspelt]"),
         "{missing:?}"
     );
+}
+
+#[test]
+fn redirected_caller_invited_member_and_timeout_extension_go_on() {
+    let office = Office::start("redirect", CallsSpec::default(), &FILES);
+    let mut redirected = office.call("101");
+    let rows = office.console("core show channels concise");
+    let row = rows.lines().find(|row| row.contains("!Dial!")).unwrap();
+    let caller = row.split('!').next().unwrap();
+    let target = [("Context", "default"), ("Exten", "23"), ("Priority", "1")];
+    office.ami("Redirect", &[&[("Channel", caller)], &target[..]].concat());
+    office.console("channel originate PJSIP/100 application ConfBridge room");
+    office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
+    let mut limited = office.call("24");
+    office.fail_over(&mut [&mut redirected, &mut limited], 3);
+    office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
+    press(&redirected, "123");
+    limited.wait_bye(TIMEOUT).unwrap();
+    office.wait_printed("database show seen", &[": 123 ", ": ran "]);
 }

@@ -18,6 +18,11 @@ use crate::dialplan::CONTEXT;
 /// Further hangup handlers and recordings of a channel are not kept.
 const MAX_LIST_LENGTH: usize = 8;
 
+/// Asterisk marks a channel that it dials this way. It is no step of the dialplan.
+const OUTGOING_LINE: &str = "(Outgoing Line)";
+/// Stands for an application that is not known.
+const UNKNOWN: &str = "?";
+
 /// How much of a channel's past is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum History {
@@ -72,6 +77,10 @@ pub struct Channel {
     pub own_recording_starts: usize,
     /// The newest step, also one of a handler.
     last_step: DialplanStep,
+    /// The newest `Newexten` outside handlers, as Asterisk has sent it.
+    announced: DialplanStep,
+    /// That event had the application of the step before it.
+    is_redirected: bool,
     /// The Unix times at which `state.step` began, and at which the channel entered its bridge.
     step_at: Duration,
     bridged_at: Duration,
@@ -125,16 +134,59 @@ impl Channel {
         (self.is_running, self.is_recovered) = (false, true);
     }
 
+    /// A `Newexten`; `None` if it is no new step.
+    ///
+    /// Asterisk raises the event when context, extension or priority change (`channel_newexten`). A transfer or a redirect changes them while the old
+    /// application still runs. Then the event names that one, none follows for the first step of the target, and `Status` has to tell its application.
+    pub fn on_newexten(&mut self, now: Duration, mut step: DialplanStep) -> Option<()> {
+        let is_dialled = *step.data == *OUTGOING_LINE;
+        if !self.variables.is_in_handler() {
+            let old = std::mem::replace(&mut self.announced, step.clone());
+            // The return from a handler.
+            if step == old {
+                return None;
+            }
+            let has_talked = self.bridge.is_some() || self.previous_bridge.is_some();
+            self.is_redirected = (&step.application, &step.data) == (&old.application, &old.data)
+                && step.target(0) != old.target(1)
+                && !steps::is_instant(&steps::unwrapped(step.clone()))
+                && (has_talked || !is_dialled);
+            if self.is_redirected {
+                (step.application, step.data) = (UNKNOWN.into(), Box::default());
+                self.on_step(now, Some(step));
+                return Some(());
+            }
+        }
+        (!is_dialled).then(|| self.on_step(now, Some(steps::unwrapped(step))))
+    }
+
+    /// Whether it was redirected, and `Status` has not named the new application yet.
+    pub fn awaits_step(&self) -> bool {
+        self.is_redirected && self.last_step.runs(UNKNOWN)
+    }
+
+    /// Returns whether this is news: `Status` names an application that a script runs as if the dialplan ran it.
+    pub fn on_agi_command(&mut self) -> bool {
+        let is_news = std::mem::take(&mut self.is_redirected);
+        if let Some(step) = self.state.step.as_mut().filter(|_| is_news) {
+            (step.application, step.data) = ("AGI".into(), Box::default());
+        }
+        is_news
+    }
+
     /// A step of the dialplan; `None` if its event has a line break in a value.
     pub fn on_step(&mut self, now: Duration, step: Option<DialplanStep>) {
         let is_own = step.as_ref().is_some_and(|step| *step.context == *CONTEXT);
         self.last_step = step.unwrap_or_else(|| DialplanStep {
-            application: "?".into(),
+            application: UNKNOWN.into(),
             ..DialplanStep::default()
         });
         let step = &self.last_step;
         if *step.extension == *"h" && !self.variables.is_in_subroutine() {
             self.is_ending = true;
+        }
+        if step.runs("ClearHash") {
+            self.variables.clear_hash(&step.data);
         }
         if is_own || self.variables.is_in_handler() {
             return;
@@ -170,7 +222,9 @@ impl Channel {
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
         let step = &self.last_step;
-        let is_gosub = step.runs("Gosub") || step.runs("GosubIf");
+        let is_gosub = step.runs("Gosub")
+            || step.runs("GosubIf")
+            || (self.awaits_step() && self.bridge.is_none());
         let mut has_target = true;
         self.variables.on_set(name, value, || {
             let target = step.target(1).filter(|_| is_gosub);
@@ -197,11 +251,24 @@ impl Channel {
     }
 
     pub fn on_bridge_leave(&mut self, bridge: Box<str>) {
-        (self.previous_bridge, self.has_left_bridge) = (Some(bridge), true);
+        // The event of a transfer's target may come first.
+        (self.previous_bridge, self.has_left_bridge) = (Some(bridge), !self.awaits_step());
         self.parking = None;
     }
 
     pub fn on_status(&mut self, status: Status) {
+        let (now, old) = (&status.step, &self.announced);
+        let has_begun = self.is_redirected
+            && now.target(0) == old.target(0)
+            && (&now.application, &now.data) != (&old.application, &old.data);
+        if let Some(step) = &mut self.state.step
+            && has_begun
+            && step.runs(UNKNOWN)
+            && fits("", &now.data)
+        {
+            step.clone_from(now);
+            self.last_step.clone_from(now);
+        }
         if self.bridge.is_some() && self.state.time_limit.is_none() && status.step.runs(DIAL) {
             self.state.time_limit =
                 TimeLimit::of_dial(&status.step.data, self.bridged_at.as_millis() as u64);
@@ -345,6 +412,12 @@ impl Channel {
         self.restored.is_some()
     }
 
+    /// Whether Originate has put it straight into a conference. Those whom Page has called leave with the caller, who is not put back.
+    fn is_originated(&self) -> bool {
+        *self.announced.data == *OUTGOING_LINE
+            && self.member.is_some_and(|it| !it.leaves_with_marked)
+    }
+
     /// What a new channel would run in its place.
     pub fn application(&self) -> Option<Application> {
         let status = self.status()?;
@@ -352,7 +425,10 @@ impl Channel {
             self.parking.as_ref().filter(|_| self.bridge.is_some()),
             &self.restored,
         ) {
-            (Some(parking), _) => parking.clone(),
+            (Some(parking), _) => Application {
+                data: format!("{}{}", parking.data, steps::park_options(&status.step)).into(),
+                ..parking.clone()
+            },
             (None, _) if self.has_left_bridge => return None,
             (None, Some(Restored { application })) => {
                 let application = application.as_deref()?;
@@ -365,17 +441,24 @@ impl Channel {
                 return Some(application);
             }
             (None, None) => {
-                let step = self.state.step.as_ref().filter(|_| self.is_at_step())?;
+                let step = match &self.state.step {
+                    Some(step) => self.is_at_step().then_some(step)?,
+                    None => self.is_originated().then_some(&status.step)?,
+                };
                 let priority = self
                     .variables
                     .get("QUEUE_PRIO")
                     .and_then(|it| it.parse().ok());
-                Application {
+                let mut application = Application {
                     queue_priority: priority.unwrap_or(0),
                     since: self.step_at.as_nanos() as u64,
                     member: self.member,
                     ..Application::from_dialplan_step(step, self.step_at.as_secs())?
+                };
+                if self.state.step.is_none() {
+                    application.next_step = Box::default();
                 }
+                application
             }
         };
         application.variables.extend(status.own.iter().cloned());

@@ -33,15 +33,17 @@ use crate::dialplan::{RECOVERED, SEED};
 
 /// Limit on the variables of all channels together. The legs hold them once more.
 const MAX_VARIABLE_BYTES: usize = 24 << 20;
+/// After so many a redirected channel's application counts as unknown.
+const MAX_RECHECKS: u8 = 20;
 
 /// The events to listen to. To count and end calls, bridges are enough.
 pub fn events(recovers: bool) -> &'static [&'static str] {
     #[rustfmt::skip]
-    const ALL: [&str; 26] = [
+    const ALL: [&str; 27] = [
         "BridgeEnter", "BridgeLeave", "Hangup", "AgentComplete", "AgentConnect", "ConfbridgeJoin", "ConfbridgeLeave", "ConfbridgeMute",
         "ConfbridgeRecord", "ConfbridgeStopRecord", "ConfbridgeUnmute", "HangupHandlerPop", "HangupHandlerPush", "HangupRequest", "MixMonitorMute",
         "MixMonitorStart", "MixMonitorStop", "NewCallerid", "NewConnectedLine", "Newchannel", "Newexten", "ParkedCall", "QueueCallerJoin", "VarSet",
-        "NewAccountCode", "Pickup",
+        "NewAccountCode", "Pickup", "AGIExecStart",
     ];
     if recovers { &ALL } else { &ALL[..3] }
 }
@@ -92,6 +94,8 @@ pub struct Channels {
     bridges: BTreeMap<Box<str>, Bridge>,
     /// Channels whose calls the tracker may not know as they are.
     changed: BTreeSet<Box<str>>,
+    /// Channels that await their first step after a transfer, and how often they were asked again.
+    redirected: BTreeMap<Box<str>, u8>,
     /// The Call-IDs of reported channels that have ended.
     ended: Vec<Box<str>>,
     /// The state of channels that are being recovered, by the number in their variable [`SEED`].
@@ -158,6 +162,10 @@ impl Channels {
             _ => {}
         }
         let channel = self.by_name.get_mut(name)?;
+        // A script raises one for each of its commands.
+        if kind == "AGIExecStart" && !channel.on_agi_command() {
+            return None;
+        }
         let size = channel.variables.size();
         if kind == "HangupRequest" {
             channel.has_hung_up = true;
@@ -172,6 +180,24 @@ impl Channels {
         }
         self.mark_changed(name);
         Some(())
+    }
+
+    /// Whether [`Self::recheck`] has anything to do.
+    pub fn needs_recheck(&self) -> bool {
+        !self.redirected.is_empty()
+    }
+
+    /// Has Asterisk asked again about redirected channels: no event says that their new application has begun.
+    pub fn recheck(&mut self) {
+        self.redirected.retain(|name, rechecks| {
+            let Some(channel) = self.by_name.get_mut(name).filter(|it| it.awaits_step()) else {
+                return false;
+            };
+            channel.answer = Answer::Outdated;
+            self.changed.insert(name.clone());
+            *rechecks += 1;
+            *rechecks < MAX_RECHECKS
+        });
     }
 
     /// Events may have been lost.
@@ -406,14 +432,13 @@ impl Channels {
     }
 
     fn on_step(&mut self, now: Duration, name: &str, event: &Message) -> Option<()> {
-        // Asterisk marks a channel that it dials this way. It is no step of the dialplan.
-        let data = event
-            .get("AppData")
-            .filter(|data| *data != "(Outgoing Line)")?;
-        let (application, data) =
-            steps::unwrap(event.get("Application").filter(|it| !it.is_empty())?, data);
+        let application = event.get("Application").filter(|it| !it.is_empty())?;
+        let step = headers::step(event, application, event.get("AppData")?)?;
         let channel = self.by_name.get_mut(name)?;
-        channel.on_step(now, headers::step(event, application, data));
+        channel.on_newexten(now, step)?;
+        if channel.awaits_step() {
+            self.redirected.insert(name.into(), 0);
+        }
         for (function, value) in channel.property_writes() {
             let is_kept = self.may_keep(name, &function, &value);
             self.by_name

@@ -1,12 +1,12 @@
 //! What a step of the dialplan does, as far as the event `Newexten` shows it.
 
-use pbx_call_state::arguments::split;
+use pbx_call_state::arguments::{options, split};
 use pbx_call_state::snapshot::DialplanStep;
 
 /// Applications that return at once. A channel is recovered at the last step that took time, which the next such step replaces in a moment.
 #[rustfmt::skip]
-const INSTANT: [&str; 28] = [
-    "", "CELGenUserEvent", "ContinueWhile", "EndWhile", "ExitWhile", "ForkCDR", "Gosub", "GosubIf", "Goto", "GotoIf", "GotoIfTime", "Log", "MixMonitor",
+const INSTANT: [&str; 29] = [
+    "", "CELGenUserEvent", "ClearHash", "ContinueWhile", "EndWhile", "ExitWhile", "ForkCDR", "Gosub", "GosubIf", "Goto", "GotoIf", "GotoIfTime", "Log", "MixMonitor",
     "MSet", "NoOp", "Proceeding", "Progress", "QueueLog", "ResetCDR", "Return", "Ringing", "Set", "StackPop", "StopMixMonitor", "StopPlayTones",
     "UserEvent", "Verbose", "While",
 ];
@@ -18,8 +18,29 @@ const PROPERTIES: [&str; 21] = [
     "FEATURE(", "FEATUREMAP(", "JITTERBUFFER(", "MUTEAUDIO(", "TIMEOUT(digit)", "TIMEOUT(response)", "VOLUME(",
 ];
 
-/// The application that a step runs, and its arguments: Exec and `ExecIf` raise no event for theirs.
-pub fn unwrap<'a>(application: &'a str, data: &'a str) -> (&'a str, &'a str) {
+/// The step with the application that it runs: Exec and `ExecIf` raise no event for theirs.
+pub fn unwrapped(step: DialplanStep) -> DialplanStep {
+    let (application, data) = unwrap(&step.application, &step.data);
+    DialplanStep {
+        application: application.into(),
+        data: data.into(),
+        ..step
+    }
+}
+
+/// Those options of a Park that last: where the caller goes after the timeout, and what it hears until then.
+pub fn park_options(step: &DialplanStep) -> String {
+    let arguments = split(&step.data, ',');
+    let text = arguments.get(1).filter(|_| step.runs("Park"));
+    let kept = options(text.unwrap_or(&"")).filter_map(|option| match option {
+        (letter @ ('c' | 'm'), Some(argument)) => Some(format!("{letter}({argument})")),
+        ('r', _) => Some("r".to_owned()),
+        _ => None,
+    });
+    kept.collect()
+}
+
+fn unwrap<'a>(application: &'a str, data: &'a str) -> (&'a str, &'a str) {
     let is = |name: &str| application.eq_ignore_ascii_case(name);
     let call = if is("ExecIf") {
         let (condition, branches) = data.split_once('?').unwrap_or_default();

@@ -257,3 +257,33 @@ fn every_event_is_among_the_requirements() {
         }
     }
 }
+
+#[test]
+fn the_first_step_after_a_transfer_is_asked_for() {
+    let name_of = |pbx: &mut Pbx| {
+        let update = pbx.updates().remove(ALICE).unwrap();
+        update.application.map(|it| it.name.to_string())
+    };
+    for (old, data) in [("Dial", "PJSIP/bob"), ("AppDial", "(Outgoing Line)")] {
+        let mut pbx = Pbx::new(&[ALICE]);
+        pbx.step(ALICE, old, data);
+        pbx.bridge("BridgeEnter", "a", &[ALICE]);
+        pbx.bridge("BridgeLeave", "a", &[ALICE]);
+        pbx.steps.insert(ALICE.into(), (6, String::new()));
+        pbx.step(ALICE, old, data);
+        pbx.steps.insert(ALICE.into(), (7, "Playback".into()));
+        assert_eq!(name_of(&mut pbx).as_deref(), Some("Playback"));
+        pbx.event("AGIExecStart", ALICE, "");
+        assert_eq!(name_of(&mut pbx), None);
+    }
+}
+
+#[test]
+fn a_cleared_hash_stays_empty() {
+    let mut pbx = Pbx::new(&[ALICE]);
+    pbx.set(ALICE, &[("__~HASH~a~key~", "1"), ("~HASH~ab~key~", "2")]);
+    pbx.step(ALICE, "ClearHash", "a");
+    pbx.step(ALICE, "Wait", "9");
+    let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
+    assert_eq!(pairs(&snapshot.variables), [("~HASH~ab~key~", "2")]);
+}

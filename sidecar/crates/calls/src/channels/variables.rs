@@ -86,6 +86,18 @@ impl Variables {
         }
     }
 
+    /// `ClearHash` raises no `VarSet`. The names are those of `func_strings.c`.
+    pub fn clear_hash(&mut self, hash: &str) {
+        let prefix = format!("~HASH~{hash}~");
+        let names = self.plain.iter().map(|(name, _)| name.clone());
+        for name in names
+            .filter(|it| bare(it).starts_with(&prefix))
+            .collect::<Vec<_>>()
+        {
+            assign(&mut self.plain, &mut self.size, &name, None);
+        }
+    }
+
     /// Whether the steps that run now are a subroutine of an application, which goes on afterwards.
     pub fn is_in_handler(&self) -> bool {
         self.frames.iter().any(|frame| frame.return_to.is_empty())
