@@ -107,8 +107,8 @@ struct AsteriskClient<'a> {
     channels: Channels,
     conferences: Conferences,
     originator: Originator,
-    /// The snapshot of the configuration that Asterisk reads, and the hash of its dialplan.
-    dialplan: Option<(PathBuf, Box<str>)>,
+    /// The snapshot of the configuration that Asterisk reads, and its dialplan.
+    dialplan: Option<(PathBuf, Arc<Dialplan>)>,
     has_recovered_calls: bool,
     /// CDRs that are not written yet.
     cdrs: Vec<Cdr>,
@@ -210,7 +210,7 @@ impl AsteriskClient<'_> {
             self.conferences.on_redial(application);
         }
         self.has_recovered_calls = true;
-        let (leg, dialplan) = (redial.leg.clone(), self.dialplan_hash());
+        let (leg, dialplan) = (redial.leg.clone(), self.dialplan());
         let placed =
             self.originator
                 .originate(ami, (&self.settings, &dialplan), &mut self.channels, redial);
@@ -228,17 +228,12 @@ impl AsteriskClient<'_> {
     }
 
     /// Empty if the files cannot be read. They are read once for each snapshot, whose two copies have one dialplan.
-    fn dialplan_hash(&mut self) -> Box<str> {
+    fn dialplan(&mut self) -> Arc<Dialplan> {
         let link = &self.configured.snapshot.config_dir;
         let mut snapshot = std::fs::read_link(link).unwrap_or_default();
         snapshot.pop();
         let known = self.dialplan.take().filter(|(path, _)| *path == snapshot);
-        let read = || {
-            (
-                snapshot,
-                Dialplan::read(link).map(|it| it.hash).unwrap_or_default(),
-            )
-        };
+        let read = || (snapshot, Arc::new(Dialplan::read(link).unwrap_or_default()));
         self.dialplan.insert(known.unwrap_or_else(read)).1.clone()
     }
 
@@ -291,8 +286,8 @@ impl AsteriskClient<'_> {
             }
         }
         if self.settings.recover && self.channels.has_changes() {
-            let hash = self.dialplan_hash();
-            self.channels.set_dialplan(&hash);
+            let dialplan = self.dialplan();
+            self.channels.set_dialplan(&dialplan.hash);
         }
         let updates = self.channels.take_updates();
         if !updates.is_empty() {
@@ -315,8 +310,8 @@ impl AsteriskClient<'_> {
         // Events may have been lost.
         self.conferences.invalidate();
         if self.settings.recover {
-            let hash = self.dialplan_hash();
-            self.channels.set_dialplan(&hash);
+            let dialplan = self.dialplan();
+            self.channels.set_dialplan(&dialplan.hash);
         }
         let rows = ami.action("CoreShowChannels", &[]).await?.entries;
         let bridges = list(ami, "BridgeList", &[]).await?;

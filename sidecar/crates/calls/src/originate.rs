@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use pbx_asterisk::ami_client::{Ami, AmiError};
+use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::redial::{Destination, Party, Redial, Unrecoverable};
 use pbx_call_state::snapshot::{QueueCall, Recording};
@@ -40,7 +41,7 @@ impl Originator {
     pub async fn originate(
         &mut self,
         ami: &Ami,
-        (settings, dialplan): (&CallsSpec, &str),
+        (settings, dialplan): (&CallsSpec, &Dialplan),
         channels: &mut Channels,
         mut redial: Redial,
     ) -> Result<Option<Unrecoverable>, AmiError> {
@@ -69,13 +70,13 @@ impl Originator {
                 _ => return Ok(Some(Unrecoverable::OutboundProxy)),
             }
             has_direct_media &= endpoint.has_direct_media;
-            *seed = channels.add_seed(seed_of(party, dialplan));
+            *seed = channels.add_seed(seed_of(party, &dialplan.hash));
             let queue_call = party.snapshot.as_ref().and_then(|it| it.queue_call.clone());
             agents.extend(queue_call.map(|call| (call, *seed)));
         }
         let circumstances = Circumstances {
             now: unix_time(),
-            dialplan,
+            dialplan: &dialplan.hash,
             fallback_context: settings.fallback_context.as_deref(),
             seeds,
             has_direct_media,
@@ -90,7 +91,7 @@ impl Originator {
             dialplan::install(ami, settings).await?;
             is_accepted(ami.action("Originate", &headers).await)?;
         }
-        for (call, seed) in agents {
+        for (call, seed) in agents.into_iter().filter(|_| !dialplan.has_new_matcher) {
             keep_agent_in_use(ami, &call, seed).await?;
         }
         Ok(None)

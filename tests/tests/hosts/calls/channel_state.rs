@@ -12,9 +12,7 @@ use rustix::process::Signal;
 use super::fixture::{Office, REPLICATION, TIMEOUT, press};
 
 /// `TEXT` is `a,"b" (c\ ${EPOCH} $[1+1];`.
-const DIALPLAN: &str = "[general]
-extenpatternmatchnew=yes
-[default]
+const DIALPLAN: &str = "[default]
 exten => 10,1,Set(TEXT=${URIDECODE(a%2C%22b%22%20%28c%5C%20%24%7BEPOCH%7D%20%24%5B1%2B1%5D%3B)})
  same => n,Set(__SHARED=both)
  same => n,Set(SHARED(ring)=group)

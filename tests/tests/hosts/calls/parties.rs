@@ -33,8 +33,9 @@ exten => T,1,Set(DB(seen/timeout)=ran)
 exten => s,1,Set(DB(seen/fallback)=${PBXHA_CONTEXT},${PBXHA_EXTEN},${PBXHA_PRIORITY},${PBXHA_APPLICATION},${PBXHA_ARGUMENTS},${TICKET})
  same => n,Wait(60)
 ";
-const FILES: [(&str, &str); 3] = [
+const FILES: [(&str, &str); 4] = [
     ("extensions.conf", DIALPLAN),
+    ("confbridge.conf", "[default_user]\ntype=user\nquiet=yes\n"),
     (
         "features.conf",
         "[general]\nfeaturedigittimeout=3000\n[featuremap]\natxfer=*2\n",

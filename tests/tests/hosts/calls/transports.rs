@@ -65,7 +65,12 @@ fn hosts_with(
         ..BareSettings::plain(name, 3)
     })
     .unwrap();
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    // A cold standby has the role before its Asterisk has started, and a phone sends no request twice over TCP.
+    wait_until("the active's Asterisk", WAIT_TIMEOUT, || {
+        Ok(hosts.report(active)?.ready)
+    })
+    .unwrap();
     hosts
 }
 

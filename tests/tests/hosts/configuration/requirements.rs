@@ -17,7 +17,7 @@ const FEW_MODULES: &str = "[modules]\nautoload = no\nload = codec_ulaw.so\nload 
 fn a_caller_in_an_application_is_recovered_with_few_modules_and_disabled_events() {
     let mut settings = vip_settings("supplied");
     settings.calls.recover = true;
-    let manager = "[general]\ndisabledevents = Newexten,VarSet\n";
+    let manager = "[general]\ndisabledevents = Newexten,VarSet,Newstate\n";
     for (name, text) in [("modules.conf", FEW_MODULES), ("manager.conf", manager)] {
         settings.files.push((name.into(), text.into()));
     }
@@ -25,7 +25,7 @@ fn a_caller_in_an_application_is_recovered_with_few_modules_and_disabled_events(
     let active = hosts.wait_healthy(TIMEOUT).unwrap();
     assert_eq!(hosts.report(active).unwrap().asterisk.missing, [""; 0]);
     let shown = hosts.console(active, "manager show settings").unwrap();
-    assert!(shown.contains(" VarSet"), "{shown}");
+    assert!(shown.contains(" Newstate"), "{shown}");
 
     let caller = hosts.host(hosts.count());
     let mut call = Call::begin_with_audio(&caller.path(), caller.address, PBX, "100").unwrap();

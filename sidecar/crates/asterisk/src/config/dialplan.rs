@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;
+use super::parser::is_true;
 use super::snapshot::hex;
 use super::sources::{self, Files};
 use super::tree::{OnUnresolved, Tree};
@@ -15,10 +16,12 @@ const EXTENSIONS: &str = "extensions.conf";
 const OTHER_LANGUAGES: [&str; 2] = ["extensions.ael", "extensions.lua"];
 
 /// What is known of a dialplan from its files.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Dialplan {
     /// Over extensions.conf with its includes and without comments, and over extensions.ael and extensions.lua.
     pub hash: Box<str>,
+    /// `extenpatternmatchnew`, which does not prefer an extension for one caller ID to the one for everybody.
+    pub has_new_matcher: bool,
     /// `None` if there may be others than those of extensions.conf.
     contexts: Option<BTreeSet<String>>,
 }
@@ -51,9 +54,16 @@ impl Dialplan {
             hasher.update(text);
             has_others = true;
         }
+        let general = sections
+            .iter()
+            .filter(|it| it.name.eq_ignore_ascii_case("general"));
+        let has_new_matcher = general.flat_map(|it| &it.variables).any(|(name, value)| {
+            name.eq_ignore_ascii_case("extenpatternmatchnew") && is_true(value)
+        });
         let names = sections.into_iter().map(|section| section.name);
         Ok(Self {
             hash: hex(&hasher.finalize()[..6]).into(),
+            has_new_matcher,
             contexts: (!has_others).then(|| names.collect()),
         })
     }
@@ -77,5 +87,7 @@ mod tests {
         assert_eq!(first.hash, dialplan("[in] ; x\nexten=>s,1,Wait(1)\n").hash);
         assert_ne!(first.hash, dialplan("[in]\nexten => s,1,Wait(2)\n").hash);
         assert!(first.lacks("out") && !first.lacks("in"));
+        let new_matcher = dialplan("[general]\nextenpatternmatchnew=yes\n");
+        assert!(new_matcher.has_new_matcher && !first.has_new_matcher);
     }
 }

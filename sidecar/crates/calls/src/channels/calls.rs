@@ -124,7 +124,13 @@ impl Channels {
         add_groups(&mut snapshot, side.iter().copied());
         let calls = || side.iter().filter_map(|it| it.state.queue_call.as_ref());
         let waiting = calls().find(|call| call.agent.is_none());
-        snapshot.queue_call = waiting.cloned().or_else(|| calls().find_map(with_agent));
+        // Either party of an answered one may have sent the other into an application.
+        let mut own_side = self.side_of(phone).into_iter();
+        let own = own_side.find_map(|it| it.state.queue_call.as_ref());
+        snapshot.queue_call = waiting
+            .or(own)
+            .cloned()
+            .or_else(|| calls().find_map(with_agent));
         let mut application = None;
         if end.is_some() {
             application = dialplan.application();

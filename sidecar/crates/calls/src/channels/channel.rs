@@ -81,6 +81,8 @@ pub struct Channel {
     announced: DialplanStep,
     /// That event had the application of the step before it.
     is_redirected: bool,
+    /// It has also overtaken the `BridgeLeave` of that step.
+    is_leaving_bridge: bool,
     /// The Unix times at which `state.step` began, and at which the channel entered its bridge.
     step_at: Duration,
     bridged_at: Duration,
@@ -152,6 +154,7 @@ impl Channel {
                 && !steps::is_instant(&steps::unwrapped(step.clone()))
                 && (has_talked || !is_dialled);
             if self.is_redirected {
+                self.is_leaving_bridge = self.bridge.is_some();
                 (step.application, step.data) = (UNKNOWN.into(), Box::default());
                 self.on_step(now, Some(step));
                 return Some(());
@@ -251,8 +254,8 @@ impl Channel {
     }
 
     pub fn on_bridge_leave(&mut self, bridge: Box<str>) {
-        // The event of a transfer's target may come first.
-        (self.previous_bridge, self.has_left_bridge) = (Some(bridge), !self.awaits_step());
+        let is_transferred = std::mem::take(&mut self.is_leaving_bridge);
+        (self.previous_bridge, self.has_left_bridge) = (Some(bridge), !is_transferred);
         self.parking = None;
     }
 

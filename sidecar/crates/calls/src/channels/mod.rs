@@ -552,7 +552,7 @@ impl Channels {
         let channel = self.by_name.get_mut(name)?;
         let call = channel.state.queue_call.take_if(|call| call.is_recovered)?;
         self.effects.push(Effect::QueueLog(
-            call.end(now.as_secs(), !channel.has_hung_up),
+            call.end(now.as_secs(), channel.has_hung_up != call.is_with_agent),
         ));
         Some(())
     }

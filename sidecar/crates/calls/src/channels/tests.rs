@@ -268,10 +268,11 @@ fn the_first_step_after_a_transfer_is_asked_for() {
         let mut pbx = Pbx::new(&[ALICE]);
         pbx.step(ALICE, old, data);
         pbx.bridge("BridgeEnter", "a", &[ALICE]);
-        pbx.bridge("BridgeLeave", "a", &[ALICE]);
         pbx.steps.insert(ALICE.into(), (6, String::new()));
         pbx.step(ALICE, old, data);
         pbx.steps.insert(ALICE.into(), (7, "Playback".into()));
+        pbx.updates();
+        pbx.bridge("BridgeLeave", "a", &[ALICE]);
         assert_eq!(name_of(&mut pbx).as_deref(), Some("Playback"));
         pbx.event("AGIExecStart", ALICE, "");
         assert_eq!(name_of(&mut pbx), None);
