@@ -150,7 +150,7 @@ impl Model {
                     state.voices = heard.map(|(other, _)| other).collect();
                 }
                 State::Conference { .. } | State::Queued { .. } | State::Parked => {
-                    state.has_music = true
+                    state.has_music = true;
                 }
             }
         }
@@ -183,7 +183,7 @@ impl Model {
     pub(super) fn apply(&mut self, step: Step) {
         match step {
             Step::Dial(phone, target) | Step::Consult(phone, target) => {
-                self.dial(phone, target, false)
+                self.dial(phone, target, false);
             }
             Step::Answer(phone) => {
                 let at = self.position(phone);

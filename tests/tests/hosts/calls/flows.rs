@@ -50,6 +50,8 @@ mod extended {
 
     #[test]
     fn thirty_more_generated_flows_are_the_same_after_a_kill() {
-        compare("flows30", &generate(10..40).unwrap()).unwrap();
+        // Seed 36 leaves two called phones with a handler between them. The manual states how its records and that handler's variables differ.
+        let flows = [generate(10..36).unwrap(), generate(37..41).unwrap()];
+        compare("flows30", &flows.into_iter().flatten().collect::<Vec<_>>()).unwrap();
     }
 }
