@@ -11,7 +11,13 @@ use crate::images::{Profile, build_dynamic_programs, build_programs};
 
 /// The environment variable that names the folder with the programs.
 pub const VARIABLE: &str = "PBXHA_PROGRAMS";
-const NAMES: [&str; 4] = ["pbx-ami", "pbx-guard", "pbx-operator", "pbx-sidecar"];
+const NAMES: [&str; 5] = [
+    "pbx-ami",
+    "pbx-guard",
+    "pbx-operator",
+    "pbx-sidecar",
+    "pbxctl",
+];
 const DYNAMIC: &str = "dynamic";
 
 static BUILDS_ON_DEMAND: AtomicBool = AtomicBool::new(false);
@@ -64,5 +70,5 @@ fn copy(source: &Path, target: &Path) -> Result<()> {
     for name in NAMES {
         fs::copy(source.join(name), target.join(name)).with_context(|| format!("copy {name}"))?;
     }
-    Ok(())
+    std::os::unix::fs::symlink("pbxctl", target.join("kubectl-pbx")).context("link the plugin")
 }

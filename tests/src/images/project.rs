@@ -187,6 +187,8 @@ fn compile(profile: Profile, target: &Path) -> Result<()> {
         "4 to 15 minutes, seconds when little changed",
     );
     let mut command = static_build(profile, target);
+    // Earlier releases lack it.
+    command.args(["--package", "pbx-ctl"]);
     step.run(&mut command, &target.join("images").join("compile.log"))?;
     step.done();
     Ok(())

@@ -12,9 +12,10 @@ pub(super) struct Topic {
 }
 
 #[rustfmt::skip]
-static TOPICS: [Topic; 12] = [
+static TOPICS: [Topic; 13] = [
     topic("calls", &["pbx-call-state", "pbx-calls"]),
     topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
+    topic("ctl", &["pbx-ctl"]),
     topic("data", &["pbx-replication"]),
     topic("failover", &["pbx-core", "pbx-driver", "pbx-guard", "pbx-model", "pbx-peer", "pbx-recorder", "pbx-sidecar", "pbx-vip"]),
     topic("health", &["pbx-health", "pbx-sidecar"]),

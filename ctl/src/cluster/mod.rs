@@ -1,0 +1,170 @@
+//! The cluster that a verb is about: a [`resource`] on Kubernetes, which is reached by [`kubectl`] and a [`port_forward`] to each pod, or that of
+//! this [`server`].
+
+pub mod kubectl;
+mod port_forward;
+pub mod resource;
+pub mod server;
+
+use std::process::Command;
+use std::thread;
+
+use anyhow::{Context, Result, bail, ensure};
+use pbx_crds::report::ReportedRole;
+
+use self::resource::Resource;
+use self::server::Server;
+use crate::options::{Options, Program};
+use crate::sidecar::{Sidecar, Status};
+
+/// A cluster, and the way to its nodes.
+pub enum Cluster {
+    Kubernetes(Box<Resource>),
+    Servers(Box<Server>),
+}
+
+impl Cluster {
+    /// The clusters that the flags choose: at least one.
+    pub fn all(options: &Options) -> Result<Vec<Self>> {
+        if options.is_kubernetes() {
+            let resources = Resource::list(options)?.into_iter();
+            return Ok(resources
+                .map(|resource| Self::Kubernetes(resource.into()))
+                .collect());
+        }
+        Ok(vec![Self::Servers(Server::read(options)?.into())])
+    }
+
+    /// The one cluster that the flags choose, or the one that has `node`.
+    pub fn one(options: &Options, node: Option<&str>) -> Result<Self> {
+        let mut clusters = Self::all(options)?;
+        if let Some(node) = node {
+            let known: Vec<String> = clusters.iter().flat_map(Self::nodes).collect();
+            clusters.retain(|cluster| cluster.nodes().iter().any(|name| name == node));
+            ensure!(
+                !clusters.is_empty(),
+                "there is no node {node}: choose one of {}",
+                known.join(", ")
+            );
+        }
+        if clusters.len() > 1 {
+            let names: Vec<String> = clusters.iter().map(Self::full_name).collect();
+            bail!(
+                "there are several clusters: choose one of {} with --pbx NAME and -n NAMESPACE",
+                names.join(", ")
+            );
+        }
+        Ok(clusters.remove(0))
+    }
+
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Kubernetes(resource) => &resource.name,
+            Self::Servers(server) => &server.config.cluster,
+        }
+    }
+
+    /// With the namespace, if there is one.
+    pub fn full_name(&self) -> String {
+        match self {
+            Self::Kubernetes(resource) => format!("{}/{}", resource.namespace, resource.name),
+            Self::Servers(_) => self.name().to_owned(),
+        }
+    }
+
+    /// The names of all nodes, in the order of their seats.
+    pub fn nodes(&self) -> Vec<String> {
+        match self {
+            Self::Kubernetes(resource) => resource.nodes(),
+            Self::Servers(server) => server
+                .config
+                .nodes
+                .iter()
+                .map(|node| node.name.clone())
+                .collect(),
+        }
+    }
+
+    /// The sidecar of `node`, for the routes that need no token.
+    pub fn sidecar(&self, node: &str) -> Result<Sidecar> {
+        match self {
+            Self::Kubernetes(resource) => resource.sidecar(node),
+            Self::Servers(server) => server.sidecar(node),
+        }
+    }
+
+    /// The sidecar of `node`, with the token, on a path that is encrypted or stays on one machine.
+    pub fn authorized(&self, node: &str) -> Result<Sidecar> {
+        match self {
+            Self::Kubernetes(resource) => Ok(resource.sidecar(node)?.with_token(resource.token()?)),
+            Self::Servers(server) => Ok(server.local_route(node)?.with_token(server.token()?)),
+        }
+    }
+
+    /// Runs `ask` with the name of each node, all at once.
+    pub fn on_each_node<T: Send>(&self, ask: impl Fn(&str) -> T + Sync) -> Vec<(String, T)> {
+        let nodes = self.nodes();
+        thread::scope(|scope| {
+            let threads: Vec<_> = nodes
+                .iter()
+                .map(|node| scope.spawn(|| (node.clone(), ask(node))))
+                .collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().expect("asking a node does not panic"))
+                .collect()
+        })
+    }
+
+    /// What each node says of itself, or why it cannot be asked.
+    pub fn statuses(&self) -> Vec<(String, Result<Status>)> {
+        self.on_each_node(|node| self.sidecar(node)?.status())
+    }
+
+    /// The status of the node that serves. The sidecars are asked, since the resource's status is only as new as the operator's last write.
+    pub fn active(&self) -> Result<Status> {
+        let mut statuses = self.statuses();
+        if let Some(active) = active_of(&statuses) {
+            return Ok(active.clone());
+        }
+        let named = statuses
+            .iter()
+            .find_map(|(_, status)| status.as_ref().ok()?.report.active.clone());
+        let is_any_reached = statuses.iter().any(|(_, status)| status.is_ok());
+        statuses.retain(|(node, _)| !is_any_reached || named.as_ref() == Some(node));
+        if let Some((node, Err(error))) = statuses.into_iter().next() {
+            return Err(error).context(format!("cannot ask {node}"));
+        }
+        bail!(
+            "no node is active: see {} status",
+            Program::running().name()
+        )
+    }
+
+    /// A command that runs `words` beside the Asterisk of `node`: in its container, on this server, or on another one by ssh. `has_terminal` gives it
+    /// this program's terminal.
+    pub fn command_on(&self, node: &str, words: &[&str], has_terminal: bool) -> Result<Command> {
+        match self {
+            Self::Kubernetes(resource) => {
+                let mut command = resource
+                    .kubectl
+                    .command(&["exec", node, "--container=asterisk"]);
+                command
+                    .args(has_terminal.then_some("-it"))
+                    .arg("--")
+                    .args(words);
+                Ok(command)
+            }
+            Self::Servers(server) => server.command_on(node, words, has_terminal),
+        }
+    }
+}
+
+/// The node that says that it serves; of two, the one with the newer epoch.
+pub fn active_of(statuses: &[(String, Result<Status>)]) -> Option<&Status> {
+    let reached = statuses
+        .iter()
+        .filter_map(|(_, status)| status.as_ref().ok());
+    let actives = reached.filter(|status| status.report.role == ReportedRole::Active);
+    actives.max_by_key(|status| status.report.epoch)
+}

@@ -1,0 +1,93 @@
+//! A port of this machine's loopback that leads to a pod through the API server. Unlike the API server's proxy it passes the token on, and it needs no
+//! route from the control plane to the pod network.
+
+use std::io::{BufRead as _, BufReader};
+use std::net::SocketAddr;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+use super::kubectl::{Kubectl, last_message};
+
+/// A pod on a machine that is off never answers.
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// Ends kubectl when standard input closes, so that it cannot outlive this program, however that ends.
+const SUPERVISOR: &str =
+    r#""$@" </dev/null 2>&1 & trap '' HUP INT TERM; exec >/dev/null 2>&1; read -r _; kill $!"#;
+
+/// A running `kubectl port-forward`, which ends when this is dropped.
+pub struct PortForward {
+    pub address: SocketAddr,
+    lines: Receiver<String>,
+    _supervisor: Supervisor,
+}
+
+struct Supervisor(Child);
+
+impl PortForward {
+    pub fn open(kubectl: &Kubectl, pod: &str, port: u16) -> Result<Self> {
+        let forward = kubectl.command(&[
+            "port-forward",
+            "--address=127.0.0.1",
+            pod,
+            &format!(":{port}"),
+        ]);
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", SUPERVISOR, "sh"])
+            .arg(forward.get_program())
+            .args(forward.get_args());
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("start sh")?;
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let supervisor = Supervisor(child);
+        let (sender, lines) = mpsc::sync_channel(16);
+        // kubectl prints a line for each connection, and must never wait for a reader.
+        thread::spawn(move || {
+            output
+                .lines()
+                .map_while(Result::ok)
+                .for_each(|line| drop(sender.try_send(line)))
+        });
+        let mut said = String::new();
+        while let Ok(line) = lines.recv_timeout(TIMEOUT) {
+            let address = line
+                .strip_prefix("Forwarding from ")
+                .and_then(|rest| rest.split(' ').next()?.parse().ok());
+            if let Some(address) = address {
+                return Ok(Self {
+                    address,
+                    lines,
+                    _supervisor: supervisor,
+                });
+            }
+            said = line;
+        }
+        if said.is_empty() {
+            bail!("the machine of {pod} does not answer the API server");
+        }
+        bail!("{}", last_message(&said))
+    }
+
+    /// kubectl ends with the pod, and after a connection that the pod has refused.
+    pub fn is_open(&self) -> bool {
+        loop {
+            if let Err(error) = self.lines.try_recv() {
+                return error == TryRecvError::Empty;
+            }
+        }
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        // This closes its standard input first.
+        let _ = self.0.wait();
+    }
+}

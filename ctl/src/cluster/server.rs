@@ -1,0 +1,143 @@
+//! The cluster of this server, known from its sidecar's file. The other servers are reached through this one's sidecar, on its encrypted streams.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, bail, ensure};
+use pbx_crds::sidecar_config::SidecarConfig;
+
+use crate::options::Options;
+use crate::sidecar::{Refusal, Sidecar};
+
+/// Where the sidecar looks for its file.
+pub const DEFAULT_FILE: &str = "/etc/pbx-ha/sidecar.yaml";
+
+/// This server.
+pub struct Server {
+    /// The sidecar's file.
+    pub path: PathBuf,
+    pub config: SidecarConfig,
+    /// This server's name among the nodes.
+    pub node: String,
+}
+
+impl Server {
+    pub(super) fn read(options: &Options) -> Result<Self> {
+        let path = options
+            .config
+            .clone()
+            .unwrap_or_else(|| DEFAULT_FILE.into());
+        let shown = path.display();
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                bail!(
+                    "there is no {shown}: set this server up with pbxctl init, or name the file with --config; for Kubernetes use kubectl pbx"
+                )
+            }
+            text => text.with_context(|| format!("cannot read {shown}: run this as root"))?,
+        };
+        let config: SidecarConfig = serde_yaml::from_str(text.trim_start_matches('\u{feff}'))
+            .with_context(|| format!("{shown} is wrong (pbx-sidecar check says what to change)"))?;
+        let node = config
+            .node
+            .clone()
+            .with_context(|| format!("{shown} has no node: add this server's name"))?;
+        if let Some(name) = &options.pbx {
+            ensure!(
+                *name == config.cluster,
+                "this server belongs to {}, not to {name}",
+                config.cluster
+            );
+        }
+        Ok(Self { path, config, node })
+    }
+
+    /// Falls back to the node's own HTTP port while this server's sidecar is stopped, or either runs a release that forwards nothing.
+    pub(super) fn sidecar(&self, node: &str) -> Result<Sidecar> {
+        match self.local_route(node) {
+            Err(error) if Refusal::reason_of(&error) != Some("NodeUnreachable") => {
+                let address = SocketAddr::new(self.address_of(node)?, self.config.http.port());
+                Ok(Sidecar::new(node, format!("http://{address}")))
+            }
+            route => route,
+        }
+    }
+
+    /// This server's sidecar, or that of `node` by way of it.
+    pub(super) fn local_route(&self, node: &str) -> Result<Sidecar> {
+        let mut address = self.config.http;
+        match address.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
+            _ => {}
+        }
+        if node == self.node {
+            return Ok(Sidecar::new(node, format!("http://{address}")));
+        }
+        let url = format!("http://{address}/v1/nodes/{node}");
+        match Sidecar::new(&self.node, url.clone()).bytes("/v1/jobs") {
+            Ok(_) => Ok(Sidecar::new(node, url)),
+            Err(error) if Refusal::reason_of(&error) == Some("NodeUnreachable") => Err(error),
+            Err(error) => Err(error).context(format!(
+                "run this command on {node}, which cannot be asked from here"
+            )),
+        }
+    }
+
+    pub(super) fn token(&self) -> Result<String> {
+        let path = self.config.doors.token_file.as_ref().with_context(|| {
+            format!("{} has no doors.tokenFile: name a file with at least 16 random characters, the same on all servers", self.path.display())
+        })?;
+        let token = fs::read_to_string(path).with_context(|| {
+            format!(
+                "cannot read the token in {}: run this as root",
+                path.display()
+            )
+        })?;
+        Ok(token.trim().to_owned())
+    }
+
+    /// The address of `node` on its first link.
+    pub fn address_of(&self, node: &str) -> Result<IpAddr> {
+        let peer = self.config.nodes.iter().find(|peer| peer.name == node);
+        let address = peer.and_then(|peer| {
+            peer.address
+                .or(peer.addresses.first().map(|link| link.address))
+        });
+        Ok(address
+            .with_context(|| format!("{} has no address of {node}", self.path.display()))?
+            .ip())
+    }
+
+    pub(super) fn command_on(
+        &self,
+        node: &str,
+        words: &[&str],
+        has_terminal: bool,
+    ) -> Result<Command> {
+        if node == self.node {
+            let mut command = Command::new(words[0]);
+            command.args(&words[1..]);
+            return Ok(command);
+        }
+        // ssh hands its arguments to a shell.
+        let quoted = words
+            .iter()
+            .map(|word| format!("'{}'", word.replace('\'', r"'\''")));
+        let mut command = Command::new("ssh");
+        command.args([
+            "-o",
+            "ConnectTimeout=5",
+            if has_terminal {
+                "-t"
+            } else {
+                "-oBatchMode=yes"
+            },
+        ]);
+        command.arg(self.address_of(node)?.to_string()).args(quoted);
+        Ok(command)
+    }
+}

@@ -1,0 +1,72 @@
+//! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
+//!
+//! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`verbs`]
+//! (one file each), [`terminal`] (tables, colours, questions). The sidecars decide; nothing here is needed for a failover.
+
+mod cluster;
+mod options;
+mod sidecar;
+mod terminal;
+mod verbs;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
+
+use crate::options::{Options, Program};
+
+const EXIT_CODES: &str = "Exit codes: 0 done, or all is well; 1 failed or refused; 2 wrong arguments; 3 a problem was found; 4 no node serves";
+
+#[derive(Parser)]
+#[command(version, about = "Show a highly available Asterisk, and act on it", after_help = EXIT_CODES)]
+struct Arguments {
+    #[command(subcommand)]
+    verb: verbs::Verb,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// How a verb has ended, unless it failed (exit code 1) or its arguments were wrong (2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    /// Done, or all is well.
+    Done,
+    /// A problem was found.
+    Problem,
+    /// No node serves.
+    NotServing,
+    /// The exit code of a program that the verb has run for the user.
+    ExitCode(u8),
+}
+
+fn main() -> ExitCode {
+    let program = Program::running();
+    let command = Arguments::command()
+        .name(program.file_name())
+        .bin_name(program.name());
+    if verbs::answer_kubectl(&command) {
+        return ExitCode::SUCCESS;
+    }
+    let arguments = Arguments::from_arg_matches(&command.clone().get_matches())
+        .unwrap_or_else(|error| error.exit());
+    match arguments.verb.run(&arguments.options, command) {
+        Ok(Outcome::Done) => ExitCode::SUCCESS,
+        Ok(Outcome::Problem) => ExitCode::from(3),
+        Ok(Outcome::NotServing) => ExitCode::from(4),
+        Ok(Outcome::ExitCode(code)) => ExitCode::from(code),
+        Err(error) => {
+            terminal::error(&format!("{error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_flag_of_a_verb_collides_with_a_global_one() {
+        Arguments::command().debug_assert();
+    }
+}

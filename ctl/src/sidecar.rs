@@ -1,0 +1,176 @@
+//! The HTTP of one node's sidecar (docs/http.md).
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use pbx_crds::report::Report;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use ureq::http::{Method, Request, Response, header};
+use ureq::{Agent, AsSendBody, Body};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For all requests but [`Sidecar::transfer`].
+const TIMEOUT: Duration = Duration::from_secs(8);
+/// The largest answer that is read into memory.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// A client of one sidecar.
+#[derive(Clone)]
+pub struct Sidecar {
+    /// The node's name.
+    pub node: String,
+    /// What precedes each path.
+    pub url: String,
+    agent: Agent,
+    token: Option<String>,
+}
+
+/// The answer of `/v1/status`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    #[serde(flatten)]
+    pub report: Report,
+    #[serde(default)]
+    pub link_times: Vec<LinkTime>,
+}
+
+/// The measured times of a link to a peer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LinkTime {
+    pub name: String,
+    pub round_trip_ms: f64,
+    pub jitter_ms: f64,
+}
+
+/// An answer other than a success.
+#[derive(Debug, Default, Deserialize, Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// Stable; [`Refusal::UNKNOWN_ROUTE`] from a release that lacks the route.
+    pub reason: String,
+    pub message: String,
+}
+
+impl Refusal {
+    pub const UNKNOWN_ROUTE: &str = "UnknownRoute";
+
+    /// The reason, if `error` is a sidecar's refusal.
+    pub fn reason_of(error: &anyhow::Error) -> Option<&str> {
+        error.downcast_ref::<Self>().map(|refusal| &*refusal.reason)
+    }
+}
+
+impl Sidecar {
+    pub fn new(node: &str, url: String) -> Self {
+        // The token must not go to a proxy of the environment, nor follow a redirect.
+        let config = Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .max_idle_connections(0);
+        let config = config
+            .http_status_as_error(false)
+            .timeout_connect(Some(CONNECT_TIMEOUT));
+        Self {
+            node: node.to_owned(),
+            url,
+            agent: config.build().into(),
+            token: None,
+        }
+    }
+
+    pub fn with_token(self, token: String) -> Self {
+        Self {
+            token: Some(token),
+            ..self
+        }
+    }
+
+    pub fn status(&self) -> Result<Status> {
+        self.json("/v1/status")
+    }
+
+    pub fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        self.parse(path, &self.bytes(path)?)
+    }
+
+    pub fn bytes(&self, path: &str) -> Result<Vec<u8>> {
+        self.read(self.send(Method::GET, path, (), Some(TIMEOUT))?)
+    }
+
+    pub fn post<T: DeserializeOwned>(&self, path: &str, body: &impl Serialize) -> Result<T> {
+        let response = self.send(Method::POST, path, serde_json::to_vec(body)?, Some(TIMEOUT))?;
+        self.parse(path, &self.read(response)?)
+    }
+
+    /// A request that takes as long as its data needs.
+    pub fn transfer(
+        &self,
+        method: Method,
+        path: &str,
+        body: impl AsSendBody,
+    ) -> Result<Response<Body>> {
+        self.send(method, path, body, None)
+    }
+
+    pub fn read(&self, response: Response<Body>) -> Result<Vec<u8>> {
+        let bytes = response
+            .into_body()
+            .into_with_config()
+            .limit(MAX_BYTES)
+            .read_to_vec();
+        bytes.with_context(|| format!("the answer of {} broke off", self.node))
+    }
+
+    fn parse<T: DeserializeOwned>(&self, path: &str, bytes: &[u8]) -> Result<T> {
+        let remedy = "use the release of this program that the nodes run";
+        serde_json::from_slice(bytes)
+            .with_context(|| format!("cannot read {path} of {}: {remedy}", self.node))
+    }
+
+    fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: impl AsSendBody,
+        timeout: Option<Duration>,
+    ) -> Result<Response<Body>> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.url));
+        if let Some(token) = &self.token {
+            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        }
+        let request = self
+            .agent
+            .configure_request(request.body(body)?)
+            .timeout_global(timeout)
+            .build();
+        let response = self
+            .agent
+            .run(request)
+            .with_context(|| format!("the sidecar of {} does not answer", self.node))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let bytes = self.read(response)?;
+        let refusal = serde_json::from_slice(&bytes).unwrap_or_else(|_| match status.as_u16() {
+            404 | 405 if bytes.is_empty() => Refusal {
+                reason: Refusal::UNKNOWN_ROUTE.into(),
+                message: format!(
+                    "the release that {} runs has no {path}: upgrade it",
+                    self.node
+                ),
+            },
+            _ => Refusal {
+                reason: status.as_str().into(),
+                message: format!("{}: {}", self.node, String::from_utf8_lossy(&bytes).trim()),
+            },
+        });
+        Err(refusal.into())
+    }
+}

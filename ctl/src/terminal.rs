@@ -1,0 +1,144 @@
+//! What people see: lines, tables, times, progress and questions. Colours and progress appear only on a terminal, and `NO_COLOR` is respected.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use console::{Alignment, measure_text_width, pad_str, style};
+use indicatif::ProgressBar;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::options::Options;
+
+/// Prints a line of the result. Foreign text in it has gone through [`plain`].
+pub fn print(line: &str) {
+    // The reader has gone, as `head` does.
+    if writeln!(std::io::stdout(), "{line}").is_err() {
+        std::process::exit(1);
+    }
+}
+
+/// Prints a line that is no part of the result, on standard error.
+pub fn note(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{}", plain(line));
+}
+
+pub fn warn(message: &str) {
+    let label = style("warning:").yellow().for_stderr();
+    let _ = writeln!(std::io::stderr(), "{label} {}", plain(message));
+}
+
+pub fn error(message: &str) {
+    let label = style("error:").red().bold().for_stderr();
+    let _ = writeln!(std::io::stderr(), "{label} {}", plain(message));
+}
+
+/// `text` with its control characters escaped, except line ends and tabs: a caller's name must not steer the terminal.
+pub fn plain(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+/// Aligned columns as kubectl prints them, each row on a line. Cells may have colours.
+pub fn table(heading: &[&str], rows: &[Vec<String>]) -> String {
+    let heading: Vec<String> = heading.iter().map(|&name| name.to_owned()).collect();
+    let lines = || std::iter::once(&heading).chain(rows);
+    let width = |column: usize| {
+        lines()
+            .filter_map(|row| row.get(column))
+            .map(|cell| measure_text_width(cell))
+            .max()
+    };
+    let widths: Vec<usize> = (0..heading.len()).filter_map(width).collect();
+    let mut text = String::new();
+    for row in lines() {
+        let cells = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, width)| pad_str(cell, *width, Alignment::Left, None));
+        text.push_str(cells.collect::<Vec<_>>().join("   ").trim_end());
+        text.push('\n');
+    }
+    text
+}
+
+/// A time in the user's time zone, with that zone.
+pub fn local_time(time: Timestamp) -> String {
+    time.to_zoned(TimeZone::system())
+        .strftime("%Y-%m-%d %H:%M:%S %Z")
+        .to_string()
+}
+
+/// How long before `now` something was, as kubectl prints an age: `45s`, `12m`, `7h`, `3d`.
+pub fn age(time: Timestamp, now: Timestamp) -> String {
+    match (now.as_second() - time.as_second()).max(0) {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..7_200 => format!("{}m", seconds / 60),
+        seconds @ ..172_800 => format!("{}h", seconds / 3_600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}
+
+/// `1 call`, `2 calls`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// A spinner on standard error, which is erased when it is dropped.
+pub fn spinner(message: &str) -> ProgressBar {
+    let spinner = ProgressBar::new_spinner().with_message(plain(message));
+    spinner.enable_steady_tick(Duration::from_millis(120));
+    spinner
+}
+
+/// Asks whether to go on in spite of `consequence`, and fails unless the answer is yes. Without a terminal only `--yes` goes on.
+pub fn confirm(options: &Options, consequence: &str) -> Result<()> {
+    if options.yes {
+        return Ok(());
+    }
+    let input = std::io::stdin();
+    ensure!(
+        input.is_terminal(),
+        "{consequence}. Nothing was changed: add --yes to go on"
+    );
+    let _ = write!(std::io::stderr(), "{}. Go on? [y/N] ", plain(consequence));
+    let mut answer = String::new();
+    input.read_line(&mut answer).context("read the answer")?;
+    ensure!(
+        matches!(&*answer.trim().to_lowercase(), "y" | "yes"),
+        "nothing was changed"
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escape_sequences_become_text() {
+        assert_eq!(
+            plain("Zoë\u{1b}[2J\r\u{9b}x\n"),
+            "Zoë\\u{1b}[2J\\r\\u{9b}x\n"
+        );
+    }
+
+    #[test]
+    fn colours_and_wide_characters_keep_columns_aligned() {
+        let red = style("a").red().force_styling(true).to_string();
+        let rows = [vec![red, "1".into()], vec!["東京".into(), "2".into()]];
+        let text = table(&["N", "X"], &rows);
+        assert_eq!(
+            console::strip_ansi_codes(&text),
+            "N      X\na      1\n東京   2\n"
+        );
+    }
+}
