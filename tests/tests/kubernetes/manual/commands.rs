@@ -37,6 +37,8 @@ kubectl() {
 fn the_helm_commands_of_the_manual_work() {
     for line in commands_of("helm").unwrap() {
         let line = line
+            // `install::registry` installs from a real registry.
+            .replace("oci://REGISTRY/pbx-ha", "charts/pbx-ha")
             .replace("REGISTRY", "registry.example")
             .replace('…', "replicas=1");
         let mut command = Command::new(helm().unwrap());
@@ -83,7 +85,8 @@ fn the_kubectl_commands_of_the_manual_work() {
             + &line
                 .replace("NAMESPACE", NAMESPACE)
                 .replace("NODE", &node)
-                .replace("phones-0", "office-0");
+                .replace("phones-0", "office-0")
+                .replace("pbx/phones", "pbx/office");
         let mut shell = Command::new("bash");
         shell.args(["-c", &script]).current_dir(&folder);
         shell
