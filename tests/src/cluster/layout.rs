@@ -2,7 +2,7 @@
 //! with no real network.
 
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -16,6 +16,8 @@ pub(super) const BRIDGE: &str = "pbxha";
 pub const CONTROL_PLANE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// The API server's port on the control plane.
 pub(super) const API_PORT: u16 = 6443;
+/// The one address that the nodes pull images from, by plain HTTP. The cluster itself starts no registry there.
+pub const REGISTRY: SocketAddrV4 = SocketAddrV4::new(CONTROL_PLANE, 5000);
 /// The Service of the API inside the cluster.
 pub const API_SERVICE: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
 /// The port of the API Service.

@@ -3,7 +3,7 @@
 //! All state is in files below one folder, so any process can attach to a running cluster; what is
 //! started outlives its starter, and `down` leaves nothing behind.
 //!
-//! Deliberately absent: outside connectivity. No image is pulled, no external name is resolved, and the nodes
+//! Deliberately absent: outside connectivity. No image is pulled but from [`REGISTRY`], no external name is resolved, and the nodes
 //! reach only each other and the control plane.
 
 use std::fs;
@@ -30,7 +30,9 @@ pub mod pods;
 mod process;
 mod runtime_images;
 
-pub use layout::{API_SERVICE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, SERVICES};
+pub use layout::{
+    API_SERVICE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, REGISTRY, SERVICES,
+};
 pub(crate) use process::TICKS_PER_SECOND;
 pub use process::{Process, own_start, wait_until};
 

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::control_plane::{command, path};
 use super::layout::{
-    API_PORT, API_SERVICE_PORT, BRIDGE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS,
+    API_PORT, API_SERVICE_PORT, BRIDGE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, REGISTRY,
 };
 use super::pods::RunningPod;
 use super::process::{self, Process};
@@ -267,9 +267,15 @@ fn proxy(layout: &Layout, node: NodeId, kube: &Path) -> Vec<String> {
 
 fn write_settings(layout: &Layout, node: NodeId) -> Result<()> {
     let folder = layout.node(node);
-    fs::create_dir_all(folder.join("cni"))
-        .with_context(|| format!("create {}", folder.display()))?;
+    let registry = format!("registries/{REGISTRY}");
+    for below in ["cni", &registry] {
+        fs::create_dir_all(folder.join(below))
+            .with_context(|| format!("create {}", folder.display()))?;
+    }
+    let hosts = format!("{registry}/hosts.toml");
+    let plain_http = format!("server = \"http://{REGISTRY}\"\n[host.\"http://{REGISTRY}\"]\n");
     let files = [
+        (hosts.as_str(), plain_http),
         ("cni/10-pods.conflist", pod_network_settings(layout, node)),
         ("containerd.toml", containerd_settings(layout, node)),
         ("kubelet.json", kubelet_settings(layout, node)),
@@ -337,12 +343,15 @@ base_runtime_spec = "{defaults}"
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "{CNI_PLUGINS}"
 conf_dir = "{cni}"
+[plugins."io.containerd.grpc.v1.cri".registry]
+config_path = "{registries}"
 "#,
         root = folder.join("containerd").display(),
         state = layout.containerd_state(node).display(),
         socket = layout.containerd_socket(node).display(),
         defaults = folder.join(CONTAINER_DEFAULTS).display(),
         cni = folder.join("cni").display(),
+        registries = folder.join("registries").display(),
     )
 }
 
