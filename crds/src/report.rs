@@ -13,6 +13,7 @@ use crate::timing::Timings;
 /// The state of a node as its own sidecar sees it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Report {
     /// Name of the node.
     pub node: String,
@@ -67,6 +68,12 @@ pub struct Report {
     pub key_rotation: Option<KeyRotation>,
     /// Its pod was told to end.
     pub terminating: bool,
+    /// Maintenance: the role does not move. A sidecar of an earlier version does not tell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// The action `fence` keeps it out of service. A sidecar of an earlier version does not tell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fenced: bool,
     /// The node's problem, for an Event and a condition: a stable reason and a sentence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,

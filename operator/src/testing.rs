@@ -186,6 +186,8 @@ pub fn report(name: &str) -> NodeReport {
         data_problems: Vec::new(),
         timings: None,
         terminating: false,
+        paused: false,
+        fenced: false,
         problem: None,
         ledger,
     };

@@ -23,6 +23,7 @@ mod data;
 mod detour;
 mod endpoint_reconciler;
 mod endpoints;
+mod forecast;
 mod graceful_stop;
 mod health_monitor;
 mod hooks;
@@ -46,6 +47,7 @@ mod vip_events;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::switchover::ForecastRequest;
 use kube::Client;
 use pbx_asterisk::bind_addresses::BindAddresses;
 use pbx_asterisk::drain::ShutdownEvent;
@@ -54,7 +56,7 @@ use pbx_asterisk::sip_readiness::Inventory;
 use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{AsteriskProcess, BootedAsterisk, config_watch};
 use pbx_call_state::tracker::{CallLoss, HandoverForecast};
-use pbx_calls::HandoverNotice;
+use pbx_calls::{CountRequest, HandoverNotice};
 use pbx_core::{
     ApiAnswer, ApiCall, CallId, Command, Condition, Epoch, Input, LeaseView, Notice, Seat,
 };
@@ -199,6 +201,10 @@ pub struct Channels {
     pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
     pub handover_notices: mpsc::Sender<HandoverNotice>,
+    /// Asks for the calls by kind.
+    pub call_count_requests: mpsc::Sender<CountRequest>,
+    /// Clients ask what a switchover would do.
+    pub forecast_requests: mpsc::Receiver<ForecastRequest>,
     /// Fetches a peer's configuration through the peer streams.
     pub last_good: LastGood,
     /// Publishes the running Asterisk to the replication tasks.
@@ -395,6 +401,7 @@ impl Controller {
                 Some(done) = done.recv() => self.on_task_event(done),
                 event = vip_events::next_event(&mut self.vip) => self.on_vip_event(event),
                 request = self.jobs.next_request() => self.on_request(request),
+                Some(request) = self.channels.forecast_requests.recv() => self.on_forecast_request(request),
                 changed = self.channels.view.changed() => if changed.is_err() { return },
                 _ = replication.changed() => {}
                 _ = terminate.recv() => {

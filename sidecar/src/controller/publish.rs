@@ -127,6 +127,8 @@ impl Controller {
             refuses_calls: self.graceful_stop.refuses_calls(),
             can_win_election,
             is_terminating: self.shutdown.is_started(),
+            is_paused: self.live_settings.paused,
+            is_fenced: self.lockout.is_set(),
             asterisk: &asterisk,
             config_hash: self
                 .asterisk_config
@@ -184,6 +186,8 @@ pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
         refuses_calls: false,
         can_win_election: false,
         is_terminating: false,
+        is_paused: config.file.paused,
+        is_fenced: false,
         asterisk: &AsteriskStatus::default(),
         config_hash: None,
         problem: None,

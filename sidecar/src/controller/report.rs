@@ -40,6 +40,8 @@ pub struct ReportInputs<'a> {
     pub refuses_calls: bool,
     /// The pod is terminating.
     pub is_terminating: bool,
+    pub is_paused: bool,
+    pub is_fenced: bool,
     /// The status of Asterisk, apart from its state.
     pub asterisk: &'a AsteriskStatus,
     /// Hash of its configuration.
@@ -111,6 +113,8 @@ pub fn build_report(
             .awaited
             .map(|awaited| key_rotation(config, awaited)),
         terminating: inputs.is_terminating,
+        paused: inputs.is_paused,
+        fenced: inputs.is_fenced,
         problem: inputs.problem.cloned(),
         ledger: inputs.ledger.clone(),
     }

@@ -137,16 +137,19 @@ impl Controller {
             self.notify_hooks(HookEvent::Drill, Some(why), None);
             return Err(reason);
         }
-        let strategy = match (
+        let started = self.begin_switchover(None, Some(self.drill_strategy()), Cause::Drill, who);
+        started.map_err(|objection| objection.reason())
+    }
+
+    pub(super) fn drill_strategy(&self) -> SwitchoverStrategy {
+        match (
             self.live_settings.drills.strategy,
             self.live_settings.switchover.strategy,
         ) {
             (Some(drill_strategy), _) => drill_strategy,
             (None, SwitchoverStrategy::Move) => SwitchoverStrategy::Move,
             (None, _) => SwitchoverStrategy::WhenIdle,
-        };
-        let started = self.begin_switchover(None, Some(strategy), Cause::Drill, who);
-        started.map_err(|objection| objection.reason())
+        }
     }
 
     /// The active's pod is terminating: treats its calls by the switchover strategy, as far as the grace period allows.
@@ -519,7 +522,7 @@ impl Controller {
         blocker.unwrap_or_else(|error| Some(error.to_string()))
     }
 
-    fn drill_conditions(&self) -> DrillConditions {
+    pub(super) fn drill_conditions(&self) -> DrillConditions {
         let view = self.channels.view.borrow();
         let mut others = peer_seats(&self.config, &view);
         DrillConditions {
@@ -530,7 +533,7 @@ impl Controller {
         }
     }
 
-    fn seat_of(&self, name: &str) -> Result<Seat, SwitchoverError> {
+    pub(super) fn seat_of(&self, name: &str) -> Result<Seat, SwitchoverError> {
         let names = &self.config.names;
         let seat = names.iter().position(|known| known == name);
         let nodes = node_count(&self.config, &self.channels.view.borrow());

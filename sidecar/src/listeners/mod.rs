@@ -28,6 +28,7 @@ use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::metrics::Metrics;
 use crate::peer_streams::{PeerStreams, reports};
+use crate::switchover::ForecastRequest;
 
 /// Requests of clients that wait for an answer; more are refused.
 const REQUESTS: usize = 16;
@@ -43,6 +44,8 @@ pub struct ListenerInputs {
     pub recorder: RecorderHandle,
     /// Actions for this node's controller.
     pub controller: mpsc::Sender<Request>,
+    /// Asks the controller what a switchover would do.
+    pub forecasts: mpsc::Sender<ForecastRequest>,
     /// Jobs of this node, and those that it forwarded to peers.
     pub jobs: broadcast::Sender<Arc<Job>>,
     /// The next job's number.

@@ -1,6 +1,6 @@
 //! Opens each configured listener. One that fails to open is logged and does not stop the others.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use pbx_api::tls::Tls;
@@ -54,7 +54,13 @@ pub fn open(
     }
     let ami = ami_hub::open(inputs, api, routes);
     let token = generated_token(inputs).unwrap_or(token);
-    open_http(inputs, api, (token, stored_data), (sysadm, droonga, ami));
+    open_http(
+        inputs,
+        api,
+        (token, stored_data),
+        (sysadm, droonga, ami),
+        routes,
+    );
 }
 
 /// The token that the operator has put beside the heartbeat key, in a pod whose resource names no other. Only HTTP takes it: SysAdm's clients
@@ -194,6 +200,7 @@ fn open_http(
     api: &ApiContext,
     (token, (backups, call_records)): (Token, (Backups, CallRecords)),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
+    routes: &mut Routes,
 ) {
     let router = http::router(http::HttpInputs {
         report: inputs.report.clone(),
@@ -206,10 +213,17 @@ fn open_http(
         sysadm,
         droonga,
         ami,
+        forecasts: inputs.forecasts.clone(),
+        from_peers: routes.subscribe(Service::Http),
     });
     let file = &inputs.config.file;
     let listen = (Some(file.http), file.doors.http.tls_listen);
     serve_http(inputs, ["HTTP", "HTTPS"], listen, &router);
+    // Some routes are only for clients on this machine, which are known by their loopback address.
+    if !file.http.ip().is_unspecified() && !file.http.ip().is_loopback() {
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, file.http.port()));
+        serve_http(inputs, ["HTTP", "HTTPS"], (Some(loopback), None), &router);
+    }
 }
 
 fn open_webrtc(inputs: &ListenerInputs, interface: &WebrtcDoor) {

@@ -80,12 +80,16 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (asterisk, asterisk_rx) = watch::channel(None);
     let (losses, losses_rx) = watch::channel(None);
     let (handover_tx, handover_rx) = mpsc::channel(1);
+    let (count_tx, call_count_requests) = mpsc::channel(1);
+    let (forecasts, forecast_requests) = mpsc::channel(1);
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let channels = controller::Channels {
         replication: watch::Sender::default(),
         sync_requests: sync_tx,
         call_losses: losses_rx,
         handover_notices: handover_tx,
+        call_count_requests: count_tx,
+        forecast_requests,
         last_good: LastGood::new(in_use_tx, fetch_tx),
         to_core,
         from_core,
@@ -104,6 +108,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             metrics: metrics.clone(),
             recorder,
             controller: controller_tx,
+            forecasts,
             jobs: job_updates.clone(),
             next_job_id: next_job_id.clone(),
         },
@@ -120,6 +125,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         replication: channels.replication.clone(),
         losses,
         handover_notices: handover_rx,
+        call_count_requests,
     })?;
     let jobs = Jobs::new(requests, job_updates, next_job_id);
     pbx_guard::schedule::use_short_time_slices();

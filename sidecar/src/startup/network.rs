@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
 use pbx_call_state::tracker::CallLoss;
-use pbx_calls::HandoverNotice;
+use pbx_calls::{CountRequest, HandoverNotice};
 use pbx_peer::stream::{Service, StreamKey};
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
@@ -37,6 +37,8 @@ pub struct NetworkInputs {
     pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of planned moves, for the calls.
     pub handover_notices: mpsc::Receiver<HandoverNotice>,
+    /// Requests for the calls by kind.
+    pub call_count_requests: mpsc::Receiver<CountRequest>,
 }
 
 /// Starts the thread. A panic ends the process, and the guard starts it again within 50 ms.
@@ -99,6 +101,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.calls.clone(),
         losses: inputs.losses,
         handovers: inputs.handover_notices,
+        count_requests: inputs.call_count_requests,
     });
     streams.exchange_configurations(inputs.configurations);
     let peer_reports = streams.exchange_reports(report, inputs.to_core);

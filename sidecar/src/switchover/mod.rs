@@ -7,3 +7,21 @@ pub mod request;
 pub mod request_file;
 pub mod state_machine;
 pub mod status;
+
+use pbx_api::forecast::Forecast;
+use pbx_crds::switchover::SwitchoverStrategy;
+use tokio::sync::oneshot;
+
+/// A client asks what a switchover would do.
+pub struct ForecastRequest {
+    pub question: ForecastQuestion,
+    pub reply: oneshot::Sender<Forecast>,
+}
+
+/// The switchover that is asked about.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ForecastQuestion {
+    pub to: Option<String>,
+    pub strategy: Option<SwitchoverStrategy>,
+    pub is_drill: bool,
+}

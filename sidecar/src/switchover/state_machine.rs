@@ -221,6 +221,15 @@ impl Switchover {
         Ok(Some(self.sync(None)))
     }
 
+    /// Why [`Switchover::begin`] would refuse the move.
+    pub fn objection(
+        &self,
+        request: &SwitchoverRequest,
+        preconditions: &Preconditions,
+    ) -> Option<SwitchoverError> {
+        check_preconditions(request, preconditions, self.stage).err()
+    }
+
     /// Like [`Switchover::begin`], but replaces a move that waits for the end of calls.
     pub fn begin_instead_of_waiting(
         &mut self,

@@ -75,6 +75,8 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         data_problems: Vec::new(),
         timings: None,
         terminating: false,
+        paused: false,
+        fenced: false,
         problem: None,
         health: HealthStatus::default(),
         switchover: None,

@@ -6,6 +6,7 @@ mod context;
 mod dropped;
 #[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;
+pub mod forecast;
 pub mod job;
 pub mod tls;
 pub mod token;

@@ -45,7 +45,7 @@ use pbx_asterisk::config::HTTP_PORT;
 use pbx_call_state::cdr::Cdr;
 use pbx_call_state::leg_store::{Batch, MAX_LEGS};
 use pbx_call_state::snapshot::QueueLogEntry;
-use pbx_call_state::tracker::{CallLoss, HandoverForecast};
+use pbx_call_state::tracker::{CallLoss, CallsOfKind, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
 use pbx_crds::calls::CallsSpec;
 use pbx_peer::stream::{Dialer, Incoming};
@@ -81,6 +81,9 @@ pub struct HandoverNotice {
     pub reply: oneshot::Sender<HandoverForecast>,
 }
 
+/// Where to send the calls by kind.
+pub type CountRequest = oneshot::Sender<Vec<CallsOfKind>>;
+
 /// What call tracking follows, and where it reports.
 pub struct Inputs {
     /// This node's role.
@@ -109,6 +112,8 @@ pub struct Inputs {
     pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of switchovers.
     pub handovers: mpsc::Receiver<HandoverNotice>,
+    /// Requests for the calls by kind.
+    pub count_requests: mpsc::Receiver<CountRequest>,
 }
 
 enum Event {
@@ -249,6 +254,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 if changed.is_err() { return }
             }
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
+            Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.calls_by_kind())),
             () = call_task.capture.wait() => call_task.read_hep_packets(),
             () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
             () = call_task.sip_sender.wait() => call_task.sip_sender.read(now(), &mut call_task.tracker),

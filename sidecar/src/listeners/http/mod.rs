@@ -1,5 +1,6 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
+//! [`events`] (for browsers), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
+//! [`forward`] (requests for another node), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
 //! Nothing here can slow the core (I5): it sees `watch`es and atomics, and a slow reader misses intermediate states.
@@ -8,6 +9,8 @@ mod actions;
 mod backup;
 mod call_records;
 mod events;
+mod forecast;
+mod forward;
 mod memory_trim;
 mod server;
 mod status;
@@ -18,21 +21,23 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::DefaultBodyLimit;
-use axum::routing::{get, post};
+use axum::routing::{any, get, post};
 use pbx_api::ApiContext;
 use pbx_api::token::Token;
 use pbx_compat::droonga::Droonga;
 use pbx_compat::sysadm::Sysadm;
 use pbx_crds::names::REPORT_STREAM_PATH;
 use pbx_crds::report::Report;
+use pbx_peer::stream::Incoming;
 use pbx_recorder::writer::RecorderHandle;
 use pbx_replication::backup::Backups;
 use pbx_replication::call_records::CallRecords;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, watch};
 
 use self::events::JobList;
 pub use self::server::serve;
 use crate::metrics::Metrics;
+use crate::switchover::ForecastRequest;
 
 /// Report streams at a time: the operator's replicas and a few people.
 const MAX_STREAMS: usize = 32;
@@ -63,6 +68,10 @@ pub struct HttpInputs {
     pub droonga: Option<Droonga>,
     /// Transactions of the AMI hub, if it is open.
     pub ami: Option<Router>,
+    /// Asks the controller what a switchover would do.
+    pub forecasts: mpsc::Sender<ForecastRequest>,
+    /// Requests that peers forward.
+    pub from_peers: mpsc::Receiver<Incoming>,
 }
 
 #[derive(Clone)]
@@ -75,6 +84,7 @@ struct HttpState {
     backups: Backups,
     call_records: CallRecords,
     jobs: JobList,
+    forecasts: Arc<Mutex<mpsc::Sender<ForecastRequest>>>,
     streams: Arc<Semaphore>,
     event_clients: Arc<Semaphore>,
 }
@@ -92,6 +102,7 @@ pub fn router(inputs: HttpInputs) -> Router {
         backups: inputs.backups,
         call_records: inputs.call_records,
         jobs,
+        forecasts: Arc::new(Mutex::new(inputs.forecasts)),
         streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         event_clients: Arc::new(Semaphore::new(MAX_EVENT_CLIENTS)),
     };
@@ -109,6 +120,8 @@ pub fn router(inputs: HttpInputs) -> Router {
             "/v1/actions/{action}",
             post(actions::post_action).layer(DefaultBodyLimit::max(MAX_ACTION_BODY_BYTES)),
         )
+        .route("/v1/switchover", get(forecast::forecast))
+        .route("/v1/nodes/{node}/{*path}", any(forward::to_named_node))
         .route("/v1/backup", get(backup::save))
         .route("/v1/call-records/{*file}", get(call_records::read))
         .route("/v1/configurations", get(backup::configurations))
@@ -121,6 +134,11 @@ pub fn router(inputs: HttpInputs) -> Router {
         .route("/metrics", get(status::metrics_text))
         .route("/debug/flight", get(status::flight))
         .with_state(shared.clone());
+    tokio::spawn(forward::serve_peers(
+        inputs.from_peers,
+        shared.api.clone(),
+        router.clone(),
+    ));
     let router = match inputs.sysadm {
         Some(sysadm) => router.merge(websocket::router(
             sysadm,

@@ -31,7 +31,7 @@ const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause after a failed `accept`, such as when descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Whether a request came over TLS.
+/// Whether a request came over TLS, or on a peer's encrypted stream.
 #[derive(Clone, Copy, Debug)]
 pub struct OverTls(pub bool);
 
@@ -74,7 +74,7 @@ fn set_socket_options(socket: &TcpStream) -> std::io::Result<()> {
     socket.set_nodelay(true)
 }
 
-async fn serve_connection(
+pub(super) async fn serve_connection(
     socket: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     from: SocketAddr,
     router: Router,

@@ -14,7 +14,7 @@ use std::time::Duration;
 use pbx_core::BootTime;
 
 use self::plan::{Call, Kind};
-use crate::application::Application;
+use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::{PhoneSearch, Reachability};
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::Leg;
@@ -241,12 +241,27 @@ impl Recovery {
         }
     }
 
-    /// Calls that could be taken over.
-    pub fn recoverable(&self, store: &LegStore) -> usize {
-        let calls = self.group(store, store.names()).0.into_iter();
-        calls
-            .filter(|call| call.kind != Kind::ThirdParty && self.obstacle(store, call).is_none())
-            .count()
+    /// The number of calls that a successor could take over, by a description that follows "3 calls".
+    pub fn recoverable(&self, store: &LegStore) -> BTreeMap<&'static str, u32> {
+        let mut counts = BTreeMap::new();
+        for call in self.group(store, store.names()).0 {
+            let application = store
+                .get(&call.legs[0])
+                .and_then(|leg| leg.application.as_ref());
+            let kind = match (call.kind, application.map(|application| &*application.name)) {
+                (Kind::ThirdParty, _) => continue,
+                _ if self.obstacle(store, &call).is_some() => continue,
+                (Kind::Conversation { .. }, _) => "between two parties",
+                (Kind::Queued, _) => "waiting in a queue",
+                (Kind::Held, _) => "on hold for a consultation",
+                (Kind::Fallback, _) => "for the fallback context",
+                (Kind::Application, Some(CONFBRIDGE)) => "in a conference",
+                (Kind::Application, Some(PARK)) => "in a parking space",
+                (Kind::Application, _) => "in a menu, voicemail or another application",
+            };
+            *counts.entry(kind).or_default() += 1;
+        }
+        counts
     }
 
     fn obstacle(&self, store: &LegStore, call: &Call) -> Option<Unrecoverable> {

@@ -65,6 +65,17 @@ pub struct HandoverForecast {
     pub unrecoverable: u32,
 }
 
+/// The number of calls of one kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallsOfKind {
+    /// A description that follows "3 calls".
+    pub kind: &'static str,
+    /// How many.
+    pub count: u32,
+    /// Whether the next active could take them over.
+    pub is_recoverable: bool,
+}
+
 /// How a lost leg has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TeardownOutcome {
@@ -257,11 +268,36 @@ impl Tracker {
 
     /// How many current calls the next active could not take over.
     pub fn forecast(&self) -> HandoverForecast {
-        let (calls, recoverable) = (self.calls(), self.recovery.recoverable(&self.store));
+        let unrecoverable = self
+            .calls_by_kind()
+            .into_iter()
+            .filter(|calls| !calls.is_recoverable);
         HandoverForecast {
-            calls: calls as u32,
-            unrecoverable: calls.saturating_sub(recoverable) as u32,
+            calls: self.calls() as u32,
+            unrecoverable: unrecoverable.map(|calls| calls.count).sum(),
         }
+    }
+
+    /// The answered calls, by kind.
+    pub fn calls_by_kind(&self) -> Vec<CallsOfKind> {
+        let of_kind = |kind, count, is_recoverable| CallsOfKind {
+            kind,
+            count,
+            is_recoverable,
+        };
+        let recoverable = self.recovery.recoverable(&self.store).into_iter();
+        let mut all: Vec<_> = recoverable
+            .map(|(kind, count)| of_kind(kind, count, true))
+            .collect();
+        let others =
+            (self.calls() as u32).saturating_sub(all.iter().map(|calls| calls.count).sum());
+        let kind = if self.recovery.is_enabled() {
+            "that cannot be recovered, such as in AGI programs"
+        } else {
+            "in progress"
+        };
+        all.extend((others > 0).then(|| of_kind(kind, others, false)));
+        all
     }
 
     /// This node's PBX has exited; the next PBX to serve handles its legs.

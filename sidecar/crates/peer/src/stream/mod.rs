@@ -64,11 +64,13 @@ pub enum Service {
     Data,
     /// Items of the dialler's trash, which the active restores.
     Restore,
+    /// One HTTP request that the dialler forwards for a client.
+    Http,
 }
 
 impl Service {
     /// All services.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Report,
         Self::Action,
         Self::Heartbeat,
@@ -82,9 +84,10 @@ impl Service {
         Self::Files,
         Self::Data,
         Self::Restore,
+        Self::Http,
     ];
     /// No service has a higher byte.
-    pub(super) const HIGHEST: u8 = 13;
+    pub(super) const HIGHEST: u8 = 14;
 
     /// The byte that a stream begins with.
     pub fn byte(self) -> u8 {
@@ -102,6 +105,7 @@ impl Service {
             Self::Files => 11,
             Self::Data => 12,
             Self::Restore => 13,
+            Self::Http => 14,
         }
     }
 

@@ -1,0 +1,60 @@
+//! What a switchover would do: the answer of `GET /v1/switchover`.
+
+use pbx_crds::switchover::SwitchoverStrategy;
+use serde::{Deserialize, Serialize};
+
+/// What a switchover would do, if it were asked for now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Forecast {
+    /// The active.
+    pub from: String,
+    /// The node that would take over, if any could.
+    pub to: Option<String>,
+    /// The strategy that was asked for, or the configured one.
+    pub strategy: SwitchoverStrategy,
+    /// How long `Drain` and `WhenIdle` wait for the end of calls.
+    pub timeout_seconds: u64,
+    /// Why the switchover would be refused.
+    pub objection: Option<String>,
+    /// The active's calls.
+    pub calls: Vec<CallGroup>,
+}
+
+/// Calls of one kind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallGroup {
+    /// For people: it follows "3 calls".
+    pub kind: String,
+    /// How many.
+    pub count: u32,
+    /// What would become of them.
+    pub fate: Fate,
+}
+
+/// What a switchover does to a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fate {
+    /// It goes on through the new active.
+    Recovered,
+    /// It ends.
+    Cut,
+    /// The role moves after its end.
+    Awaited,
+    /// It goes on through the old active.
+    Drained,
+}
+
+impl Fate {
+    /// Under `strategy`, of a call that the new active could take over, or could not.
+    pub fn of(strategy: SwitchoverStrategy, is_recoverable: bool) -> Self {
+        match strategy {
+            SwitchoverStrategy::WhenIdle => Self::Awaited,
+            SwitchoverStrategy::Drain => Self::Drained,
+            SwitchoverStrategy::Immediate | SwitchoverStrategy::Move if is_recoverable => {
+                Self::Recovered
+            }
+            SwitchoverStrategy::Immediate | SwitchoverStrategy::Move => Self::Cut,
+        }
+    }
+}
