@@ -1,8 +1,9 @@
 //! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
 //!
-//! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`verbs`]
-//! (one file each), [`terminal`] (tables, colours, questions). The sidecars decide; nothing here is needed for a failover.
+//! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`action`]
+//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions). The sidecars decide; nothing here is needed for a failover.
 
+mod action;
 mod cluster;
 mod options;
 mod sidecar;

@@ -13,8 +13,25 @@ use ureq::{Agent, AsSendBody, Body};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For all requests but [`Sidecar::transfer`].
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// Shorter, since every verb asks all nodes for it, the dead ones too.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The largest answer that is read into memory.
 const MAX_BYTES: u64 = 64 << 20;
+
+/// `path` with those of `parameters` that have a value.
+pub fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
+    let given = parameters
+        .iter()
+        .filter_map(|(name, value)| Some((name, (*value)?)));
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(given)
+        .finish();
+    if query.is_empty() {
+        path.to_owned()
+    } else {
+        format!("{path}?{query}")
+    }
+}
 
 /// A client of one sidecar.
 #[derive(Clone)]
@@ -38,7 +55,7 @@ pub struct Status {
 }
 
 /// The measured times of a link to a peer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LinkTime {
     pub name: String,
@@ -90,7 +107,8 @@ impl Sidecar {
     }
 
     pub fn status(&self) -> Result<Status> {
-        self.json("/v1/status")
+        let response = self.send(Method::GET, "/v1/status", (), Some(STATUS_TIMEOUT))?;
+        self.parse("/v1/status", &self.read(response)?)
     }
 
     pub fn json<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
@@ -125,7 +143,7 @@ impl Sidecar {
         bytes.with_context(|| format!("the answer of {} broke off", self.node))
     }
 
-    fn parse<T: DeserializeOwned>(&self, path: &str, bytes: &[u8]) -> Result<T> {
+    pub fn parse<T: DeserializeOwned>(&self, path: &str, bytes: &[u8]) -> Result<T> {
         let remedy = "use the release of this program that the nodes run";
         serde_json::from_slice(bytes)
             .with_context(|| format!("cannot read {path} of {}: {remedy}", self.node))

@@ -13,6 +13,7 @@ pub mod call_flows;
 pub mod clock;
 pub mod cluster;
 pub mod conversations;
+pub mod ctl;
 pub mod failover;
 pub mod faults;
 pub mod fleet;

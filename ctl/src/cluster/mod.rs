@@ -72,6 +72,14 @@ impl Cluster {
         }
     }
 
+    /// Reads again what may have changed since the cluster was found.
+    pub fn refresh(&mut self) -> Result<()> {
+        match self {
+            Self::Kubernetes(resource) => resource.refresh(),
+            Self::Servers(_) => Ok(()),
+        }
+    }
+
     /// The names of all nodes, in the order of their seats.
     pub fn nodes(&self) -> Vec<String> {
         match self {

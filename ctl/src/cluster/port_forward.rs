@@ -12,8 +12,6 @@ use anyhow::{Context, Result, bail};
 
 use super::kubectl::{Kubectl, last_message};
 
-/// A pod on a machine that is off never answers.
-const TIMEOUT: Duration = Duration::from_secs(8);
 /// Ends kubectl when standard input closes, so that it cannot outlive this program, however that ends.
 const SUPERVISOR: &str =
     r#""$@" </dev/null 2>&1 & trap '' HUP INT TERM; exec >/dev/null 2>&1; read -r _; kill $!"#;
@@ -28,7 +26,8 @@ pub struct PortForward {
 struct Supervisor(Child);
 
 impl PortForward {
-    pub fn open(kubectl: &Kubectl, pod: &str, port: u16) -> Result<Self> {
+    /// `timeout` is for a pod on a machine that is off, which never answers.
+    pub fn open(kubectl: &Kubectl, pod: &str, port: u16, timeout: Duration) -> Result<Self> {
         let forward = kubectl.command(&[
             "port-forward",
             "--address=127.0.0.1",
@@ -56,7 +55,7 @@ impl PortForward {
                 .for_each(|line| drop(sender.try_send(line)))
         });
         let mut said = String::new();
-        while let Ok(line) = lines.recv_timeout(TIMEOUT) {
+        while let Ok(line) = lines.recv_timeout(timeout) {
             let address = line
                 .strip_prefix("Forwarding from ")
                 .and_then(|rest| rest.split(' ').next()?.parse().ok());

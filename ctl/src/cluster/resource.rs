@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 use serde_json::Value;
 
@@ -16,6 +18,10 @@ use crate::sidecar::Sidecar;
 
 /// The resource's full name, which no short name of another API group can shadow.
 pub const KIND: &str = "pbxclusters.pbxha.dev";
+
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+/// A pod that the status calls dead is still tried, since the status may be old.
+const DEAD_POD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A `PbxCluster` as it was read.
 pub struct Resource {
@@ -96,6 +102,17 @@ impl Resource {
     pub fn refresh(&mut self) -> Result<()> {
         self.object = self.kubectl.json(&["get", KIND, &self.name])?;
         self.status = status_of(&self.object)?;
+        // A forward to a machine that has lost its power stays open, and answers nothing.
+        let dead = self
+            .status
+            .nodes
+            .iter()
+            .filter(|node| node.state == NodeState::Dead);
+        let forwards = self
+            .forwards
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
+        dead.for_each(|node| drop(forwards.remove(&node.name)));
         Ok(())
     }
 
@@ -114,7 +131,15 @@ impl Resource {
         let address = if let Some(address) = open {
             address
         } else {
-            let forward = PortForward::open(&self.kubectl, pod, names::HTTP_PORT)?;
+            let forward = {
+                let is_dead = |node: &NodeStatus| node.name == pod && node.state == NodeState::Dead;
+                let timeout = if self.status.nodes.iter().any(is_dead) {
+                    DEAD_POD_TIMEOUT
+                } else {
+                    FORWARD_TIMEOUT
+                };
+                PortForward::open(&self.kubectl, pod, names::HTTP_PORT, timeout)?
+            };
             let address = forward.address;
             forwards().insert(pod.to_owned(), forward);
             address
@@ -122,7 +147,7 @@ impl Resource {
         Ok(Sidecar::new(pod, format!("http://{address}")))
     }
 
-    pub(super) fn token(&self) -> Result<String> {
+    pub fn token(&self) -> Result<String> {
         let mut known = self.token.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(token) = &*known {
             return Ok(token.clone());

@@ -70,9 +70,9 @@ impl Server {
     pub(super) fn local_route(&self, node: &str) -> Result<Sidecar> {
         let mut address = self.config.http;
         match address.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
+            ip if ip.is_loopback() => {}
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => address.set_ip(Ipv6Addr::LOCALHOST.into()),
-            _ => {}
+            _ => address.set_ip(Ipv4Addr::LOCALHOST.into()),
         }
         if node == self.node {
             return Ok(Sidecar::new(node, format!("http://{address}")));
@@ -87,7 +87,7 @@ impl Server {
         }
     }
 
-    pub(super) fn token(&self) -> Result<String> {
+    pub fn token(&self) -> Result<String> {
         let path = self.config.doors.token_file.as_ref().with_context(|| {
             format!("{} has no doors.tokenFile: name a file with at least 16 random characters, the same on all servers", self.path.display())
         })?;

@@ -1,6 +1,17 @@
 //! The verbs, one file each.
 
+mod backup;
 mod completion;
+mod console;
+mod drill;
+mod fence;
+mod pause;
+mod restore;
+mod rotate_key;
+mod status;
+mod switchover;
+mod trash;
+mod ui;
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -12,7 +23,33 @@ use crate::options::Options;
 /// What the user asks for.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Print the completions for a shell
+    /// Show nodes, health, calls, data, the last moves and problems
+    Status(status::Arguments),
+    /// Open the cluster's web page
+    Ui(ui::Arguments),
+    /// Open Asterisk's console on the active, or run one command there
+    Console(console::Arguments),
+    /// Hand the role to a standby, and wait for that
+    Switchover(switchover::Arguments),
+    /// Prove that a standby can take over, by a switchover that spares calls
+    Drill(drill::Arguments),
+    /// Begin maintenance: no standby takes over
+    Pause,
+    /// End maintenance
+    Resume,
+    /// Take a node out of service; the active hands over first
+    Fence(fence::Arguments),
+    /// Let a fenced node back into service
+    Unfence(fence::Arguments),
+    /// Change the key that the nodes share, without a failover
+    RotateKey,
+    /// Save configuration, database, registrations and voicemail in one archive
+    Backup(backup::Arguments),
+    /// Add the data of a backup to the cluster
+    Restore(restore::Arguments),
+    /// List or restore what was deleted on the active
+    Trash(trash::Arguments),
+    /// Print the completions of pbxctl for a shell
     Completion(completion::Arguments),
 }
 
@@ -20,6 +57,19 @@ impl Verb {
     /// `command` describes the whole command line.
     pub fn run(self, options: &Options, command: clap::Command) -> Result<Outcome> {
         match self {
+            Self::Status(arguments) => status::run(&arguments, options),
+            Self::Ui(arguments) => ui::run(&arguments, options),
+            Self::Console(arguments) => console::run(&arguments, options),
+            Self::Switchover(arguments) => switchover::run(&arguments, options),
+            Self::Drill(arguments) => drill::run(&arguments, options),
+            Self::Pause => pause::run(true, options),
+            Self::Resume => pause::run(false, options),
+            Self::Fence(arguments) => fence::fence(&arguments, options),
+            Self::Unfence(arguments) => fence::unfence(&arguments, options),
+            Self::RotateKey => rotate_key::run(options),
+            Self::Backup(arguments) => backup::run(&arguments, options),
+            Self::Restore(arguments) => restore::run(&arguments, options),
+            Self::Trash(arguments) => trash::run(&arguments, options),
             Self::Completion(arguments) => Ok(completion::run(&arguments, command)),
         }
     }

@@ -1,0 +1,286 @@
+//! Runs an action of a sidecar and waits for its end; and for those that move the role, the forecast and the question before.
+
+use std::fmt::Write as _;
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use pbx_api::forecast::{Fate, Forecast};
+use pbx_api::{Action, Job, JobState};
+use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::Outcome;
+use crate::cluster::Cluster;
+use crate::options::{Options, Program};
+use crate::sidecar::{Refusal, Sidecar, with_query};
+use crate::terminal::{self, counted, plain};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The new active reports its calls once each is recovered or given up, which takes up to 5 s.
+const RECOVERY_POLLS: u32 = 70;
+
+#[derive(Deserialize)]
+struct Accepted {
+    job: u64,
+}
+
+/// What a verb without another result prints.
+#[derive(Serialize)]
+pub struct Done {
+    pub message: String,
+}
+
+impl Done {
+    pub fn print(options: &Options, message: String) -> Result<Outcome> {
+        let done = Self { message };
+        options.print(&done, || plain(&done.message))?;
+        Ok(Outcome::Done)
+    }
+}
+
+/// Runs the action `name`, and returns the log of its job. A switchover that drains counts as ended once the role has moved.
+pub fn run(sidecar: &Sidecar, name: &str, details: &Value) -> Result<String> {
+    let accepted: Accepted = sidecar.post(&format!("/v1/actions/{name}"), details)?;
+    let unknown = || {
+        format!(
+            "the action was begun, and its end is not known: see {} status",
+            Program::running().name()
+        )
+    };
+    let spinner = terminal::spinner(name);
+    loop {
+        let jobs: Vec<Job> = sidecar.json("/v1/jobs").with_context(unknown)?;
+        let job = jobs.into_iter().find(|job| job.id == accepted.job);
+        if let Some(job) = job.as_ref().filter(|job| job.state == JobState::Finished) {
+            let step = job.steps.last().with_context(unknown)?;
+            ensure!(step.return_code == Some(0), "{}", step.log);
+            return Ok(step.log.clone());
+        }
+        let report = sidecar.status().with_context(unknown)?.report;
+        if let Some(switchover) = report
+            .switchover
+            .filter(|switchover| !switchover.state.is_final())
+        {
+            let has_moved = switchover.state == SwitchoverState::Draining
+                && report.active.is_some_and(|active| active != report.node);
+            if has_moved && job.is_some_and(|job| job.action != Action::Fence) {
+                return Ok(switchover.message);
+            }
+            let left = switchover
+                .calls_left
+                .map(|calls| format!(" ({} left)", counted(calls.into(), "call")));
+            spinner.set_message(plain(&format!(
+                "{}{}",
+                switchover.message,
+                left.unwrap_or_default()
+            )));
+        } else if job.is_none() {
+            // A forwarded job is listed with the peer's first update; one that stays away was lost with a restart of the sidecar.
+            ensure!(spinner.elapsed() < Duration::from_secs(5), unknown());
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// A move of the role.
+#[derive(Default)]
+pub struct Move<'a> {
+    pub to: Option<&'a str>,
+    pub strategy: Option<SwitchoverStrategy>,
+    pub is_drill: bool,
+}
+
+impl Move<'_> {
+    /// None from a release that has no dry run.
+    pub fn forecast(&self, cluster: &Cluster, active: &str) -> Result<Option<Forecast>> {
+        let strategy = self.strategy.map(SwitchoverStrategy::as_str);
+        let query = [
+            ("to", self.to),
+            ("strategy", strategy),
+            ("drill", self.is_drill.then_some("true")),
+        ];
+        match cluster
+            .sidecar(active)?
+            .json(&with_query("/v1/switchover", &query))
+        {
+            Err(error) if Refusal::reason_of(&error) == Some(Refusal::UNKNOWN_ROUTE) => Ok(None),
+            forecast => forecast.map(Some),
+        }
+    }
+
+    /// Prints what the move would do.
+    pub fn dry_run(&self, options: &Options, cluster: &Cluster) -> Result<Outcome> {
+        let active = cluster.active()?.report.node;
+        let forecast = self.forecast(cluster, &active)?;
+        let forecast = forecast.with_context(|| {
+            format!("the release that {active} runs has no dry run: upgrade it")
+        })?;
+        options.print(&forecast, || plain(&describe(&forecast)))?;
+        Ok(if forecast.objection.is_some() {
+            Outcome::Problem
+        } else {
+            Outcome::Done
+        })
+    }
+
+    /// Fails if the move would be refused, and asks if it would cut calls.
+    pub fn confirm(&self, options: &Options, cluster: &Cluster, active: &str) -> Result<()> {
+        let Some(forecast) = self.forecast(cluster, active)? else {
+            return terminal::confirm(
+                options,
+                &format!("{active} runs a release that cannot say whether this cuts calls"),
+            );
+        };
+        if let Some(objection) = &forecast.objection {
+            bail!("{objection}");
+        }
+        let calls = |fate| {
+            forecast
+                .calls
+                .iter()
+                .filter(|group| group.fate == fate)
+                .map(|group| u64::from(group.count))
+                .sum::<u64>()
+        };
+        if calls(Fate::Awaited) > 0 {
+            let (calls, program) = (
+                counted(calls(Fate::Awaited), "call"),
+                Program::running().name(),
+            );
+            terminal::note(&format!(
+                "Waiting for the end of {calls}. Only `{program} switchover --cancel` calls the move off; Ctrl-C does not."
+            ));
+        }
+        match calls(Fate::Cut) {
+            0 => Ok(()),
+            cut => terminal::confirm(
+                options,
+                &format!(
+                    "{}This cuts {}, which the strategy WhenIdle would wait for",
+                    describe(&forecast),
+                    counted(cut, "call")
+                ),
+            ),
+        }
+    }
+
+    /// Asks if need be, makes the move, and prints its entry of the history.
+    pub fn make(&self, options: &Options, cluster: &Cluster) -> Result<Outcome> {
+        let (asked, epoch) = match (cluster.active(), self.to) {
+            (Ok(active), _) => {
+                self.confirm(options, cluster, &active.report.node)?;
+                (active.report.node, active.report.epoch)
+            }
+            // While no node is active, the named one takes the role.
+            (Err(_), Some(node)) if cluster.sidecar(node)?.status()?.report.active.is_none() => {
+                (node.to_owned(), 0)
+            }
+            (Err(error), _) => return Err(error),
+        };
+        let sidecar = forwarding_sidecar(cluster, &asked)?;
+        let log = if self.is_drill {
+            run(&sidecar, "drill", &json!({}))?
+        } else {
+            run(
+                &sidecar,
+                "switchover",
+                &json!({"to": self.to, "strategy": self.strategy}),
+            )?
+        };
+        print_move(options, cluster, epoch, log)
+    }
+}
+
+/// A sidecar that takes a request for `node`. Each forwards a move to the active, and a server reaches its own in every release.
+pub fn forwarding_sidecar(cluster: &Cluster, node: &str) -> Result<Sidecar> {
+    match cluster {
+        Cluster::Servers(server) => cluster
+            .authorized(node)
+            .or_else(|_| cluster.authorized(&server.node)),
+        Cluster::Kubernetes(_) => cluster.authorized(node),
+    }
+}
+
+fn print_move(
+    options: &Options,
+    cluster: &Cluster,
+    after_epoch: i64,
+    log: String,
+) -> Result<Outcome> {
+    let mut record = None;
+    for poll in 0..RECOVERY_POLLS {
+        let entries = cluster
+            .active()
+            .map(|active| active.report.ledger.entries)
+            .unwrap_or_default();
+        record = entries
+            .into_values()
+            .next_back()
+            .filter(|record| record.epoch > after_epoch);
+        // A move without calls never gets their numbers.
+        if record.as_ref().is_some_and(|record| {
+            record.calls_before.is_some() || poll >= 5 && !is_recovering(cluster, &record.to)
+        }) {
+            break;
+        }
+        sleep(POLL_INTERVAL);
+    }
+    let Some(record) = record else {
+        return Done::print(options, log);
+    };
+    options.print(&record, || {
+        let mut text = format!("{} is active (epoch {}).", record.to, record.epoch);
+        if let Some(before) = record.calls_before.filter(|calls| *calls > 0) {
+            let (recovered, lost) = (
+                record.calls_recovered.unwrap_or(0),
+                record.calls_lost.unwrap_or(0),
+            );
+            let _ = write!(
+                text,
+                " Of {}, {recovered} went on and {lost} ended.",
+                counted(before.into(), "call")
+            );
+        }
+        plain(&text)
+    })?;
+    Ok(Outcome::Done)
+}
+
+fn is_recovering(cluster: &Cluster, active: &str) -> bool {
+    Move::default()
+        .forecast(cluster, active)
+        .ok()
+        .flatten()
+        .is_some_and(|forecast| !forecast.calls.is_empty())
+}
+
+/// In sentences, a line each.
+fn describe(forecast: &Forecast) -> String {
+    let (from, strategy) = (&forecast.from, forecast.strategy.as_str());
+    let to = forecast.to.as_deref().unwrap_or("a standby");
+    let mut text = format!("{to} would take over from {from}, with the strategy {strategy}.\n");
+    let timeout = jiff::SignedDuration::from_secs(forecast.timeout_seconds.cast_signed());
+    for group in &forecast.calls {
+        let fate = match group.fate {
+            Fate::Recovered => format!("would go on through {to}, after a short silence"),
+            Fate::Cut => "would be cut".to_owned(),
+            Fate::Awaited => format!("would be waited for, up to {timeout:#}"),
+            Fate::Drained => format!("would go on through {from}, for up to {timeout:#}"),
+        };
+        let _ = writeln!(
+            text,
+            "  {} {}: {fate}",
+            counted(group.count.into(), "call"),
+            group.kind
+        );
+    }
+    if forecast.calls.is_empty() {
+        text.push_str("  There are no calls.\n");
+    }
+    if let Some(objection) = &forecast.objection {
+        let _ = writeln!(text, "It would be refused: {objection}.");
+    }
+    text
+}

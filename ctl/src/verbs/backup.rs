@@ -1,0 +1,195 @@
+//! `backup [FILE]`: saves one archive of the cluster's data, and reads it back.
+
+use std::fmt::Write as _;
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use flate2::read::GzDecoder;
+use indicatif::HumanBytes;
+use pbx_crds::report::VOTER;
+use serde_json::{Value, json};
+use ureq::http::Method;
+
+use crate::Outcome;
+use crate::cluster::{Cluster, active_of};
+use crate::options::Options;
+use crate::sidecar::with_query;
+use crate::terminal::{self, counted, plain};
+
+#[derive(Args)]
+pub struct Arguments {
+    /// The archive to write, a folder for it, or - for standard output [default: CLUSTER-TIME.tar.gz]
+    file: Option<PathBuf>,
+    /// Also these folders, such as monitor,recording, or all
+    #[arg(long, value_name = "FOLDERS")]
+    include: Option<String>,
+    /// Take the data from this node [default: the active]
+    #[arg(long)]
+    node: Option<String>,
+}
+
+/// What an archive says of itself.
+#[derive(Default)]
+struct Contents {
+    manifest: Value,
+    /// Single files that could not be saved.
+    unreadable: Vec<Value>,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let cluster = Cluster::one(options, arguments.node.as_deref())?;
+    let given = arguments.file.as_deref().unwrap_or(Path::new(""));
+    let is_piped = given == Path::new("-");
+    ensure!(
+        !is_piped || !io::stdout().is_terminal(),
+        "an archive is not written to a terminal: name a file"
+    );
+    let path = if given.as_os_str().is_empty() || given.is_dir() {
+        given.join(format!(
+            "{}-{}.tar.gz",
+            cluster.name(),
+            jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ")
+        ))
+    } else {
+        given.to_owned()
+    };
+    ensure!(
+        is_piped || !path.exists(),
+        "{} exists: name another file",
+        path.display()
+    );
+    let folder = path
+        .parent()
+        .filter(|folder| !folder.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    // Only its owner can read it, and it gets its name once it is known to be whole.
+    let file = (!is_piped)
+        .then(|| {
+            tempfile::Builder::new()
+                .prefix(".pbx-backup-")
+                .tempfile_in(folder)
+        })
+        .transpose();
+    let file = file
+        .map_err(|error| io::Error::from(error.kind()))
+        .with_context(|| format!("cannot write in {}", folder.display()))?;
+
+    let node = arguments
+        .node
+        .clone()
+        .map_or_else(|| source(&cluster), Ok)?;
+    let query = with_query("/v1/backup", &[("include", arguments.include.as_deref())]);
+    let mut archive = cluster
+        .authorized(&node)?
+        .transfer(Method::GET, &query, ())?
+        .into_body()
+        .into_reader();
+    let failed = || format!("the backup from {node} failed, and is unusable");
+    let Some(mut file) = file else {
+        io::copy(&mut archive, &mut io::stdout().lock()).with_context(failed)?;
+        return Ok(Outcome::Done);
+    };
+    let spinner = terminal::spinner(&format!("saving from {node}"));
+    let bytes = io::copy(&mut archive, &mut file).with_context(failed)?;
+    file.as_file()
+        .sync_all()
+        .and_then(|()| file.rewind())
+        .with_context(failed)?;
+    let contents = read(&mut file).with_context(failed)?;
+    file.persist_noclobber(&path)
+        .with_context(|| format!("cannot write {}", path.display()))?;
+    spinner.finish_and_clear();
+
+    let result = json!({"file": path.to_string_lossy(), "bytes": bytes, "manifest": contents.manifest, "unreadable": contents.unreadable});
+    options.print(&result, || {
+        plain(&format!(
+            "Saved {} ({}) from {node}: {}",
+            path.display(),
+            HumanBytes(bytes),
+            describe(&contents)
+        ))
+    })?;
+    Ok(if contents.unreadable.is_empty() {
+        Outcome::Done
+    } else {
+        Outcome::Problem
+    })
+}
+
+/// The active; while there is none, which is when a backup is wanted most, any node with data.
+fn source(cluster: &Cluster) -> Result<String> {
+    let statuses = cluster.statuses();
+    let with_data = statuses
+        .iter()
+        .filter_map(|(_, status)| status.as_ref().ok())
+        .find(|status| status.report.detail != VOTER);
+    match active_of(&statuses).or(with_data) {
+        Some(status) => Ok(status.report.node.clone()),
+        None => Ok(cluster.active()?.report.node),
+    }
+}
+
+/// Reads the archive to its end, where gzip's checksum is.
+fn read(archive: impl Read) -> Result<Contents> {
+    let (mut archive, mut contents) = (
+        tar::Archive::new(GzDecoder::new(archive)),
+        Contents::default(),
+    );
+    for entry in archive.entries()? {
+        let entry = entry?;
+        match &*entry.path_bytes().into_owned() {
+            b"manifest.json" => contents.manifest = serde_json::from_reader(entry)?,
+            b"left-out.jsonl" => {
+                for line in BufReader::new(entry).lines() {
+                    contents.unreadable.push(serde_json::from_str(&line?)?);
+                }
+            }
+            _ => {}
+        }
+    }
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    ensure!(contents.manifest.is_object(), "it has no manifest.json");
+    Ok(contents)
+}
+
+fn describe(contents: &Contents) -> String {
+    let kinds = [
+        ("configurationFiles", "configuration file"),
+        ("keys", "AstDB key"),
+        ("registrations", "registration"),
+        ("messages", "voicemail message"),
+        ("files", "other file"),
+    ];
+    let counts = kinds.map(|(field, noun)| {
+        counted(
+            contents.manifest["counts"][field].as_u64().unwrap_or(0),
+            noun,
+        )
+    });
+    let mut text = counts.join(", ") + ".\nIt holds passwords: keep it safe.\n";
+    let left_out = contents.manifest["leftOut"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| (&item["what"], &item["why"]));
+    for (what, why) in left_out.chain(
+        contents
+            .unreadable
+            .iter()
+            .map(|file| (&file["path"], &file["why"])),
+    ) {
+        let what = what
+            .as_str()
+            .map_or_else(|| what.to_string(), str::to_owned);
+        let _ = writeln!(
+            text,
+            "Not in it: {what}: {}",
+            why.as_str()
+                .unwrap_or_default()
+                .replace("?include=", "--include ")
+        );
+    }
+    text
+}

@@ -1,0 +1,145 @@
+//! `status`: the cluster on one screen. [`overview`] decides what is true and what is a problem; [`text`] lays it out.
+
+mod overview;
+mod text;
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use clap::Args;
+use console::Term;
+use jiff::Timestamp;
+use pbx_crds::ShortDuration;
+
+use self::overview::{Facts, Overview, State};
+use crate::action::Move;
+use crate::cluster::{Cluster, active_of};
+use crate::options::{Options, Program};
+use crate::{Outcome, terminal};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args)]
+pub struct Arguments {
+    /// Only this cluster [default: all of the namespace]
+    name: Option<String>,
+    /// Keep the screen current
+    #[arg(short, long, conflicts_with = "wait")]
+    watch: bool,
+    /// First wait until a node serves and all others are ready
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits
+    #[arg(long, default_value = "5m", requires = "wait")]
+    timeout: ShortDuration,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let options = &Options {
+        pbx: arguments.name.clone().or(options.pbx.clone()),
+        ..options.clone()
+    };
+    let mut clusters = Cluster::all(options)?;
+    if arguments.watch {
+        return watch(options, &mut clusters);
+    }
+    let mut overviews = gather(&clusters);
+    let (began, spinner) = (
+        Instant::now(),
+        arguments.wait.then(|| terminal::spinner("waiting")),
+    );
+    while let Some(spinner) = &spinner
+        && let Some(awaited) = overviews.iter().find(|overview| !overview.is_ready)
+        && began.elapsed() < arguments.timeout.get()
+    {
+        let reason = awaited
+            .problems
+            .first()
+            .map_or("", |problem| &problem.message);
+        spinner.set_message(terminal::plain(&format!(
+            "waiting for {}: {reason}",
+            awaited.cluster
+        )));
+        sleep(INTERVAL);
+        clusters.iter_mut().try_for_each(Cluster::refresh)?;
+        overviews = gather(&clusters);
+    }
+    drop(spinner);
+    print(options, &overviews)?;
+    let outcome = |overview: &Overview| match overview.state {
+        _ if arguments.wait && overview.is_ready => Outcome::Done,
+        State::Healthy => Outcome::Done,
+        State::Degraded => Outcome::Problem,
+        State::NotServing | State::Unknown => Outcome::NotServing,
+    };
+    Ok(overviews.iter().map(outcome).max().unwrap_or(Outcome::Done))
+}
+
+/// On a terminal the screen is redrawn; elsewhere each change is printed.
+fn watch(options: &Options, clusters: &mut [Cluster]) -> Result<Outcome> {
+    let (screen, mut shown) = (Term::stdout(), Vec::new());
+    let redraws = screen.is_term() && !options.is_structured();
+    loop {
+        let refreshed = clusters.iter_mut().try_for_each(Cluster::refresh);
+        let overviews = gather(clusters);
+        let lasting: Vec<Overview> = overviews
+            .iter()
+            .map(Overview::without_round_trips)
+            .collect();
+        if redraws {
+            screen.clear_screen()?;
+        }
+        if redraws || lasting != shown {
+            print(options, &overviews)?;
+            if let Err(error) = refreshed {
+                terminal::warn(&format!(
+                    "the PbxCluster is shown as it was last read: {error:#}"
+                ));
+            }
+        }
+        shown = lasting;
+        sleep(INTERVAL);
+    }
+}
+
+fn print(options: &Options, overviews: &[Overview]) -> Result<()> {
+    match overviews {
+        [overview] if !options.kubectl.all_namespaces => options.print(overview, || {
+            text::screen(overview, options.is_wide(), Timestamp::now())
+        }),
+        _ => options.print(&serde_json::json!({"items": overviews}), || {
+            text::list(overviews, Timestamp::now())
+        }),
+    }
+}
+
+/// Of several clusters only the operator's status is read: a fleet would need a kubectl for each pod.
+fn gather(clusters: &[Cluster]) -> Vec<Overview> {
+    let overview = |cluster: &Cluster| {
+        let statuses = if clusters.len() == 1 {
+            cluster.statuses()
+        } else {
+            Vec::new()
+        };
+        let forecast = active_of(&statuses).and_then(|active| {
+            Move::default()
+                .forecast(cluster, &active.report.node)
+                .ok()?
+        });
+        let resource = match cluster {
+            Cluster::Kubernetes(resource) => Some((&resource.object, &resource.status)),
+            Cluster::Servers(_) => None,
+        };
+        let calls = forecast.map(|forecast| forecast.calls.iter().map(|group| group.count).sum());
+        Overview::of(&Facts {
+            cluster: cluster.name(),
+            nodes: &cluster.nodes(),
+            statuses: &statuses,
+            resource,
+            calls,
+            program: Program::running().name(),
+        })
+    };
+    clusters.iter().map(overview).collect()
+}

@@ -1,0 +1,500 @@
+//! What `status` shows, from the sidecars' own answers and, where there is none, from the operator's status. Pure.
+
+use anyhow::Result;
+use jiff::Timestamp;
+use pbx_crds::PbxClusterStatus;
+use pbx_crds::copies::{COPY_BEHIND, CopyStatus, why_behind};
+use pbx_crds::health::{HealthLevel, HealthStatus};
+use pbx_crds::ledger::Ledger;
+use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
+use pbx_crds::status::{
+    AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState, NodeStatus,
+};
+use pbx_crds::switchover::SwitchoverStatus;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::sidecar::{LinkTime, Status};
+
+const SHOWN_MOVES: usize = 3;
+
+/// All that was read.
+pub struct Facts<'a> {
+    pub cluster: &'a str,
+    pub nodes: &'a [String],
+    /// Empty if the sidecars were not asked.
+    pub statuses: &'a [(String, Result<Status>)],
+    /// The `PbxCluster`, and its status.
+    pub resource: Option<(&'a Value, &'a PbxClusterStatus)>,
+    pub calls: Option<u32>,
+    /// What the user types, for the remedies.
+    pub program: &'a str,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Overview {
+    pub cluster: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    pub state: State,
+    /// A node serves, all others are ready, and no change is under way.
+    #[serde(rename = "ready")]
+    pub is_ready: bool,
+    pub active: Option<String>,
+    /// Those of the active, if it was asked and could say.
+    pub calls: Option<u32>,
+    /// One that is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switchover: Option<SwitchoverStatus>,
+    pub nodes: Vec<Node>,
+    pub problems: Vec<Problem>,
+    /// Newest first.
+    pub last_moves: Vec<FailoverRecord>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum State {
+    Healthy,
+    /// A node serves, and there is a problem.
+    Degraded,
+    NotServing,
+    /// No node could be asked.
+    Unknown,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Node {
+    pub name: String,
+    /// None: neither the node nor any other says.
+    pub state: Option<NodeState>,
+    pub detail: String,
+    /// It serves, votes, or could take over.
+    pub ready: bool,
+    pub since: Option<Timestamp>,
+    pub health: Option<HealthStatus>,
+    pub asterisk: Option<AsteriskStatus>,
+    pub copies: Vec<CopyStatus>,
+    pub links: Vec<LinkStatus>,
+    pub link_times: Vec<LinkTime>,
+    pub config_hash: Option<String>,
+    /// Its Kubernetes node.
+    pub machine: Option<String>,
+}
+
+impl Overview {
+    pub fn of(facts: &Facts<'_>) -> Self {
+        let nodes: Vec<Node> = facts.nodes.iter().map(|name| facts.node(name)).collect();
+        let active = nodes
+            .iter()
+            .find(|node| node.state == Some(NodeState::Active));
+        let serves = active.is_some_and(|node| node.ready) && !facts.is_unavailable();
+        let problems = facts.problems(&nodes);
+        let mut ledger = facts
+            .resource
+            .map(|(_, status)| Ledger::from_status(status))
+            .unwrap_or_default();
+        for report in facts.reports() {
+            ledger.merge(&report.ledger);
+        }
+        let mut switchovers = facts
+            .reports()
+            .filter_map(|report| report.switchover.clone());
+        Self {
+            cluster: facts.cluster.to_owned(),
+            namespace: facts
+                .resource
+                .and_then(|(object, _)| Some(object["metadata"]["namespace"].as_str()?.to_owned())),
+            state: match serves {
+                false if nodes.iter().all(|node| node.state.is_none()) => State::Unknown,
+                false => State::NotServing,
+                true if problems.is_empty() => State::Healthy,
+                true => State::Degraded,
+            },
+            is_ready: serves && nodes.iter().all(|node| node.ready) && facts.is_reconciled(),
+            active: active.map(|node| node.name.clone()),
+            calls: facts.calls,
+            switchover: switchovers.find(|switchover| !switchover.state.is_final()),
+            problems,
+            last_moves: ledger
+                .entries
+                .into_values()
+                .rev()
+                .take(SHOWN_MOVES)
+                .collect(),
+            nodes,
+        }
+    }
+
+    /// Without what differs at every reading.
+    pub fn without_round_trips(&self) -> Self {
+        let mut overview = self.clone();
+        for node in &mut overview.nodes {
+            node.link_times.clear();
+        }
+        overview
+    }
+}
+
+impl Facts<'_> {
+    fn reports(&self) -> impl Iterator<Item = &Report> {
+        self.statuses
+            .iter()
+            .filter_map(|(_, status)| Some(&status.as_ref().ok()?.report))
+    }
+
+    fn answer_of(&self, name: &str) -> Option<&Result<Status>> {
+        self.statuses
+            .iter()
+            .find(|(node, _)| node == name)
+            .map(|(_, status)| status)
+    }
+
+    fn written_node(&self, name: &str) -> Option<&NodeStatus> {
+        self.resource?.1.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
+    fn is_unavailable(&self) -> bool {
+        self.resource.is_some_and(|(_, status)| {
+            let is_current = self.reports().all(|report| report.active == status.active);
+            is_current
+                && status
+                    .conditions
+                    .iter()
+                    .any(|condition| condition.type_ == "Available" && condition.status == "False")
+        })
+    }
+
+    fn is_reconciled(&self) -> bool {
+        self.resource.is_none_or(|(object, status)| {
+            let is_ready = status
+                .conditions
+                .iter()
+                .all(|condition| condition.type_ != "Ready" || condition.status == "True");
+            is_ready && status.observed_generation == object["metadata"]["generation"].as_i64()
+        })
+    }
+
+    fn node(&self, name: &str) -> Node {
+        let written = self.written_node(name);
+        let node = Node {
+            name: name.to_owned(),
+            machine: written.and_then(|node| node.node_name.clone()),
+            ..Node::default()
+        };
+        if let Some(Ok(Status { report, link_times })) = self.answer_of(name) {
+            let is_active = report.role == ReportedRole::Active;
+            return Node {
+                state: Some(if is_active {
+                    NodeState::Active
+                } else {
+                    NodeState::Standby
+                }),
+                detail: if report.fenced {
+                    "Fenced".into()
+                } else {
+                    report.detail.clone()
+                },
+                ready: if is_active {
+                    report.detail == "Serving"
+                } else {
+                    (report.ready && !report.fenced) || report.detail == VOTER
+                },
+                since: Some(report.since.0),
+                health: Some(report.health.clone()),
+                asterisk: Some(report.asterisk.clone()),
+                copies: report.copies.clone(),
+                links: report.links.clone(),
+                link_times: link_times.clone(),
+                config_hash: report.config_hash.clone(),
+                ..node
+            };
+        }
+        // What its peers hear now is newer than what the operator wrote.
+        let is_heard = self
+            .reports()
+            .filter_map(|report| report.hears(name))
+            .reduce(|one, other| one || other);
+        match (is_heard, written) {
+            (Some(true), _) => {
+                let is_active = self
+                    .reports()
+                    .any(|report| report.active.as_deref() == Some(name));
+                let peers = self
+                    .reports()
+                    .flat_map(|report| report.peers.iter().flatten());
+                let ready = is_active
+                    || peers
+                        .into_iter()
+                        .any(|peer| peer.name == name && peer.ready);
+                Node {
+                    state: Some(if is_active {
+                        NodeState::Active
+                    } else {
+                        NodeState::Standby
+                    }),
+                    detail: "Unreachable".into(),
+                    ready,
+                    ..node
+                }
+            }
+            (_, Some(written)) if is_heard.is_none() || written.state == NodeState::Dead => Node {
+                state: Some(written.state),
+                detail: written.detail.clone(),
+                ready: matches!(&*written.detail, "Serving" | "Ready" | "Cold"),
+                since: written.since.as_ref().map(|time| time.0),
+                health: written.health.clone(),
+                asterisk: written.asterisk.clone(),
+                copies: written.copies.clone(),
+                links: written.links.clone(),
+                ..node
+            },
+            (Some(false), _) => Node {
+                state: Some(NodeState::Dead),
+                detail: "Silent".into(),
+                ..node
+            },
+            (None, _) => Node {
+                detail: "Unreachable".into(),
+                ..node
+            },
+        }
+    }
+
+    fn problems(&self, nodes: &[Node]) -> Vec<Problem> {
+        let program = self.program;
+        let mut problems = self.resource_problems();
+        for report in self.reports() {
+            problems.extend(report.problem.clone());
+            problems.extend(
+                report
+                    .data_problems
+                    .iter()
+                    .map(|problem| problem.to_problem(&report.node)),
+            );
+        }
+        let is_paused = self
+            .resource
+            .is_some_and(|(object, _)| object["spec"]["paused"] == true);
+        let paused: Vec<&str> = self
+            .reports()
+            .filter(|report| report.paused)
+            .map(|report| &*report.node)
+            .collect();
+        if is_paused || !paused.is_empty() {
+            let place = if is_paused || paused.len() == nodes.len() {
+                String::new()
+            } else {
+                format!(" on {}", paused.join(", "))
+            };
+            problems.push(problem(
+                "Paused",
+                format!("failovers are paused{place}: `{program} resume` ends that"),
+            ));
+        }
+        if nodes.iter().any(|node| node.state.is_some())
+            && nodes
+                .iter()
+                .all(|node| node.state != Some(NodeState::Active))
+        {
+            problems.push(problem("NoActive", format!("no node is active: more than half of the votes must be up; if the cluster is paused or in mode Manual, `{program} switchover NODE` names one")));
+        }
+        if self.reports().any(|report| report.key_rotation.is_some()) {
+            problems.push(problem(
+                "KeyRotation",
+                format!(
+                    "there are two heartbeat keys: `{program} rotate-key` finishes the rotation"
+                ),
+            ));
+        }
+        problems.extend(
+            nodes
+                .iter()
+                .flat_map(|node| self.node_problems(node, nodes)),
+        );
+        let mut unique: Vec<Problem> = Vec::new();
+        for problem in problems {
+            if !unique.iter().any(|known| {
+                known.message.contains(&problem.message)
+                    || known.reason == "NoActive" && problem.reason == "NoActive"
+            }) {
+                unique.push(problem);
+            }
+        }
+        unique
+    }
+
+    /// Those that only the operator knows.
+    fn resource_problems(&self) -> Vec<Problem> {
+        let Some((object, status)) = self.resource else {
+            return Vec::new();
+        };
+        let mut problems = Vec::new();
+        if let Some(reason) = &status.problem {
+            let conditions = status
+                .conditions
+                .iter()
+                .filter(|condition| condition.reason == *reason);
+            let of_data = status.nodes.iter().flat_map(|node| {
+                node.data_problems
+                    .iter()
+                    .map(|problem| problem.to_problem(&node.name))
+            });
+            let mut messages = conditions
+                .map(|condition| condition.message.clone())
+                .chain(of_data.map(|problem| problem.message));
+            problems.push(problem(
+                reason,
+                messages
+                    .next()
+                    .unwrap_or_else(|| "see the Events of the PbxCluster".into()),
+            ));
+        }
+        if status.observed_generation != object["metadata"]["generation"].as_i64() {
+            problems.push(problem("NotObserved", "the operator has not seen the last change of the PbxCluster: if this lasts, see whether it runs".into()));
+        }
+        problems
+    }
+
+    fn node_problems(&self, node: &Node, nodes: &[Node]) -> Vec<Problem> {
+        let (name, detail, program) = (&node.name, &node.detail, self.program);
+        let is_dead = |node: &Node| node.state == Some(NodeState::Dead);
+        if is_dead(node) {
+            return vec![problem(
+                "NodeDead",
+                format!(
+                    "{name} does not answer ({detail}): start its machine, or see `{program} logs {name}`"
+                ),
+            )];
+        }
+        let mut problems = Vec::new();
+        if let Some(Err(error)) = self.answer_of(name) {
+            problems.push(problem(
+                "NotAsked",
+                format!("{name} cannot be asked from here: {error:#}"),
+            ));
+        }
+        if detail == "Fenced" {
+            problems.push(problem(
+                "Fenced",
+                format!("{name} is out of service: `{program} unfence {name}` lets it back"),
+            ));
+        } else if !node.ready && node.state.is_some() {
+            problems.push(problem(
+                "NotReady",
+                format!(
+                    "{name} is not ready ({detail}): if this lasts, see `{program} logs {name}`"
+                ),
+            ));
+        }
+        if let Some(health) = node
+            .health
+            .as_ref()
+            .filter(|health| health.level != HealthLevel::Good && node.ready)
+        {
+            problems.push(problem(
+                "Unhealthy",
+                format!(
+                    "the health of {name} is {}, by the sensors {}",
+                    health.level.as_str(),
+                    health.sensors.join(", ")
+                ),
+            ));
+        }
+        problems.extend(
+            node.asterisk
+                .as_ref()
+                .and_then(|asterisk| asterisk.problem(name)),
+        );
+        problems
+            .extend(why_behind(name, &node.copies).map(|message| problem(COPY_BEHIND, message)));
+        for link in node
+            .links
+            .iter()
+            .filter(|link| link.state == LinkState::Down)
+        {
+            if !nodes
+                .iter()
+                .any(|peer| peer.name == link.peer() && is_dead(peer))
+            {
+                problems.push(problem("LinkDown", format!("{name} does not hear {}: check that network, and its UDP port of the heartbeats", link.name)));
+            }
+        }
+        problems
+    }
+}
+
+fn problem(reason: &str, message: String) -> Problem {
+    Problem {
+        reason: reason.into(),
+        message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Node `a` is active by the operator's status, which is `b`'s only peer.
+    fn overview(b: Result<Status>) -> Overview {
+        let written = "{observedGeneration: 1, active: a, nodes: [{name: a, state: active, detail: Serving}, {name: b, state: standby, detail: Ready}]}";
+        let resource = (
+            json!({"metadata": {"generation": 1}}),
+            serde_yaml::from_str(written).unwrap(),
+        );
+        Overview::of(&Facts {
+            cluster: "office",
+            nodes: &["a".into(), "b".into()],
+            statuses: &[("a".into(), Err(anyhow!("forbidden"))), ("b".into(), b)],
+            resource: Some((&resource.0, &resource.1)),
+            calls: None,
+            program: "kubectl pbx",
+        })
+    }
+
+    fn standby(more: &str) -> Result<Status> {
+        let text = format!(
+            "{{node: b, uid: u, role: standby, detail: Ready, since: '2026-01-01T00:00:00Z', epoch: 1, ready: true, \
+             asterisk: {{state: Running}}, holdsWitness: false, terminating: false, ledger: {{}}, {more}}}"
+        );
+        Ok(serde_yaml::from_str(&text)?)
+    }
+
+    #[test]
+    fn an_active_that_no_peer_hears_is_dead_whatever_an_old_status_says() {
+        let overview = overview(standby("peers: [{name: a, heard: false, ready: false}]"));
+        assert_eq!(
+            (overview.state, overview.active, overview.nodes[0].state),
+            (State::NotServing, None, Some(NodeState::Dead))
+        );
+    }
+
+    #[test]
+    fn an_active_that_only_this_program_cannot_reach_still_serves() {
+        let overview = overview(standby(
+            "active: a, peers: [{name: a, heard: true, ready: true}]",
+        ));
+        assert_eq!(
+            (overview.state, overview.active.as_deref()),
+            (State::Degraded, Some("a"))
+        );
+        assert_eq!(
+            overview.problems[0].message,
+            "a cannot be asked from here: forbidden"
+        );
+    }
+
+    #[test]
+    fn a_user_who_may_only_read_the_resource_sees_the_operators_status() {
+        let overview = overview(Err(anyhow!("forbidden")));
+        assert_eq!(
+            (overview.is_ready, overview.active.as_deref()),
+            (true, Some("a"))
+        );
+    }
+}

@@ -1,0 +1,148 @@
+//! `ui`: the sidecars' web page. On Kubernetes it is served at one port of this machine, which leads to whichever node answers.
+
+use std::io;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread::{sleep, spawn};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use crate::cluster::{Cluster, active_of};
+use crate::options::{Options, Program};
+use crate::sidecar::Sidecar;
+use crate::{Outcome, terminal};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args)]
+pub struct Arguments {
+    /// The port on this machine, for a cluster on Kubernetes [default: a free one]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+    /// Only print the address
+    #[arg(long)]
+    no_browser: bool,
+    /// Print the token that the page asks for before a switchover, and end
+    #[arg(long)]
+    token: bool,
+}
+
+/// Where connections go, and the browser's ends of those that are open.
+struct Route {
+    target: String,
+    clients: Vec<Weak<TcpStream>>,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    match Cluster::one(options, None)? {
+        Cluster::Kubernetes(resource) if arguments.token => terminal::print(&resource.token()?),
+        Cluster::Servers(server) if arguments.token => terminal::print(&server.token()?),
+        Cluster::Servers(server) => {
+            let mut address = server.config.http;
+            if address.ip().is_unspecified() {
+                address.set_ip(server.address_of(&server.node)?);
+            }
+            announce(arguments, address);
+        }
+        cluster @ Cluster::Kubernetes(_) => serve(arguments, cluster)?,
+    }
+    Ok(Outcome::Done)
+}
+
+fn announce(arguments: &Arguments, address: SocketAddr) {
+    let url = format!("http://{address}/ui/");
+    terminal::print(&url);
+    terminal::note(&format!(
+        "A switchover on the page needs the token of `{} ui --token`.",
+        Program::running().name()
+    ));
+    let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
+    if has_desktop && !arguments.no_browser {
+        // Without a browser, the address stands above.
+        let _ = Command::new("xdg-open")
+            .arg(url)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn();
+    }
+}
+
+/// Runs until it is interrupted.
+fn serve(arguments: &Arguments, mut cluster: Cluster) -> Result<()> {
+    let port = arguments.port;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .with_context(|| format!("cannot listen at port {port}: choose another --port"))?;
+    let mut sidecar = choose(&cluster)?;
+    sidecar.bytes("/ui/")?;
+    let route = Arc::new(Mutex::new(Route {
+        target: address_of(&sidecar),
+        clients: Vec::new(),
+    }));
+    announce(arguments, listener.local_addr()?);
+    terminal::note("Ctrl-C ends this.");
+    let accepted = Arc::clone(&route);
+    spawn(move || {
+        for client in listener.incoming().flatten() {
+            // The page tries again.
+            let _ = relay(client, &accepted);
+        }
+    });
+    loop {
+        sleep(CHECK_INTERVAL);
+        if sidecar.status().is_ok() {
+            continue;
+        }
+        // Without the API server the nodes are still those last read.
+        let _ = cluster.refresh();
+        let other = choose(&cluster).ok();
+        let mut route = route.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(other) = other {
+            (route.target, sidecar) = (address_of(&other), other);
+        }
+        // A connection to a machine without power would stay open, and silent.
+        for client in route
+            .clients
+            .drain(..)
+            .filter_map(|client| client.upgrade())
+        {
+            let _ = client.shutdown(Shutdown::Both);
+        }
+    }
+}
+
+/// A standby if one answers, since that outlives the failover which the page is to show.
+fn choose(cluster: &Cluster) -> Result<Sidecar> {
+    let statuses = cluster.statuses();
+    let active = active_of(&statuses).map(|status| &status.report.node);
+    let best = statuses
+        .iter()
+        .min_by_key(|(node, status)| (status.is_err(), Some(node) == active));
+    cluster.sidecar(&best.context("the cluster has no nodes")?.0)
+}
+
+fn address_of(sidecar: &Sidecar) -> String {
+    sidecar.url.trim_start_matches("http://").to_owned()
+}
+
+fn relay(client: TcpStream, route: &Mutex<Route>) -> io::Result<()> {
+    let mut route = route.lock().unwrap_or_else(PoisonError::into_inner);
+    let (client, node) = (
+        Arc::new(client),
+        Arc::new(TcpStream::connect(&route.target)?),
+    );
+    route.clients.retain(|client| client.strong_count() > 0);
+    route.clients.push(Arc::downgrade(&client));
+    for (from, to) in [(Arc::clone(&client), Arc::clone(&node)), (node, client)] {
+        spawn(move || {
+            // However one direction ends, the other ends with it.
+            let _ = io::copy(&mut &*from, &mut &*to);
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    }
+    Ok(())
+}
