@@ -1,29 +1,34 @@
-//! Files generated from the Rust types: the chart's CRD. `--check` fails when one is stale.
+//! Files generated from the Rust types: the chart's CRD and the manual's reference. `--check` fails when one is stale.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use kube::CustomResourceExt;
 use pbx_crds::PbxCluster;
+use pbx_tests::test_cluster::repository;
+
+use crate::reference;
+use crate::samples::spec_schema;
 
 /// Writes the generated files; with `check`, only says whether they are fresh.
 pub fn run(check: bool) -> anyhow::Result<()> {
-    let path = crd_path();
-    let fresh = crd_template()?;
-    if !check {
-        fs::create_dir_all(path.parent().expect("the path has a folder"))?;
-        return fs::write(&path, fresh).with_context(|| format!("cannot write {}", path.display()));
-    }
-    let found = fs::read_to_string(&path).unwrap_or_default();
-    if found != fresh {
-        bail!("{} is stale: run `cargo xtask generate`", path.display());
+    let files = [
+        (
+            "charts/pbx-ha/templates/crds/pbxclusters.yaml",
+            crd_template()?,
+        ),
+        ("docs/reference.md", reference::page(&spec_schema()?)),
+    ];
+    for (name, fresh) in files {
+        let path = repository().join(name);
+        if !check {
+            fs::create_dir_all(path.parent().expect("the path has a folder"))?;
+            fs::write(&path, fresh).with_context(|| format!("cannot write {name}"))?;
+        } else if fs::read_to_string(&path).unwrap_or_default() != fresh {
+            bail!("{name} is stale: run `cargo xtask generate`");
+        }
     }
     Ok(())
-}
-
-fn crd_path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/pbx-ha/templates/crds/pbxclusters.yaml")
 }
 
 /// The CRD as a template of the chart: kept when the chart is removed, since removing it would delete every `PbxCluster`.
@@ -50,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crd_in_the_chart_is_fresh() {
+    fn the_crd_and_the_reference_are_fresh() {
         run(true).unwrap();
     }
 }

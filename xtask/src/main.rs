@@ -13,6 +13,7 @@ mod cluster;
 mod demo;
 mod generate;
 mod licences;
+mod reference;
 mod samples;
 mod suite;
 mod tidy;
@@ -30,7 +31,7 @@ enum Command {
     /// A real Kubernetes of several nodes on this machine, without Docker (needs root)
     #[command(subcommand)]
     Cluster(cluster::Command),
-    /// Show a failover on a real Kubernetes, from nothing (needs root)
+    /// Show a call that survives two failovers on a real Kubernetes, from nothing (needs root)
     Demo(demo::Arguments),
     /// Run lints, unit tests, and end-to-end tests on hosts and on a local Kubernetes (needs root)
     Test(suite::Arguments),
@@ -48,7 +49,7 @@ enum Command {
     Fuzz(ForwardedArgs),
     /// Run a benchmark
     Bench(ForwardedArgs),
-    /// Write the generated files: the chart's CRD
+    /// Write the generated files: the chart's CRD and docs/reference.md
     Generate {
         /// Only check that the files are up to date
         #[arg(long)]

@@ -25,11 +25,8 @@ pub(crate) struct Samples {
 impl Samples {
     /// Loads the schema from the current CRD.
     pub(crate) fn new() -> Result<Self> {
-        let crd = serde_json::to_value(PbxCluster::crd()).context("write the resource as JSON")?;
-        let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
-        let schema = crd.pointer(spec).context("the resource has no spec")?;
         Ok(Self {
-            schema: schema.clone(),
+            schema: spec_schema()?,
         })
     }
 
@@ -87,6 +84,15 @@ impl Samples {
             _ => violations.extend(sidecar_config_error(sample)),
         }
     }
+}
+
+/// The schema of `spec` in the current CRD.
+pub(crate) fn spec_schema() -> Result<Value> {
+    let crd = serde_json::to_value(PbxCluster::crd()).context("write the resource as JSON")?;
+    let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
+    crd.pointer(spec)
+        .cloned()
+        .context("the resource has no spec")
 }
 
 /// Reports fields and enum values that the schema does not have.
