@@ -50,7 +50,7 @@ pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<S
 
 fn documents(root: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = DOCUMENTS.map(str::to_owned).to_vec();
-    for folder in ["docs", "docs/decisions"] {
+    for folder in ["docs", "docs/benchmarks", "docs/decisions"] {
         for entry in fs::read_dir(root.join(folder)).context("list docs")? {
             let path = Path::new(folder).join(entry.context("list docs")?.file_name());
             if path.extension().is_some_and(|kind| kind == "md") {
@@ -72,8 +72,8 @@ fn dead_links(root: &Path, name: &str, text: &str) -> Result<std::vec::IntoIter<
     let mut dead = Vec::new();
     for link in text.split("](").skip(1) {
         let link = link.split(')').next().unwrap_or_default();
-        // Asterisk's syntax for template and append sections looks like a Markdown link.
-        if link.contains("://") || link.starts_with(['!', '+']) {
+        // Asterisk's template and append sections, and regular expressions, look like Markdown links.
+        if link.contains("://") || link.starts_with(['!', '+', '[']) {
             continue;
         }
         let (path, heading) = link.split_once('#').unwrap_or((link, ""));

@@ -1,4 +1,4 @@
-//! Where a benchmark's figures go: the terminal, a JSON file, and a section of the manual.
+//! Where a benchmark's figures go: the terminal, a JSON file, and a page of the manual.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ pub(super) struct Output {
     /// Write the figures to this file as JSON
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Write the table into docs/benchmarks.md, between its markers
+    /// Write the table into the benchmark's page in docs/benchmarks, between its markers
     #[arg(long, alias = "readme")]
     docs: bool,
 }
@@ -33,7 +33,8 @@ impl Output {
         if self.docs {
             let [begin, end] =
                 ["begin", "end"].map(|side| format!("<!-- bench:{section}:{side} -->"));
-            write_table("docs/benchmarks.md", (&begin, &end), table)?;
+            let page = format!("docs/benchmarks/{section}.md");
+            write_table(&page, (&begin, &end), table)?;
         }
         Ok(())
     }
