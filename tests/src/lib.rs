@@ -44,6 +44,7 @@ pub mod softphone;
 pub mod split_brain;
 pub mod spool;
 pub mod test_cluster;
+pub mod tutorial;
 pub mod watcher;
 
 pub use pbx_testkit::{

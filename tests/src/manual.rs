@@ -15,14 +15,15 @@ pub fn commands_of(program: &str) -> Result<Vec<String>> {
     pages.retain(|path| path.is_file());
     pages.sort();
     let text: Result<String, _> = pages.iter().map(fs::read_to_string).collect();
-    let start = format!("    {program} ");
-    let commands: Vec<String> = text
-        .context("read the manual")?
-        .replace("\\\n", "")
-        .lines()
-        .filter(|line| line.starts_with(&start))
-        .map(Into::into)
-        .collect();
+    let mut commands = commands_in(&text.context("read the manual")?);
+    commands.retain(|line| line.starts_with(&format!("{program} ")));
     ensure!(commands.len() >= 5, "too few commands: {commands:#?}");
     Ok(commands)
+}
+
+/// The lines of a page's indented code blocks, with continued lines joined.
+pub fn commands_in(page: &str) -> Vec<String> {
+    let page = page.replace("\\\n", "");
+    let lines = page.lines().filter_map(|line| line.strip_prefix("    "));
+    lines.map(Into::into).collect()
 }

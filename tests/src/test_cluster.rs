@@ -194,6 +194,8 @@ pub fn remove(cluster: &Cluster) -> Result<()> {
         cluster.kubectl(&[&["delete", "pbxclusters", NAME], &own[..]].concat())?;
     }
     cluster.kubectl(&[&["delete", "configmap", CONFIG_MAP], &own[..]].concat())?;
+    // The demo leaves the tutorial's caller, which would go on dialling.
+    cluster.kubectl(&[&["delete", "pod,configmap", "caller"], &own[..]].concat())?;
     let selector = format!("{}={NAME}", pbx_crds::names::CLUSTER_LABEL);
     cluster
         .kubectl(&[

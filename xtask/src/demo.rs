@@ -1,19 +1,20 @@
-//! `cargo xtask demo`: runs a PBX on a real Kubernetes, kills the active Asterisk and powers off the active's node, under a
-//! continuous SIP probe and with the output of `kubectl get pbx`. Leaves everything running for the user.
+//! `cargo xtask demo`: follows docs/tutorial.md on a real Kubernetes, then powers off the active's node under the same call. Leaves
+//! everything running for the user.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
 use pbx_tests::clock::Moment;
-use pbx_tests::cluster::own_start;
+use pbx_tests::cluster::{Cluster, own_start};
+use pbx_tests::images::{Profile, build_programs, build_project_images};
 use pbx_tests::measure::{Figure, Goal};
-use pbx_tests::scenario::kills::signal_asterisk;
 use pbx_tests::scenario::nodes::{keep_operator_off, power_off_of_active, power_on};
 use pbx_tests::scenario::role_change::{RoleChange, Steps, observe};
-use pbx_tests::test_cluster::{NAME, NAMESPACE, TestCluster, ready};
+use pbx_tests::test_cluster::{NAMESPACE, NODES, TestCluster, install, load, remove};
 use pbx_tests::tools::{cache_dir, kubectl};
+use pbx_tests::tutorial::{Tutorial, commands};
 
 use pbx_tests::results::write_json;
 
@@ -55,73 +56,62 @@ fn show(arguments: &Arguments) -> Result<()> {
             cache_dir()?.display()
         );
     }
-    let office = ready()?;
-    print_setup(&office)?;
-
-    println!("\n## kill -9 of the active Asterisk\n");
-    print_state(&office)?;
-    let killed = observe(
-        &office,
-        &Steps {
-            cause: &signal_asterisk,
-            repair: &|_| Ok(()),
-        },
-    )?;
-    print_move("the signal", &killed);
-    print_state(&office)?;
-
-    println!("\n## The node of the active powered off\n");
-    let off = show_node_off(&office)?;
-    print_state(&office)?;
+    let cluster = Cluster::up(NODES)?;
+    let images = build_project_images(Profile::Local)?;
+    cluster.repair()?;
+    load(&cluster, &images)?;
+    install(&cluster, &images)?;
+    remove(&cluster)?;
+    let programs = build_programs(Profile::Local)?;
+    let off = show_failovers(&TestCluster::watch(cluster)?, &programs)?;
     let seconds = Moment::now().ms_since(begun_at) / 1000.0;
-    println!("\nAll of it took {seconds:.0} s.");
-    print_next_steps(&office)?;
-    let figures = figures(is_fresh, seconds, &killed, &off);
-    write_json(arguments.json.as_deref(), &figures)
+    println!("All of it took {seconds:.0} s.");
+    print_next_steps(&programs)?;
+    write_json(arguments.json.as_deref(), &figures(is_fresh, seconds, &off))
 }
 
-fn show_node_off(office: &TestCluster) -> Result<RoleChange> {
+fn show_failovers(office: &TestCluster, programs: &Path) -> Result<RoleChange> {
+    let tutorial = Tutorial::new(&office.cluster, NAMESPACE, programs)?;
+    let print = |line: &str| -> Result<()> {
+        println!("$ {line}");
+        println!("{}", tutorial.run(line)?);
+        Ok(())
+    };
+    println!("\n## A call survives kill -9 of the active Asterisk (docs/tutorial.md)\n");
+    let mut commands = commands();
+    commands.pop();
+    commands.iter().try_for_each(|line| print(line))?;
+    office.wait_healthy()?;
+    tutorial.wait_first_call_heard()?;
+
+    println!("## The same call survives the loss of the active's machine\n");
     let node = office.active_pod()?.node;
+    if office.pod("caller")?.node == node {
+        println!("The caller runs on {node} too, so this time its call ends with the machine.\n");
+    }
     keep_operator_off(office, node)?;
     let repair = |office: &TestCluster| {
-        println!("{node} is off, and the standby serves:\n");
-        print_state(office)?;
-        println!("\n{node} is powered on again:\n");
+        println!("{node} is off.\n");
+        if office.pod("caller").is_ok() {
+            tutorial.wait_first_call_heard()?;
+            print("kubectl logs caller --tail=4 --follow")?;
+        }
+        print("kubectl pbx why")?;
+        println!("{node} is powered on again.\n");
         power_on(office, node)
     };
-    let found = observe(
-        office,
-        &Steps {
-            cause: &power_off_of_active,
-            repair: &repair,
-        },
-    )?;
-    print_move("the cut", &found);
+    let steps = Steps {
+        cause: &power_off_of_active,
+        repair: &repair,
+    };
+    let found = observe(office, &steps)?;
+    print_move(&found);
     Ok(found)
 }
 
-fn print_setup(office: &TestCluster) -> Result<()> {
+fn print_move(found: &RoleChange) {
     println!(
-        "\nInstalled: the chart charts/pbx-ha, and examples/{NAME}.yaml in the namespace {NAMESPACE}."
-    );
-    println!(
-        "A SIP client on another node asks {} every 2 ms, from a kept port, and every fourth time from a new one.",
-        office.service()?
-    );
-    Ok(())
-}
-
-fn print_state(office: &TestCluster) -> Result<()> {
-    let state = office
-        .cluster
-        .kubectl(&["get", "pbx", "--namespace", NAMESPACE])?;
-    println!("$ kubectl get pbx\n{state}");
-    Ok(())
-}
-
-fn print_move(cause: &str, found: &RoleChange) {
-    println!(
-        "{} took over from {}, milliseconds from {cause}:",
+        "{} took over from {}, milliseconds from the power cut:",
         found.to, found.from
     );
     for (ms, what) in [
@@ -140,21 +130,24 @@ fn print_move(cause: &str, found: &RoleChange) {
         println!("  {ms:8.1}  {what}");
     }
     println!(
-        "The SIP client waited {:.1} ms at most, {} requests were lost, {} answers came from two nodes at once.\n",
+        "A SIP client that asked every 2 ms waited {:.1} ms at most, {} requests were lost, {} answers came from two nodes at once.\n",
         found.gap_ms, found.lost, found.dual
     );
 }
 
-fn print_next_steps(office: &TestCluster) -> Result<()> {
+fn print_next_steps(programs: &Path) -> Result<()> {
     let kubectl = kubectl()?;
     let folder = kubectl.parent().context("kubectl stands in no folder")?;
+    let kubeconfig = Cluster::attach()?.kubeconfig();
     println!("\nIt goes on running. To play with it:");
+    println!("  export KUBECONFIG={}", kubeconfig.display());
     println!(
-        "  export KUBECONFIG={}",
-        office.cluster.kubeconfig().display()
+        "  export PATH={}:{}:$PATH",
+        folder.display(),
+        programs.display()
     );
-    println!("  export PATH={}:$PATH", folder.display());
-    println!("  kubectl -n {NAMESPACE} get pbx --watch");
+    println!("  pbxctl -n {NAMESPACE} status --watch    # the same program as kubectl pbx");
+    println!("  kubectl -n {NAMESPACE} logs caller --follow");
     println!(
         "  cargo xtask cluster crash node-1    # power a node off; start, cut, heal, stop-api, ..."
     );
@@ -173,7 +166,7 @@ fn has_caches() -> Result<bool> {
     Ok(has("kube-") && has("asterisk-"))
 }
 
-fn figures(is_fresh: bool, seconds: f64, killed: &RoleChange, off: &RoleChange) -> Vec<Figure> {
+fn figures(is_fresh: bool, seconds: f64, off: &RoleChange) -> Vec<Figure> {
     let (name, what, goal) = if is_fresh {
         (
             "demo.fresh_s",
@@ -190,37 +183,8 @@ fn figures(is_fresh: bool, seconds: f64, killed: &RoleChange, off: &RoleChange) 
     let one = |name: &str, what: &str, unit: &str, max: f64, value: f64| {
         Figure::new(name, what, unit, Goal::Max(max), &[value], &[])
     };
-    let of_kill = "from `kill -9` of the active Asterisk, once";
     vec![
         one(name, what, "s", goal, seconds),
-        one(
-            "demo.kill_promoted_ms",
-            of_kill,
-            "ms",
-            10.0,
-            killed.promoted_ms,
-        ),
-        one(
-            "demo.kill_endpoints_ms",
-            of_kill,
-            "ms",
-            25.0,
-            killed.endpoints_ms,
-        ),
-        one(
-            "demo.kill_answer_ms",
-            of_kill,
-            "ms",
-            150.0,
-            killed.answer_ms,
-        ),
-        one(
-            "demo.kill_status_ms",
-            of_kill,
-            "ms",
-            150.0,
-            killed.status_ms,
-        ),
         one(
             "demo.node_off_promoted_ms",
             "from the cut of the active's node, once",

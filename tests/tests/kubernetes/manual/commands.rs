@@ -1,12 +1,16 @@
 //! Runs the manual's kubectl and helm commands, as they are printed. A command that changes Kubernetes is a dry run at
 //! the API server. Leaves out commands that never end or need the reader's own objects and files: see `EXCLUDED`.
+//! The tutorial's commands have a test of their own.
 
 use std::process::Command;
 
+use pbx_tests::images::Profile;
 use pbx_tests::manual::commands_of;
+use pbx_tests::programs;
 use pbx_tests::progress::output_of;
 use pbx_tests::test_cluster::{NAMESPACE, repository};
 use pbx_tests::tools::{helm, kubectl};
+use pbx_tests::tutorial;
 
 use crate::support::test_cluster;
 
@@ -26,6 +30,11 @@ const EXCLUDED: [&str; 11] = [
 const KUBECTL: &str = r#"set -eo pipefail
 kubectl() {
     case "$*" in
+        pbx\ *)
+            # The plugin has no dry run of every verb. It refuses a wrong verb or flag before it comes to --help.
+            shift; local words=()
+            for word; do [ "$word" != -- ] || break; words+=("$word"); done
+            "$PBXCTL" "${words[@]}" --help; return ;;
         *--dry-run*|get*|describe*|explain*|wait*|exec*|*logs*) ;;
         *) set -- "$@" --dry-run=server ;;
     esac
@@ -76,6 +85,7 @@ fn the_kubectl_commands_of_the_manual_work() {
         .unwrap()
         .into_iter()
         .filter(|line| !EXCLUDED.iter().any(|word| line.contains(word)))
+        .filter(|line| !tutorial::commands().contains(line))
         // The last step of a key rotation needs the first to be stored.
         .filter(|line| !line.contains(r#""op":"move""#))
         .collect();
@@ -90,6 +100,10 @@ fn the_kubectl_commands_of_the_manual_work() {
         let mut shell = Command::new("bash");
         shell.args(["-c", &script]).current_dir(&folder);
         shell
+            .env(
+                "PBXCTL",
+                programs::folder(Profile::Local).unwrap().join("pbxctl"),
+            )
             .env("KUBECTL", kubectl().unwrap())
             .env("KUBECONFIG", office.cluster.kubeconfig())
             .env("OWN_NAMESPACE", NAMESPACE);
