@@ -1,4 +1,4 @@
-# Everything has a default: `helm install pbx-ha charts/pbx-ha` works as it is.
+# Everything has a default. A chart that was pushed with its images names their registry, and adds their digests.
 
 image:
   # Of the operator.

@@ -1,7 +1,7 @@
 //! A real Asterisk 22 from Debian's packages: a root file system made by debootstrap, trimmed to
 //! what a PBX runs, and the image of it.
 //!
-//! Trimmed are package management, documentation, and the modules that drag in tens of megabytes
+//! Trimmed are package management, documentation but for the licences, and the modules that drag in tens of megabytes
 //! for things no test uses (Calendar brings ICU, SNMP brings Perl). What is left starts as it does
 //! in Debian, configuration included.
 
@@ -12,7 +12,8 @@ use std::process::Command;
 use anyhow::{Context, Result, anyhow, ensure};
 use sha2::{Digest as _, Sha256};
 
-use crate::images::{FileContent, Image, ImageFile, ImageSpec, build_image};
+use crate::images::debian::{self, Package};
+use crate::images::{Architecture, Image, ImageFile, ImageSpec, build_image};
 use crate::packages::{self, ASTERISK_CHROOT};
 use crate::progress::{Step, output_of};
 use crate::tools::{cached, cached_at_any_version, log_path};
@@ -23,19 +24,22 @@ pub const IMAGE: &str = "localhost/pbx-ha/asterisk:22";
 const SUITE: &str = "forky";
 const PREFIX: &str = "asterisk-forky-";
 /// Raised when the image's settings change. Its files are in the archive's name by their hash.
-const IMAGE_REVISION: u32 = 6;
+const IMAGE_REVISION: u32 = 7;
 /// The modules that are left out; the Dockerfile installs the same file.
 const MODULES: &[u8] = include_bytes!("../../docker/asterisk-modules.conf");
 /// The XML documentation that Asterisk reads at every start, and the stylesheet that trims it for the image.
 const DOCUMENTATION: &str = "usr/share/asterisk/documentation/core-en_US.xml";
 const DOCUMENTATION_LEFT: &str = include_str!("../../docker/asterisk-documentation.xsl");
 
-/// Left out of the image: a path, or all paths that begin with it when it ends with `*`.
+/// Left out of the image: a path, or all paths that begin with it when it ends with `*`. Other architectures have their own triplet in it.
 const TRIMMED: &[&str] = &[
     "etc/asterisk/modules.conf",
     DOCUMENTATION,
     "etc/apt*",
     "etc/cron*",
+    // debootstrap copies these two from the machine.
+    "etc/hostname",
+    "etc/resolv.conf",
     "etc/systemd*",
     "usr/bin/perl*",
     "usr/lib/apt*",
@@ -94,27 +98,75 @@ pub fn rootfs() -> Result<PathBuf> {
 
 /// The image of [`rootfs`], named [`IMAGE`], which starts `asterisk -f` as user 101.
 pub fn image() -> Result<Image> {
+    image_for(Architecture::Amd64)
+}
+
+/// Like [`image`], for any architecture.
+pub fn image_for(architecture: Architecture) -> Result<Image> {
     let root = rootfs()?;
     let version = root
         .file_name()
         .and_then(|name| name.to_str()?.strip_prefix(PREFIX))
         .ok_or_else(|| anyhow!("{} is not named after its version", root.display()))?;
+    let packages = fs::read(root.join(debian::STATUS)).context("read the list of packages")?;
     let trimmed = TRIMMED.join("\n");
-    let files =
-        Sha256::digest([MODULES, DOCUMENTATION_LEFT.as_bytes(), trimmed.as_bytes()].concat());
+    let inputs = [
+        MODULES,
+        DOCUMENTATION_LEFT.as_bytes(),
+        trimmed.as_bytes(),
+        &packages,
+    ];
+    let files = Sha256::digest(inputs.concat());
     let files = u32::from_be_bytes([files[0], files[1], files[2], files[3]]);
+    let name = architecture.name();
     let archive = cached(
-        &format!("image-asterisk-{version}-{IMAGE_REVISION}-{files:08x}.tar"),
+        &format!("image-asterisk-{version}-{name}-{IMAGE_REVISION}-{files:08x}.tar"),
         |scratch| {
-            let step = Step::begin(format!("Image of Asterisk {version}"), "5 s");
+            let root = if architecture == Architecture::NATIVE {
+                root.clone()
+            } else {
+                foreign_rootfs(&root, architecture, scratch)?
+            };
+            let step = Step::begin(format!("Image of Asterisk {version} for {name}"), "5 s");
             let archive = scratch.join("image.tar");
             let documentation = short_documentation(&root, scratch)?;
-            build_image(&spec(root.clone(), documentation), &archive)?;
+            build_image(&spec(architecture, root, documentation)?, &archive)?;
             step.done();
             Ok(archive)
         },
     )?;
     Image::open(&archive)
+}
+
+/// A copy of `native` whose /usr holds the files of the same packages for another architecture. What their install scripts have made
+/// does not depend on the architecture, and stays: users, owners, /etc, and the links of the alternatives.
+fn foreign_rootfs(native: &Path, architecture: Architecture, scratch: &Path) -> Result<PathBuf> {
+    let root = scratch.join("root");
+    output_of(Command::new("cp").arg("--archive").arg(native).arg(&root))?;
+    let libraries = format!("*/{}*", Architecture::NATIVE.triplet());
+    let mut find = Command::new("find");
+    find.arg(root.join("usr"));
+    output_of(find.args(["(", "-type", "f", "-o", "-path", &libraries, ")", "-delete"]))?;
+    fs::remove_file(root.join("etc/ld.so.cache")).context("remove the cache of libraries")?;
+    let packages = Package::all_of(native)?;
+    let names: Vec<&str> = packages.iter().map(Package::name).collect();
+    let remedy = || {
+        format!(
+            "Debian {SUITE} may have changed: delete {}",
+            native.display()
+        )
+    };
+    debian::unpack(architecture, native, &names, &root).with_context(remedy)?;
+    let version_in = |packages: &[Package]| {
+        let asterisk = packages.iter().find(|one| one.name() == "asterisk")?;
+        upstream_version(asterisk.field("Version"))
+    };
+    ensure!(
+        version_in(&packages) == version_in(&Package::all_of(&root)?),
+        "the architectures have different versions of Asterisk. {}",
+        remedy()
+    );
+    Ok(root)
 }
 
 /// Trims the documentation with the stylesheet that the Dockerfile uses.
@@ -132,31 +184,25 @@ fn short_documentation(root: &Path, scratch: &Path) -> Result<Vec<u8>> {
     Ok(text.into_bytes())
 }
 
-fn spec(root: PathBuf, documentation: Vec<u8>) -> ImageSpec {
-    ImageSpec {
+fn spec(architecture: Architecture, root: PathBuf, documentation: Vec<u8>) -> Result<ImageSpec> {
+    let mut files = debian::notices(&root, &Package::all_of(&root)?)?;
+    files.push(ImageFile::readable("etc/asterisk/modules.conf", MODULES));
+    files.push(ImageFile::readable(DOCUMENTATION, documentation));
+    let own = |path: &&str| path.replace(Architecture::Amd64.triplet(), architecture.triplet());
+    Ok(ImageSpec {
+        architecture,
         entrypoint: vec!["/usr/sbin/asterisk".into(), "-f".into()],
         user: Some("101:101".into()),
         rootfs: Some(root),
-        left_out: TRIMMED,
-        files: vec![
-            readable("etc/asterisk/modules.conf", MODULES.to_vec()),
-            readable(DOCUMENTATION, documentation),
-        ],
+        left_out: TRIMMED.iter().map(own).collect(),
+        files,
         empty_folders: vec![
             ("var/log/asterisk".into(), 101),
             ("var/cache/asterisk".into(), 101),
             ("run/asterisk".into(), 101),
         ],
         ..ImageSpec::named(IMAGE)
-    }
-}
-
-fn readable(path: &str, bytes: Vec<u8>) -> ImageFile {
-    ImageFile {
-        path: path.into(),
-        content: FileContent::Bytes(bytes),
-        mode: 0o644,
-    }
+    })
 }
 
 fn bootstrap(root: &Path) -> Result<()> {

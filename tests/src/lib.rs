@@ -34,6 +34,7 @@ pub mod probe;
 pub mod programs;
 pub mod provider;
 pub mod recovery;
+pub mod release_folder;
 pub mod results;
 pub mod rtp;
 pub mod scenario;

@@ -18,6 +18,7 @@ pub fn install() -> Result<()> {
         packages::LINPHONE,
         packages::MANUAL,
         packages::NETWORK_FAULTS,
+        packages::PUSH,
         packages::SIP_LOAD,
         packages::SOFTPHONE,
         linux_ha::CLIENTS,
@@ -28,5 +29,6 @@ pub fn install() -> Result<()> {
     clients::node("")?;
     clients::jssip()?;
     clients::debian("fail2ban")?;
+    crate::release_folder::Registry::program()?;
     ami::third_party_clients::install()
 }

@@ -11,7 +11,10 @@ use crate::images::{Profile, build_dynamic_programs, build_programs};
 
 /// The environment variable that names the folder with the programs.
 pub const VARIABLE: &str = "PBXHA_PROGRAMS";
-const NAMES: [&str; 5] = [
+/// The name of `cargo xtask` itself in that folder, for the tests of its commands.
+pub const XTASK: &str = "xtask";
+/// The static programs.
+pub const NAMES: [&str; 5] = [
     "pbx-ami",
     "pbx-guard",
     "pbx-operator",

@@ -76,6 +76,15 @@ pub(crate) enum BuildProfile {
     Release,
 }
 
+impl From<BuildProfile> for Profile {
+    fn from(profile: BuildProfile) -> Self {
+        match profile {
+            BuildProfile::Local => Self::Local,
+            BuildProfile::Release => Self::Release,
+        }
+    }
+}
+
 /// Runs one command.
 pub(crate) fn run(command: Command) -> Result<()> {
     match command {
@@ -107,10 +116,7 @@ fn up(nodes: u8) -> Result<()> {
 
 fn images(profile: BuildProfile) -> Result<()> {
     let cluster = Cluster::attach()?;
-    let images = build_project_images(match profile {
-        BuildProfile::Local => Profile::Local,
-        BuildProfile::Release => Profile::Release,
-    })?;
+    let images = build_project_images(profile.into())?;
     cluster.load_images(images.all())?;
     for image in images.all() {
         println!("{} {}", image.reference, image.digest);

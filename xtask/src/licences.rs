@@ -1,11 +1,13 @@
 //! Licences, bans and sources of all dependencies against deny.toml, from `cargo metadata` alone: the offline part of cargo-deny, which
-//! takes minutes to compile. Where cargo-deny is installed, it is used instead.
+//! takes minutes to compile. Where cargo-deny is installed, it is used instead. Also prints their texts, for the Dockerfiles.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write as _;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use pbx_tests::images::{Architecture, Contents};
 use pbx_tests::progress::output_of;
 use pbx_tests::test_cluster::repository;
 use pbx_tests::tools::cargo;
@@ -13,7 +15,6 @@ use serde_json::Value;
 use toml_edit::{Document, Item};
 
 const CRATES_IO: &str = "registry+https://github.com/rust-lang/crates.io-index";
-const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 
 struct Rules {
     allowed: BTreeSet<String>,
@@ -31,7 +32,7 @@ pub(crate) fn check() -> Result<()> {
     let rules = rules_in(&text)?;
     let mut metadata = cargo();
     metadata.args(["metadata", "--format-version", "1", "--locked"]);
-    metadata.args(["--filter-platform", PLATFORM]);
+    metadata.args(["--filter-platform", Architecture::NATIVE.target()]);
     let metadata: Value =
         serde_json::from_str(&output_of(&mut metadata)?).context("read cargo metadata")?;
     let packages = metadata["packages"].as_array();
@@ -44,6 +45,13 @@ pub(crate) fn check() -> Result<()> {
         return Ok(());
     }
     bail!("against deny.toml:\n{}", violations.join("\n"))
+}
+
+/// Prints the licence texts of all that is compiled into the programs for this machine.
+pub(crate) fn print() -> Result<()> {
+    let text = Contents::of_programs(Architecture::NATIVE)?.licences()?;
+    let printed = std::io::stdout().write_all(text.as_bytes());
+    printed.context("print the licences")
 }
 
 fn is_cargo_deny_installed() -> bool {

@@ -11,6 +11,7 @@ use pbx_tests::tools::cargo;
 mod citations;
 mod cluster;
 mod demo;
+mod dist;
 mod generate;
 mod licences;
 mod reference;
@@ -33,6 +34,10 @@ enum Command {
     Cluster(cluster::Command),
     /// Show a call that survives two failovers on a real Kubernetes, from nothing (needs root)
     Demo(demo::Arguments),
+    /// Write a release into one folder: images, chart, packages, plugin, manual; and push it (needs root)
+    Dist(dist::Arguments),
+    /// Print the licence texts of all that is compiled into the programs
+    Licences,
     /// Run lints, unit tests, and end-to-end tests on hosts and on a local Kubernetes (needs root)
     Test(suite::Arguments),
     /// Run everything that needs neither root nor a cluster: format, lints, tidy, licences, unit tests, generated files, chart
@@ -72,6 +77,8 @@ fn run(command: Command) -> Result<ExitCode> {
     match command {
         Command::Cluster(command) => cluster::run(command)?,
         Command::Demo(arguments) => demo::run(&arguments)?,
+        Command::Dist(arguments) => dist::run(&arguments)?,
+        Command::Licences => licences::print()?,
         Command::Test(arguments) => return suite::run(&arguments),
         Command::Ci => return suite::run(&suite::Arguments::ci()),
         Command::Tidy => {

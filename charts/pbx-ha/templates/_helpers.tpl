@@ -29,6 +29,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ printf "%s-%s" .Release.Namespace (include "pbx-ha.name" .) }}
 {{- end }}
 
+{{/* An image's name. A release's `push` lists what it has pushed in files/digests.yaml: a tag that is pushed again then names no stale image. */}}
 {{- define "pbx-ha.image" -}}
-{{ .image.repository }}:{{ .image.tag | default .root.Chart.AppVersion }}
+{{- $name := printf "%s:%s" .image.repository (.image.tag | default .root.Chart.AppVersion | toString) -}}
+{{ $name }}{{ with get (.root.Files.Get "files/digests.yaml" | fromYaml) $name }}@{{ . }}{{ end }}
 {{- end }}

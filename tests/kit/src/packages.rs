@@ -52,6 +52,12 @@ pub const ASTERISK_CHROOT: PackageSet = PackageSet {
     ],
 };
 
+/// Pushes the images of a release.
+pub const PUSH: PackageSet = PackageSet {
+    purpose: "pushing images",
+    packages: &["skopeo"],
+};
+
 /// arping, to provoke address conflicts.
 pub const ARPING: PackageSet = PackageSet {
     purpose: "claiming a floating address",

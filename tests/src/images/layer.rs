@@ -99,7 +99,7 @@ fn entries_of(spec: &ImageSpec) -> Result<BTreeMap<String, Entry>> {
     let mut entries = BTreeMap::new();
     if let Some(root) = &spec.rootfs {
         let mut links = HashMap::new();
-        collect(root, "", spec.left_out, &mut links, &mut entries)?;
+        collect(root, "", &spec.left_out, &mut links, &mut entries)?;
     }
     for (path, owner) in &spec.empty_folders {
         add_parents(path, &mut entries);
@@ -131,7 +131,7 @@ fn entries_of(spec: &ImageSpec) -> Result<BTreeMap<String, Entry>> {
 fn collect(
     root: &Path,
     folder: &str,
-    left_out: &[&str],
+    left_out: &[String],
     links: &mut HashMap<(u64, u64), String>,
     entries: &mut BTreeMap<String, Entry>,
 ) -> Result<()> {
@@ -252,12 +252,12 @@ fn add_parents(path: &str, entries: &mut BTreeMap<String, Entry>) {
     }
 }
 
-fn is_left_out(path: &str, left_out: &[&str]) -> bool {
+fn is_left_out(path: &str, left_out: &[String]) -> bool {
     left_out
         .iter()
         .any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => path.starts_with(prefix),
-            None => path == *pattern,
+            None => path == pattern,
         })
 }
 

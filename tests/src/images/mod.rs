@@ -11,13 +11,21 @@ use serde_json::{Value, json};
 
 use layer::{HashingWriter, digest_of};
 
+mod architecture;
+mod archive;
+mod contents;
+pub mod debian;
 mod layer;
 mod project;
 mod release;
 
+pub use architecture::Architecture;
+pub use archive::build_index;
+pub use contents::{Contents, Crate, append as append_licence};
 pub use project::{
-    Profile, ProjectImages, build_dynamic_programs, build_programs, build_project_images,
-    images_of, sources, use_first_release, uses_first_release,
+    Profile, ProjectImages, build_dynamic_programs, build_programs, build_programs_for,
+    build_project_images, images_for, images_of, sources, target_folder, use_first_release,
+    uses_first_release,
 };
 pub use release::{Release, build_release};
 
@@ -30,6 +38,8 @@ const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 pub struct ImageSpec {
     /// The image's full name, such as `localhost/pbx-ha/sidecar:0.2.0`.
     pub reference: String,
+    /// The processor that its programs need.
+    pub architecture: Architecture,
     /// The default command, used unless the pod overrides it.
     pub entrypoint: Vec<String>,
     /// Environment variables, `NAME=value`.
@@ -39,7 +49,7 @@ pub struct ImageSpec {
     /// A folder that becomes the root file system, owners and modes kept.
     pub rootfs: Option<PathBuf>,
     /// Paths in `rootfs` left out; one that ends with `*` stands for all that begin with it.
-    pub left_out: &'static [&'static str],
+    pub left_out: Vec<String>,
     /// Single files, which win over those of `rootfs`.
     pub files: Vec<ImageFile>,
     /// Empty folders with the id of their owner and group.
@@ -82,11 +92,12 @@ impl ImageSpec {
     pub fn named(reference: impl Into<String>) -> Self {
         Self {
             reference: reference.into(),
+            architecture: Architecture::Amd64,
             entrypoint: Vec::new(),
             environment: vec!["PATH=/usr/sbin:/usr/bin:/sbin:/bin".into()],
             user: None,
             rootfs: None,
-            left_out: &[],
+            left_out: Vec::new(),
             files: Vec::new(),
             empty_folders: Vec::new(),
         }
@@ -102,6 +113,17 @@ impl ImageSpec {
             mode: 0o755,
         });
         self
+    }
+}
+
+impl ImageFile {
+    /// A file that all may read.
+    pub fn readable(path: &str, bytes: impl Into<Vec<u8>>) -> Self {
+        Self {
+            path: path.into(),
+            content: FileContent::Bytes(bytes.into()),
+            mode: 0o644,
+        }
     }
 }
 
@@ -184,7 +206,7 @@ fn write_archive(
     let config = config_of(spec, layer_digest).to_string();
     let manifest = manifest_of(&config, layer_digest, layer_size).to_string();
     let manifest_digest = digest_of(manifest.as_bytes());
-    let index = index_of(spec, &manifest, &manifest_digest).to_string();
+    let index = index_of(&spec.reference, MANIFEST_TYPE, &manifest).to_string();
 
     let file = File::create(path).with_context(|| format!("create {}", path.display()))?;
     let mut tar = tar::Builder::new(std::io::BufWriter::new(file));
@@ -217,7 +239,7 @@ fn config_of(spec: &ImageSpec, layer_digest: &str) -> Value {
         config["User"] = json!(user);
     }
     json!({
-        "architecture": "amd64",
+        "architecture": spec.architecture.name(),
         "os": "linux",
         "config": config,
         "rootfs": { "type": "layers", "diff_ids": [layer_digest] },
@@ -238,16 +260,16 @@ fn manifest_of(config: &str, layer_digest: &str, layer_size: u64) -> Value {
     })
 }
 
-fn index_of(spec: &ImageSpec, manifest: &str, manifest_digest: &str) -> Value {
-    let tag = spec.reference.rsplit(':').next().unwrap_or_default();
+fn index_of(reference: &str, media_type: &str, manifest: &str) -> Value {
+    let tag = reference.rsplit(':').next().unwrap_or_default();
     json!({
         "schemaVersion": 2,
         "manifests": [{
-            "mediaType": MANIFEST_TYPE,
-            "digest": manifest_digest,
+            "mediaType": media_type,
+            "digest": digest_of(manifest.as_bytes()),
             "size": manifest.len(),
             "annotations": {
-                "io.containerd.image.name": spec.reference,
+                "io.containerd.image.name": reference,
                 "org.opencontainers.image.ref.name": tag,
             },
         }],

@@ -1,5 +1,5 @@
 //! The images of this project's own programs, built from the working tree. The programs are
-//! linked statically, so their images hold nothing but them; the sidecar's also has nft.
+//! linked statically, so their images hold nothing but them and their licences; the sidecar's also has nft.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,21 +8,28 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 
-use super::{FileContent, Image, ImageFile, ImageSpec, Release, build_image, build_release};
+use super::debian::{self, Package};
+use super::{
+    Architecture, Contents, FileContent, Image, ImageFile, ImageSpec, Release, build_image,
+    build_release,
+};
 use crate::asterisk_chroot;
+use crate::packages::{self, FENCE};
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
-pub(super) const TARGET: &str = "x86_64-unknown-linux-gnu";
 /// Always compiled together: another selection has other features, and compiles the dependencies again.
 pub(super) const PACKAGES: [&str; 4] = ["pbx-operator", "pbx-sidecar", "pbx-guard", "pbx-ami"];
+/// Earlier releases lack it.
+pub(super) const CTL_PACKAGE: &str = "pbx-ctl";
 /// Without it, glibc asks the network for names that /etc/hosts has.
 const NSSWITCH: &[u8] = b"passwd: files\ngroup: files\nhosts: files dns\n";
 const PASSWD: &[u8] =
     b"root:x:0:0:root:/:/sbin/nologin\npbx:x:65532:65532:pbx-ha:/:/sbin/nologin\n";
 
 const NFT: &str = "/usr/sbin/nft";
+const LICENCES: &str = "usr/share/doc/pbx-ha/copyright";
 
 static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
 
@@ -109,9 +116,21 @@ pub fn build_programs(profile: Profile) -> Result<PathBuf> {
     if uses_first_release() {
         return build_release(Release::First, profile);
     }
-    let target = target_folder()?;
-    compile(profile, &target)?;
-    Ok(target.join(TARGET).join(profile.name()))
+    build_programs_for(Architecture::Amd64, profile)
+}
+
+/// Like `build_programs`, for any architecture whose toolchain is installed.
+pub fn build_programs_for(architecture: Architecture, profile: Profile) -> Result<PathBuf> {
+    let (name, target) = (architecture.name(), target_folder()?);
+    let step = Step::begin(
+        format!("The programs: compiling ({}, {name})", profile.name()),
+        "4 to 15 minutes, seconds when little changed",
+    );
+    let mut command = static_build(architecture, profile, &target);
+    command.args(["--package", CTL_PACKAGE]);
+    step.run(&mut command, &target.join("images").join("compile.log"))?;
+    step.done();
+    Ok(target.join(architecture.target()).join(profile.name()))
 }
 
 /// Like `build_programs`, unoptimised and linked dynamically, so that a library can be preloaded.
@@ -130,32 +149,44 @@ pub fn build_dynamic_programs() -> Result<PathBuf> {
 
 /// Like `build_project_images`, from programs that are already compiled.
 pub fn images_of(programs: &Path) -> Result<ProjectImages> {
+    let licences = Contents::of_programs(Architecture::Amd64)?.licences()?;
     let archives = target_folder()?.join("images");
-    std::fs::create_dir_all(&archives).with_context(|| format!("create {}", archives.display()))?;
-    let operator = small_image("operator", programs, &["pbx-operator"]);
-    let mut sidecar = small_image("sidecar", programs, &["pbx-sidecar", "pbx-guard"]);
-    sidecar.files.extend(nft_files()?);
+    images_for(Architecture::Amd64, programs, &licences, &archives)
+}
+
+/// The images of compiled programs, whose licence texts are `licences`. The archives of operator and sidecar go into `archives`.
+pub fn images_for(
+    architecture: Architecture,
+    programs: &Path,
+    licences: &str,
+    archives: &Path,
+) -> Result<ProjectImages> {
+    std::fs::create_dir_all(archives).with_context(|| format!("create {}", archives.display()))?;
+    let image = |name: &str, own: &[&str], mut files: Vec<ImageFile>| {
+        let mut spec = small_image(name, programs, own);
+        spec.architecture = architecture;
+        files.push(ImageFile::readable(LICENCES, licences));
+        spec.files.extend(files);
+        build_image(&spec, &archives.join(format!("{name}.tar")))
+    };
+    let scratch = tempfile::tempdir().context("make a folder for nft")?;
+    let nft = nft_files(architecture, scratch.path())?;
     Ok(ProjectImages {
-        operator: build_image(&operator, &archives.join("operator.tar"))?,
-        sidecar: build_image(&sidecar, &archives.join("sidecar.tar"))?,
-        asterisk: asterisk_chroot::image()?,
+        operator: image("operator", &["pbx-operator"], Vec::new())?,
+        sidecar: image("sidecar", &["pbx-sidecar", "pbx-guard"], nft)?,
+        asterisk: asterisk_chroot::image_for(architecture)?,
     })
 }
 
 /// An image of static programs in /usr/bin, started by the first, as an unprivileged user.
 fn small_image(name: &str, folder: &Path, programs: &[&str]) -> ImageSpec {
     let version = env!("CARGO_PKG_VERSION");
-    let file = |path: &str, bytes: &[u8]| ImageFile {
-        path: path.into(),
-        content: FileContent::Bytes(bytes.to_vec()),
-        mode: 0o644,
-    };
     let spec = ImageSpec {
         entrypoint: vec![format!("/usr/bin/{}", programs[0])],
         user: Some("65532:65532".into()),
         files: vec![
-            file("etc/nsswitch.conf", NSSWITCH),
-            file("etc/passwd", PASSWD),
+            ImageFile::readable("etc/nsswitch.conf", NSSWITCH),
+            ImageFile::readable("etc/passwd", PASSWD),
         ],
         ..ImageSpec::named(format!("localhost/pbx-ha/{name}:{version}"))
     };
@@ -164,39 +195,55 @@ fn small_image(name: &str, folder: &Path, programs: &[&str]) -> ImageSpec {
     })
 }
 
-/// This machine's nft and its libraries, needed to load the floating address fence, as in `docker/sidecar.Dockerfile`.
-fn nft_files() -> Result<Vec<ImageFile>> {
+/// This machine's nft, which loads the fence of floating addresses, with its libraries and their licences, as in `docker/sidecar.Dockerfile`.
+/// For another architecture, the same files of the same packages are unpacked into `scratch`.
+fn nft_files(architecture: Architecture, scratch: &Path) -> Result<Vec<ImageFile>> {
+    packages::ensure(&[FENCE])?;
     let libraries = output_of(Command::new("ldd").arg(NFT)).context("list the libraries of nft")?;
     let paths = libraries
         .split_whitespace()
         .filter(|word| word.starts_with('/'));
-    let file = |path: &str| ImageFile {
-        path: path.trim_start_matches('/').into(),
-        content: FileContent::Host(path.into()),
-        mode: 0o755,
+    let paths: Vec<String> = paths.chain([NFT]).map(str::to_owned).collect();
+    let mut owners = Package::owning(&paths)?;
+    let native = Architecture::NATIVE;
+    let mut root = Path::new("/");
+    if architecture != native {
+        let names: Vec<&str> = owners.iter().map(Package::name).collect();
+        // base-files has the texts that the copyright files refer to.
+        debian::unpack(
+            architecture,
+            root,
+            &[&names[..], &["base-files"]].concat(),
+            scratch,
+        )?;
+        let mut unpacked = Package::all_of(scratch)?;
+        unpacked.retain(|package| names.contains(&package.name()));
+        (owners, root) = (unpacked, scratch);
+    }
+    let file = |path: &String| {
+        let path = path.replace(native.loader(), architecture.loader());
+        let path = path.replace(native.triplet(), architecture.triplet());
+        let path = path.trim_start_matches('/').to_owned();
+        // Only on an installed system is /lib the same folder as /usr/lib.
+        let merged = Some(root.join("usr").join(&path)).filter(|file| file.exists());
+        ImageFile {
+            content: FileContent::Host(merged.unwrap_or_else(|| root.join(&path))),
+            path,
+            mode: 0o755,
+        }
     };
-    Ok(paths.chain([NFT]).map(file).collect())
+    let notices = debian::notices(root, &owners)?;
+    Ok(paths.iter().map(file).chain(notices).collect())
 }
 
-fn compile(profile: Profile, target: &Path) -> Result<()> {
-    let step = Step::begin(
-        format!(
-            "Operator, sidecar and guard: compiling ({})",
-            profile.name()
-        ),
-        "4 to 15 minutes, seconds when little changed",
-    );
-    let mut command = static_build(profile, target);
-    // Earlier releases lack it.
-    command.args(["--package", "pbx-ctl"]);
-    step.run(&mut command, &target.join("images").join("compile.log"))?;
-    step.done();
-    Ok(())
-}
-
-pub(super) fn static_build(profile: Profile, target: &Path) -> Command {
+pub(super) fn static_build(architecture: Architecture, profile: Profile, target: &Path) -> Command {
     let mut command = cargo();
-    command.args(["build", "--profile", profile.name(), "--target", TARGET]);
+    command.args(["build", "--profile", profile.name()]);
+    command.args(["--target", architecture.target()]);
+    if architecture != Architecture::NATIVE {
+        let (name, triplet) = (architecture.target(), architecture.triplet());
+        command.arg(format!("--config=target.{name}.linker='{triplet}-gcc'"));
+    }
     for package in PACKAGES {
         command.args(["--package", package]);
     }
@@ -211,7 +258,7 @@ pub(super) fn static_build(profile: Profile, target: &Path) -> Command {
 }
 
 /// Cargo's target folder of this repository, as `CARGO_TARGET_DIR` and its settings have it.
-pub(super) fn target_folder() -> Result<PathBuf> {
+pub fn target_folder() -> Result<PathBuf> {
     let text = output_of(cargo().args(["metadata", "--format-version", "1", "--no-deps"]))?;
     let metadata: serde_json::Value = serde_json::from_str(&text).context("read cargo metadata")?;
     let folder = metadata["target_directory"].as_str();

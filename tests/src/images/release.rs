@@ -6,11 +6,13 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::project::{PACKAGES, TARGET, static_build, target_folder};
-use super::{Profile, build_programs};
+use super::project::{PACKAGES, static_build, target_folder};
+use super::{Architecture, Profile, build_programs};
 use crate::progress::{Step, output_of};
 use crate::test_cluster::repository;
 use crate::tools::{cached, log_path};
+
+const TARGET: &str = Architecture::Amd64.target();
 
 /// A version of pbx-ha.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +73,7 @@ pub fn build_release(release: Release, profile: Profile) -> Result<PathBuf> {
         );
         let (target, programs) = (scratch.join("target"), scratch.join("programs"));
         copy_dependencies(profile, &target)?;
-        let mut cargo = static_build(profile, &target);
+        let mut cargo = static_build(Architecture::Amd64, profile, &target);
         cargo
             .current_dir(release.sources()?)
             .env("CARGO_INCREMENTAL", "0")

@@ -31,7 +31,7 @@ fn spec(root: PathBuf) -> ImageSpec {
         rootfs: Some(root),
         ..ImageSpec::named("localhost/pbx-ha/test:1")
     };
-    spec.left_out = &["usr/share/doc*"];
+    spec.left_out = vec!["usr/share/doc*".into()];
     spec.empty_folders.push(("run/test".into(), 101));
     let content = FileContent::Bytes(b"hello".to_vec());
     spec.files.push(ImageFile {
@@ -150,6 +150,36 @@ fn built_archive_is_opened_as_the_same_image() {
         .unwrap_err()
         .to_string();
     assert!(error.contains("not an OCI archive"), "{error}");
+    fs::remove_dir_all(folder).unwrap();
+}
+
+#[test]
+fn index_holds_each_architecture_with_its_blobs() {
+    let folder = scratch("index");
+    let root = root_with_every_kind(&folder);
+    let images = Architecture::ALL.map(|architecture| {
+        let spec = ImageSpec {
+            architecture,
+            ..spec(root.clone())
+        };
+        build_image(&spec, &folder.join(architecture.name())).unwrap()
+    });
+    let both: Vec<_> = Architecture::ALL.into_iter().zip(&images).collect();
+    build_index(&both, &folder.join("both.tar")).unwrap();
+    let outer = members(&fs::read(folder.join("both.tar")).unwrap());
+    let blob = |digest: &Value| &outer[&blob_path(digest.as_str().unwrap())].4;
+    let read = |digest: &Value| serde_json::from_slice::<Value>(blob(digest)).unwrap();
+    let index = Image::open(&folder.join("both.tar")).unwrap();
+    assert_eq!(index.reference, images[0].reference);
+    let list = read(&json!(index.digest));
+    for (place, name) in ["amd64", "arm64"].into_iter().enumerate() {
+        let entry = &list["manifests"][place];
+        assert_eq!(entry["platform"]["architecture"], name);
+        assert_eq!(entry["size"], blob(&entry["digest"]).len());
+        let manifest = read(&entry["digest"]);
+        assert_eq!(read(&manifest["config"]["digest"])["architecture"], name);
+        assert!(!blob(&manifest["layers"][0]["digest"]).is_empty());
+    }
     fs::remove_dir_all(folder).unwrap();
 }
 

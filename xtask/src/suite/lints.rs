@@ -20,6 +20,7 @@ pub(super) fn run(logs: &Path, tally: &mut Tally) {
     tally.check("Licences, bans, sources", "2 s", licences::check);
     tally.check("Generated files are fresh", "1 s", || generate::run(true));
     tally.check("Helm: lint and template", "1 s", check_chart);
+    super::scripts::lint(tally);
     let strict = ["--all-targets", "--", "--deny", "warnings"];
     let clippy = [&["clippy"], &WORKSPACE[..], &strict].concat();
     run_cargo("Clippy", "seconds to 5 minutes", &clippy, logs, tally);

@@ -21,6 +21,7 @@ use topics::Topic;
 
 mod lints;
 mod nextest;
+mod scripts;
 mod tally;
 mod topics;
 
@@ -216,6 +217,8 @@ impl Run<'_> {
 
     fn build_programs(&self, folder: &Path) -> Result<()> {
         programs::build_into(folder)?;
+        // Not by its path: Cargo may have replaced the file since this process began.
+        fs::copy("/proc/self/exe", folder.join(programs::XTASK)).context("copy xtask")?;
         let mixed = self.end_to_end_tests("mixed versions", "test(/::mixed_versions::/)");
         if self.nextest.count(&mixed)? > 0 {
             build_release(Release::Previous, Profile::Local)?;

@@ -1,0 +1,61 @@
+//! The linters of the workflows and of the release's shell script: actionlint and `ShellCheck`, from PATH or from conda-forge.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use pbx_tests::progress::{Step, output_of};
+use pbx_tests::test_cluster::repository;
+use pbx_tests::tools::{cached, log_path};
+
+use super::tally::Tally;
+
+const LINTERS: [&str; 2] = ["actionlint", "shellcheck"];
+const SCRIPTS: [&str; 1] = ["xtask/src/dist/push.sh"];
+
+pub(super) fn lint(tally: &mut Tally) {
+    let title = "Workflows and scripts";
+    let is_installed = |program| output_of(Command::new(program).arg("--version")).is_ok();
+    if LINTERS.into_iter().all(is_installed) {
+        tally.check(title, "1 s", || check(&LINTERS.map(PathBuf::from)));
+    } else if is_installed("micromamba") {
+        tally.check(title, "1 s", || check(&install()?));
+    } else {
+        eprintln!("skipped, {title}: install actionlint and shellcheck, or micromamba");
+        tally.skipped += 1;
+    }
+}
+
+fn check([actionlint, shellcheck]: &[PathBuf; 2]) -> Result<()> {
+    let mut workflows = Command::new(actionlint);
+    workflows.arg("-shellcheck").arg(shellcheck);
+    // By itself actionlint finds them only in a folder with `.git`.
+    for entry in std::fs::read_dir(repository().join(".github/workflows"))? {
+        workflows.arg(entry?.path());
+    }
+    let mut scripts = Command::new(shellcheck);
+    scripts.args(SCRIPTS);
+    for mut linter in [workflows, scripts] {
+        let output = linter.current_dir(repository()).output()?;
+        let said = [output.stdout, output.stderr].concat();
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&said)
+        );
+    }
+    Ok(())
+}
+
+fn install() -> Result<[PathBuf; 2]> {
+    let prefix = cached("actionlint-shellcheck-1", |scratch| {
+        let step = Step::begin("actionlint and ShellCheck: installing, once", "10 s");
+        let prefix = scratch.join("prefix");
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--channel", "conda-forge", "--prefix"]);
+        step.run(create.arg(&prefix).args(LINTERS), &log_path("actionlint")?)?;
+        step.done();
+        Ok(prefix)
+    })?;
+    Ok(LINTERS.map(|name| prefix.join("bin").join(name)))
+}
