@@ -1,0 +1,79 @@
+# A tag vVERSION makes a draft release. Images and chart are pushed if the repository has the variable REGISTRY: docs/releasing.md.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # debootstrap needs to mount.
+    container:
+      image: rust:bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - name: The tag names the version
+        run: |
+          grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+          grep -Fx "version: ${GITHUB_REF_NAME#v}" charts/pbx-ha/Chart.yaml
+      - name: Install the toolchain for arm64
+        run: |
+          rustup toolchain install
+          rustup target add aarch64-unknown-linux-gnu
+          apt-get update
+          apt-get install --yes --no-install-recommends gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      - name: Build
+        run: |
+          name=pbx-ha-${GITHUB_REF_NAME#v}
+          cargo xtask dist --architecture amd64 --architecture arm64 --out "target/$name" \
+            --download-url "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME"
+          tar -czf "$name.tar.gz" -C target "$name"
+      - uses: actions/upload-artifact@v4
+        with: {name: release, path: pbx-ha-*.tar.gz}
+
+  # Apart from the build, so that no dependency's build script runs with these rights.
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      id-token: write
+      packages: write
+    steps:
+      - uses: actions/download-artifact@v5
+        with: {name: release, path: assets}
+      - uses: sigstore/cosign-installer@v4.0.0
+      - uses: azure/setup-helm@v4
+      - run: mkdir release && tar -xzf assets/pbx-ha-*.tar.gz -C release --strip-components 1
+      - name: Push and sign the images and the chart
+        if: vars.REGISTRY != ''
+        env:
+          REGISTRY: ${{ vars.REGISTRY }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD || github.token }}
+        run: |
+          docker login "${REGISTRY%%/*}" --username "$REGISTRY_USER" --password-stdin <<< "$REGISTRY_PASSWORD"
+          release/push "$REGISTRY"
+          version=${GITHUB_REF_NAME#v}
+          for image in "operator:$version" "sidecar:$version" asterisk:22 "pbx-ha:$version"; do
+            digest=$(skopeo inspect --raw "docker://$REGISTRY/$image" | sha256sum | cut -c1-64)
+            cosign sign --yes "$REGISTRY/${image%:*}@sha256:$digest"
+          done
+      - name: Sign the files, and draft the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        working-directory: assets
+        run: |
+          cp ../release/{*.deb,*.tar.gz,*.tgz,*.cdx.json,krew/pbx.yaml} .
+          sha256sum -- * > ../SHA256SUMS && mv ../SHA256SUMS .
+          cosign sign-blob --yes SHA256SUMS --bundle SHA256SUMS.sigstore.json
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --draft \
+            --notes "What is new: $GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md" ./*

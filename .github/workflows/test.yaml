@@ -1,0 +1,67 @@
+name: test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  unit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo xtask ci
+
+  end-to-end:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests need root on Debian 12. They make network namespaces, and run containers in /tmp, which must not be an overlay.
+    container:
+      image: rust:bookworm
+      options: --privileged --init --cgroupns=host --volume /tmp
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [hosts, kubernetes]
+    steps:
+      - uses: actions/checkout@v5
+        # The tests of upgrades compile earlier releases.
+        with: {fetch-depth: 0, persist-credentials: false}
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Prepare the container
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          mount --make-rshared /
+          apt-get update
+          apt-get install --yes --no-install-recommends default-jdk-headless maven npm python3-pip python3-venv
+      - run: cargo xtask test --only ${{ matrix.stage }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ matrix.stage }}
+          path: target/test-logs
+
+  dockerfiles:
+    runs-on: ${{ matrix.machine }}
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+    steps:
+      - uses: actions/checkout@v5
+        with: {persist-credentials: false}
+      - run: docker build -f docker/operator.Dockerfile -t operator . && docker run --rm operator --version
+      - run: docker build -f docker/sidecar.Dockerfile -t sidecar . && docker run --rm --entrypoint /usr/sbin/nft sidecar --version
+      - run: docker build -f docker/asterisk.Dockerfile -t asterisk docker && docker run --rm asterisk asterisk -V
