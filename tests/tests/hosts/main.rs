@@ -4,6 +4,7 @@
 
 mod calls;
 mod configuration;
+mod ctl;
 mod data;
 mod failover;
 mod health;

@@ -4,7 +4,7 @@ mod after_recovery;
 mod applications;
 mod caller_text;
 mod channel_state;
-mod fixture;
+pub mod fixture;
 mod floating_address;
 mod flows;
 mod parties;

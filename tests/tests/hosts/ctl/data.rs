@@ -1,0 +1,66 @@
+//! Backup, restore and the trash, each by one command on a server that cannot answer it itself.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
+
+use crate::calls::fixture::TIMEOUT;
+
+#[test]
+fn a_deleted_key_returns_from_a_backup_and_from_the_trash() {
+    let hosts = BareHosts::start("ctldata", 3).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    let standby = (active + 1) % 3;
+    let run = |index, words: &[&str]| pbxctl(&hosts, index, words).unwrap();
+    let forward = |index| hosts.console(index, "database get CF 100").unwrap();
+    let change = |command, expected| {
+        hosts.console(active, command).unwrap();
+        wait_until(command, TIMEOUT, || {
+            Ok((0..3).all(|index| forward(index).contains(expected)))
+        })
+        .unwrap();
+    };
+
+    change("database put CF 100 200", "Value: 200");
+    run(standby, &["backup", "a.tar.gz"])
+        .assert(0, &[&format!("from pbx-{active}"), "1 AstDB key"]);
+    let archive = hosts.folder(standby).join("a.tar.gz");
+    assert_eq!(
+        fs::metadata(&archive).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    run(standby, &["backup", "a.tar.gz"]).assert(1, &["exists"]);
+    run(standby, &["backup", "b.tar.gz", "--include", "nothing"]).assert(1, &["nothing"]);
+    assert!(!archive.with_file_name("b.tar.gz").exists());
+
+    change("database put CF 100 300", "Value: 300");
+    run(standby, &["restore", "a.tar.gz"]).assert(3, &["Not restored", "--replace"]);
+    run(standby, &["restore", "a.tar.gz", "--replace"]).assert(1, &["--yes"]);
+    assert!(forward(active).contains("Value: 300"));
+    run(standby, &["restore", "a.tar.gz", "--replace", "--yes"]).assert(0, &[]);
+    assert!(forward(active).contains("Value: 200"));
+    let whole = fs::read(&archive).unwrap();
+    fs::write(
+        archive.with_file_name("cut.tar.gz"),
+        &whole[..whole.len() / 2],
+    )
+    .unwrap();
+    run(standby, &["restore", "cut.tar.gz"]).assert(1, &["cannot restore cut.tar.gz"]);
+
+    change("database put CF 100 400", "Value: 400");
+    change("database deltree CF", "not found");
+    let is_listed = || {
+        Ok(run(active, &["trash", "--key", "CF"])
+            .output
+            .contains("\"400\""))
+    };
+    wait_until("the key in the trash", TIMEOUT, is_listed).unwrap();
+    run(active, &["trash", "restore", "--since", "5m"]).assert(0, &[]);
+    assert!(forward(active).contains("Value: 400"));
+    run(active, &["trash", "empty"]).assert(1, &["for good"]);
+    run(active, &["trash", "empty", "--yes"]).assert(0, &[]);
+    run(active, &["trash"]).assert(0, &["Nothing"]);
+}

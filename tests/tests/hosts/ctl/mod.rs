@@ -1,0 +1,4 @@
+//! `pbxctl` on servers.
+
+mod data;
+mod moves;

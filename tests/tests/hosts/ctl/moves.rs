@@ -1,0 +1,105 @@
+//! Status, switchovers and maintenance, asked for on a server that stands by.
+
+use pbx_crds::calls::CallsSpec;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
+use serde_json::json;
+
+use crate::calls::fixture::{Office, TIMEOUT};
+
+/// No caller can be put back into `WaitDigit`.
+const DIALPLAN: &str = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\nexten => 601,1,Answer()\n same => n,WaitDigit(300)\n";
+
+#[test]
+fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
+    let office = Office::start(
+        "ctlmove",
+        CallsSpec::default(),
+        &[("extensions.conf", DIALPLAN)],
+    );
+    let (hosts, active) = (&office.hosts, office.active());
+    let run = |words: &[&str]| pbxctl(hosts, (active + 1) % 3, words).unwrap();
+    let (mut echo, lost) = (office.call("600"), office.call("601"));
+    let expected = json!([
+        {"kind": "in a menu, voicemail or another application", "count": 1, "fate": "Recovered"},
+        {"kind": "that cannot be recovered, such as in AGI programs", "count": 1, "fate": "Cut"},
+    ]);
+    let dry_run = || run(&["switchover", "--dry-run", "-o", "json"]).json();
+    wait_until("both calls in the dry run", TIMEOUT, || {
+        Ok(dry_run()?["calls"] == expected)
+    })
+    .unwrap();
+    let successor = dry_run().unwrap()["to"].as_str().unwrap().to_owned();
+    run(&["status"]).assert(
+        0,
+        &[
+            &format!("office: healthy. pbx-{active} is active, with 2 calls."),
+            "current",
+        ],
+    );
+
+    run(&["switchover"]).assert(1, &["This cuts 1 call", "--yes"]);
+    run(&["switchover", "pbx-9"]).assert(1, &["choose one of pbx-0, pbx-1, pbx-2"]);
+    run(&["switchover", &format!("pbx-{active}"), "--dry-run"]).assert(3, &["is active already"]);
+    assert_eq!(hosts.actives(), [active]);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| echo.wait_reinvite(TIMEOUT).unwrap());
+        scope.spawn(|| lost.wait_bye(TIMEOUT).unwrap());
+        run(&["switchover", "--yes"]).assert(
+            0,
+            &[
+                &format!("{successor} is active"),
+                "Of 2 calls, 1 went on and 1 ended.",
+            ],
+        );
+    });
+
+    run(&["status", "--wait"]).assert(0, &["Switchover, 1 of 2 calls went on"]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            run(&["switchover", "--strategy", "whenidle"])
+                .assert(1, &["Waiting for the end of 1 call", "called off"])
+        });
+        wait_until("the move waits", TIMEOUT, || {
+            Ok(run(&["status"])
+                .output
+                .contains("A switchover (WhenIdle) is under way"))
+        })
+        .unwrap();
+        run(&["switchover", "--cancel"]).assert(0, &[]);
+    });
+}
+
+#[test]
+fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
+    let mut hosts = pbx_tests::bare_hosts::BareHosts::start("ctlhold", 3).unwrap();
+    let active = hosts.wait_healthy(TIMEOUT).unwrap();
+    let (own, other, name) = ((active + 1) % 3, (active + 2) % 3, format!("pbx-{active}"));
+    let run = |words: &[&str]| pbxctl(&hosts, own, words).unwrap();
+
+    run(&["pause"]).assert(0, &["office is paused"]);
+    assert!((0..3).all(|index| hosts.report(index).unwrap().paused));
+    run(&["status"]).assert(3, &["Paused: failovers are paused: `pbxctl resume`"]);
+    run(&["drill"]).assert(1, &["paused"]);
+    run(&["resume"]).assert(0, &[]);
+
+    run(&["fence", &name]).assert(0, &["is out of service"]);
+    assert!(!hosts.actives().contains(&active));
+    run(&["status"]).assert(3, &[&format!("`pbxctl unfence {name}`")]);
+    run(&["unfence", &name]).assert(0, &[]);
+    run(&["status", "--wait"]).assert(0, &["healthy"]);
+
+    // Only a client on the machine itself is forwarded.
+    let forwarded = hosts.http_get(own, &format!("/v1/nodes/{name}/v1/status"));
+    assert!(!forwarded.unwrap_or_default().contains("epoch"));
+
+    for (dead, code) in [(active, 3), (other, 4)] {
+        hosts.crash(dead).unwrap();
+        let is_shown = || {
+            let ran = pbxctl(&hosts, own, &["status", "-o", "json"])?;
+            Ok(ran.code == code && ran.json()?["nodes"][dead]["state"] == "dead")
+        };
+        wait_until("the dead server in the status", TIMEOUT, is_shown).unwrap();
+    }
+}

@@ -1,0 +1,3 @@
+//! `kubectl pbx`.
+
+mod verbs;

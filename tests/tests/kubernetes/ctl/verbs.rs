@@ -1,0 +1,126 @@
+//! The verbs that act, through the real kubectl and API server.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+use std::time::Duration;
+
+use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::{kubectl_pbx, plugin_command};
+use pbx_tests::test_cluster::{NAME, NAMESPACE, TestCluster};
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+#[test]
+fn the_plugin_finds_token_and_active_by_itself() {
+    let office = TestCluster::attach().unwrap();
+    let run = |words: &[&str]| {
+        kubectl_pbx(
+            &office.cluster,
+            NAMESPACE,
+            &[&["--pbx", NAME], words].concat(),
+        )
+        .unwrap()
+    };
+    let (active, standby) = (
+        office.active().unwrap(),
+        office.standbys().unwrap().remove(0),
+    );
+    run(&["status"]).assert(0, &[&format!("office: healthy. {active} is active")]);
+    run(&["status", "-A"]).assert(0, &["NAMESPACE", &active]);
+    run(&["status", "--as", "nobody"]).assert(1, &["forbidden"]);
+    kubectl_pbx(&office.cluster, "default", &["status"])
+        .unwrap()
+        .assert(1, &["no PbxCluster in this namespace"]);
+
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path().join("a.tar.gz");
+    run(&["console", "--", "database", "put", "plugin", "it's", "200"])
+        .assert(0, &["successfully"]);
+    let is_saved = || {
+        Ok(
+            run(&["backup", "-o", "json", folder.path().to_str().unwrap()]).json()?["manifest"]["counts"]
+                ["keys"]
+                != 0,
+        )
+    };
+    wait_until("the key in a backup", TIMEOUT, is_saved).unwrap();
+    run(&["backup", archive.to_str().unwrap()]).assert(0, &[]);
+    run(&["console", "database deltree plugin"]).assert(0, &["1 database entries removed"]);
+
+    run(&["pause"]).assert(0, &[]);
+    let refused = run(&["switchover"]);
+    run(&["resume"]).assert(0, &[]);
+    refused.assert(1, &["paused"]);
+    run(&["switchover", &standby]).assert(0, &[&format!("{standby} is active")]);
+    run(&["restore", archive.to_str().unwrap()]).assert(0, &[]);
+    run(&["console", "database deltree plugin"]).assert(0, &["1 database entries removed"]);
+    run(&["status", "--wait"]).assert(0, &[]);
+
+    let key = || {
+        office
+            .cluster
+            .kubectl(&[
+                "get",
+                "secret",
+                "office-heartbeat",
+                "-n",
+                NAMESPACE,
+                "-o=jsonpath={.data.key}{.data.key-next}",
+            ])
+            .unwrap()
+    };
+    let (old_key, epoch) = (
+        key(),
+        run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"].clone(),
+    );
+    run(&["rotate-key"]).assert(0, &[]);
+    assert!(key() != old_key && key().len() == 44);
+    assert_eq!(
+        run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"],
+        epoch
+    );
+    office.wait_healthy().unwrap();
+}
+
+#[test]
+fn the_port_of_the_page_outlives_the_pod_behind_it() {
+    let office = TestCluster::attach().unwrap();
+    let mut command = plugin_command(&office.cluster).unwrap();
+    let mut ui = command
+        .args(["ui", "--no-browser", "-n", NAMESPACE, "--pbx", NAME])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut url = String::new();
+    BufReader::new(ui.stdout.take().unwrap())
+        .read_line(&mut url)
+        .unwrap();
+    let answering_pod = || {
+        let text = ureq::get(url.trim().replace("/ui/", "/v1/status"))
+            .config()
+            .proxy(None)
+            .timeout_global(Some(TIMEOUT))
+            .build()
+            .call()
+            .ok()?
+            .into_body()
+            .read_to_string()
+            .ok()?;
+        let status: serde_json::Value = serde_json::from_str(&text).ok()?;
+        Some((status["node"].as_str()?.to_owned(), status["uid"].clone()))
+    };
+    let outcome = (|| {
+        let (pod, uid) =
+            answering_pod().ok_or_else(|| anyhow::anyhow!("nothing answers at {url}"))?;
+        office
+            .cluster
+            .kubectl(&["delete", "pod", &pod, "-n", NAMESPACE])?;
+        wait_until("another pod answers", TIMEOUT, || {
+            Ok(answering_pod().is_some_and(|(_, other)| other != uid))
+        })
+    })();
+    ui.kill().unwrap();
+    ui.wait().unwrap();
+    outcome.unwrap();
+    office.wait_healthy().unwrap();
+}
