@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use pbx_crds::report::Report;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use thiserror::Error;
 use ureq::http::{Method, Request, Response, header};
 use ureq::{Agent, AsSendBody, Body};
@@ -46,12 +47,23 @@ pub struct Sidecar {
 
 /// The answer of `/v1/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", try_from = "Value")]
 pub struct Status {
     #[serde(flatten)]
     pub report: Report,
-    #[serde(default)]
     pub link_times: Vec<LinkTime>,
+}
+
+/// serde cannot read a flattened map whose keys are numbers, as the ledger's epochs are.
+impl TryFrom<Value> for Status {
+    type Error = serde_json::Error;
+
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        Ok(Self {
+            report: Report::deserialize(&value)?,
+            link_times: Option::deserialize(&value["linkTimes"])?.unwrap_or_default(),
+        })
+    }
 }
 
 /// The measured times of a link to a peer.
