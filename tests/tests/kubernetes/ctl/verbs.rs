@@ -56,29 +56,6 @@ fn the_plugin_finds_token_and_active_by_itself() {
     run(&["console", "database deltree plugin"]).assert(0, &["1 database entries removed"]);
     run(&["status", "--wait"]).assert(0, &[]);
 
-    let key = || {
-        office
-            .cluster
-            .kubectl(&[
-                "get",
-                "secret",
-                "office-heartbeat",
-                "-n",
-                NAMESPACE,
-                "-o=jsonpath={.data.key}{.data.key-next}",
-            ])
-            .unwrap()
-    };
-    let (old_key, epoch) = (
-        key(),
-        run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"].clone(),
-    );
-    run(&["rotate-key"]).assert(0, &[]);
-    assert!(key() != old_key && key().len() == 44);
-    assert_eq!(
-        run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"],
-        epoch
-    );
     office.wait_healthy().unwrap();
 }
 
@@ -123,4 +100,45 @@ fn the_port_of_the_page_outlives_the_pod_behind_it() {
     ui.wait().unwrap();
     outcome.unwrap();
     office.wait_healthy().unwrap();
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn the_key_is_rotated_without_a_move() {
+        let office = TestCluster::attach().unwrap();
+        let run = |words: &[&str]| {
+            kubectl_pbx(
+                &office.cluster,
+                NAMESPACE,
+                &[&["--pbx", NAME], words].concat(),
+            )
+            .unwrap()
+        };
+        let key = || {
+            office
+                .cluster
+                .kubectl(&[
+                    "get",
+                    "secret",
+                    "office-heartbeat",
+                    "-n",
+                    NAMESPACE,
+                    "-o=jsonpath={.data.key}{.data.key-next}",
+                ])
+                .unwrap()
+        };
+        let (old_key, epoch) = (
+            key(),
+            run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"].clone(),
+        );
+        run(&["rotate-key"]).assert(0, &[]);
+        assert!(key() != old_key && key().len() == 44);
+        assert_eq!(
+            run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"],
+            epoch
+        );
+        office.wait_healthy().unwrap();
+    }
 }
