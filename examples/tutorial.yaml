@@ -94,6 +94,7 @@ data:
   modules.conf: |
     [modules]
     autoload = yes
+    noload = res_resolver_unbound.so   ; it ignores the search domains, and would not find `office`
   stasis.conf: |
     [threadpool]
   logger.conf: |
@@ -138,7 +139,8 @@ data:
      same => n,PlayTones(440)
      same => n(again),Set(BEFORE=${CHANNEL(rtcp,rxcount)})
      same => n,Wait(1)
-     same => n,Set(HEARD=$[${CHANNEL(rtcp,rxcount)} - ${BEFORE}])
+     same => n,Set(HEARD=${CHANNEL(rtcp,rxcount)})
+     same => n,ExecIf($[${HEARD} >= ${BEFORE}]?Set(HEARD=$[${HEARD} - ${BEFORE}]))   ; else the count has begun anew, with a new sender
      same => n,Gosub(print,s,1(${HEARD} audio packets from ${CHANNEL(rtp,dest)}))
      same => n,ExecIf($[${HEARD} > 0]?Set(FILE(/tmp/heard)=yes))
      same => n,Goto(again)
