@@ -74,7 +74,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (report, report_rx) =
         watch::channel(Arc::new(controller::initial_report(&config, &history)));
     let recorder = flight_recorder(&config, to_core.clone());
-    let flight_writer = FlightWriter::new(&config.file.record_dir, recorder.clone());
+    let flight_writer = FlightWriter::new(recorder.clone());
     let (in_use_tx, in_use) = watch::channel(None);
     let (fetch_tx, fetch_rx) = mpsc::channel(1);
     let (asterisk, asterisk_rx) = watch::channel(None);
@@ -161,7 +161,7 @@ fn flight_recorder(config: &ValidatedConfig, to_core: mpsc::Sender<ToCore>) -> R
         node: config.node.clone(),
         names: config.names.clone(),
     };
-    RecorderHandle::new(identity, move |reply| {
+    RecorderHandle::new(&config.file.record_dir, identity, move |reply| {
         to_core.try_send(ToCore::SnapshotRecorder(reply)).is_ok()
     })
 }

@@ -215,6 +215,32 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// A flight in a [`FlightStore`], as `/debug/flights` lists it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedFlight {
+    /// The file's name: `TIME-epoch-EPOCH-OCCASION.pbxflight`.
+    pub name: String,
+    /// The epoch that began or ended; zero for a requested dump.
+    pub epoch: u64,
+    /// `promoted`, `demoted`, `restarted` or `asked`.
+    pub occasion: String,
+    /// The file's size.
+    pub bytes: u64,
+}
+
+impl SavedFlight {
+    fn of(path: &Path, bytes: u64) -> Option<Self> {
+        let (_, event) = path.file_stem()?.to_str()?.split_once("-epoch-")?;
+        let (epoch, occasion) = event.split_once('-')?;
+        Some(Self {
+            name: path.file_name()?.to_str()?.to_owned(),
+            epoch: epoch.parse().ok()?,
+            occasion: occasion.to_owned(),
+            bytes,
+        })
+    }
+}
+
 /// The folder of the newest flights.
 #[derive(Clone, Debug)]
 pub struct FlightStore {
@@ -236,6 +262,27 @@ impl FlightStore {
         fs::rename(&temporary, &path)?;
         self.remove_old()?;
         Ok(path)
+    }
+
+    /// The flights, newest first.
+    pub fn list(&self) -> io::Result<Vec<SavedFlight>> {
+        let files = match self.newest_first() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            files => files?,
+        };
+        Ok(files
+            .iter()
+            .filter_map(|(path, bytes)| SavedFlight::of(path, *bytes))
+            .collect())
+    }
+
+    /// The bytes of a listed flight. `name` is a client's, so no other file can be named.
+    pub fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let listed = self.list()?.into_iter().find(|flight| flight.name == name);
+        fs::read(
+            self.folder
+                .join(listed.ok_or(io::ErrorKind::NotFound)?.name),
+        )
     }
 
     fn remove_old(&self) -> io::Result<()> {

@@ -278,6 +278,38 @@ fn only_the_newest_files_are_kept() {
 }
 
 #[test]
+fn only_listed_flights_can_be_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = FlightStore::new(folder.path().join("flights"));
+    assert_eq!(store.list().unwrap(), []);
+    store
+        .write("20260102T030405.678Z-epoch-6-promoted", b"abc")
+        .unwrap();
+    std::fs::write(folder.path().join("record.json"), "{}").unwrap();
+    let listed = store.list().unwrap();
+    let sample = r#"[{"name":"20260102T030405.678Z-epoch-6-promoted.pbxflight","epoch":6,"occasion":"promoted","bytes":3}]"#;
+    assert_eq!(serde_json::to_string(&listed).unwrap(), sample);
+    assert_eq!(store.read(&listed[0].name).unwrap(), b"abc");
+    assert!(store.read("../record.json").is_err());
+}
+
+#[test]
+fn a_demotion_after_a_pause_has_the_stall_and_the_silent_peers() {
+    let mut world = World::new(super::RING_BYTES);
+    world.run_until_active();
+    world.now = world.node.next_deadline().after(Duration::from_secs(3));
+    world.step(&Input::Guard(GuardEvent::Exited { at: world.now }));
+    let changes = replay(&world.flight()).role_changes;
+    let [promotion, demotion] = &changes[..] else {
+        panic!("{changes:?}");
+    };
+    assert!(promotion.is_promotion && !promotion.voters.is_empty());
+    assert_eq!((promotion.stall, promotion.silent.len()), (None, 0));
+    assert_eq!(demotion.stall, Some(Duration::from_secs(3)));
+    assert_eq!(demotion.silent, ["pbx-1", "pbx-2"]);
+}
+
+#[test]
 fn other_files_are_refused_with_what_to_do() {
     let world = World::new(super::RING_BYTES);
     let bytes = file::assemble(&header(), world.recorder.ring.to_vec());

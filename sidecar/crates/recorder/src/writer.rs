@@ -1,8 +1,9 @@
 //! Turns a dump of the ring into a file in the record's folder or into a response body. Runs with the controller; the slow part (hashing up
 //! to a megabyte) has its own thread, so that it never delays a traffic move.
 
+use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -13,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
-use super::file::{self, FlightStore, Header};
+use super::file::{self, FlightStore, Header, SavedFlight};
 use super::{MIN_DUMP_INTERVAL, RingDump, Trigger};
 
 /// The folder, beside the record.
@@ -25,12 +26,15 @@ const WRITE_DELAY: Duration = Duration::from_millis(20);
 /// The core answers within a step, and gives a dump every half second; a core that does not is stuck.
 const DUMP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Gets dumps from the core, on request.
+/// Gets dumps from the core, and saved flights from their folder, on request.
 #[derive(Clone)]
 pub struct RecorderHandle {
     request: Arc<RequestFn>,
     identity: Arc<NodeIdentity>,
     readers: Arc<Semaphore>,
+    store: Arc<Mutex<FlightStore>>,
+    /// Lists wait for each other here, and not each on a thread of its own.
+    listers: Arc<Semaphore>,
 }
 
 /// Asks the core to send a dump to the given channel; returns whether the request was queued.
@@ -39,7 +43,6 @@ type RequestFn = dyn Fn(oneshot::Sender<Option<RingDump>>) -> bool + Send + Sync
 /// Writes dumps to files.
 pub struct FlightWriter {
     handle: RecorderHandle,
-    store: Arc<Mutex<FlightStore>>,
     last: Option<(Trigger, String)>,
 }
 
@@ -54,8 +57,9 @@ pub struct NodeIdentity {
 }
 
 impl RecorderHandle {
-    /// `request` passes requests to the core.
+    /// `request` passes requests to the core. Files are kept in a folder of `record_dir`.
     pub fn new(
+        record_dir: &Path,
         identity: NodeIdentity,
         request: impl Fn(oneshot::Sender<Option<RingDump>>) -> bool + Send + Sync + 'static,
     ) -> Self {
@@ -63,6 +67,8 @@ impl RecorderHandle {
             request: Arc::new(request),
             identity: Arc::new(identity),
             readers: Arc::new(Semaphore::new(MAX_READERS)),
+            store: Arc::new(Mutex::new(FlightStore::new(record_dir.join(FOLDER)))),
+            listers: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -73,6 +79,32 @@ impl RecorderHandle {
         let identity = self.identity.clone();
         let bytes = spawn_blocking(move || identity.assemble(dump)).await.ok()?;
         Some((bytes, permit))
+    }
+
+    /// The saved flights, newest first.
+    pub async fn list_saved(&self) -> io::Result<Vec<SavedFlight>> {
+        let _turn = self.listers.acquire().await.map_err(io::Error::other)?;
+        self.with_store(FlightStore::list).await
+    }
+
+    /// A saved flight, and a permit to hold until it has been sent. `None`: too many readers.
+    pub async fn download_saved(
+        &self,
+        name: String,
+    ) -> Option<io::Result<(Vec<u8>, OwnedSemaphorePermit)>> {
+        let permit = self.readers.clone().try_acquire_owned().ok()?;
+        let bytes = self.with_store(move |store| store.read(&name)).await;
+        Some(bytes.map(|bytes| (bytes, permit)))
+    }
+
+    async fn with_store<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&FlightStore) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let store = self.store.clone();
+        let reading =
+            spawn_blocking(move || read(&store.lock().unwrap_or_else(PoisonError::into_inner)));
+        reading.await.map_err(io::Error::other)?
     }
 
     /// The core refuses a dump right after another one, so this retries.
@@ -92,14 +124,9 @@ impl RecorderHandle {
 }
 
 impl FlightWriter {
-    /// Keeps files in a folder of `record_dir`.
-    pub fn new(record_dir: &Path, handle: RecorderHandle) -> Self {
-        let store = FlightStore::new(record_dir.join(FOLDER));
-        Self {
-            handle,
-            store: Arc::new(Mutex::new(store)),
-            last: None,
-        }
+    /// Writes into the folder of `handle`.
+    pub fn new(handle: RecorderHandle) -> Self {
+        Self { handle, last: None }
     }
 
     /// Writes what the core sends, and a dump at each SIGUSR1, until the core is gone.
@@ -126,13 +153,11 @@ impl FlightWriter {
 
     fn write(&mut self, dump: RingDump) {
         let stem = self.stem(&dump);
-        let (identity, store) = (self.handle.identity.clone(), self.store.clone());
+        let (identity, store) = (self.handle.identity.clone(), self.handle.store.clone());
         spawn_blocking(move || {
             std::thread::sleep(WRITE_DELAY);
             let bytes = identity.assemble(dump);
-            let store = store
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            let store = store.lock().unwrap_or_else(PoisonError::into_inner);
             match store.write(&stem, &bytes) {
                 Ok(path) => {
                     tracing::info!(path = %path.display(), bytes = bytes.len(), "flight written");

@@ -1,5 +1,5 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
+//! [`events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
 //! [`forward`] (requests for another node), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
@@ -9,6 +9,7 @@ mod actions;
 mod backup;
 mod call_records;
 mod events;
+mod flights;
 mod forecast;
 mod forward;
 mod memory_trim;
@@ -132,7 +133,9 @@ pub fn router(inputs: HttpInputs) -> Router {
         .route("/healthz", get(status::healthz))
         .route("/readyz", get(status::readyz))
         .route("/metrics", get(status::metrics_text))
-        .route("/debug/flight", get(status::flight))
+        .route("/debug/flight", get(flights::current))
+        .route("/debug/flights", get(flights::list))
+        .route("/debug/flights/{name}", get(flights::saved))
         .with_state(shared.clone());
     tokio::spawn(forward::serve_peers(
         inputs.from_peers,

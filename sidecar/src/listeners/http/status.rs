@@ -1,4 +1,4 @@
-//! The read-only endpoints: the report and its stream, liveness, readiness, metrics and the flight recorder.
+//! The read-only endpoints: the report and its stream, liveness, readiness and metrics.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,8 +18,6 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::HttpState;
 
-/// The chunk size for sending a flight recording.
-const CHUNK_BYTES: usize = 64 << 10;
 /// An empty line this often shows a reader that the stream is alive.
 const KEEPALIVE: Duration = Duration::from_secs(3);
 /// A core that made no step for so long is stuck: its ticks come every keepalive.
@@ -135,36 +133,6 @@ pub async fn readyz(State(shared): State<HttpState>) -> Response {
 pub async fn metrics_text(State(shared): State<HttpState>) -> Response {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     ([(header::CONTENT_TYPE, kind)], shared.metrics.text()).into_response()
-}
-
-/// Streams in chunks, so that the permit is held until the reader has received nearly everything.
-fn chunks(
-    bytes: Bytes,
-    permit: OwnedSemaphorePermit,
-) -> impl Stream<Item = Result<Bytes, Infallible>> {
-    futures::stream::unfold((bytes, permit), |(mut rest, permit)| async move {
-        let chunk = rest.split_to(rest.len().min(CHUNK_BYTES));
-        (!chunk.is_empty()).then(|| (Ok(chunk), (rest, permit)))
-    })
-}
-
-/// The flight recorder's contents, for `pbx-sidecar replay`.
-pub async fn flight(State(shared): State<HttpState>) -> Response {
-    match shared.recorder.download().await {
-        Some((bytes, permit)) => {
-            let head = [
-                (header::CONTENT_TYPE, "application/octet-stream".to_owned()),
-                (header::CONTENT_LENGTH, bytes.len().to_string()),
-            ];
-            (head, Body::from_stream(chunks(bytes.into(), permit))).into_response()
-        }
-        None => (
-            StatusCode::SERVICE_UNAVAILABLE,
-            [(header::RETRY_AFTER, "1")],
-            "a flight was taken just now, or two are being read: ask again in a second\n",
-        )
-            .into_response(),
-    }
 }
 
 #[cfg(test)]

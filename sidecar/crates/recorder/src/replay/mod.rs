@@ -1,6 +1,7 @@
 //! Replay: runs the core again on a recording, and describes each step's input, state changes and effects.
 //!
-//! `describe` has the sentences, `changes` compares two states, `fold` puts routine steps into one line, and `print` prints. A step
+//! `describe` has the sentences, `changes` compares two states, `fold` puts routine steps into one line, `print` prints, and
+//! `role_changes` keeps promotions and demotions as data. A step
 //! whose effects are not the recorded ones, or a checkpoint that the replay does not reach, is flagged: the cause is another build or a
 //! defect, and the rest of the replay cannot be trusted.
 
@@ -8,6 +9,7 @@ mod changes;
 mod describe;
 mod fold;
 mod print;
+mod role_changes;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -18,6 +20,8 @@ use super::entry::{self, Entry, Mark};
 use super::file::{self, Flight};
 use describe::Describer;
 use print::TimeRange;
+use role_changes::Collector;
+pub use role_changes::RoleChange;
 
 /// The file to replay, and the form of the output.
 #[derive(clap::Args)]
@@ -74,12 +78,15 @@ pub struct ReplayReport {
     pub steps: usize,
     /// Steps and checkpoints that differ from the recording.
     pub diverged: usize,
+    /// The node's promotions and demotions, oldest first.
+    pub role_changes: Vec<RoleChange>,
 }
 
 /// Runs the core on a flight.
 pub fn replay(flight: &Flight) -> ReplayReport {
     let mut player = Player {
         describer: Describer::new(&flight.header.names),
+        collector: Collector::new(&flight.header),
         node: None,
         before: None,
         steps: 0,
@@ -99,6 +106,7 @@ pub fn replay(flight: &Flight) -> ReplayReport {
         entries: described,
         steps: player.steps,
         diverged,
+        role_changes: player.collector.changes,
     }
 }
 
@@ -137,6 +145,7 @@ impl NodeState {
 
 struct Player<'a> {
     describer: Describer<'a>,
+    collector: Collector<'a>,
     node: Option<Box<Node>>,
     before: Option<NodeState>,
     steps: usize,
@@ -198,10 +207,12 @@ impl Player<'_> {
         let node = self.node.as_mut().expect("a flight begins with a node");
         let before = self.before.as_ref().expect("set with the node");
         let mut effects = Vec::new();
+        let delay = at.since(node.next_deadline().max(before.at));
         node.step(at, *input, &mut effects);
         let at = at.max(before.at);
         let after = NodeState::of(node, at);
         self.steps += 1;
+        self.collector.on_step(input, &effects, &after, delay);
         let changes = changes::between(&self.describer, before, &after);
         let routine_label = changes
             .is_empty()
@@ -216,7 +227,8 @@ impl Player<'_> {
         described
     }
 
-    fn on_mark(&self, at: BootTime, mark: Mark) -> StepReport {
+    fn on_mark(&mut self, at: BootTime, mark: Mark) -> StepReport {
+        self.collector.on_mark(at, mark);
         let mut described = self.describe(at, self.describer.mark(mark), &[]);
         described.routine_label = fold::routine_mark_label(mark).map(Into::into);
         described

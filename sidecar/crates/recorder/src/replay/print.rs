@@ -165,7 +165,7 @@ fn verdict(report: &ReplayReport) -> String {
     )
 }
 
-fn wall_time(header: &Header, at: BootTime) -> Timestamp {
+pub(super) fn wall_time(header: &Header, at: BootTime) -> Timestamp {
     let taken = i128::from(header.taken_at_unix_ns);
     let nanoseconds = taken + i128::from(at.0) - i128::from(header.taken_at.0);
     Timestamp::from_nanosecond(nanoseconds).unwrap_or(Timestamp::MIN)

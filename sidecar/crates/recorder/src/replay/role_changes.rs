@@ -1,0 +1,146 @@
+//! The promotions and demotions of a replay as data, each with what the node knew at that moment: `pbxctl why` makes its sentences from them.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use pbx_core::{ApiAnswer, BootTime, Cause, Effect, Input, Notice};
+
+use super::NodeState;
+use super::print::wall_time;
+use crate::entry::Mark;
+use crate::file::Header;
+
+/// A stall that ended earlier than this before a role change has not caused it.
+const STALL_HORIZON: Duration = Duration::from_secs(2);
+
+/// A promotion or a demotion of the node that recorded it.
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoleChange {
+    /// When, by that node's clock.
+    pub time: Timestamp,
+    /// The epoch that began, or ended.
+    pub epoch: u64,
+    /// Whether the node became active.
+    pub is_promotion: bool,
+    /// As this node saw it. The successor of a node that was cut off has another cause.
+    pub cause: Cause,
+    /// The peers whose votes it had.
+    pub voters: Vec<String>,
+    /// Whether it had the vote of the witness.
+    pub has_witness: bool,
+    /// The peers that it had heard before, and not within warntime.
+    pub silent: Vec<String>,
+    /// Whether its last call to the API server had failed.
+    pub is_api_failing: bool,
+    /// By how much the core had just missed a step that was due: the sidecar did not run meanwhile.
+    pub stall: Option<Duration>,
+    /// Whether its Asterisk was started or still booting afterwards, as a cold standby's is.
+    pub had_to_boot: bool,
+    /// When its Asterisk had booted afterwards, if the recording reaches that far.
+    pub booted_at: Option<Timestamp>,
+}
+
+pub(super) struct Collector<'a> {
+    header: &'a Header,
+    pub(super) changes: Vec<RoleChange>,
+    /// The next boot of Asterisk belongs to the last change.
+    awaits_boot: bool,
+    is_booting: bool,
+    is_api_failing: bool,
+    /// The end and the length of the last stall.
+    stall: Option<(BootTime, Duration)>,
+}
+
+impl<'a> Collector<'a> {
+    pub(super) fn new(header: &'a Header) -> Self {
+        Self {
+            header,
+            changes: Vec::new(),
+            awaits_boot: false,
+            is_booting: false,
+            is_api_failing: false,
+            stall: None,
+        }
+    }
+
+    /// `delay`: how long after the core's own deadline the step came.
+    pub(super) fn on_step(
+        &mut self,
+        input: &Input,
+        effects: &[Effect],
+        after: &NodeState,
+        delay: Duration,
+    ) {
+        if delay > after.ballot.warntime / 2 {
+            self.stall = Some((after.at, delay));
+        }
+        if let Input::Api { answer, .. } = input {
+            self.is_api_failing = *answer == ApiAnswer::Failed;
+        }
+        for effect in effects {
+            match effect {
+                Effect::Notice(Notice::Promoted { epoch, cause, .. }) => {
+                    self.push(true, epoch.0, *cause, after)
+                }
+                Effect::Notice(Notice::Demoted { epoch, cause }) => {
+                    self.push(false, epoch.0, *cause, after)
+                }
+                Effect::Notice(Notice::RestartedInPlace { .. }) => self.awaits_boot = false,
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn on_mark(&mut self, at: BootTime, mark: Mark) {
+        self.is_booting = match mark {
+            Mark::AsteriskStarted => true,
+            Mark::AsteriskBooted => false,
+            _ => return,
+        };
+        if let Some(change) = self.changes.last_mut().filter(|_| self.awaits_boot) {
+            change.had_to_boot = true;
+            change.booted_at = (!self.is_booting).then(|| wall_time(self.header, at));
+            self.awaits_boot = self.is_booting;
+        }
+    }
+
+    fn push(&mut self, is_promotion: bool, epoch: u64, cause: Cause, state: &NodeState) {
+        let names = |is_chosen: &dyn Fn(usize) -> bool| -> Vec<String> {
+            let seats = self
+                .header
+                .names
+                .iter()
+                .take(pbx_core::MAX_NODES)
+                .enumerate();
+            seats
+                .filter(|(seat, _)| is_chosen(*seat))
+                .map(|(_, name)| name.clone())
+                .collect()
+        };
+        let is_long_ago = |seen_at| state.at.since(seen_at) > state.ballot.warntime;
+        let stall = self
+            .stall
+            .filter(|(end, _)| state.at.since(*end) < STALL_HORIZON);
+        let change = RoleChange {
+            time: wall_time(self.header, state.at),
+            epoch,
+            is_promotion,
+            cause,
+            voters: names(&|seat| {
+                state
+                    .ballot
+                    .bid
+                    .is_some_and(|bid| bid.counted[seat] > state.at)
+            }),
+            has_witness: state.view.holds_witness,
+            silent: names(&|seat| state.view.peers[seat].last_seen_at.is_some_and(is_long_ago)),
+            is_api_failing: self.is_api_failing,
+            stall: stall.map(|(_, length)| length),
+            had_to_boot: self.is_booting,
+            booted_at: None,
+        };
+        self.changes.push(change);
+        self.awaits_boot = true;
+    }
+}
