@@ -73,7 +73,7 @@ fn printable(letter: char) -> char {
 }
 
 /// Masks numbers and addresses, and cuts the message at a password. Line numbers and names of files stay.
-fn mask(message: &str) -> String {
+pub fn mask(message: &str) -> String {
     let mut words = Vec::new();
     let mut previous = "";
     for word in message.split_whitespace() {

@@ -2,7 +2,7 @@
 
 use super::super::raw_text;
 use super::registration_check;
-use super::tree::{Section, Tree};
+use super::tree::{LineKind, Section, Tree};
 
 /// The object types of pjsip.conf. Sorcery matches them case-sensitively.
 const TYPES: [&str; 16] = [
@@ -36,14 +36,18 @@ pub(super) fn realtime_warning(object: &str, source: &str) -> String {
 
 /// Warnings for sections that Asterisk ignores because their type is slightly misspelt.
 pub(super) fn pjsip_warnings(pjsip: &Tree) -> Vec<String> {
-    let sections = pjsip.sections.iter().filter(|section| !section.is_template);
-    let warnings = sections.filter_map(|section| {
+    let sections = pjsip.sections.iter().enumerate();
+    let sections = sections.filter(|(_, section)| !section.is_template);
+    let warnings = sections.filter_map(|(index, section)| {
         let found = section.values("type").next()?;
         let mut types = TYPES.iter().filter(|known| **known != found);
         let right = types.find(|known| known.eq_ignore_ascii_case(bare(found)))?;
         let name = raw_text::to_lossy(&section.name);
+        let mut headers = pjsip.locations.iter().filter(|it| it.kind == LineKind::Header);
+        let header = headers.find(|header| header.section == Some(index))?;
+        let (file, line) = (&header.file, header.line + 1);
         Some(format!(
-            "Asterisk passes over [{name}] of pjsip.conf, since it knows no type={found}: write type={right}"
+            "{file}:{line}: Asterisk passes over [{name}], since it knows no type={found}: write type={right}"
         ))
     });
     warnings.collect()

@@ -124,7 +124,7 @@ pub(super) fn find(log: &str, files: &Files, config_dir: &Path) -> Vec<LoadError
     located.chain(unlogged_errors(files)).collect()
 }
 
-fn unlogged_errors(files: &Files) -> Vec<LoadError> {
+pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
     let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
     let headers = tree
         .locations

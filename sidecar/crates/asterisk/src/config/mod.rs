@@ -22,7 +22,7 @@
 //! (what a drain keeps), `transports.rs` (what has to answer), `ignored_settings.rs` and `invalid_files.rs` (what Asterisk only logs), `expected.rs` (what
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
-//! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `error.rs`.
+//! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk), `error.rs`.
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
@@ -49,6 +49,7 @@ mod overrides;
 mod overwritten;
 mod parser;
 mod path_rewrite;
+mod preflight;
 mod queue_log;
 mod registration_check;
 mod restart;
@@ -80,6 +81,7 @@ pub use hep::{HEP_PORT, capture_server};
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_ENDPOINT};
+pub use preflight::{Preflight, preflight};
 pub use queue_log::QueueLogSettings;
 pub(crate) use queue_log::pause_file;
 pub use restart::{RestartReason, needs_restart};

@@ -108,6 +108,43 @@ pub(super) fn parse(text: &[u8]) -> Vec<Line> {
         .collect()
 }
 
+/// The lines of `text` that are no comment and that Asterisk skips with a warning, each with its number and the remedy.
+pub(super) fn skipped_lines(text: &[u8], lines: &[Line]) -> Vec<(usize, &'static str)> {
+    let why = |line: &Line| {
+        let raw = &text[line.bytes.clone()];
+        if raw.len() > LINE_LIMIT_BYTES {
+            return Some("Asterisk skips a line of more than 8190 bytes: split it");
+        }
+        let mut depth = line.depth_before;
+        let code = without_comments(raw, &mut depth)?;
+        match strip(&raw_text::decode(&code)).as_bytes().first()? {
+            b'#' => Some(
+                "this is no #include, #tryinclude or #exec with its argument: begin a comment with ;",
+            ),
+            _ => Some(
+                "this is neither [section] nor name = value: add what is missing, or begin a comment with ;",
+            ),
+        }
+    };
+    let empty = (1..)
+        .zip(lines)
+        .filter(|(_, line)| line.statement == Statement::Empty);
+    let mut skipped: Vec<_> = empty
+        .filter_map(|(number, line)| Some((number, why(line)?)))
+        .collect();
+    if lines.last().is_some_and(|line| line.depth_after > 0) {
+        let opened = lines
+            .iter()
+            .rposition(|line| line.depth_before == 0)
+            .unwrap_or_default();
+        skipped.push((
+            opened + 1,
+            "the comment that ;-- opens here hides the rest of the file: end it with --;",
+        ));
+    }
+    skipped
+}
+
 fn intern(word: &mut Text, interned: &mut HashSet<Text>) {
     if let Some(known) = interned.get(word) {
         word.clone_from(known);
@@ -209,7 +246,7 @@ fn parse_statement(code: &[u8]) -> Statement {
         None => Statement::Empty,
         Some(b'[') => {
             let header = parse_header(code).map(|header| Statement::Header(header.into()));
-            header.unwrap_or(Statement::Invalid("a bracket is not closed"))
+            header.unwrap_or(Statement::Invalid("a bracket is not closed (close it)"))
         }
         Some(b'#') => parse_directive(&code[1..]),
         Some(_) => parse_variable(code),
@@ -279,7 +316,9 @@ fn parse_variable(code: &str) -> Statement {
         None => (code, 0),
         Some(rest) if rest.starts_with(|first: char| first > ' ' && first.is_ascii()) => (rest, 1),
         Some(_) => {
-            return Statement::Invalid("a backslash stands before nothing that it could escape");
+            return Statement::Invalid(
+                "a backslash stands before nothing that it could escape (remove it)",
+            );
         }
     };
     let Some(sign) = code[escaped..].find('=') else {
@@ -333,7 +372,7 @@ mod tests {
     }
 
     fn unclosed() -> Statement {
-        Statement::Invalid("a bracket is not closed")
+        Statement::Invalid("a bracket is not closed (close it)")
     }
 
     fn check(text: &str, expected: &[Statement]) {
@@ -364,7 +403,7 @@ mod tests {
         check(
             "\\ x=1",
             &[Statement::Invalid(
-                "a backslash stands before nothing that it could escape",
+                "a backslash stands before nothing that it could escape (remove it)",
             )],
         );
         check("same => n,Set(X=1)", &[variable("same", "n,Set(X=1)")]);

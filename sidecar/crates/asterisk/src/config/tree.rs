@@ -173,7 +173,9 @@ impl Tree {
     fn open(&mut self, header: &Header) -> Result<usize, &'static str> {
         let section = if let Some(filter) = &header.addition {
             let found = self.find(&header.name, filter);
-            found.ok_or("the section that it adds to does not exist")?
+            found.ok_or(
+                "the section that it adds to does not exist (define it above, or remove the +)",
+            )?
         } else {
             let (variables, bases) = (Vec::new(), Vec::new());
             let name = truncate_name(&header.name);
@@ -190,7 +192,7 @@ impl Tree {
         for name in &header.bases {
             let base = self
                 .find_base(name, new)
-                .ok_or("the section that it inherits from does not exist")?;
+                .ok_or("the section that it inherits from does not exist (define it above, or correct its name)")?;
             self.statements += self.sections[base].variables.len();
             if self.statements > STATEMENTS_LIMIT {
                 break;
@@ -300,7 +302,11 @@ impl Reader<'_> {
                     is_appended,
                 } => {
                     let section = section.ok_or_else(|| {
-                        syntax_error(name, index, "a variable stands before the first section")
+                        syntax_error(
+                            name,
+                            index,
+                            "a variable stands before the first section (put a [section] above it)",
+                        )
                     })?;
                     let known = &mut self.tree.sections[section];
                     if *is_appended {

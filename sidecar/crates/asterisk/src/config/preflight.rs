@@ -1,0 +1,183 @@
+//! Checks the user's files without an Asterisk, for `pbxctl check -f`: builds the snapshot as a sidecar would, and adds the errors that a trial
+//! would find and that need no module to be seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pbx_crds::error_chain::chain;
+
+use super::invalid_files::{self, MODULE_CONFIG_FILES};
+use super::sources::{self, Sources};
+use super::tree::{OnUnresolved, Tree};
+use super::{BuildInputs, build, load_errors, parser, path_rewrite, sample_filter};
+
+/// The files that Asterisk reads beside [`MODULE_CONFIG_FILES`].
+const OTHER_FILES: [&str; 6] = [
+    "asterisk.conf",
+    "cel_sqlite3_custom.conf",
+    "extconfig.conf",
+    "modules.conf",
+    "pjsip.conf",
+    "sorcery.conf",
+];
+
+/// What is wrong with a configuration. Each message begins with the file and, where one is at fault, the line.
+#[derive(Debug, Default)]
+pub struct Preflight {
+    /// A sidecar would refuse a change that brings one of these.
+    pub errors: Vec<String>,
+    /// Parts that would have no effect.
+    pub warnings: Vec<String>,
+}
+
+/// Writes into `inputs.out_dir`, which must be a scratch folder.
+pub fn preflight(inputs: &BuildInputs) -> Preflight {
+    let mut found = Preflight::default();
+    match build(inputs) {
+        Ok(snapshot) => found.warnings = snapshot.warnings,
+        Err(error) => found.errors.push(chain(&error)),
+    }
+    // A build stops at its first error, and an administrator wants to see all.
+    if let Ok(mut sources) = sources::read(&inputs.defaults_dir, &inputs.user_dirs) {
+        path_rewrite::rewrite_paths(&mut sources, &inputs.out_dir);
+        sample_filter::remove(&mut sources);
+        add_file_errors(&sources, &mut found);
+    }
+    let mut seen = BTreeSet::new();
+    found.errors.retain(|error| seen.insert(error.clone()));
+    found
+        .warnings
+        .retain(|warning| seen.insert(warning.clone()));
+    found
+}
+
+fn add_file_errors(sources: &Sources, found: &mut Preflight) {
+    let files = &sources.files;
+    found.errors.extend(
+        invalid_files::invalid(files)
+            .into_iter()
+            .map(|file| file.why),
+    );
+    let is_root = |name: &str| {
+        MODULE_CONFIG_FILES.contains(&name)
+            || OTHER_FILES.contains(&name)
+            || sample_filter::is_optional(name)
+    };
+    let mut read = BTreeMap::new();
+    let mut is_complete = true;
+    for root in files
+        .keys()
+        .filter(|name| is_root(name) && name.contains(".conf"))
+    {
+        if let Ok(tree) = Tree::load(files, root, OnUnresolved::Ignore) {
+            read.extend(tree.lines);
+        } else {
+            read.insert(root.clone(), parser::parse(&files[root]).into());
+            is_complete = false;
+        }
+    }
+    for name in sources
+        .user_files
+        .iter()
+        .filter(|name| files.contains_key(*name))
+    {
+        if let Some(lines) = read.get(name) {
+            let skipped = parser::skipped_lines(&files[name], lines).into_iter();
+            found
+                .errors
+                .extend(skipped.map(|(line, why)| format!("{name}:{line}: {why}")));
+        } else if is_complete && name.to_ascii_lowercase().contains(".conf") {
+            found.warnings.push(format!(
+                "{name}: none of Asterisk's own modules reads a file of this name, and no file includes it: correct its name, or #include it"
+            ));
+        }
+    }
+    found.errors.extend(
+        load_errors::unlogged_errors(files)
+            .iter()
+            .map(ToString::to_string),
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::super::Trunks;
+    use super::*;
+
+    fn preflight_of(files: &[(&str, &str)]) -> Preflight {
+        let folder = tempfile::tempdir().unwrap();
+        let [defaults_dir, user_dir, out_dir] =
+            ["defaults", "user", "out"].map(|name| folder.path().join(name));
+        for dir in [&defaults_dir, &user_dir, &out_dir] {
+            fs::create_dir(dir).unwrap();
+        }
+        for (name, text) in files {
+            fs::write(user_dir.join(name), text).unwrap();
+        }
+        preflight(&BuildInputs {
+            defaults_dir,
+            user_dirs: vec![user_dir],
+            out_dir,
+            trunks: Trunks::ActiveOnly,
+            quick_registration: true,
+            has_webrtc: false,
+            recovers_calls: false,
+            has_voicemail_folder: true,
+            vips: Vec::new(),
+        })
+    }
+
+    fn places(messages: &[String]) -> Vec<&str> {
+        messages
+            .iter()
+            .map(|message| message.split(": ").next().unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn files_saved_on_windows_have_no_problem() {
+        let found = preflight_of(&[
+            (
+                "pjsip.conf",
+                "\u{feff}[udp]\r\ntype=transport\r\n\r\n;-- a\r\nb --;\r\n#include /etc/asterisk/phones.conf\r\n",
+            ),
+            ("phones.conf", "\u{feff}[100] ; Zoë\r\ntype=endpoint"),
+        ]);
+        assert!(
+            found.errors.is_empty() && found.warnings.is_empty(),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn the_errors_of_all_files_are_named_once_with_their_lines() {
+        let found = preflight_of(&[
+            ("pjsip.conf", "[udp]\ntype=transport\n[100\n"),
+            ("queues.conf", "[a](b)\n"),
+            (
+                "extensions.conf",
+                "[a]\nexten 1,1,Answer\n# a comment\n#include part.conf\n",
+            ),
+            ("part.conf", "\n;-- open\n\n"),
+        ]);
+        let expected = [
+            "pjsip.conf:3",
+            "queues.conf:1",
+            "extensions.conf:2",
+            "extensions.conf:3",
+            "part.conf:2",
+        ];
+        assert_eq!(places(&found.errors), expected, "{found:?}");
+    }
+
+    #[test]
+    fn a_misspelt_name_or_type_is_named() {
+        let found = preflight_of(&[
+            ("extension.conf", "[a]\n"),
+            ("pjsip.conf", "[a]\ntype=Endpoint\n[b]\ntype=endpiont\n"),
+        ]);
+        assert_eq!(places(&found.warnings), ["pjsip.conf:1", "extension.conf"]);
+        assert_eq!(places(&found.errors), ["pjsip.conf:3"]);
+    }
+}
