@@ -96,7 +96,7 @@ impl Kubectl {
 }
 
 /// kubectl's error, without the log lines of its retries.
-pub(super) fn last_message(errors: &str) -> &str {
+pub fn last_message(errors: &str) -> &str {
     let line = errors.lines().rfind(|line| !line.trim().is_empty());
     line.unwrap_or("kubectl failed")
         .trim_start_matches("error: ")

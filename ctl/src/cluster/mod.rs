@@ -5,6 +5,7 @@ pub mod kubectl;
 mod port_forward;
 pub mod resource;
 pub mod server;
+pub mod supervisor;
 
 use std::process::Command;
 use std::thread;

@@ -1,20 +1,16 @@
 //! A port of this machine's loopback that leads to a pod through the API server. Unlike the API server's proxy it passes the token on, and it needs no
 //! route from the control plane to the pod network.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::BufRead as _;
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use super::kubectl::{Kubectl, last_message};
-
-/// Ends kubectl when standard input closes, so that it cannot outlive this program, however that ends.
-const SUPERVISOR: &str =
-    r#""$@" </dev/null 2>&1 & trap '' HUP INT TERM; exec >/dev/null 2>&1; read -r _; kill $!"#;
+use super::supervisor::Supervisor;
 
 /// A running `kubectl port-forward`, which ends when this is dropped.
 pub struct PortForward {
@@ -22,8 +18,6 @@ pub struct PortForward {
     lines: Receiver<String>,
     _supervisor: Supervisor,
 }
-
-struct Supervisor(Child);
 
 impl PortForward {
     /// `timeout` is for a pod on a machine that is off, which never answers.
@@ -34,18 +28,7 @@ impl PortForward {
             pod,
             &format!(":{port}"),
         ]);
-        let mut command = Command::new("sh");
-        command
-            .args(["-c", SUPERVISOR, "sh"])
-            .arg(forward.get_program())
-            .args(forward.get_args());
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .context("start sh")?;
-        let output = BufReader::new(child.stdout.take().expect("it is piped"));
-        let supervisor = Supervisor(child);
+        let (supervisor, output) = Supervisor::spawn(&forward)?;
         let (sender, lines) = mpsc::sync_channel(16);
         // kubectl prints a line for each connection, and must never wait for a reader.
         thread::spawn(move || {
@@ -81,12 +64,5 @@ impl PortForward {
                 return error == TryRecvError::Empty;
             }
         }
-    }
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        // This closes its standard input first.
-        let _ = self.0.wait();
     }
 }

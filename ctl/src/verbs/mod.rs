@@ -1,17 +1,22 @@
 //! The verbs, one file each.
 
 mod backup;
+mod check;
 mod completion;
 mod console;
 mod drill;
 mod fence;
+mod history;
+mod logs;
 mod pause;
+mod report;
 mod restore;
 mod rotate_key;
 mod status;
 mod switchover;
 mod trash;
 mod ui;
+mod why;
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -25,6 +30,16 @@ use crate::options::Options;
 pub enum Verb {
     /// Show nodes, health, calls, data, the last moves and problems
     Status(status::Arguments),
+    /// List the changes of the active, with cause, pause and calls
+    History,
+    /// Tell why it failed over, what that cost, and what to do
+    Why(why::Arguments),
+    /// Show the logs of all nodes, merged by time
+    Logs(logs::Arguments),
+    /// Check ports, timings, versions and rights; with -f, Asterisk's files
+    Check(check::Arguments),
+    /// Write an archive for a bug report, without secrets
+    Report(report::Arguments),
     /// Open the cluster's web page
     Ui(ui::Arguments),
     /// Open Asterisk's console on the active, or run one command there
@@ -58,6 +73,11 @@ impl Verb {
     pub fn run(self, options: &Options, command: clap::Command) -> Result<Outcome> {
         match self {
             Self::Status(arguments) => status::run(&arguments, options),
+            Self::History => history::run(options),
+            Self::Why(arguments) => why::run(&arguments, options),
+            Self::Logs(arguments) => logs::run(&arguments, options),
+            Self::Check(arguments) => check::run(&arguments, options),
+            Self::Report(arguments) => report::run(&arguments, options),
             Self::Ui(arguments) => ui::run(&arguments, options),
             Self::Console(arguments) => console::run(&arguments, options),
             Self::Switchover(arguments) => switchover::run(&arguments, options),

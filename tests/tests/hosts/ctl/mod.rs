@@ -1,4 +1,5 @@
 //! `pbxctl` on servers.
 
 mod data;
+mod diagnosis;
 mod moves;

@@ -1,3 +1,4 @@
 //! `kubectl pbx`.
 
+mod diagnosis;
 mod verbs;

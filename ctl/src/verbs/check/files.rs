@@ -1,0 +1,121 @@
+//! `check -f DIR`: Asterisk's files before they are applied, by the code with which a sidecar builds its configuration.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use pbx_asterisk::config::{BuildInputs, Trunks, preflight};
+use pbx_crds::cluster::TrunkPolicy;
+use pbx_crds::sidecar_config::SidecarConfig;
+
+use super::{Arguments, Finding};
+use crate::cluster::Cluster;
+use crate::cluster::server::DEFAULT_FILE;
+use crate::options::Options;
+
+pub const LIMITS: &str = "Only a running Asterisk finds unknown options, wrong values and dialplan steps, missing modules and applications, and ports or \
+                          hosts that do not work. A standby tries each change before the active loads it.";
+
+pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
+    let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let folder = |name: &str| {
+        let path = scratch.path().join(name);
+        fs::create_dir(&path).map(|()| path)
+    };
+    let mut user_dirs = Vec::new();
+    for (index, dir) in arguments.folders.iter().enumerate() {
+        user_dirs.push(without_git(dir, &folder(&index.to_string())?)?);
+    }
+    let server = server_settings(options)?;
+    let is_untouched = arguments.untouched_trunks
+        || server
+            .as_ref()
+            .is_some_and(|config| config.asterisk.trunks == TrunkPolicy::Untouched);
+    let vips = server
+        .iter()
+        .flat_map(|config| &config.network)
+        .flat_map(|network| &network.vip);
+    let defaults = server
+        .as_ref()
+        .map(|config| config.asterisk.defaults_dir.clone())
+        .filter(|dir| dir.is_dir());
+    let found = preflight(&BuildInputs {
+        defaults_dir: defaults.map_or_else(|| folder("defaults"), Ok)?,
+        user_dirs,
+        out_dir: folder("built")?,
+        trunks: if is_untouched {
+            Trunks::Untouched
+        } else {
+            Trunks::ActiveOnly
+        },
+        quick_registration: true,
+        has_webrtc: server
+            .as_ref()
+            .is_some_and(|config| config.doors.webrtc.is_some()),
+        recovers_calls: server.as_ref().is_some_and(|config| config.calls.recover),
+        has_voicemail_folder: true,
+        vips: vips
+            .filter_map(|vip| vip.address.split('/').next()?.parse().ok())
+            .collect(),
+    });
+    let errors = found
+        .errors
+        .into_iter()
+        .map(|error| Finding::failed("files", error));
+    let mut findings: Vec<Finding> = errors
+        .chain(
+            found
+                .warnings
+                .into_iter()
+                .map(|warning| Finding::warning("files", warning)),
+        )
+        .collect();
+    if findings.is_empty() {
+        findings.push(Finding::ok("files", "a sidecar would take these files"));
+    }
+    Ok(findings)
+}
+
+/// The sidecar's file, if this is a server of a cluster.
+fn server_settings(options: &Options) -> Result<Option<SidecarConfig>> {
+    if options.is_kubernetes() || (options.config.is_none() && !Path::new(DEFAULT_FILE).exists()) {
+        return Ok(None);
+    }
+    Ok(match Cluster::one(options, None)? {
+        Cluster::Servers(server) => Some(server.config),
+        Cluster::Kubernetes(_) => None,
+    })
+}
+
+/// `dir`; or for a checkout `links`, filled with links to all but `.git`, which nobody applies and which has more files than a sidecar takes.
+fn without_git(dir: &Path, links: &Path) -> Result<PathBuf> {
+    let shown = dir.display();
+    ensure!(
+        !dir.is_file(),
+        "{shown} is a file: name the folder that holds pjsip.conf, extensions.conf and the files that they include"
+    );
+    let entries: Vec<_> = fs::read_dir(dir)
+        .and_then(Iterator::collect)
+        .with_context(|| format!("cannot read {shown}"))?;
+    let is_conf = |entry: &fs::DirEntry| {
+        entry
+            .file_name()
+            .to_string_lossy()
+            .to_ascii_lowercase()
+            .contains(".conf")
+    };
+    ensure!(
+        entries.iter().any(is_conf),
+        "{shown} has no .conf file: name the folder that holds Asterisk's files"
+    );
+    if !dir.join(".git").is_dir() {
+        return Ok(dir.to_owned());
+    }
+    for entry in entries.iter().filter(|entry| entry.file_name() != ".git") {
+        std::os::unix::fs::symlink(
+            std::path::absolute(entry.path())?,
+            links.join(entry.file_name()),
+        )?;
+    }
+    Ok(links.to_owned())
+}

@@ -1,0 +1,224 @@
+//! The checks on Kubernetes: its version, the operator and its way to the pods, and the user's rights.
+
+use std::process::Stdio;
+use std::thread;
+
+use anyhow::{Context, Result};
+use pbx_crds::names::{self, HTTP_PORT};
+use pbx_crds::report::SIDECAR_UNREACHABLE;
+use serde_json::Value;
+
+use super::Finding;
+use crate::cluster::kubectl::last_message;
+use crate::cluster::resource::{KIND, Resource};
+
+/// As the chart's `kubeVersion`.
+const OLDEST_MINOR: u32 = 33;
+
+pub fn check(resource: &Resource) -> Vec<Finding> {
+    let mut findings = vec![version(resource).unwrap_or_else(|error| {
+        Finding::warning(
+            "versions",
+            format!("the version of Kubernetes is not known: {error:#}"),
+        )
+    })];
+    match operator(resource) {
+        Ok(deployment) => findings.extend(of_operator(resource, &deployment)),
+        Err(error) => {
+            findings.push(Finding::warning(
+                "versions",
+                format!("whether the operator runs, and in which release, is not known: {error:#}"),
+            ));
+            findings.extend(of_status(resource));
+        }
+    }
+    findings.extend(rights(resource));
+    findings
+}
+
+fn version(resource: &Resource) -> Result<Finding> {
+    let server = &resource.kubectl.json::<Value>(&["version"])?["serverVersion"];
+    let message = format!(
+        "Kubernetes {}",
+        server["gitVersion"].as_str().unwrap_or_default()
+    );
+    // Providers append a `+`.
+    let minor: u32 = server["minor"]
+        .as_str()
+        .unwrap_or_default()
+        .trim_end_matches('+')
+        .parse()?;
+    Ok(if minor < OLDEST_MINOR {
+        Finding::failed("versions", message).fix(format!("upgrade it to 1.{OLDEST_MINOR} or later"))
+    } else {
+        Finding::ok("versions", message)
+    })
+}
+
+/// The Deployment of the operator that leads the cluster. One of 0.1.0 does not say that it does, and is found by its label.
+pub fn operator(resource: &Resource) -> Result<Value> {
+    let binding = resource
+        .kubectl
+        .json::<Value>(&[
+            "get",
+            "rolebinding",
+            &names::heartbeat_binding(&resource.name),
+        ])
+        .unwrap_or_default();
+    let leader = binding["metadata"]["annotations"][names::OPERATOR_ANNOTATION].as_str();
+    if let Some((namespace, name)) = leader.and_then(|leader| leader.split_once('/')) {
+        return resource
+            .kubectl
+            .in_namespace(namespace)
+            .json(&["get", "deployment", name]);
+    }
+    let list: Value = resource.kubectl.json(&[
+        "get",
+        "deployments",
+        "--all-namespaces",
+        "--selector=app.kubernetes.io/name=pbx-ha-operator",
+    ])?;
+    list["items"]
+        .get(0)
+        .cloned()
+        .context("no namespace has its Deployment: install the chart")
+}
+
+fn of_operator(resource: &Resource, deployment: &Value) -> Vec<Finding> {
+    let metadata = &deployment["metadata"];
+    let [namespace, name, release] = [
+        &metadata["namespace"],
+        &metadata["name"],
+        &metadata["labels"]["app.kubernetes.io/version"],
+    ]
+    .map(|text| text.as_str().unwrap_or("?"));
+    let message = format!("operator {release} ({namespace}/{name})");
+    let own = env!("CARGO_PKG_VERSION");
+    let mut findings = vec![if release == own {
+        Finding::ok("versions", message)
+    } else {
+        Finding::warning("versions", format!("{message}, and this program is {own}"))
+            .fix("use both in the same release")
+    }];
+    if deployment["status"]["readyReplicas"].as_u64() > Some(0) {
+        findings.extend(of_status(resource));
+    } else {
+        let message = "no operator runs: failovers go on, but the status is old, and changes wait";
+        findings.push(
+            Finding::failed("nodes", message)
+                .fix(format!("kubectl -n {namespace} describe deployment {name}")),
+        );
+    }
+    findings
+}
+
+/// What the operator has written.
+fn of_status(resource: &Resource) -> Vec<Finding> {
+    let status = &resource.status;
+    let unready = status
+        .conditions
+        .iter()
+        .find(|condition| condition.type_ == "Ready" && condition.status != "True");
+    let mut findings: Vec<Finding> = unready
+        .iter()
+        .map(|it| {
+            Finding::warning(
+                "nodes",
+                format!("the operator reports {}: {}", it.reason, it.message),
+            )
+        })
+        .collect();
+    let blocked = status
+        .conditions
+        .iter()
+        .find(|condition| [SIDECAR_UNREACHABLE, "ReportUnreadable"].contains(&&*condition.reason));
+    let reporting = status
+        .nodes
+        .iter()
+        .filter(|node| node.asterisk.is_some() && node.state != pbx_crds::status::NodeState::Dead);
+    let reporting: Vec<&str> = reporting.map(|node| &*node.name).collect();
+    findings.push(match blocked {
+        Some(condition) => Finding::failed("ports", &condition.message),
+        None if reporting.is_empty() => {
+            Finding::warning("ports", "the operator has a report of no node").fix(format!(
+                "if the pods run, open their TCP {HTTP_PORT} to the operator"
+            ))
+        }
+        None => Finding::ok(
+            "ports",
+            format!("the operator reaches {}", reporting.join(", ")),
+        ),
+    });
+    findings
+}
+
+fn rights(resource: &Resource) -> Vec<Finding> {
+    let heartbeat = names::heartbeat_secret(&resource.name);
+    let token = resource.object["spec"]["doors"]["tokenSecret"]
+        .as_str()
+        .unwrap_or(&heartbeat);
+    let needs = [
+        (
+            "create pods --subresource=portforward".to_owned(),
+            "nearly all commands",
+        ),
+        (
+            format!("get secrets/{token}"),
+            "actions, backup, restore and trash",
+        ),
+        (
+            format!("patch {KIND}/{}", resource.name),
+            "pause and resume",
+        ),
+        (format!("patch secrets/{heartbeat}"), "rotate-key"),
+        ("create pods --subresource=exec".to_owned(), "console"),
+        ("get pods --subresource=log".to_owned(), "logs and report"),
+        ("list pods".to_owned(), "report"),
+        ("list events".to_owned(), "report"),
+    ];
+    let lacking: Vec<Finding> = thread::scope(|scope| {
+        let asks: Vec<_> = needs
+            .iter()
+            .map(|(right, verbs)| scope.spawn(move || lacking_right(resource, right, verbs)))
+            .collect();
+        asks.into_iter()
+            .filter_map(|ask| ask.join().expect("asking does not panic"))
+            .collect()
+    });
+    if lacking.is_empty() {
+        return vec![Finding::ok(
+            "rights",
+            "you have the rights that all commands need",
+        )];
+    }
+    lacking
+}
+
+fn lacking_right(resource: &Resource, right: &str, verbs: &str) -> Option<Finding> {
+    let output = resource
+        .kubectl
+        .command(&["auth", "can-i"])
+        .args(right.split(' '))
+        .stdin(Stdio::null())
+        .output();
+    let right = right.replace(" --subresource=", "/");
+    let unknown = |why: &str| {
+        Finding::warning(
+            "rights",
+            format!("whether you may {right} is not known: {why}"),
+        )
+    };
+    Some(match output {
+        Ok(output) if output.status.success() => return None,
+        Ok(output) if output.stdout.starts_with(b"no") => {
+            Finding::warning("rights", format!("you may not {right}: needed for {verbs}")).fix(
+                format!(
+                    "add that to a Role of yours in the namespace {}",
+                    resource.namespace
+                ),
+            )
+        }
+        Ok(output) => unknown(last_message(&String::from_utf8_lossy(&output.stderr))),
+        Err(error) => unknown(&error.to_string()),
+    })
+}

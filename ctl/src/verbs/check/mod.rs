@@ -1,0 +1,197 @@
+//! `check`: a line for each thing that must hold, with its remedy. [`nodes`] judges what the sidecars say, [`kubernetes`] and [`server`] what is
+//! particular to each, and [`files`] is `check -f`.
+
+mod files;
+pub mod kubernetes;
+mod nodes;
+mod server;
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use anyhow::Result;
+use clap::Args;
+use console::style;
+use serde::Serialize;
+
+use self::nodes::Probe;
+use super::history::{self, Statuses};
+use super::why::flights;
+use crate::cluster::Cluster;
+use crate::options::Options;
+use crate::{Outcome, terminal};
+
+#[derive(Args)]
+pub struct Arguments {
+    /// Check Asterisk's files in this folder instead, without a cluster. If repeated, a later folder's file wins
+    #[arg(short = 'f', long = "files", value_name = "DIR")]
+    folders: Vec<PathBuf>,
+    /// With -f: the files are for a cluster with `asterisk.trunks: Untouched`
+    #[arg(long, requires = "folders")]
+    untouched_trunks: bool,
+}
+
+/// The result of one check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Ok,
+    /// Worth a look, or it could not be checked.
+    Warning,
+    Failed,
+}
+
+/// One check.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    result: Verdict,
+    /// `nodes`, `ports`, `timings`, `versions`, `rights` or `files`.
+    area: &'static str,
+    message: String,
+    /// None if all is well, or the message has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fix: Option<String>,
+}
+
+impl Finding {
+    fn new(result: Verdict, area: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            result,
+            area,
+            message: message.into(),
+            fix: None,
+        }
+    }
+
+    fn ok(area: &'static str, message: impl Into<String>) -> Self {
+        Self::new(Verdict::Ok, area, message)
+    }
+
+    fn warning(area: &'static str, message: impl Into<String>) -> Self {
+        Self::new(Verdict::Warning, area, message)
+    }
+
+    fn failed(area: &'static str, message: impl Into<String>) -> Self {
+        Self::new(Verdict::Failed, area, message)
+    }
+
+    fn fix(self, fix: impl Into<String>) -> Self {
+        Self {
+            fix: Some(fix.into()),
+            ..self
+        }
+    }
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let (findings, is_serving) = if arguments.folders.is_empty() {
+        let cluster = Cluster::one(options, None)?;
+        let spinner = terminal::spinner("checking");
+        let statuses = cluster.statuses();
+        let findings = of_cluster(&cluster, &statuses);
+        spinner.finish_and_clear();
+        (findings, is_serving(&cluster, &statuses))
+    } else {
+        (files::check(arguments, options)?, true)
+    };
+    options.print(&serde_json::json!({"items": findings}), || text(&findings))?;
+    if !arguments.folders.is_empty() {
+        terminal::note(files::LIMITS);
+    }
+    Ok(if !is_serving {
+        Outcome::NotServing
+    } else if findings
+        .iter()
+        .any(|finding| finding.result == Verdict::Failed)
+    {
+        Outcome::Problem
+    } else {
+        Outcome::Done
+    })
+}
+
+pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
+    let probes = cluster.on_each_node(|node| probe(cluster, statuses, node));
+    let probes: Vec<Probe> = probes.into_iter().filter_map(|(_, probe)| probe).collect();
+    let (failover, is_fenced, mut findings) = match cluster {
+        Cluster::Kubernetes(resource) => {
+            let spec = &resource.object["spec"];
+            (
+                serde_json::from_value(spec["failover"].clone()).ok(),
+                spec["network"]["mode"] == "Host",
+                kubernetes::check(resource),
+            )
+        }
+        Cluster::Servers(server) => (
+            Some(server.config.failover.clone()),
+            server.config.network.is_some(),
+            server::check(server),
+        ),
+    };
+    findings.extend(nodes::check(statuses, &probes));
+    findings.extend(nodes::timings(statuses, failover.as_ref(), is_fenced));
+    findings.sort_by_key(|finding| {
+        ["nodes", "ports", "timings", "versions", "rights"]
+            .iter()
+            .position(|area| *area == finding.area)
+    });
+    findings
+}
+
+/// If no node can be asked, the operator may still know.
+fn is_serving(cluster: &Cluster, statuses: &Statuses) -> bool {
+    match cluster {
+        Cluster::Kubernetes(resource) if history::reached(statuses).next().is_none() => {
+            resource.status.active.is_some()
+        }
+        _ => history::reached(statuses).any(|status| status.report.active.is_some()),
+    }
+}
+
+/// Asks a node that answers for its release, and lets it open a stream to each peer that answers.
+fn probe(cluster: &Cluster, statuses: &Statuses, node: &str) -> Option<Probe> {
+    let alive = || history::reached(statuses).map(|status| &status.report.node);
+    alive().find(|name| *name == node)?;
+    let sidecar = cluster.sidecar(node).ok()?;
+    // A sidecar forwards only for a client on its own machine.
+    let peers: Vec<String> = match cluster {
+        Cluster::Kubernetes(_) => alive().cloned().collect(),
+        Cluster::Servers(server) if server.node == node => cluster.nodes(),
+        Cluster::Servers(_) => Vec::new(),
+    };
+    let stream = |peer: String| {
+        let answer = sidecar.bytes(&format!("/v1/nodes/{peer}/v1/jobs"));
+        (peer, answer.map(drop))
+    };
+    Some(Probe {
+        node: node.to_owned(),
+        release: flights::release_of(&sidecar),
+        streams: peers
+            .into_iter()
+            .filter(|peer| peer != node)
+            .map(stream)
+            .collect(),
+    })
+}
+
+pub fn text(findings: &[Finding]) -> String {
+    let mut text = String::new();
+    for finding in findings {
+        let result = match finding.result {
+            Verdict::Ok => style("ok     ").green(),
+            Verdict::Warning => style("warning").yellow(),
+            Verdict::Failed => style("failed ").red().bold(),
+        };
+        let one_line = |text: &str| terminal::plain(text).replace('\n', "; ");
+        let _ = writeln!(
+            text,
+            "{result}  {:8}  {}",
+            finding.area,
+            one_line(&finding.message)
+        );
+        if let Some(fix) = &finding.fix {
+            let _ = writeln!(text, "{:19}fix: {}", "", one_line(fix));
+        }
+    }
+    text
+}

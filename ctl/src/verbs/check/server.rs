@@ -1,0 +1,186 @@
+//! The checks of this server: the sidecar's file, the modes of its secrets, its capabilities, and nft.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{Finding, Verdict};
+use crate::cluster::server::{DEFAULT_FILE, Server};
+
+/// Each with its number in capabilities(7).
+const FOR_ADDRESSES: [(&str, u8); 2] = [("CAP_NET_ADMIN", 12), ("CAP_NET_RAW", 13)];
+const FOR_DEADLINES: [(&str, u8); 2] = [("CAP_SYS_NICE", 23), ("CAP_IPC_LOCK", 14)];
+
+pub fn check(server: &Server) -> Vec<Finding> {
+    let config = &server.config;
+    let mut findings = vec![
+        sidecar_file(&server.path),
+        secret(&config.heartbeat.key_file),
+    ];
+    findings.push(config.doors.token_file.as_deref().map_or_else(
+        || {
+            Finding::warning(
+                "rights",
+                "there is no token, so switchover, backup and other actions are refused",
+            )
+            .fix("set doors.tokenFile, with the same token on all servers")
+        },
+        secret,
+    ));
+    if !config.vote_only {
+        findings.push(match effective_capabilities(&server.path) {
+            Some(effective) => capabilities(effective, config.network.is_some()),
+            None => Finding::warning(
+                "rights",
+                "the sidecar's capabilities are not known: its process is not to be seen",
+            )
+            .fix("start pbx-ha-sidecar, and run this as root"),
+        });
+    }
+    if config.network.is_some() {
+        findings.push(nft());
+    }
+    findings
+}
+
+/// The sidecar's own check, by the program beside this one, or else that of `PATH`.
+fn sidecar_file(path: &Path) -> Finding {
+    let beside = std::env::current_exe()
+        .ok()
+        .map(|own| own.with_file_name("pbx-sidecar"))
+        .filter(|program| program.exists());
+    match Command::new(beside.unwrap_or_else(|| "pbx-sidecar".into()))
+        .args(["check", "--config"])
+        .arg(path)
+        .output()
+    {
+        Ok(output) if output.status.success() => Finding::ok(
+            "rights",
+            format!("the sidecar accepts {} and its key", path.display()),
+        ),
+        Ok(output) => Finding::failed("rights", String::from_utf8_lossy(&output.stderr).trim()),
+        Err(error) => Finding::warning(
+            "rights",
+            format!(
+                "{} is not checked: cannot start pbx-sidecar: {error}",
+                path.display()
+            ),
+        ),
+    }
+}
+
+fn secret(path: &Path) -> Finding {
+    let shown = path.display();
+    match fs::File::open(path).and_then(|file| file.metadata()) {
+        Ok(metadata) if metadata.permissions().mode() & 0o006 != 0 => Finding::warning(
+            "rights",
+            format!("the mode of {shown} gives every user access"),
+        )
+        .fix(format!("chmod o= {shown}")),
+        Ok(_) => Finding::ok("rights", format!("{shown} is closed to other users")),
+        Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => {
+            Finding::warning("rights", format!("you may not read {shown}")).fix("run this as root")
+        }
+        Err(error) => Finding::failed("rights", format!("cannot read {shown}: {error}"))
+            .fix("copy it from another server"),
+    }
+}
+
+/// Those of the running `pbx-sidecar` that reads `config`.
+fn effective_capabilities(config: &Path) -> Option<u64> {
+    let config = config.canonicalize().ok()?;
+    let is_sidecar = |process: &PathBuf| {
+        let line = fs::read(process.join("cmdline")).unwrap_or_default();
+        let words: Vec<&Path> = line
+            .split(|byte| *byte == 0)
+            .filter(|word| !word.is_empty())
+            .map(|word| Path::new(std::ffi::OsStr::from_bytes(word)))
+            .collect();
+        let [program, verb, flags @ ..] = &words[..] else {
+            return false;
+        };
+        let file = flags.last().copied().unwrap_or(Path::new(DEFAULT_FILE));
+        program.ends_with("pbx-sidecar")
+            && verb.ends_with("run")
+            && file.canonicalize().is_ok_and(|file| file == config)
+    };
+    let process = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path())
+        .find(is_sidecar)?;
+    let status = fs::read_to_string(process.join("status")).ok()?;
+    u64::from_str_radix(
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix("CapEff:"))?
+            .trim(),
+        16,
+    )
+    .ok()
+}
+
+fn capabilities(effective: u64, has_addresses: bool) -> Finding {
+    let lacking = |needed: [(&str, u8); 2]| {
+        let names = needed
+            .into_iter()
+            .filter(|(_, number)| effective >> number & 1 == 0);
+        names
+            .map(|(name, _)| name)
+            .collect::<Vec<_>>()
+            .join(" and ")
+    };
+    let (result, names, cost) = match (lacking(FOR_ADDRESSES), lacking(FOR_DEADLINES)) {
+        (names, _) if has_addresses && !names.is_empty() => (
+            Verdict::Failed,
+            names,
+            "it cannot hold the floating addresses",
+        ),
+        (_, names) if !names.is_empty() => (
+            Verdict::Warning,
+            names,
+            "a busy server may lose the role needlessly",
+        ),
+        _ => return Finding::ok("rights", "the sidecar has its capabilities"),
+    };
+    Finding::new(
+        result,
+        "rights",
+        format!("the sidecar lacks {names}: {cost}"),
+    )
+    .fix("add to AmbientCapabilities of pbx-ha-sidecar.service")
+}
+
+fn nft() -> Finding {
+    // Only root has /usr/sbin in PATH; a unit has it too.
+    let output = ["nft", "/usr/sbin/nft"]
+        .into_iter()
+        .find_map(|program| Command::new(program).arg("--version").output().ok());
+    match output {
+        Some(output) => Finding::ok("versions", String::from_utf8_lossy(&output.stdout).trim()),
+        None => Finding::failed("versions", "nft is missing, which floating addresses need")
+            .fix("install the package nftables"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_floating_addresses_need_the_network_capabilities() {
+        let deadlines = 1 << 23 | 1 << 14;
+        let results = [
+            (deadlines, false),
+            (deadlines | 1 << 12, true),
+            (0x3000, true),
+            (deadlines | 0x3000, true),
+        ];
+        assert_eq!(
+            results.map(|(effective, has_addresses)| capabilities(effective, has_addresses).result),
+            [Verdict::Ok, Verdict::Failed, Verdict::Warning, Verdict::Ok]
+        );
+    }
+}

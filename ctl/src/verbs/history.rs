@@ -1,0 +1,278 @@
+//! `history`: the changes of the active, one a line. Also the ledger and the words that `why` shares.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use jiff::Timestamp;
+use pbx_crds::Cause;
+use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::ledger::{KEPT_ENTRIES, Ledger};
+use pbx_crds::status::FailoverRecord;
+use serde::Serialize;
+
+use crate::cluster::Cluster;
+use crate::options::Options;
+use crate::sidecar::Status;
+use crate::{Outcome, terminal};
+
+/// What each node says of itself, or why it cannot be asked.
+pub type Statuses = [(String, Result<Status>)];
+
+/// A change of the active, as it is printed.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Move {
+    /// With its namespace.
+    pub cluster: String,
+    #[serde(flatten)]
+    pub record: FailoverRecord,
+    /// The cause in words.
+    pub summary: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_ms: Option<u64>,
+}
+
+pub fn run(options: &Options) -> Result<Outcome> {
+    let clusters = Cluster::all(options)?;
+    let mut moves = Vec::new();
+    for cluster in &clusters {
+        // To ask the sidecars of a fleet would take minutes.
+        let statuses = if clusters.len() == 1 {
+            cluster.statuses()
+        } else {
+            Vec::new()
+        };
+        let ledger = ledger(cluster, &statuses)?;
+        for (node, error) in unreachable(&statuses) {
+            terminal::warn(&format!(
+                "a move that only {node} knows would be missing: {error}"
+            ));
+        }
+        if ledger.through_epoch > 0 && clusters.len() == 1 {
+            terminal::note(&format!("Only the newest {KEPT_ENTRIES} moves are kept."));
+        }
+        moves.extend(
+            ledger
+                .history()
+                .into_iter()
+                .map(|record| Move::new(cluster.full_name(), record)),
+        );
+    }
+    moves.sort_by_key(|one| std::cmp::Reverse(one.record.time.0));
+    let has_clusters = clusters.len() > 1 || options.kubectl.all_namespaces;
+    options.print(&serde_json::json!({"items": moves}), || {
+        table(&moves, has_clusters, options.is_wide())
+    })?;
+    Ok(Outcome::Done)
+}
+
+/// All that the resource's status and the nodes know: the status is old while no operator runs, and a node forgets when it boots.
+pub fn ledger(cluster: &Cluster, statuses: &Statuses) -> Result<Ledger> {
+    let mut ledger = match cluster {
+        Cluster::Kubernetes(resource) => Ledger::from_status(&resource.status),
+        Cluster::Servers(_) => {
+            let errors: Vec<String> = unreachable(statuses).map(|(_, error)| error).collect();
+            ensure!(
+                errors.len() < statuses.len(),
+                "no node answers, and only they know the history: {}",
+                errors.join("; ")
+            );
+            Ledger::default()
+        }
+    };
+    for status in reached(statuses) {
+        ledger.merge(&status.report.ledger);
+    }
+    Ok(ledger)
+}
+
+pub fn reached(statuses: &Statuses) -> impl Iterator<Item = &Status> {
+    statuses
+        .iter()
+        .filter_map(|(_, status)| status.as_ref().ok())
+}
+
+/// The nodes that cannot be asked, each with the reason.
+pub fn unreachable(statuses: &Statuses) -> impl Iterator<Item = (&str, String)> {
+    statuses
+        .iter()
+        .filter_map(|(node, status)| Some((&**node, format!("{:#}", status.as_ref().err()?))))
+}
+
+impl Move {
+    pub fn new(cluster: String, record: FailoverRecord) -> Self {
+        Self {
+            cluster,
+            summary: cause_in_words(&record),
+            pause_ms: pause(&record).map(|pause| pause.as_millis() as u64),
+            record,
+        }
+    }
+}
+
+pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
+    if moves.is_empty() {
+        return "No node has been active yet.".into();
+    }
+    let columns = usize::from(!has_clusters)..if is_wide { 13 } else { 9 };
+    let heading = [
+        "CLUSTER",
+        "TIME",
+        "AGE",
+        "EPOCH",
+        "FROM",
+        "TO",
+        "PAUSE",
+        "CALLS",
+        "WHY",
+        "CAUSE",
+        "DETECTION",
+        "PROMOTION",
+        "TRAFFIC",
+    ];
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
+    let row = |one: &Move| {
+        let record = &one.record;
+        let cells = [
+            one.cluster.clone(),
+            terminal::local_time(record.time.0),
+            terminal::age(record.time.0, Timestamp::now()),
+            record.epoch.to_string(),
+            or_dash(record.from.clone()),
+            record.to.clone(),
+            or_dash(pause(record).map(duration_in_words)),
+            or_dash(calls_in_words(record)),
+            one.summary.clone(),
+            record.cause.to_string(),
+            duration_in_words(milliseconds(record.detection_ms)),
+            duration_in_words(milliseconds(record.promotion_ms)),
+            or_dash(record.traffic_ms.map(milliseconds).map(duration_in_words)),
+        ];
+        cells[columns.clone()]
+            .iter()
+            .map(|cell| terminal::plain(cell))
+            .collect()
+    };
+    terminal::table(
+        &heading[columns.clone()],
+        &moves.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
+pub fn cause_in_words(record: &FailoverRecord) -> String {
+    match record.cause {
+        Cause::Startup => "start: no node was active",
+        Cause::AsteriskExited => {
+            return format!("Asterisk {}", exit_in_words(record.exit.as_ref()));
+        }
+        Cause::AsteriskHung => "Asterisk stopped answering",
+        Cause::HealthFailed => "the active was unhealthy",
+        Cause::NodeSilent => "the active fell silent",
+        Cause::PodDeleted => "the active was shut down",
+        Cause::Switchover => "a switchover was asked for",
+        Cause::Drill => "a drill",
+        Cause::Preferred => "the preferred node was back",
+        Cause::QuorumLost => "the active lost contact with the others",
+        Cause::GuardExpired => "the active was paused for too long",
+        Cause::SidecarRestarted => "the active's sidecar restarted",
+        Cause::Contention => "two nodes were active",
+        Cause::TrafficFailed => "the Service could not be pointed at the active",
+    }
+    .into()
+}
+
+/// What follows "Asterisk".
+pub fn exit_in_words(exit: Option<&AsteriskExit>) -> String {
+    let Some(exit) = exit else {
+        return "ended".into();
+    };
+    match (exit.signal.as_deref(), exit.exit_code, &exit.start_error) {
+        (Some(signal), ..) if is_crash(signal) => format!("crashed ({signal})"),
+        (Some(signal), ..) => format!("was killed ({signal})"),
+        (_, Some(0), _) => "was told to stop (exit code 0)".into(),
+        (_, Some(code), _) => format!("ended with exit code {code}"),
+        (.., Some(error)) => format!("could not be started ({error})"),
+        (None, None, None) => "ended".into(),
+    }
+}
+
+/// Whether a process gets this signal for a fault of its own.
+pub fn is_crash(signal: &str) -> bool {
+    [
+        "SIGSEGV", "SIGABRT", "SIGBUS", "SIGFPE", "SIGILL", "SIGTRAP", "SIGSYS",
+    ]
+    .contains(&signal)
+}
+
+/// From the cause until the traffic pointed at the new active. Before a start nobody served, for a time that no node knows.
+pub fn pause(record: &FailoverRecord) -> Option<Duration> {
+    let parts = [
+        record.detection_ms,
+        record.promotion_ms,
+        record.traffic_ms.unwrap_or(0),
+    ];
+    (record.cause != Cause::Startup).then(|| parts.into_iter().map(milliseconds).sum())
+}
+
+fn calls_in_words(record: &FailoverRecord) -> Option<String> {
+    match (record.calls_recovered?, record.calls_lost?) {
+        (0, 0) => None,
+        (0, lost) => Some(format!("{lost} lost")),
+        (recovered, 0) => Some(format!("{recovered} recovered")),
+        (recovered, lost) => Some(format!("{recovered} recovered, {lost} lost")),
+    }
+}
+
+pub fn milliseconds(count: i64) -> Duration {
+    Duration::from_millis(count.max(0).unsigned_abs())
+}
+
+pub fn duration_in_words(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
+        ..120 => format!("{:.1} s", duration.as_secs_f64()),
+        seconds => format!("{} min", seconds / 60),
+    }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    /// A move from `a` to `b`, with the fields of `more` in YAML.
+    pub fn record(more: &str) -> FailoverRecord {
+        let mut record = serde_json::json!({
+            "epoch": 6, "time": "2026-01-02T03:04:05Z", "from": "a", "to": "b", "cause": "AsteriskExited", "planned": false,
+            "detectionMs": 1, "promotionMs": 2,
+        });
+        let more: serde_json::Map<_, _> = serde_yaml::from_str(&format!("{{{more}}}")).unwrap();
+        record.as_object_mut().unwrap().extend(more);
+        serde_json::from_value(record).unwrap()
+    }
+
+    #[test]
+    fn a_row_has_the_whole_pause_the_calls_and_the_cause_in_words() {
+        let records = [
+            "trafficMs: 1200, callsRecovered: 2, callsLost: 1, exit: {time: '2026-01-02T03:04:05Z', signal: SIGSEGV}",
+            r#"cause: Startup, from: null, to: "b\e[2J""#,
+        ];
+        let text = table(
+            &records.map(|more| Move::new("office".into(), record(more))),
+            false,
+            false,
+        );
+        let rows: Vec<String> = text
+            .lines()
+            .map(|row| row.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect();
+        assert_eq!(rows[0], "TIME AGE EPOCH FROM TO PAUSE CALLS WHY");
+        assert!(
+            rows[1].ends_with("6 a b 1.2 s 2 recovered, 1 lost Asterisk crashed (SIGSEGV)"),
+            "{text}"
+        );
+        assert!(
+            rows[2].ends_with("6 - b\\u{1b}[2J - - start: no node was active"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads the cluster's secrets, so that they can be masked where a log or a message repeats them. None of this is written anywhere.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use anyhow::Result;
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use pbx_crds::names;
+use serde_json::Value;
+
+use super::redact::Redactor;
+use crate::cluster::Cluster;
+use crate::cluster::resource::Resource;
+use crate::cluster::server::Server;
+
+/// Teaches `redactor` all that can be read; returns why the rest cannot.
+pub fn learn(cluster: &Cluster, redactor: &mut Redactor) -> Vec<anyhow::Error> {
+    let results = match cluster {
+        Cluster::Kubernetes(resource) => of_resource(resource, redactor),
+        Cluster::Servers(server) => of_server(server, redactor),
+    };
+    results.into_iter().filter_map(Result::err).collect()
+}
+
+fn of_server(server: &Server, redactor: &mut Redactor) -> Vec<Result<()>> {
+    let config = &server.config;
+    redactor.learn_settings(&serde_json::to_value(config).unwrap_or_default());
+    let users = config
+        .doors
+        .ami
+        .as_ref()
+        .and_then(|ami| ami.users_file.as_ref());
+    let mut results = Vec::new();
+    for path in [
+        Some(&config.heartbeat.key_file),
+        config.doors.token_file.as_ref(),
+        users,
+    ]
+    .into_iter()
+    .flatten()
+    {
+        let read = fs::read(path).map(|bytes| redactor.learn_file(&bytes));
+        results
+            .push(read.map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display())));
+    }
+    // One by one, since a file that another replaces may still be in an old log.
+    let defaults = Some(&config.asterisk.defaults_dir).filter(|dir| dir.is_dir());
+    for dir in config.asterisk.user_dirs.iter().chain(defaults) {
+        let files = pbx_asterisk::config::user_files(std::slice::from_ref(dir));
+        results.push(
+            files
+                .map(|files| files.values().for_each(|bytes| redactor.learn_file(bytes)))
+                .map_err(Into::into),
+        );
+    }
+    results
+}
+
+fn of_resource(resource: &Resource, redactor: &mut Redactor) -> Vec<Result<()>> {
+    let spec = &resource.object["spec"];
+    redactor.learn_settings(spec);
+    let mut objects = BTreeSet::from([format!(
+        "secret/{}",
+        names::heartbeat_secret(&resource.name)
+    )]);
+    named_objects("", spec, &mut objects);
+    let mut learn = |object: &String| {
+        let read: Value = resource.kubectl.json(&["get", object])?;
+        for text in read["data"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, entry)| entry.as_str())
+        {
+            let is_encoded = read["kind"] == "Secret";
+            redactor.learn_file(&if is_encoded {
+                BASE64_STANDARD.decode(text)?
+            } else {
+                text.into()
+            });
+        }
+        Ok(())
+    };
+    objects.iter().map(&mut learn).collect()
+}
+
+/// The Secrets and ConfigMaps from which `value`, the field `name` of a spec, takes files, users, a token or the environment.
+fn named_objects(name: &str, value: &Value, objects: &mut BTreeSet<String>) {
+    match (name, value) {
+        (
+            "secret" | "secrets" | "secretName" | "tokenSecret" | "usersSecret",
+            Value::String(secret),
+        ) => {
+            objects.insert(format!("secret/{secret}"));
+        }
+        ("configMap", Value::String(map)) => {
+            objects.insert(format!("configmap/{map}"));
+        }
+        ("secretKeyRef" | "secretRef", _) => named_objects("secret", &value["name"], objects),
+        (_, Value::Array(items)) => items
+            .iter()
+            .for_each(|item| named_objects(name, item, objects)),
+        (_, Value::Object(fields)) => fields
+            .iter()
+            .for_each(|(name, field)| named_objects(name, field, objects)),
+        _ => {}
+    }
+}

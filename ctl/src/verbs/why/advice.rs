@@ -1,0 +1,103 @@
+//! What to do after a move. Pure.
+
+use jiff::SignedDuration;
+use pbx_crds::Cause;
+
+use super::story::Evidence;
+use crate::verbs::history::is_crash;
+
+/// How much of the logs before and after a move is worth reading.
+const LOG_MARGIN: SignedDuration = SignedDuration::from_secs(60);
+
+pub fn advice(evidence: &Evidence) -> Vec<String> {
+    let record = &evidence.record;
+    let mut lines: Vec<String> = for_cause(evidence).into_iter().collect();
+    if evidence.count_that_day > 1 && !record.planned {
+        lines.push(format!(
+            "This cause moved the role {} times within 24 hours, so expect it again.",
+            evidence.count_that_day
+        ));
+    }
+    if record.calls_lost > Some(0) && record.calls_recovered == Some(0) {
+        lines.push(if record.planned {
+            "To keep calls in a planned move, choose the strategy Drain, WhenIdle or Move.".into()
+        } else {
+            "Answered calls can go on after a failover if calls.recover is set.".into()
+        });
+    }
+    if !record.planned {
+        let whole_seconds = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%SZ");
+        let (since, until) = (
+            whole_seconds(evidence.caused_at() - LOG_MARGIN),
+            whole_seconds(record.time.0 + LOG_MARGIN),
+        );
+        lines.push(format!(
+            "The logs of that time: {} logs --since {since} --until {until}",
+            evidence.program
+        ));
+    }
+    lines
+}
+
+fn for_cause(evidence: &Evidence) -> Option<String> {
+    let old = evidence.old_name();
+    if let Some((name, _)) = evidence
+        .ended_containers
+        .iter()
+        .find(|(_, reason)| reason.contains("OOMKilled"))
+    {
+        return Some(format!(
+            "The container {name} ran out of memory: raise its limit in spec.asterisk, or free memory on its machine."
+        ));
+    }
+    let paused = format!(
+        "Find what paused {old}: a CPU limit, an overloaded machine, swapping, or a virtual machine's snapshot or migration. If pauses cannot be avoided, raise failover.deadtime."
+    );
+    let cut_off = format!(
+        "Check the network between {old} and the others (UDP 6940); {} check tries it.",
+        evidence.program
+    );
+    let demotion = evidence.demotion.as_ref();
+    Some(match evidence.record.cause {
+        Cause::AsteriskExited => for_exit(evidence),
+        Cause::NodeSilent | Cause::QuorumLost if demotion.is_some_and(|it| it.stall.is_some()) => paused,
+        Cause::NodeSilent if demotion.is_none() => {
+            format!("Find out whether the machine of {old} was off, rebooted or cut off from the network, or whether its sidecar was killed.")
+        }
+        Cause::NodeSilent | Cause::QuorumLost => cut_off,
+        Cause::GuardExpired => paused,
+        Cause::AsteriskHung => format!("Look in Asterisk's log on {old} for what it waited for: often a database, DNS, an AGI script, or a deadlock."),
+        Cause::HealthFailed => format!("Mend what the failing sensors watch on {old}, so that it can take over again."),
+        Cause::SidecarRestarted => format!("Read in the log of {old} why its sidecar ended, and keep recordDir across its restarts."),
+        Cause::Contention => "Look for a pause of a whole virtual machine, or a cut network with failover.onQuorumLoss: Continue.".into(),
+        Cause::TrafficFailed => format!("Check that {old} reaches the API server, and that its Role lets it write the EndpointSlice."),
+        Cause::Startup | Cause::PodDeleted | Cause::Switchover | Cause::Drill | Cause::Preferred => return None,
+    })
+}
+
+fn for_exit(evidence: &Evidence) -> String {
+    let old = evidence.old_name();
+    let exit = evidence.record.exit.as_ref();
+    match (
+        exit.and_then(|exit| exit.signal.as_deref()),
+        exit.and_then(|exit| exit.exit_code),
+    ) {
+        (Some(signal), _) if is_crash(signal) => {
+            format!(
+                "A crash is a fault of Asterisk or one of its modules: look for a core dump on the machine of {old} (coredumpctl), and for a newer Asterisk."
+            )
+        }
+        (Some("SIGKILL"), _) => format!(
+            "Somebody ran kill -9, or the machine of {old} ran out of memory: journalctl -k there would say \"Killed process\"."
+        ),
+        (Some(_), _) => format!("Find what sent that signal on {old}."),
+        (_, Some(0)) => format!(
+            "Somebody or a script ran \"core stop now\" or sent SIGTERM on {old}. To move the role on purpose, use {} switchover.",
+            evidence.program
+        ),
+        (_, Some(_)) => format!("Asterisk's log on {old} says why it gave up."),
+        (None, None) => format!(
+            "How Asterisk ended is not recorded, as when its guard was killed with it or {old} ran release 0.1.0: read its log."
+        ),
+    }
+}

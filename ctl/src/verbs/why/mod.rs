@@ -1,0 +1,330 @@
+//! `why [EPOCH]`: the story of a move. This file gathers the evidence, from the ledger, the [`flights`] of the two nodes, their reports and their logs;
+//! [`story`] makes the sentences, and [`advice`] says what to do. Whatever cannot be had is named, and the ledger alone is enough.
+
+mod advice;
+pub mod flights;
+mod story;
+
+use std::fmt::Write as _;
+
+use anyhow::{Result, bail};
+use clap::Args;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use pbx_crds::Cause;
+use pbx_crds::ledger::Ledger;
+use pbx_crds::report::Report;
+use pbx_crds::status::FailoverRecord;
+use serde::Serialize;
+use serde_json::Value;
+
+use self::story::{Evidence, Story};
+use super::history::{self, Statuses};
+use super::logs::source::{Part, Source, Window};
+use crate::cluster::{Cluster, active_of};
+use crate::options::{Options, Program};
+use crate::{Outcome, terminal};
+
+/// What a node or Kubernetes noted this close to a move belongs to it.
+const NEAR: SignedDuration = SignedDuration::from_secs(30);
+
+#[derive(Args)]
+pub struct Arguments {
+    /// The move's epoch, as `history` shows it [default: the last move]
+    epoch: Option<i64>,
+}
+
+/// The answer.
+#[derive(Serialize)]
+pub struct Answer {
+    /// None: the role has never moved.
+    story: Option<Story>,
+    /// The present state, and what else the user may be looking for.
+    notes: Vec<String>,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    let cluster = Cluster::one(options, None)?;
+    let spinner = terminal::spinner("asking the nodes");
+    let answer = answer(&cluster, &cluster.statuses(), arguments.epoch);
+    spinner.finish_and_clear();
+    let answer = answer?;
+    options.print(&answer, || answer.text())?;
+    Ok(Outcome::Done)
+}
+
+pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Result<Answer> {
+    let ledger = history::ledger(cluster, statuses)?;
+    let current = active_of(statuses).map(|active| active.report.epoch);
+    let record = choose(&ledger, epoch.filter(|epoch| Some(*epoch) != current))?;
+    let story = record.map(|record| story::tell(&gather(cluster, statuses, &ledger, record)));
+    let mut notes = Vec::new();
+    match record {
+        None => notes.push(no_move(cluster, &ledger)),
+        Some(record) if record.planned && epoch.is_none() => {
+            notes.extend(last_failover(cluster, &ledger))
+        }
+        Some(_) => {}
+    }
+    notes.extend(history::reached(statuses).filter_map(|status| restarts(&status.report, &ledger)));
+    notes.push(present(statuses));
+    Ok(Answer { story, notes })
+}
+
+impl Answer {
+    pub fn text(&self) -> String {
+        let story = self.story.as_ref();
+        let mut text = story
+            .map(|story| story.text(&TimeZone::system()) + "\n")
+            .unwrap_or_default();
+        for note in &self.notes {
+            let _ = writeln!(text, "{note}");
+        }
+        terminal::plain(&text)
+    }
+}
+
+/// The move of `epoch`, or else the last one that was not the first start.
+fn choose(ledger: &Ledger, epoch: Option<i64>) -> Result<Option<&FailoverRecord>> {
+    let Some(epoch) = epoch else {
+        let is_only = ledger.entries.len() == 1 && ledger.through_epoch == 0;
+        return Ok(ledger
+            .entries
+            .values()
+            .next_back()
+            .filter(|last| !is_only || last.cause != Cause::Startup));
+    };
+    if !ledger.entries.contains_key(&epoch) {
+        let known: Vec<String> = ledger.entries.keys().rev().map(i64::to_string).collect();
+        bail!(
+            "the history has no move with epoch {epoch}; it has: {}",
+            if known.is_empty() {
+                "none".into()
+            } else {
+                known.join(", ")
+            }
+        );
+    }
+    Ok(ledger.entries.get(&epoch))
+}
+
+fn gather(
+    cluster: &Cluster,
+    statuses: &Statuses,
+    ledger: &Ledger,
+    record: &FailoverRecord,
+) -> Evidence {
+    let mut missing = Vec::new();
+    let mut find = |node: &str, is_promotion, epochs: [i64; 2]| {
+        let found = match history::unreachable(statuses).find(|(name, _)| *name == node) {
+            Some((_, error)) => Err(anyhow::anyhow!(error)),
+            None => cluster.sidecar(node).and_then(|sidecar| {
+                flights::find(
+                    &sidecar,
+                    is_promotion,
+                    &(epochs[0].unsigned_abs()..=epochs[1].unsigned_abs()),
+                )
+            }),
+        };
+        found
+            .map_err(|error| missing.push(format!("the recording of {node}: {error:#}")))
+            .ok()
+    };
+    let earlier = ledger.entries.range(..record.epoch).next_back();
+    let previous_epoch = earlier.map_or(ledger.through_epoch, |(epoch, _)| *epoch);
+    let promotion = find(&record.to, true, [record.epoch; 2]);
+    let demotion = record
+        .from
+        .as_ref()
+        .and_then(|old| find(old, false, [previous_epoch, record.epoch - 1]));
+    let old = history::reached(statuses)
+        .map(|status| &status.report)
+        .find(|report| Some(&report.node) == record.from.as_ref());
+    let is_near = |time: Timestamp| time.duration_since(record.time.0).abs() < NEAR;
+    let switchover = old.and_then(|report| report.switchover.as_ref());
+    let is_alike = |other: &&FailoverRecord| {
+        other.cause == record.cause
+            && other.epoch <= record.epoch
+            && record.time.0.duration_since(other.time.0) < SignedDuration::from_hours(24)
+    };
+    Evidence {
+        cluster: cluster.full_name(),
+        program: program(cluster),
+        is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),
+        promotion,
+        demotion,
+        old_started_at: old.and_then(|report| Some(report.started_at.as_ref()?.0)),
+        requested_by: switchover
+            .filter(|it| is_near(it.since.0))
+            .map(|it| it.requested_by.clone()),
+        sensors: failed_sensors(cluster, record).unwrap_or_else(|error| {
+            missing.push(format!("which sensors failed: {error:#}"));
+            None
+        }),
+        ended_containers: ended_containers(cluster, record, is_near),
+        count_that_day: ledger.entries.values().filter(is_alike).count(),
+        record: record.clone(),
+        missing,
+    }
+}
+
+/// Only the old active's log names them.
+fn failed_sensors(cluster: &Cluster, record: &FailoverRecord) -> Result<Option<String>> {
+    let is_for_health = matches!(record.cause, Cause::HealthFailed | Cause::AsteriskHung);
+    let Some(node) = record.from.as_ref().filter(|_| is_for_health) else {
+        return Ok(None);
+    };
+    let window = Window {
+        since: record.time.0 - NEAR,
+        until: Some(record.time.0 + NEAR),
+    };
+    let lines = Source {
+        node,
+        part: Part::Sidecar,
+    }
+    .read(cluster, window)?;
+    let decisions = lines
+        .iter()
+        .filter(|line| line.level.as_deref() == Some("ERROR"));
+    let Some(sensors) = decisions
+        .filter_map(|line| line.fields.get("sensors")?.as_str())
+        .next_back()
+    else {
+        bail!("the log of {node} does not reach back that far");
+    };
+    Ok(Some(sensors.replace(['[', ']', '"'], "")).filter(|names| !names.is_empty()))
+}
+
+/// The old active's containers that ended at the move, with kubelet's reason: only kubelet knows of `OOMKilled`.
+fn ended_containers(
+    cluster: &Cluster,
+    record: &FailoverRecord,
+    is_near: impl Fn(Timestamp) -> bool,
+) -> Vec<(String, String)> {
+    let (Cluster::Kubernetes(resource), Some(old), false) = (cluster, &record.from, record.planned)
+    else {
+        return Vec::new();
+    };
+    // A pod that is gone is named with its recording.
+    let pod: Value = resource
+        .kubectl
+        .json(&["get", "pod", old])
+        .unwrap_or_default();
+    let lists =
+        ["initContainerStatuses", "containerStatuses"].map(|list| pod["status"][list].as_array());
+    let ended = lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|container| {
+            let end = &container["lastState"]["terminated"];
+            let reason = format!("{}, exit code {}", end["reason"].as_str()?, end["exitCode"]);
+            is_near(end["finishedAt"].as_str()?.parse().ok()?)
+                .then_some((container["name"].as_str()?.to_owned(), reason))
+        });
+    ended.collect()
+}
+
+/// How the user begins a command for this cluster.
+pub fn program(cluster: &Cluster) -> String {
+    let name = Program::running().name();
+    match cluster {
+        Cluster::Kubernetes(resource) => {
+            format!("{name} -n {} --pbx {}", resource.namespace, resource.name)
+        }
+        Cluster::Servers(_) => name.to_owned(),
+    }
+}
+
+fn no_move(cluster: &Cluster, ledger: &Ledger) -> String {
+    let Some(start) = ledger.entries.values().next() else {
+        return format!(
+            "No node of {} has been active yet: see {} status",
+            cluster.name(),
+            program(cluster)
+        );
+    };
+    let forgets = match cluster {
+        Cluster::Kubernetes(_) => "",
+        Cluster::Servers(_) => " Moves before a reboot of all servers are only in their journals.",
+    };
+    format!(
+        "{} has not failed over: {} became active at the start, {}.{forgets}",
+        cluster.name(),
+        start.to,
+        terminal::local_time(start.time.0)
+    )
+}
+
+fn last_failover(cluster: &Cluster, ledger: &Ledger) -> Option<String> {
+    let record = ledger.entries.values().rfind(|record| !record.planned)?;
+    Some(format!(
+        "The last failover was at {}, from {}: {}. For its story: {} why {}",
+        terminal::local_time(record.time.0),
+        record.from.as_deref().unwrap_or("an unknown node"),
+        history::cause_in_words(record),
+        program(cluster),
+        record.epoch
+    ))
+}
+
+/// A restart in place cuts calls as a failover does, and is no move.
+fn restarts(report: &Report, ledger: &Ledger) -> Option<String> {
+    let count = ledger.node_counts(&report.node).asterisk_restarts;
+    let last = report.asterisk.last_exit.as_ref().map(|exit| {
+        format!(
+            " At {} it {}.",
+            terminal::local_time(exit.time.0),
+            history::exit_in_words(Some(exit))
+        )
+    });
+    (count > 0).then(|| {
+        format!(
+            "Asterisk on {} was also started again in place, since no standby could take over ({}).{}",
+            report.node,
+            terminal::counted(count, "time"),
+            last.unwrap_or_default()
+        )
+    })
+}
+
+fn present(statuses: &Statuses) -> String {
+    let states = statuses.iter().map(|(node, status)| {
+        match status.as_ref().map(|status| &*status.report.detail) {
+            Ok("Serving") => format!("{node} is active"),
+            Ok("Ready" | "Cold") => format!("{node} stands by"),
+            Ok(detail @ ("Restarting" | "NoSip")) => {
+                format!("{node} is active but answers no phone ({detail})")
+            }
+            Ok(pbx_crds::report::VOTER) => format!("{node} only votes"),
+            Ok(detail) => format!("{node} is not ready ({detail})"),
+            Err(_) => format!("{node} cannot be asked"),
+        }
+    });
+    format!("Now {}.", states.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::history::tests::record;
+    use super::*;
+
+    #[test]
+    fn the_first_start_is_no_move_and_a_later_one_is() {
+        let mut ledger = Ledger::default();
+        let chosen = |ledger: &Ledger, epoch| {
+            choose(ledger, epoch).map(|record| record.map(|record| record.epoch))
+        };
+        ledger.record(record("epoch: 5, cause: Startup"));
+        assert_eq!(chosen(&ledger, None).unwrap(), None);
+        ledger.record(record("epoch: 10, cause: Startup"));
+        assert_eq!(chosen(&ledger, None).unwrap(), Some(10));
+        assert_eq!(chosen(&ledger, Some(5)).unwrap(), Some(5));
+        assert!(
+            chosen(&ledger, Some(7))
+                .unwrap_err()
+                .to_string()
+                .ends_with("it has: 10, 5")
+        );
+    }
+}

@@ -1,0 +1,553 @@
+//! The sentences about one move, for an administrator who knows nothing of votes. Pure.
+//!
+//! They are in the order of cause and effect, not of their times: each node's time is by its own clock.
+
+use std::fmt::Write as _;
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use pbx_crds::Cause;
+use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::status::FailoverRecord;
+use pbx_recorder::replay::RoleChange;
+use serde::Serialize;
+
+use super::advice::advice;
+use crate::terminal::{age, counted};
+use crate::verbs::history::{
+    Move, duration_in_words, exit_in_words, is_crash, milliseconds, pause,
+};
+
+/// All that is known of a move.
+pub struct Evidence {
+    pub cluster: String,
+    /// How the user begins a command.
+    pub program: String,
+    pub is_kubernetes: bool,
+    pub record: FailoverRecord,
+    /// From the new active's flight recorder.
+    pub promotion: Option<RoleChange>,
+    /// From the old active's.
+    pub demotion: Option<RoleChange>,
+    /// When the old active's present sidecar began.
+    pub old_started_at: Option<Timestamp>,
+    pub requested_by: Option<String>,
+    /// The old active's failing sensors.
+    pub sensors: Option<String>,
+    /// Its containers that ended, each with kubelet's reason.
+    pub ended_containers: Vec<(String, String)>,
+    /// Moves with this cause in the 24 hours up to it, with this one.
+    pub count_that_day: usize,
+    /// What could not be had, and why.
+    pub missing: Vec<String>,
+}
+
+/// A move in words.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Story {
+    #[serde(flatten)]
+    entry: Move,
+    steps: Vec<Step>,
+    phones: String,
+    calls: String,
+    advice: Vec<String>,
+    missing: Vec<String>,
+    /// The ledger has whole seconds.
+    #[serde(skip)]
+    has_milliseconds: bool,
+}
+
+#[derive(Serialize)]
+struct Step {
+    /// None: it belongs to the step before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<Timestamp>,
+    text: String,
+}
+
+pub fn tell(evidence: &Evidence) -> Story {
+    let mut teller = Teller {
+        evidence,
+        steps: Vec::new(),
+    };
+    teller.cause();
+    teller.old_side();
+    teller.takeover();
+    teller.aftermath();
+    Story {
+        entry: Move::new(evidence.cluster.clone(), evidence.record.clone()),
+        steps: teller.steps,
+        phones: phones(evidence),
+        calls: calls(&evidence.record),
+        advice: advice(evidence),
+        missing: evidence.missing.clone(),
+        has_milliseconds: evidence.promotion.is_some(),
+    }
+}
+
+impl Evidence {
+    pub fn old_name(&self) -> &str {
+        self.record.from.as_deref().unwrap_or("the old active")
+    }
+
+    fn promoted_at(&self) -> Timestamp {
+        self.promotion
+            .as_ref()
+            .map_or(self.record.time.0, |promotion| promotion.time)
+    }
+
+    fn decided_at(&self) -> Timestamp {
+        self.promoted_at() - milliseconds(self.record.promotion_ms)
+    }
+
+    pub fn caused_at(&self) -> Timestamp {
+        self.decided_at() - milliseconds(self.record.detection_ms)
+    }
+
+    /// Whether the old active lost the role for lack of contact, and not by a decision.
+    fn is_unannounced(&self) -> bool {
+        matches!(
+            self.record.cause,
+            Cause::NodeSilent | Cause::QuorumLost | Cause::GuardExpired
+        )
+    }
+}
+
+struct Teller<'a> {
+    evidence: &'a Evidence,
+    steps: Vec<Step>,
+}
+
+impl Teller<'_> {
+    fn say(&mut self, time: Option<Timestamp>, text: String) {
+        self.steps.push(Step { time, text });
+    }
+
+    fn cause(&mut self) {
+        let evidence = self.evidence;
+        let (record, old, new) = (&evidence.record, evidence.old_name(), &evidence.record.to);
+        let sensors = evidence
+            .sensors
+            .as_ref()
+            .map(|names| format!(" (failing: {names})"))
+            .unwrap_or_default();
+        let requester = evidence
+            .requested_by
+            .as_ref()
+            .map(|who| format!(" ({who})"))
+            .unwrap_or_default();
+        let text = match record.cause {
+            Cause::Startup => {
+                "No node was active: the cluster was new, or all its nodes had been down.".into()
+            }
+            Cause::AsteriskExited => {
+                format!("Asterisk on {old} {}.", exit_in_words(record.exit.as_ref()))
+            }
+            Cause::AsteriskHung => format!(
+                "Asterisk on {old} was running but had stopped answering its sidecar{sensors}, which killed it."
+            ),
+            Cause::HealthFailed => {
+                format!("The health checks of {old} had failed{sensors}, and {new} was healthier.")
+            }
+            Cause::NodeSilent => format!("{new} heard from {old} for the last time."),
+            Cause::PodDeleted if evidence.is_kubernetes => {
+                format!("The pod {old} was ending: it was deleted, evicted or replaced.")
+            }
+            Cause::PodDeleted => {
+                format!("pbx-ha on {old} was being stopped, by systemctl or a shutdown.")
+            }
+            Cause::Switchover => format!("A switchover had been asked for{requester}."),
+            Cause::Drill => "A drill was due, which proves that the standby can take over.".into(),
+            Cause::Preferred => format!("{new}, the preferred node, was ready again."),
+            Cause::QuorumLost => {
+                format!("{old} gave the role up, since it had lost contact with the others.")
+            }
+            Cause::GuardExpired => format!(
+                "The kernel stopped Asterisk on {old}, since its sidecar had not confirmed in time that it may go on."
+            ),
+            Cause::SidecarRestarted => format!(
+                "The sidecar of {old} had restarted and could not be sure that it was still the active, so it stopped Asterisk."
+            ),
+            Cause::Contention => {
+                format!("{old} found that another node was active too, and stopped its Asterisk.")
+            }
+            Cause::TrafficFailed => format!(
+                "{old} had become active, but for 2 s could not point the Service at itself."
+            ),
+        };
+        self.say(Some(evidence.caused_at()), text);
+        // What Asterisk had logged says nothing of who killed or stopped it.
+        let is_own_fault = |exit: &&AsteriskExit| {
+            exit.signal
+                .as_deref()
+                .map_or(exit.exit_code != Some(0), is_crash)
+        };
+        let last_words = record
+            .exit
+            .as_ref()
+            .filter(is_own_fault)
+            .map_or(&[][..], |exit| &exit.log);
+        if !last_words.is_empty() {
+            self.say(
+                None,
+                "Its last warnings and errors, which may be older than the cause:".into(),
+            );
+        }
+        for line in last_words {
+            self.say(None, format!("  {line}"));
+        }
+        for (name, reason) in &evidence.ended_containers {
+            self.say(
+                None,
+                format!("Kubernetes saw the container {name} of {old} end: {reason}."),
+            );
+        }
+    }
+
+    /// The successor sees only silence. Whether that was the network, a pause or the machine's end, the old active knows.
+    fn old_side(&mut self) {
+        let (evidence, old) = (self.evidence, self.evidence.old_name());
+        let Some(demotion) = evidence
+            .demotion
+            .as_ref()
+            .filter(|_| evidence.is_unannounced())
+        else {
+            return;
+        };
+        if let Some(stall) = demotion.stall {
+            let stall = duration_in_words(stall);
+            self.say(None, format!("{old} was not off, but its sidecar did not run for {stall}: it was paused, or got no processor time."));
+            return;
+        }
+        let api = demotion
+            .is_api_failing
+            .then(|| "the Kubernetes API server".to_owned());
+        let lost: Vec<String> = demotion.silent.iter().cloned().chain(api).collect();
+        let text = match demotion.cause {
+            pbx_core::Cause::QuorumLost if lost.is_empty() => {
+                format!("{old} was still running, but got no answer from the others.")
+            }
+            pbx_core::Cause::QuorumLost => format!(
+                "{old} was still running, but had lost contact with {}.",
+                lost.join(" and ")
+            ),
+            pbx_core::Cause::AsteriskExited => format!(
+                "Asterisk on {old} ended, and word of that did not reach {}.",
+                evidence.record.to
+            ),
+            _ => {
+                return self.say(
+                    Some(demotion.time),
+                    format!("{old} ceased to be active ({:?}).", demotion.cause),
+                );
+            }
+        };
+        self.say(Some(demotion.time), text);
+        if demotion.cause == pbx_core::Cause::QuorumLost {
+            self.say(
+                None,
+                "It stopped its Asterisk, so that two nodes never answer at once.".into(),
+            );
+        }
+    }
+
+    fn takeover(&mut self) {
+        let evidence = self.evidence;
+        let (record, old, new) = (&evidence.record, evidence.old_name(), &evidence.record.to);
+        let detection = duration_in_words(milliseconds(record.detection_ms));
+        let decision = match record.cause {
+            Cause::Startup | Cause::QuorumLost => None,
+            _ if old == new => None,
+            Cause::NodeSilent => Some(format!(
+                "After {detection} of silence {new} took {old} for lost."
+            )),
+            Cause::AsteriskExited => Some(format!(
+                "The sidecar of {old} saw that, and after {detection} handed the role to {new}."
+            )),
+            _ => Some(format!("{old} handed the role to {new}.")),
+        };
+        if let Some(text) = decision {
+            self.say(Some(evidence.decided_at()), text);
+        }
+        let promotion = evidence
+            .promotion
+            .as_ref()
+            .filter(|_| evidence.is_unannounced());
+        let consent = promotion.map(|promotion| {
+            let api = promotion
+                .has_witness
+                .then(|| "the Kubernetes API server".to_owned());
+            promotion
+                .voters
+                .iter()
+                .cloned()
+                .chain(api)
+                .collect::<Vec<_>>()
+                .join(" and ")
+        });
+        let consent = consent
+            .filter(|names| !names.is_empty())
+            .map(|names| format!(", once {names} had agreed"));
+        let again = if old == new { " again" } else { "" };
+        self.say(
+            Some(evidence.promoted_at()),
+            format!("{new} became active{again}{}.", consent.unwrap_or_default()),
+        );
+    }
+
+    fn aftermath(&mut self) {
+        let evidence = self.evidence;
+        let (old, new) = (evidence.old_name(), &evidence.record.to);
+        if let Some(traffic_ms) = evidence.record.traffic_ms {
+            let time = evidence.promoted_at() + milliseconds(traffic_ms);
+            self.say(Some(time), format!("The Service pointed at {new}."));
+        }
+        if let Some(time) = evidence
+            .promotion
+            .as_ref()
+            .and_then(|promotion| promotion.booted_at)
+        {
+            self.say(
+                Some(time),
+                format!("Asterisk on {new}, which had not been running, had booted."),
+            );
+        }
+        let started_at = evidence
+            .old_started_at
+            .filter(|time| *time >= evidence.record.time.0);
+        match (&evidence.demotion, started_at) {
+            (
+                Some(RoleChange {
+                    booted_at: Some(time),
+                    ..
+                }),
+                _,
+            ) if old != new => {
+                self.say(Some(*time), format!("Asterisk on {old} was running again."));
+            }
+            (None, Some(time)) => {
+                self.say(Some(time), format!("The sidecar of {old} started anew."))
+            }
+            _ => {}
+        }
+    }
+}
+
+fn phones(evidence: &Evidence) -> String {
+    let record = &evidence.record;
+    let Some(mut pause) = pause(record) else {
+        return "No phone was answered until then.".into();
+    };
+    if let Some(booted_at) = evidence
+        .promotion
+        .as_ref()
+        .and_then(|promotion| promotion.booted_at)
+    {
+        pause = pause.max(
+            booted_at
+                .duration_since(evidence.caused_at())
+                .unsigned_abs(),
+        );
+    }
+    let is_booting = evidence
+        .promotion
+        .as_ref()
+        .is_some_and(|it| it.had_to_boot && it.booted_at.is_none());
+    let more = match record.cause {
+        _ if is_booting => ", and then until Asterisk had booted",
+        Cause::AsteriskHung => ", and before that for as long as Asterisk hung",
+        Cause::TrafficFailed => ", and before that for 2 s",
+        _ => "",
+    };
+    let proxy = if record.traffic_ms.is_some() {
+        " kube-proxy adds up to a second to that."
+    } else {
+        ""
+    };
+    let bound = if record.cause == Cause::NodeSilent {
+        "up to"
+    } else {
+        "about"
+    };
+    format!(
+        "Phones were not answered for {bound} {}{more}.{proxy}",
+        duration_in_words(pause)
+    )
+}
+
+fn calls(record: &FailoverRecord) -> String {
+    let all = counted(record.calls_before.unwrap_or(0).into(), "answered call");
+    match (
+        record.calls_recovered.unwrap_or(0),
+        record.calls_lost.unwrap_or(0),
+    ) {
+        (0, 0) => "No answered call is known to have been cut off.".into(),
+        (0, _) => format!("{all} ended."),
+        (_, 0) => format!("{all} went on through {}.", record.to),
+        (recovered, lost) => format!(
+            "Of {all}, {recovered} went on through {} and {lost} ended.",
+            record.to
+        ),
+    }
+}
+
+impl Story {
+    pub fn text(&self, zone: &TimeZone) -> String {
+        let record = &self.entry.record;
+        let moved_at = record.time.0.to_zoned(zone.clone());
+        let kind = match (&record.from, record.planned) {
+            (None, true) => "started".into(),
+            (Some(old), true) => format!("moved as planned from {old} to {}", record.to),
+            (Some(old), false) if *old == record.to => format!("was interrupted on {old}"),
+            (old, false) => format!(
+                "failed over from {} to {}",
+                old.as_deref().unwrap_or("an unknown node"),
+                record.to
+            ),
+        };
+        let mut text = format!(
+            "{} {kind} on {} ({} ago, epoch {}): {}.\n\n",
+            self.entry.cluster,
+            moved_at.strftime("%a %Y-%m-%d at %H:%M:%S %Z"),
+            age(record.time.0, Timestamp::now()),
+            record.epoch,
+            self.entry.summary
+        );
+        let width = if self.has_milliseconds { 12 } else { 8 };
+        for step in &self.steps {
+            let time = step.time.map(|time| time.to_zoned(zone.clone()));
+            let is_precise = self.has_milliseconds
+                && step.time.is_some_and(|time| time.subsec_nanosecond() != 0);
+            let format = if is_precise {
+                "%H:%M:%S.%3f"
+            } else {
+                "%H:%M:%S"
+            };
+            let day = time.as_ref().filter(|time| time.date() != moved_at.date());
+            let day = day
+                .map(|time| format!(" (on {})", time.date()))
+                .unwrap_or_default();
+            let time = time
+                .map(|time| time.strftime(format).to_string())
+                .unwrap_or_default();
+            let _ = writeln!(text, "  {time:width$}  {}{day}", step.text);
+        }
+        let _ = writeln!(text, "\n{} {}", self.phones, self.calls);
+        for (heading, lines) in [("What to do", &self.advice), ("Not known", &self.missing)] {
+            if !lines.is_empty() {
+                let _ = writeln!(text, "\n{heading}:\n  {}", lines.join("\n  "));
+            }
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::verbs::history::tests::record;
+
+    fn evidence(more: &str) -> Evidence {
+        Evidence {
+            cluster: "office".into(),
+            program: "pbxctl".into(),
+            is_kubernetes: false,
+            record: record(more),
+            promotion: None,
+            demotion: None,
+            old_started_at: None,
+            requested_by: None,
+            sensors: None,
+            ended_containers: Vec::new(),
+            count_that_day: 1,
+            missing: Vec::new(),
+        }
+    }
+
+    fn change(time: &str, cause: pbx_core::Cause) -> RoleChange {
+        RoleChange {
+            time: format!("2026-01-02T{time}Z").parse().unwrap(),
+            epoch: 6,
+            is_promotion: true,
+            cause,
+            voters: vec!["c".into()],
+            has_witness: false,
+            silent: vec!["b".into(), "c".into()],
+            is_api_failing: false,
+            stall: None,
+            had_to_boot: false,
+            booted_at: None,
+        }
+    }
+
+    #[track_caller]
+    fn assert_tells(evidence: &Evidence, parts: &[&str]) {
+        let text = tell(evidence).text(&TimeZone::fixed(jiff::tz::offset(1)));
+        let mut rest = &*text;
+        for part in parts {
+            rest = rest
+                .split_once(part)
+                .unwrap_or_else(|| panic!("{part:?} does not follow in\n{text}"))
+                .1;
+        }
+    }
+
+    #[test]
+    fn the_ledger_alone_tells_a_crash_in_local_time() {
+        let crash = "callsBefore: 3, callsRecovered: 2, callsLost: 1, exit: {time: '2026-01-02T03:04:05Z', signal: SIGSEGV, log: [no memory]}";
+        assert_tells(
+            &evidence(crash),
+            &[
+                "failed over from a to b",
+                "04:04:05  Asterisk on a crashed (SIGSEGV)",
+                "no memory",
+                "04:04:05  b became active",
+                "about 3 ms",
+                "2 went on through b and 1 ended",
+                "core dump",
+            ],
+        );
+    }
+
+    #[test]
+    fn the_old_actives_recording_tells_a_cut_network_from_a_pause() {
+        let mut silent = evidence("cause: NodeSilent, detectionMs: 800");
+        silent.promotion = Some(change("03:04:05.902", pbx_core::Cause::NodeSilent));
+        assert_tells(
+            &silent,
+            &[
+                "04:04:05.100  b heard from a for the last time",
+                "once c had agreed",
+                "up to 802 ms",
+                "was off",
+            ],
+        );
+        let mut demotion = change("03:04:05.8", pbx_core::Cause::QuorumLost);
+        silent.demotion = Some(demotion.clone());
+        assert_tells(
+            &silent,
+            &[
+                "04:04:05.800  a was still running, but had lost contact with b and c",
+                "Check the network",
+            ],
+        );
+        demotion.stall = Some(Duration::from_secs(2));
+        silent.demotion = Some(demotion);
+        assert_tells(&silent, &["did not run for 2.0 s", "Find what paused a"]);
+    }
+
+    #[test]
+    fn the_boot_of_a_cold_standby_counts_as_unanswered() {
+        let mut cold = evidence("");
+        let mut promotion = change("03:04:05.003", pbx_core::Cause::AsteriskExited);
+        promotion.had_to_boot = true;
+        cold.promotion = Some(promotion.clone());
+        assert_tells(&cold, &["3 ms, and then until Asterisk had booted"]);
+        promotion.booted_at = Some("2026-01-02T03:04:06.5Z".parse().unwrap());
+        cold.promotion = Some(promotion);
+        assert_tells(&cold, &["had booted", "about 1.5 s"]);
+    }
+}
