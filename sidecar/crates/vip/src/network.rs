@@ -57,6 +57,7 @@ pub struct VipNetwork {
     handle: Handle,
     announcers: Announcers,
     repeats: Option<AbortHandle>,
+    reconciler: AbortHandle,
 }
 
 impl VipNetwork {
@@ -80,12 +81,13 @@ impl VipNetwork {
             sysctl_problem: settings.into_iter().next(),
             changes: Some(subscribe_to_changes()?),
         };
-        spawn_local(reconciler.run(fence));
+        let reconciler = spawn_local(reconciler.run(fence)).abort_handle();
         let network = Self {
             plan,
             handle,
             announcers,
             repeats: None,
+            reconciler,
         };
         Ok((network, inbox))
     }
@@ -113,6 +115,8 @@ impl VipNetwork {
 
     /// Takes the addresses off their links: for a node that has left.
     pub async fn remove(&self) -> Result<(), AddressError> {
+        // It would add them again.
+        self.reconciler.abort();
         for address in &self.plan.addresses {
             let link = address::read_link(&self.handle, &address.interface).await?;
             address::remove(&self.handle, link.index, address.ip).await?;

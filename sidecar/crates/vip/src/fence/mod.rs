@@ -103,6 +103,7 @@ pub struct Fence {
 
 /// Takes the rules away: for a node that has left, and whose addresses are gone.
 pub fn remove(plan: &VipPlan) -> Result<(), FenceError> {
+    monitor::stop();
     // Fails harmlessly on a kernel without ARP tables.
     let _ = nftables::load(&ruleset::removal(plan, "arp"));
     let rest = ["inet", "netdev"].map(|family| ruleset::removal(plan, family));

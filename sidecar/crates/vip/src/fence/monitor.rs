@@ -1,8 +1,8 @@
 //! Keeps the fence's rules intact. Runs on its own thread, because loading rules waits for the nftables lock, which takes seconds on a host
 //! with large rule sets.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, RwLock};
 
 use pbx_support::metrics::count_reason;
 
@@ -10,6 +10,14 @@ use super::nftables::{self, FenceError, NftablesReader};
 use super::wakeup::{self, CheckRequests, WakeReason, Wakeups};
 use super::{FenceEvent, StartError};
 use crate::metrics::FenceMetrics;
+
+/// Whether the process is leaving. A monitor holds the lock during each check.
+static IS_STOPPED: RwLock<bool> = RwLock::new(false);
+
+/// Waits for a check that is under way, and allows no further one: it would restore the rules that are about to be removed.
+pub fn stop() {
+    *IS_STOPPED.write().expect("nothing panics with this lock") = true;
+}
 
 /// Requests checks of the rules without blocking.
 #[derive(Clone, Debug)]
@@ -68,7 +76,11 @@ impl FenceMonitor {
         let mut loaded = None;
         let mut reason = WakeReason::Requested;
         loop {
-            let (event, has_changed) = match self.check(&mut loaded) {
+            let checked = match IS_STOPPED.read() {
+                Ok(is_stopped) if !*is_stopped => self.check(&mut loaded),
+                _ => return,
+            };
+            let (event, has_changed) = match checked {
                 Ok(result) => {
                     verified_generation.store(result.generation, Ordering::Release);
                     (FenceEvent::Healthy, result.was_loaded)
