@@ -7,6 +7,7 @@ mod console;
 mod drill;
 mod fence;
 mod history;
+mod init;
 mod logs;
 mod pause;
 mod report;
@@ -64,6 +65,10 @@ pub enum Verb {
     Restore(restore::Arguments),
     /// List or restore what was deleted on the active
     Trash(trash::Arguments),
+    /// On the first server: make a cluster of servers from its Asterisk
+    Init(init::Arguments),
+    /// On each other server: join the cluster, with the file that init wrote
+    Join(init::join::Arguments),
     /// Print the completions of pbxctl for a shell
     Completion(completion::Arguments),
 }
@@ -90,6 +95,8 @@ impl Verb {
             Self::Backup(arguments) => backup::run(&arguments, options),
             Self::Restore(arguments) => restore::run(&arguments, options),
             Self::Trash(arguments) => trash::run(&arguments, options),
+            Self::Init(arguments) => init::run(&arguments, options),
+            Self::Join(arguments) => init::join::run(&arguments, options),
             Self::Completion(arguments) => Ok(completion::run(&arguments, command)),
         }
     }

@@ -99,7 +99,7 @@ impl Transports {
 }
 
 /// Websockets come through the HTTP server, and a flow belongs to a registration.
-fn opens_socket(section: &Section) -> bool {
+pub(super) fn opens_socket(section: &Section) -> bool {
     let protocol = section.values("protocol").last().unwrap_or_default();
     let is_protocol = |name: &&str| name.eq_ignore_ascii_case(protocol);
     !section.is_template

@@ -24,6 +24,7 @@
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk), `error.rs`.
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
+//! For `pbxctl init`: `takeover.rs` (the files of a single Asterisk).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
 
 mod affected_modules;
@@ -59,6 +60,7 @@ mod secret;
 mod snapshot;
 mod source_archive;
 mod sources;
+mod takeover;
 mod transports;
 mod tree;
 mod trunks;
@@ -89,6 +91,7 @@ use run_user::RunUser;
 pub use snapshot::{Snapshot, activate, summarize};
 pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;
+pub use takeover::{Replacements, Takeover, take_over};
 pub use transports::Transport;
 use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;

@@ -78,7 +78,7 @@ const WEBRTC_MODULES: [&str; 3] = [
 ];
 
 /// The directories that a read-only root leaves writable; the others are the image's.
-const OWN_DIRECTORIES: [(&str, &str); 7] = [
+pub(super) const OWN_DIRECTORIES: [(&str, &str); 7] = [
     ("astvarlibdir", "/var/lib/asterisk"),
     ("astdbdir", "/var/lib/asterisk"),
     ("astkeydir", "/var/lib/asterisk"),

@@ -15,7 +15,7 @@ use super::sources::Sources;
 
 const FOLDER: &[u8] = b"/etc/asterisk";
 /// Characters that end a path: whitespace, and the delimiters of the dialplan, options and scripts.
-const PATH_DELIMITERS: &[u8] = b" \t\r\n\"'`,;:|&()<>=";
+pub(super) const PATH_DELIMITERS: &[u8] = b" \t\r\n\"'`,;:|&()<>=";
 /// Characters that begin a variable or pattern, after which only Asterisk knows the name.
 const PATTERN_STARTS: &[u8] = b"$*?[{";
 

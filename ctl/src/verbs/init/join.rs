@@ -1,0 +1,126 @@
+//! `join FILE`: sets up a server from the file that `init` wrote for it.
+//!
+//! The data of the first active is the base of all copies. So this server only votes until a server is active, and starts its Asterisk then:
+//! an empty server must never serve first.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use pbx_crds::names::HEARTBEAT_PORT;
+use pbx_crds::report::Report;
+
+use super::join_file::{self, Contents};
+use super::network::{self, Interface};
+use super::plan::Node;
+use super::{install, outside_files, units};
+use crate::cluster::Cluster;
+use crate::options::Options;
+use crate::{Outcome, terminal};
+
+/// Longer than the nodes wait with their first bids (docs/replication.md), and than Asterisk's start.
+const ACTIVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Args)]
+pub struct Arguments {
+    /// The file that pbxctl init wrote for this server
+    file: PathBuf,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    install::check_server(options)?;
+    let contents = join_file::read(&arguments.file)?;
+    let manifest = &contents.manifest;
+    let mut nodes = manifest.plan.nodes.iter();
+    let own = nodes.find(|node| node.name == manifest.node);
+    let own = own.context("the file does not name its server: copy it again")?;
+    let interfaces = network::interfaces()?;
+    ensure!(
+        interfaces.iter().any(|one| one.ip == own.address),
+        "{} is for {} at {}, but this server has {}: use this server's file",
+        arguments.file.display(),
+        own.name,
+        own.address,
+        Interface::list(&interfaces)
+    );
+    let has_joined = install::is_configured()
+        && fs::read(install::KEY).is_ok_and(|key| key == manifest.key.as_bytes());
+    if !has_joined {
+        configure(&arguments.file, &contents, own, &interfaces, options)?;
+    }
+    units::start(units::SIDECAR)?;
+    let cluster = Cluster::one(options, None)?;
+    let mut report = None;
+    let spinner = terminal::spinner(&format!("waiting until {} serves", manifest.first));
+    units::wait_for(ACTIVE_TIMEOUT, || {
+        let status = cluster.sidecar(&own.name).and_then(|own| own.status());
+        report = status.ok().map(|status| status.report);
+        report.as_ref().is_some_and(|one| one.active.is_some())
+    });
+    spinner.finish_and_clear();
+    let Some(active) = report.as_ref().and_then(|report| report.active.as_ref()) else {
+        let again = if own.vote_only {
+            ""
+        } else {
+            " Then run this command again: it starts this server's Asterisk."
+        };
+        terminal::warn(&format!(
+            "{} has joined, but no server is active yet: {}.{again}",
+            own.name,
+            obstacle(report.as_ref(), &contents)
+        ));
+        return Ok(Outcome::NotServing);
+    };
+    if !own.vote_only {
+        units::start(units::ASTERISK)?;
+    }
+    terminal::print(&format!(
+        "{} has joined, and {active} is active. Delete {}. To see the cluster: pbxctl status",
+        own.name,
+        arguments.file.display()
+    ));
+    Ok(Outcome::Done)
+}
+
+fn configure(
+    file: &Path,
+    contents: &Contents,
+    own: &Node,
+    interfaces: &[Interface],
+    options: &Options,
+) -> Result<()> {
+    install::refuse_configured()?;
+    install::check_programs(own)?;
+    let sidecar_file = contents.manifest.plan.sidecar_file(own, interfaces)?;
+    if !own.vote_only {
+        let consequence = format!(
+            "This stops the running Asterisk and ends its calls. This server then gets the files and the data of {}",
+            contents.manifest.first
+        );
+        units::ask_if_asterisk_runs(options, &consequence)?;
+        outside_files::place(file)?;
+    }
+    install::configure(contents, &sidecar_file)
+}
+
+/// Why no server is active, with the remedy.
+fn obstacle(report: Option<&Report>, contents: &Contents) -> String {
+    let (first, nodes) = (&contents.manifest.first, &contents.manifest.plan.nodes);
+    let Some(report) = report else {
+        return "the sidecar does not answer; see journalctl -u pbx-ha-sidecar".into();
+    };
+    let peers = report.peers.iter().flatten();
+    let heard: Vec<_> = peers.filter(|peer| peer.heard).collect();
+    if heard.iter().all(|peer| peer.name != *first) {
+        format!(
+            "{first} is not heard. See that it runs, that UDP and TCP {HEARTBEAT_PORT} are open between the servers, and that this file is of its \
+             last pbxctl init"
+        )
+    } else if heard.len() < nodes.len() / 2 {
+        "a majority of the servers is needed. Run pbxctl join on the others".into()
+    } else {
+        format!("{first} is not ready. Do what pbxctl status says there")
+    }
+}

@@ -1,0 +1,197 @@
+//! The file that `init` writes for another server: a tar.gz with `cluster.json`, Asterisk's files below `asterisk/`, and the
+//! [outside files](super::outside_files) below `root/`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
+use tar::{Archive, Builder, Entry, EntryType, Header};
+
+use super::plan::{Node, Plan};
+
+pub const FORMAT: u32 = 1;
+const MANIFEST: &str = "cluster.json";
+const ASTERISK: &str = "asterisk";
+const ROOT: &str = "root";
+/// The sidecar's own limit for one of Asterisk's files.
+const MAX_FILE_BYTES: u64 = 4 << 20;
+
+/// `cluster.json`.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Manifest {
+    pub format: u32,
+    /// The server that the file is for.
+    pub node: String,
+    /// The server that made it, and has the data.
+    pub first: String,
+    pub plan: Plan,
+    pub key: String,
+    pub token: String,
+    /// What Asterisk's files name, and the first server has.
+    pub named_paths: Vec<PathBuf>,
+}
+
+/// All but the outside files, which may be large.
+pub struct Contents {
+    pub manifest: Manifest,
+    pub asterisk_files: BTreeMap<String, Vec<u8>>,
+}
+
+/// Writes the file for `node` into the current folder, and returns its name. A voter gets nothing of Asterisk.
+pub fn write(contents: &Contents, node: &Node, outside_files: &[PathBuf]) -> Result<String> {
+    let name = format!("{}.join", node.name);
+    let written = || -> Result<()> {
+        // Its mode is 0600.
+        let file = tempfile::NamedTempFile::new_in(".")?;
+        pack(file.as_file(), contents, node, outside_files)?;
+        // The user who ran sudo is the one who copies it.
+        let user = std::env::var("SUDO_UID").ok();
+        std::os::unix::fs::fchown(&file, user.and_then(|id| id.parse().ok()), None)?;
+        file.persist(&name)?;
+        Ok(())
+    };
+    written().with_context(|| format!("cannot write {name} into the current folder"))?;
+    Ok(name)
+}
+
+fn pack(file: &File, contents: &Contents, node: &Node, outside_files: &[PathBuf]) -> Result<()> {
+    let mut archive = Builder::new(GzEncoder::new(file, Compression::fast()));
+    let mut append = |path: &Path, bytes: &[u8]| {
+        let mut header = Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o600);
+        archive.append_data(&mut header, path, bytes)
+    };
+    let manifest = Manifest {
+        node: node.name.clone(),
+        ..contents.manifest.clone()
+    };
+    append(Path::new(MANIFEST), &serde_json::to_vec_pretty(&manifest)?)?;
+    if !node.vote_only {
+        for (name, bytes) in &contents.asterisk_files {
+            append(&Path::new(ASTERISK).join(name), bytes)?;
+        }
+        for path in outside_files {
+            let name = Path::new(ROOT).join(path.strip_prefix("/")?);
+            let appended = if path.is_dir() {
+                let mut header = Header::new_gnu();
+                header.set_entry_type(EntryType::Symlink);
+                header.set_size(0);
+                header.set_mode(0o777);
+                archive.append_link(&mut header, name, path.canonicalize()?)
+            } else {
+                archive.append_path_with_name(path, name)
+            };
+            appended.with_context(|| format!("cannot copy {}", path.display()))?;
+        }
+    }
+    archive.into_inner()?.finish()?;
+    Ok(())
+}
+
+/// Reads the whole file, so that a damaged one changes nothing.
+pub fn read(path: &Path) -> Result<Contents> {
+    let shown = path.display();
+    let file = File::open(path).with_context(|| {
+        format!("cannot read {shown}: copy it from the server on which pbxctl init ran")
+    })?;
+    let (manifest, asterisk_files) = unpack(file)
+        .with_context(|| format!("{shown} is damaged, or no file of pbxctl init: copy it again"))?;
+    ensure!(
+        manifest["format"] == FORMAT,
+        "{shown} is of a newer release: install the same release of pbx-ha on all servers"
+    );
+    let manifest = serde_json::from_value(manifest);
+    Ok(Contents {
+        manifest: manifest.with_context(|| format!("{MANIFEST} in {shown} is wrong"))?,
+        asterisk_files,
+    })
+}
+
+fn unpack(file: impl Read) -> Result<(serde_json::Value, BTreeMap<String, Vec<u8>>)> {
+    let mut archive = Archive::new(GzDecoder::new(file));
+    let (mut manifest, mut files) = (None, BTreeMap::new());
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        let name = name_of(&entry)?;
+        if name.starts_with(ROOT) {
+            continue;
+        }
+        ensure!(entry.size() <= MAX_FILE_BYTES, "a part is too large");
+        let mut bytes = Vec::new();
+        entry.read_to_end(&mut bytes)?;
+        if let Ok(name) = name.strip_prefix(ASTERISK) {
+            files.insert(name.to_string_lossy().into_owned(), bytes);
+        } else if name == Path::new(MANIFEST) {
+            manifest = Some(serde_json::from_slice(&bytes)?);
+        }
+    }
+    // gzip's checksum is at the end.
+    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    Ok((manifest.context("it has no cluster.json")?, files))
+}
+
+/// Calls `place` with each outside file and its absolute path.
+pub fn for_each_outside_file(
+    path: &Path,
+    mut place: impl FnMut(&mut Entry<'_, GzDecoder<File>>, &Path) -> Result<()>,
+) -> Result<()> {
+    let mut archive = Archive::new(GzDecoder::new(File::open(path)?));
+    for entry in archive.entries()? {
+        let mut entry = entry?;
+        if let Ok(name) = name_of(&entry)?.strip_prefix(ROOT) {
+            let target = Path::new("/").join(name);
+            place(&mut entry, &target)
+                .with_context(|| format!("cannot write {}", target.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn name_of(entry: &Entry<'_, impl Read>) -> Result<PathBuf> {
+    let name = entry.path()?;
+    if name
+        .components()
+        .all(|part| matches!(part, Component::Normal(_)))
+    {
+        return Ok(name.into_owned());
+    }
+    bail!("{} leads out of its folder", name.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Format 1. Never edited: a server may join with a later release than the one that wrote its file.
+    const SAMPLE: &str = r#"{"format": 1, "node": "a", "first": "a", "key": "k", "token": "t", "namedPaths": ["/opt/lookup"],
+        "plan": {"cluster": "office", "vips": [{"ip": "192.0.2.50", "prefix": null}], "recoversCalls": true, "nodes": [
+            {"name": "b", "address": "192.0.2.12", "voteOnly": false}, {"name": "c", "address": "192.0.2.13", "voteOnly": true}]}}"#;
+
+    #[test]
+    fn a_voter_gets_no_passwords_and_a_truncated_file_is_refused() {
+        let contents = Contents {
+            manifest: serde_json::from_str(SAMPLE).unwrap(),
+            asterisk_files: [("d/pjsip.conf".into(), b"password=x".into())].into(),
+        };
+        for node in &contents.manifest.plan.nodes {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            pack(file.as_file(), &contents, node, &[]).unwrap();
+            let found = read(file.path()).unwrap();
+            assert_eq!(found.manifest.node, node.name);
+            let has_file = found.asterisk_files.contains_key("d/pjsip.conf");
+            assert_eq!(has_file, !node.vote_only);
+            let length = file.as_file().metadata().unwrap().len();
+            file.as_file().set_len(length - 1).unwrap();
+            let error = read(file.path()).err().unwrap();
+            assert!(error.to_string().contains("copy it again"));
+        }
+    }
+}

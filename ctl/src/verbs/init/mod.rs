@@ -1,0 +1,168 @@
+//! `init` makes a cluster of servers from the first one's Asterisk, and `join` adds each of the others.
+//!
+//! Reading order: [`plan`] (the cluster, and each server's sidecar.yaml), [`network`] (this server's interfaces), [`join_file`] (what the other
+//! servers get), [`outside_files`] (keys, sounds and scripts), [`install`] (/etc/pbx-ha), [`units`] (systemd), [`join`]. Asterisk's files are changed by
+//! [`pbx_asterisk::config::take_over`]. AstDB, voicemail and recordings are left to the sidecars, which replicate them from the first active.
+
+mod install;
+pub mod join;
+mod join_file;
+mod network;
+mod outside_files;
+mod plan;
+mod units;
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use base64::Engine as _;
+use clap::Args;
+use pbx_asterisk::config::{self, BuildInputs, Takeover, Trunks};
+use ring::rand::SystemRandom;
+
+use self::install::ASTERISK_FILES;
+use self::join_file::{Contents, Manifest};
+use self::network::{Interface, Vip};
+use self::plan::{Node, Plan};
+use crate::options::Options;
+use crate::{Outcome, terminal};
+
+const EXAMPLE: &str = "Example:
+  pbxctl init --vip 192.0.2.50 pbx-a=192.0.2.11 pbx-b=192.0.2.12 --voter pbx-c=192.0.2.13
+
+--pbx NAME names the cluster [default: office]";
+
+#[derive(Args)]
+#[command(after_help = EXAMPLE)]
+pub struct Arguments {
+    /// The servers with an Asterisk, this one included
+    #[arg(value_name = "NAME=ADDRESS", required = true)]
+    servers: Vec<Node>,
+    /// A server without Asterisk, which only votes
+    #[arg(long, value_name = "NAME=ADDRESS")]
+    voter: Vec<Node>,
+    /// The floating address for phones: a free one of the servers' network. May be repeated
+    #[arg(long, value_name = "ADDRESS", required = true)]
+    vip: Vec<Vip>,
+    /// The folder with Asterisk's files, which are copied
+    #[arg(long, value_name = "FOLDER", default_value = "/etc/asterisk")]
+    from: PathBuf,
+    /// Let calls end with their Asterisk, instead of continuing them on the next server
+    #[arg(long)]
+    no_call_recovery: bool,
+}
+
+pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
+    install::check_server(options)?;
+    install::refuse_configured()?;
+    let interfaces = network::interfaces()?;
+    let plan = Plan::new(
+        options.pbx.as_deref().unwrap_or("office"),
+        (&arguments.servers, &arguments.voter),
+        &arguments.vip,
+        !arguments.no_call_recovery,
+    )?;
+    let own = plan.own_node(&interfaces)?.clone();
+    install::check_programs(&own)?;
+    let sidecar_file = plan.sidecar_file(&own, &interfaces)?;
+    let takeover = take_over(&arguments.from, &plan, &interfaces)?;
+    let outside = outside_files::find(&takeover)?;
+    let contents = Contents {
+        manifest: Manifest {
+            format: join_file::FORMAT,
+            node: own.name.clone(),
+            first: own.name.clone(),
+            plan: plan.clone(),
+            key: random_text()?,
+            token: random_text()?,
+            named_paths: outside.named,
+        },
+        asterisk_files: takeover.files,
+    };
+    for vip in plan.vips.iter().filter(|vip| network::is_in_use(vip.ip)) {
+        let consequence = format!(
+            "Another machine seems to have {}, and would be cut off: --vip needs a free address",
+            vip.ip
+        );
+        terminal::confirm(options, &consequence)?;
+    }
+    let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
+    units::ask_if_asterisk_runs(options, consequence)?;
+    let others = plan.nodes.iter().filter(|node| **node != own);
+    let mut steps = String::new();
+    for node in others {
+        let file = join_file::write(&contents, node, &outside.copied)?;
+        let (name, address) = (&node.name, node.address);
+        write!(steps, "\n  on {name} ({address}):  pbxctl join {file}")?;
+    }
+    install::configure(&contents, &sidecar_file)?;
+    units::start(units::SIDECAR)?;
+    units::start(units::ASTERISK)?;
+    let recovery = if plan.recovers_calls {
+        "\nCalls go on after a failover (calls.recover): try that with your phones."
+    } else {
+        ""
+    };
+    terminal::print(&format!(
+        "{} is set up, and serves once a majority of the servers has joined. Copy each file from this folder to its server, and run{steps}\n\
+         Delete the files afterwards: they hold the cluster's key and Asterisk's passwords.\n\
+         Point phones and trunks at {}. From now on edit Asterisk's files in {ASTERISK_FILES}, on every server.{recovery}",
+        own.name, plan.vips[0].ip
+    ));
+    Ok(Outcome::Done)
+}
+
+/// Reads Asterisk's files, tells what becomes of them, and fails if the sidecar would refuse them.
+fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Takeover> {
+    let shown = folder.display();
+    ensure!(
+        folder.join("asterisk.conf").exists(),
+        "there is no {shown}/asterisk.conf: install Asterisk's files (from its source: make samples), or name their folder with --from"
+    );
+    let replacements = network::replacements(&plan.vips, interfaces);
+    let refusal = || format!("cannot take over {shown}, and nothing was changed");
+    let takeover = config::take_over(folder, &replacements).with_context(refusal)?;
+    ensure!(
+        takeover.obstacles.is_empty(),
+        "{}:\n{}",
+        refusal(),
+        takeover.obstacles.join("\n")
+    );
+    let scratch = tempfile::tempdir().context("cannot make a temporary folder")?;
+    let (files, defaults) = (scratch.path().join("files"), scratch.path().join("empty"));
+    install::write_folder(&files, &takeover.files)?;
+    std::fs::create_dir(&defaults).context("cannot make a temporary folder")?;
+    let inputs = BuildInputs {
+        defaults_dir: defaults,
+        user_dirs: vec![files],
+        out_dir: scratch.path().to_owned(),
+        trunks: Trunks::ActiveOnly,
+        quick_registration: true,
+        has_webrtc: false,
+        recovers_calls: plan.recovers_calls,
+        has_voicemail_folder: true,
+        vips: plan.vips.iter().map(|vip| vip.ip).collect(),
+    };
+    let snapshot = config::build(&inputs).with_context(refusal)?;
+    terminal::note(&format!(
+        "{shown} is copied to {ASTERISK_FILES}. In the copy:"
+    ));
+    for change in &takeover.changes {
+        terminal::note(&format!("  {change}"));
+    }
+    if takeover.changes.is_empty() {
+        terminal::note("  nothing differs");
+    }
+    for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
+        terminal::warn(warning);
+    }
+    Ok(takeover)
+}
+
+/// 32 random bytes.
+fn random_text() -> Result<String> {
+    let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
+    let bytes = random.map_err(|_| anyhow!("the system has no random source"))?;
+    Ok(base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes.expose()))
+}

@@ -1,0 +1,165 @@
+//! This server's interfaces, and where a floating address belongs among them.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::socket::SockaddrStorage;
+use pbx_asterisk::config::Replacements;
+use serde::{Deserialize, Serialize};
+
+/// Far longer than a neighbour takes to answer ARP.
+const ARP_TIMEOUT: Duration = Duration::from_millis(300);
+/// Discard (RFC 863).
+const DISCARD_PORT: u16 = 9;
+
+/// An address of this server.
+pub struct Interface {
+    pub name: String,
+    pub ip: IpAddr,
+    pub prefix: u32,
+}
+
+/// A floating address, as the user wrote it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Vip {
+    pub ip: IpAddr,
+    pub prefix: Option<u32>,
+}
+
+/// All addresses that another machine can use.
+pub fn interfaces() -> Result<Vec<Interface>> {
+    let ip_of = |address: Option<SockaddrStorage>| {
+        let v4 = address?.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or(address?.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    };
+    let all = nix::ifaddrs::getifaddrs().context("cannot list this server's addresses")?;
+    let found = all.filter_map(|one| {
+        Some(Interface {
+            // An alias such as eth0:1 is no link.
+            name: one.interface_name.split(':').next()?.to_owned(),
+            ip: ip_of(one.address).filter(|ip| is_host(*ip))?,
+            prefix: bits(ip_of(one.netmask)?).0.count_ones(),
+        })
+    });
+    Ok(found.collect())
+}
+
+pub fn parse_host(text: &str) -> Result<IpAddr> {
+    let ip = text.trim_matches(['[', ']']).parse().ok();
+    let ip = ip.with_context(|| {
+        format!("{text:?} is no IP address: write it as 192.0.2.11 or 2001:db8::11, without a port")
+    })?;
+    ensure!(
+        is_host(ip),
+        "other machines cannot reach {ip}: use an address of the servers' network"
+    );
+    Ok(ip)
+}
+
+fn is_host(ip: IpAddr) -> bool {
+    let is_link_local = matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+    !(ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || is_link_local)
+}
+
+/// The address as a number, and its length.
+fn bits(ip: IpAddr) -> (u128, u32) {
+    match ip {
+        IpAddr::V4(v4) => (v4.to_bits().into(), Ipv4Addr::BITS),
+        IpAddr::V6(v6) => (v6.to_bits(), Ipv6Addr::BITS),
+    }
+}
+
+impl Interface {
+    fn is_in_network(&self, ip: IpAddr) -> bool {
+        let ((own, length), (other, other_length)) = (bits(self.ip), bits(ip));
+        length == other_length && (own ^ other).unbounded_shr(length - self.prefix) == 0
+    }
+
+    /// For messages.
+    pub fn list(all: &[Self]) -> String {
+        let shown = |one: &Self| format!("{}/{} on {}", one.ip, one.prefix, one.name);
+        all.iter().map(shown).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl FromStr for Vip {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let Some((address, prefix)) = text.split_once('/') else {
+            let ip = parse_host(text)?;
+            return Ok(Self { ip, prefix: None });
+        };
+        let ip = parse_host(address)?;
+        let length = bits(ip).1;
+        let prefix = prefix.parse().ok();
+        ensure!(
+            prefix.is_some_and(|prefix| (1..=length).contains(&prefix)),
+            "write a prefix length from 1 to {length}, or leave it out"
+        );
+        Ok(Self { ip, prefix })
+    }
+}
+
+impl Vip {
+    /// Its interface and prefix length: those of its network. Of several interfaces in that network, the one with `own` wins.
+    pub fn place<'a>(&self, own: IpAddr, interfaces: &'a [Interface]) -> Result<(&'a str, u32)> {
+        let ip = self.ip;
+        ensure!(
+            interfaces.iter().all(|interface| interface.ip != ip),
+            "this server has {ip} itself: choose a free address for --vip, or give the server another one first"
+        );
+        let of_network = interfaces.iter().filter(|one| one.is_in_network(ip));
+        let interface = of_network.max_by_key(|one| (one.prefix, one.ip == own));
+        let interface = interface.with_context(|| {
+            format!(
+                "the floating address {ip} is in none of this server's networks ({}): choose a free address of a network that all servers with an Asterisk are in",
+                Interface::list(interfaces)
+            )
+        })?;
+        let prefix = self.prefix.unwrap_or(interface.prefix);
+        if let (IpAddr::V4(v4), ..=30) = (ip, prefix) {
+            let hosts = u32::MAX >> prefix;
+            ensure!(
+                ![0, hosts].contains(&(v4.to_bits() & hosts)),
+                "{ip} is the first or last address of its network, which no host can have: choose another"
+            );
+        }
+        Ok((&interface.name, prefix))
+    }
+}
+
+/// "All addresses" becomes the first floating address of its family, and each of the server's own the one in its network.
+pub fn replacements(vips: &[Vip], interfaces: &[Interface]) -> Replacements {
+    let mut replacements = Replacements::new();
+    for vip in vips.iter().rev() {
+        let any = match vip.ip {
+            IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        replacements.insert(any, Some(vip.ip));
+    }
+    for own in interfaces {
+        let mut ips = vips.iter().map(|vip| vip.ip);
+        replacements.insert(own.ip, ips.find(|ip| own.is_in_network(*ip)));
+    }
+    replacements
+}
+
+/// Whether a neighbour answers ARP for `ip`. Always false for IPv6: the sidecar reports a conflict later.
+pub fn is_in_use(ip: IpAddr) -> bool {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
+    let sent = socket.and_then(|socket| socket.send_to(&[], (ip, DISCARD_PORT)));
+    if sent.is_err() {
+        return false;
+    }
+    std::thread::sleep(ARP_TIMEOUT);
+    let table = std::fs::read_to_string("/proc/net/arp").unwrap_or_default();
+    table.lines().any(|line| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        // The flag ATF_COM: the hardware address is known.
+        matches!(columns[..], [address, _, "0x2", ..] if address == ip.to_string())
+    })
+}

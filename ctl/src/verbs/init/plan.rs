@@ -1,0 +1,245 @@
+//! The cluster that the user asks for: its checks, and the sidecar's file of each server. Pure.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use anyhow::{Context, Result, bail, ensure};
+use pbx_crds::names::HEARTBEAT_PORT;
+use serde::{Deserialize, Serialize};
+
+use super::install::{ASTERISK_FILES, DEFAULTS, KEY, TOKEN};
+use super::network::{Interface, Vip, parse_host};
+
+/// A server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Node {
+    pub name: String,
+    pub address: IpAddr,
+    pub vote_only: bool,
+}
+
+/// What all servers have in common.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    pub cluster: String,
+    pub nodes: Vec<Node>,
+    pub vips: Vec<Vip>,
+    pub recovers_calls: bool,
+}
+
+impl FromStr for Node {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (name, address) = text
+            .split_once('=')
+            .context("write a name and an address, such as pbx-a=192.0.2.11")?;
+        check_name(name)?;
+        Ok(Self {
+            name: name.to_owned(),
+            address: parse_host(address)?,
+            vote_only: false,
+        })
+    }
+}
+
+/// Names go into files' names, URLs and YAML as they are.
+fn check_name(name: &str) -> Result<()> {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
+    ensure!(
+        name.len() <= 63
+            && name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.chars().all(is_plain),
+        "{name:?} is no name: begin with a letter, and use at most 63 letters, digits, `-`, `_` and `.`"
+    );
+    // YAML's word for no value, and the words of a switchover.
+    let reserved = ["null", "any", "drill", "cancel", "pause", "resume"];
+    ensure!(
+        !reserved.contains(&&*name.to_lowercase()),
+        "{name} is a reserved word: choose another name"
+    );
+    Ok(())
+}
+
+impl Plan {
+    pub fn new(
+        cluster: &str,
+        (servers, voters): (&[Node], &[Node]),
+        vips: &[Vip],
+        recovers_calls: bool,
+    ) -> Result<Self> {
+        check_name(cluster)?;
+        let voters = voters.iter().map(|voter| Node {
+            vote_only: true,
+            ..voter.clone()
+        });
+        let nodes: Vec<Node> = servers.iter().cloned().chain(voters).collect();
+        ensure!(
+            servers.len() >= 2,
+            "name at least two servers with an Asterisk, such as pbx-a=192.0.2.11 pbx-b=192.0.2.12"
+        );
+        match nodes.len() {
+            3 | 5 => {}
+            count @ (2 | 4) => bail!(
+                "half of {count} servers is no majority: add a server, or a small machine that only votes (--voter NAME=ADDRESS)"
+            ),
+            count => bail!("{count} servers are too many: name three or five"),
+        }
+        ensure!(vips.len() <= 8, "name at most 8 floating addresses");
+        let mut addresses = Vec::new();
+        for (at, node) in nodes.iter().enumerate() {
+            ensure!(
+                nodes[..at].iter().all(|other| other.name != node.name),
+                "two servers are named {}: give each a name of its own",
+                node.name
+            );
+            ensure!(
+                node.address.is_ipv4() == nodes[0].address.is_ipv4(),
+                "the servers' addresses are of IPv4 and of IPv6: use one of the two for all"
+            );
+            addresses.push(node.address);
+        }
+        addresses.extend(vips.iter().map(|vip| vip.ip));
+        for (at, address) in addresses.iter().enumerate() {
+            ensure!(
+                !addresses[..at].contains(address),
+                "{address} stands there twice: each server has an address of its own, and --vip is a further one"
+            );
+        }
+        Ok(Self {
+            cluster: cluster.to_owned(),
+            nodes,
+            vips: vips.to_vec(),
+            recovers_calls,
+        })
+    }
+
+    /// The server that has one of `interfaces`' addresses, and an Asterisk to take over.
+    pub fn own_node(&self, interfaces: &[Interface]) -> Result<&Node> {
+        let is_own = |node: &&Node| interfaces.iter().any(|own| own.ip == node.address);
+        let own: Vec<&Node> = self.nodes.iter().filter(is_own).collect();
+        match own[..] {
+            [] => bail!(
+                "none of the servers is this one, which has {}: correct its address",
+                Interface::list(interfaces)
+            ),
+            [node] if node.vote_only => bail!(
+                "this is the voter {}: run pbxctl init on the server whose Asterisk is to be taken over",
+                node.name
+            ),
+            [node] => Ok(node),
+            [one, other, ..] => bail!(
+                "this server has the addresses of both {} and {}: correct one of them",
+                one.name,
+                other.name
+            ),
+        }
+    }
+
+    /// The text of sidecar.yaml for `node`, whose interfaces these are.
+    pub fn sidecar_file(&self, node: &Node, interfaces: &[Interface]) -> Result<String> {
+        let mut text = format!(
+            "# The fields are in standalone.md of the manual. After a change: systemctl reload pbx-ha-sidecar\n\
+             cluster: {}\nnode: {}\nnodes:\n",
+            self.cluster, node.name
+        );
+        for Node { name, address, .. } in &self.nodes {
+            let address = SocketAddr::new(*address, HEARTBEAT_PORT);
+            writeln!(text, "  - {{name: {name}, address: \"{address}\"}}")?;
+        }
+        writeln!(text, "heartbeat:\n  keyFile: {KEY}")?;
+        if node.address.is_ipv6() {
+            writeln!(text, "  listen: \"[::]:{HEARTBEAT_PORT}\"")?;
+        }
+        writeln!(text, "doors:\n  tokenFile: {TOKEN}")?;
+        if node.vote_only {
+            return Ok(text + "asterisk:\n  userDirs: []\nvoteOnly: true\n");
+        }
+        text += "network:\n  vip:\n";
+        for vip in &self.vips {
+            let (interface, prefix) = vip.place(node.address, interfaces)?;
+            writeln!(
+                text,
+                "    - {{address: \"{}/{prefix}\", interface: {interface:?}}}",
+                vip.ip
+            )?;
+        }
+        writeln!(
+            text,
+            "calls:\n  # Answered calls go on through the next active. The same on all servers.\n  recover: {}\n\
+             asterisk:\n  # Empty, so that all servers run the same files.\n  defaultsDir: {DEFAULTS}\n  userDirs: [{ASTERISK_FILES}]",
+            self.recovers_calls
+        )?;
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pbx_crds::sidecar_config::SidecarConfig;
+
+    use super::*;
+
+    /// The file of the server with 10.0.0.1/24 and `fd00::1/64`, or the error.
+    fn file_of(servers: &str, voters: &str, vip: &str) -> Result<SidecarConfig> {
+        let nodes =
+            |text: &str| -> Result<Vec<Node>> { text.split_whitespace().map(str::parse).collect() };
+        let interface = |name: &str, ip: &str, prefix| Interface {
+            name: name.into(),
+            ip: ip.parse().unwrap(),
+            prefix,
+        };
+        let interfaces = [
+            interface("wan", "172.16.0.1", 12),
+            interface("lan", "10.0.0.1", 24),
+            interface("lan", "fd00::1", 64),
+        ];
+        let (servers, voters) = (nodes(servers)?, nodes(voters)?);
+        let plan = Plan::new("office", (&servers, &voters), &[vip.parse()?], true)?;
+        let text = plan.sidecar_file(plan.own_node(&interfaces)?, &interfaces)?;
+        Ok(serde_yaml::from_str(&text)?)
+    }
+
+    #[test]
+    fn interface_and_prefix_follow_from_the_floating_address() {
+        for (vip, address, interface) in [
+            ("10.0.0.50", "10.0.0.50/24", "lan"),
+            ("172.17.0.50", "172.17.0.50/12", "wan"),
+            ("fd00::50", "fd00::50/64", "lan"),
+            ("10.0.0.50/32", "10.0.0.50/32", "lan"),
+        ] {
+            let file = file_of("b=fd00::2 true=fd00::1", "c=fd00::3", vip).unwrap();
+            let found = &file.network.unwrap().vip[0];
+            assert_eq!((&*found.address, &*found.interface), (address, interface));
+            assert_eq!(file.node.unwrap(), "true");
+            assert!(file.heartbeat.listen().is_ipv6());
+        }
+    }
+
+    #[test]
+    fn wrong_input_is_answered_with_its_fix() {
+        let (two, voter, vip) = ("a=10.0.0.1 b=10.0.0.2", "c=10.0.0.3", "10.0.0.50");
+        for (servers, voters, vip, message) in [
+            (two, "", vip, "--voter NAME=ADDRESS"),
+            ("a=10.0.0.1", "b=10.0.0.2 c=10.0.0.3", vip, "at least two"),
+            (two, "10.0.0.3", vip, "write a name and an address"),
+            (two, "c=voter.lan", vip, "no IP address"),
+            (two, "../c=10.0.0.3", vip, "is no name"),
+            (two, "a=10.0.0.3", vip, "two servers are named a"),
+            (two, "c=fd00::3", vip, "use one of the two"),
+            (two, voter, "10.0.0.2", "10.0.0.2 stands there twice"),
+            (two, voter, "10.0.1.50", "in none of this server's networks"),
+            (two, voter, "10.0.0.255", "first or last address"),
+            (two, voter, "172.16.0.1", "this server has 172.16.0.1"),
+            (two, voter, "10.0.0.50/33", "from 1 to 32"),
+            ("a=10.0.0.4 b=10.0.0.2", voter, vip, "none of the servers"),
+            ("a=10.0.0.3 b=10.0.0.2", "c=10.0.0.1", vip, "is the voter"),
+        ] {
+            let error = file_of(servers, voters, vip).unwrap_err().to_string();
+            assert!(error.contains(message), "{message}: {error}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! systemd: ends the Asterisk that ran without pbx-ha, and starts pbx-ha's units.
+
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::install::{ASTERISK_PROGRAM, output_of};
+use crate::options::Options;
+use crate::terminal;
+
+pub const SIDECAR: &str = "pbx-ha-sidecar.service";
+pub const ASTERISK: &str = "pbx-ha-asterisk.service";
+const PLAIN: &str = "asterisk.service";
+/// The socket of `asterisk -r`.
+const CONSOLE: &str = "/run/asterisk/asterisk.ctl";
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+pub fn check_installed() -> Result<()> {
+    let state = output_of(&["systemctl", "show", "--property=LoadState", SIDECAR])
+        .context("this needs systemd: standalone.md of the manual has the steps without it")?;
+    ensure!(
+        state.trim() == "LoadState=loaded",
+        "systemd has no usable {SIDECAR}: install the package pbx-ha, or the units of examples/systemd"
+    );
+    Ok(())
+}
+
+pub fn is_active(unit: &str) -> bool {
+    output_of(&["systemctl", "is-active", unit]).is_ok()
+}
+
+fn is_console_open() -> bool {
+    UnixStream::connect(CONSOLE).is_ok()
+}
+
+pub fn ask_if_asterisk_runs(options: &Options, consequence: &str) -> Result<()> {
+    if is_console_open() || is_active(PLAIN) {
+        terminal::confirm(options, consequence)?;
+    }
+    Ok(())
+}
+
+/// Stops it, and keeps boots and upgrades of its package from starting it again.
+pub fn retire_plain_asterisk() -> Result<()> {
+    // The unit may not exist, and one in /etc cannot be masked. The outcome is checked below.
+    for verb in ["stop", "disable", "mask"] {
+        output_of(&["systemctl", verb, PLAIN]).ok();
+    }
+    if is_console_open() {
+        output_of(&[ASTERISK_PROGRAM, "-rx", "core stop now"]).ok();
+    }
+    ensure!(
+        wait_for(STOP_TIMEOUT, || !is_console_open() && !is_active(PLAIN)),
+        "Asterisk still runs: stop it and whatever starts it, and run this command again"
+    );
+    Ok(())
+}
+
+/// Now, and at every boot.
+pub fn start(unit: &str) -> Result<()> {
+    output_of(&["systemctl", "enable", "--now", unit]).map(drop)
+}
+
+/// Whether `is_done` came true in time.
+pub fn wait_for(timeout: Duration, mut is_done: impl FnMut() -> bool) -> bool {
+    let deadline = Instant::now() + timeout;
+    while !is_done() {
+        if Instant::now() > deadline {
+            return false;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    true
+}

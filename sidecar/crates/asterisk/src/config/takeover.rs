@@ -1,0 +1,330 @@
+//! Makes the files of a cluster from those of a single Asterisk, once, for `pbxctl init`. It leaves out Asterisk's samples, replaces the server's
+//! addresses by floating ones, and finds what the files need from outside their folder. Comments and line numbers stay. Writes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use super::super::raw_text;
+use super::contacts::type_filter;
+use super::error::ConfigError;
+use super::media_address::opens_socket;
+use super::overrides::{AMI_PORT, OWN_DIRECTORIES};
+use super::parser::{self, Statement};
+use super::path_rewrite::{PATH_DELIMITERS, rewrite_paths};
+use super::sources::{self, Files};
+use super::transports::host_of;
+use super::tree::{OnUnresolved, Section, Tree};
+use super::{sample_filter, trunks};
+
+const PJSIP: &str = "pjsip.conf";
+const IAX: &str = "iax.conf";
+/// Asterisk refuses its own sample of this file. Among the user's files that would be a problem in the status.
+const REFUSED_SAMPLE: &str = "cel_sqlite3_custom.conf";
+/// The options that open a socket.
+const BIND_OPTIONS: [&str; 2] = ["bind", "bindaddr"];
+/// The options that tell phones an address.
+const ADVERTISED_OPTIONS: [&str; 3] = [
+    "external_media_address",
+    "external_signaling_address",
+    "media_address",
+];
+/// Parts of the names of options whose value is a certificate or a key.
+const KEY_OPTIONS: [&str; 5] = ["cert", "key", "ca_list_file", "ca_file", "cafile"];
+/// The directories of asterisk.conf that hold the office's data.
+const DATA_DIRECTORIES: [&str; 3] = ["astvarlibdir", "astdbdir", "astspooldir"];
+
+/// For each address that a file may name, the floating address that takes its place; `None` for one of this server's that has none.
+pub type Replacements = BTreeMap<IpAddr, Option<IpAddr>>;
+
+/// The files of a cluster, and what their owner has to know.
+#[derive(Debug, Default)]
+pub struct Takeover {
+    /// By their names.
+    pub files: BTreeMap<String, Vec<u8>>,
+    /// What was changed.
+    pub changes: Vec<String>,
+    /// What works differently in a cluster, with the remedy.
+    pub warnings: Vec<String>,
+    /// What stands against a cluster, with the remedy.
+    pub obstacles: Vec<String>,
+    /// Keys, certificates and included files outside of the folder.
+    pub needed_files: BTreeSet<PathBuf>,
+    /// All other absolute paths in values, such as those of programs and sounds.
+    pub named_paths: BTreeSet<PathBuf>,
+}
+
+/// Reads `folder`.
+pub fn take_over(folder: &Path, replacements: &Replacements) -> Result<Takeover, ConfigError> {
+    let mut sources = sources::read(folder, &[])?;
+    // Without files of the user's this only makes includes relative.
+    rewrite_paths(&mut sources, folder);
+    let mut samples = sample_filter::remove(&mut sources);
+    if load(&sources.files, REFUSED_SAMPLE).is_err() {
+        sources.files.remove(REFUSED_SAMPLE);
+        samples.push(REFUSED_SAMPLE);
+    }
+    let mut takeover = Takeover {
+        files: sources.files,
+        ..Takeover::default()
+    };
+    if !samples.is_empty() {
+        takeover.changes.push(format!(
+            "{}: Asterisk's samples are left out",
+            samples.join(", ")
+        ));
+    }
+    for root in [PJSIP, "pjsip_wizard.conf", IAX] {
+        takeover.replace_addresses(root, replacements)?;
+    }
+    let any = replacements.get(&Ipv4Addr::UNSPECIFIED.into());
+    if let Some(Some(vip)) = any {
+        takeover.bind_unbound(*vip)?;
+    }
+    takeover.check_directories()?;
+    takeover.check_interfaces()?;
+    takeover.find_paths();
+    Ok(takeover)
+}
+
+fn load(files: &Files, root: &str) -> Result<Tree, ConfigError> {
+    Tree::load(files, root, OnUnresolved::Ignore)
+}
+
+impl Takeover {
+    fn replace_addresses(
+        &mut self,
+        root: &str,
+        replacements: &Replacements,
+    ) -> Result<(), ConfigError> {
+        let tree = load(&self.files, root)?;
+        let mut edits = BTreeMap::new();
+        for location in &tree.locations {
+            let line = &tree.lines[&*location.file][location.line];
+            let (Statement::Variable { name, value, .. }, Some(section)) =
+                (&line.statement, location.section)
+            else {
+                continue;
+            };
+            let (section, option) = (&tree.sections[section], name.to_ascii_lowercase());
+            let is_bind = BIND_OPTIONS.contains(&&*option)
+                && (root == IAX || section.is_template || opens_socket(section));
+            let is_advertised =
+                ADVERTISED_OPTIONS.contains(&option.trim_start_matches("endpoint/"));
+            let old =
+                host_of(value).filter(|old| is_bind || (is_advertised && !old.is_unspecified()));
+            let place = format!("{}:{}", location.file, location.line + 1);
+            match old.and_then(|old| replacements.get(&old)) {
+                None => {}
+                Some(None) => self.obstacles.push(format!(
+                    "{place}: only this server has the address {value}: add a --vip in that network, or remove the line"
+                )),
+                Some(Some(vip)) => {
+                    let new = with_host(value, *vip);
+                    let at = (location.file.clone(), line.bytes.start, line.bytes.end);
+                    if edits.insert(at, (value, new.clone())).is_none() {
+                        self.changes.push(format!("{place}: {name} = {new} (was {value})"));
+                    }
+                }
+            }
+        }
+        // From the end, so that the earlier offsets hold.
+        for ((file, start, end), (old, new)) in edits.into_iter().rev() {
+            let text = self.files.get_mut(&*file).expect("the tree has read it");
+            let line = raw_text::decode(&text[start..end]).replacen(&**old, &new, 1);
+            text.splice(start..end, raw_text::encode(&line).iter().copied());
+        }
+        Ok(())
+    }
+
+    /// Without an address Asterisk listens on all of them, and answers from the server's own.
+    fn bind_unbound(&mut self, vip: IpAddr) -> Result<(), ConfigError> {
+        let lacks = |section: &Section, option| section.values(option).next().is_none();
+        let pjsip = load(&self.files, PJSIP)?;
+        let mut addition = String::new();
+        for (index, section) in pjsip.sections.iter().enumerate() {
+            if opens_socket(section)
+                && lacks(section, "bind")
+                && let Some(header) =
+                    pjsip.addition_header(index, &type_filter(section, "transport"))
+            {
+                let _ = writeln!(addition, "{header}bind = {vip}");
+                let name = raw_text::to_lossy(&section.name);
+                self.changes
+                    .push(format!("{PJSIP}: bind = {vip} is added to {name}"));
+            }
+        }
+        let may_have_transports = ["sorcery.conf", "extconfig.conf"].iter().any(|root| {
+            let sections = load(&self.files, root).unwrap_or_default().sections;
+            let mut variables = sections.iter().flat_map(|section| &section.variables);
+            variables.any(|(name, _)| ["transport", PJSIP].contains(&&**name))
+        });
+        let is_new = pjsip.sections.is_empty() && !self.files.contains_key("sip.conf");
+        if is_new && !may_have_transports && self.files.contains_key(PJSIP) {
+            addition = format!("[transport-udp]\ntype = transport\nprotocol = udp\nbind = {vip}\n");
+            self.changes.push(format!(
+                "{PJSIP}: a transport for UDP at {vip} is added; the file has no phones yet"
+            ));
+        }
+        trunks::append(&mut self.files, PJSIP, &pjsip, &addition);
+        let iax = load(&self.files, IAX)?;
+        let general = iax.section("general");
+        if general.is_some_and(|general| lacks(general, "bindaddr")) {
+            let addition = format!("[general](+)\nbindaddr = {vip}\n");
+            trunks::append(&mut self.files, IAX, &iax, &addition);
+            self.changes
+                .push(format!("{IAX}: bindaddr = {vip} is added"));
+        }
+        Ok(())
+    }
+
+    fn check_directories(&mut self) -> Result<(), ConfigError> {
+        let tree = load(&self.files, "asterisk.conf")?;
+        let Some(section) = tree.section("directories") else {
+            return Ok(());
+        };
+        let ours = OWN_DIRECTORIES.iter();
+        for (name, own) in ours.filter(|(name, _)| DATA_DIRECTORIES.contains(name)) {
+            let resolved = |path: &str| Path::new(path).canonicalize().unwrap_or(path.into());
+            let named = section.values(name).last();
+            if let Some(path) = named.filter(|path| resolved(path) != resolved(own)) {
+                self.obstacles.push(format!(
+                    "asterisk.conf has {name} => {path}, but a cluster keeps that data in {own}: make {own} a link to it, or move the data and change the line"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// `overrides.rs` takes AMI and HTTP away from their clients.
+    fn check_interfaces(&mut self) -> Result<(), ConfigError> {
+        let is_enabled = |tree: &Tree| {
+            let general = tree.section("general");
+            let value = general.and_then(|general| general.values("enabled").last());
+            value.is_some_and(parser::is_true)
+        };
+        let manager = load(&self.files, "manager.conf")?;
+        let users = manager.sections.iter();
+        let users = users.filter(|user| !user.is_template && user.values("secret").count() > 0);
+        let users: Vec<String> = users.map(|user| raw_text::to_lossy(&user.name)).collect();
+        if is_enabled(&manager) && !users.is_empty() {
+            self.warnings.push(format!(
+                "manager.conf: AMI moves to 127.0.0.1:{AMI_PORT}. To keep port 5038 for {}, set up doors.ami (ami.md of the manual)",
+                users.join(", ")
+            ));
+        }
+        if is_enabled(&load(&self.files, "http.conf")?) {
+            self.warnings.push(
+                "http.conf: Asterisk's HTTP server moves to 127.0.0.1. For WebRTC phones and ARI clients on other machines set up doors.webrtc \
+                 (webrtc.md of the manual)"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
+    fn find_paths(&mut self) {
+        let is_outside = |path: &&str| path.starts_with('/') && !path.starts_with("/etc/asterisk");
+        let texts = self.files.iter();
+        let texts = texts.filter(|(name, _)| Path::new(name).extension() == Some("conf".as_ref()));
+        for line in texts.flat_map(|(_, text)| parser::parse(text)) {
+            let (value, is_needed) = match &line.statement {
+                Statement::Include { name, .. } => (&**name, true),
+                Statement::Exec { command } => (&**command, false),
+                Statement::Variable { name, value, .. } => {
+                    let name = name.to_ascii_lowercase();
+                    (&**value, KEY_OPTIONS.iter().any(|part| name.contains(part)))
+                }
+                _ => continue,
+            };
+            let is_delimiter = |letter: char| {
+                u8::try_from(letter).is_ok_and(|byte| PATH_DELIMITERS.contains(&byte))
+            };
+            let paths = value
+                .split(is_delimiter)
+                .filter(is_outside)
+                .map(PathBuf::from);
+            if is_needed {
+                self.needed_files.extend(paths);
+            } else {
+                self.named_paths.extend(paths);
+            }
+        }
+    }
+}
+
+/// `address` with another host, and its port if it has one.
+fn with_host(address: &str, host: IpAddr) -> String {
+    match (address.parse::<SocketAddr>(), host) {
+        (Ok(old), _) => SocketAddr::new(host, old.port()).to_string(),
+        (Err(_), IpAddr::V6(_)) if address.starts_with('[') => format!("[{host}]"),
+        (Err(_), _) => host.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn taken_over(files: &[(&str, &[u8])]) -> Takeover {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text) in files {
+            std::fs::write(folder.path().join(name), text).unwrap();
+        }
+        let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+        let replacements = Replacements::from([
+            (ip("0.0.0.0"), Some(ip("192.0.2.50"))),
+            (ip("192.0.2.11"), Some(ip("192.0.2.50"))),
+            (ip("198.51.100.11"), None),
+        ]);
+        take_over(folder.path(), &replacements).unwrap()
+    }
+
+    #[test]
+    fn addresses_are_replaced_in_includes_and_templates_and_nothing_else_changes() {
+        let before = b"[base](!)\r\ntype=transport\r\nBind => 0.0.0.0:5070 ; B\xfcro, 0.0.0.0:5070\r\n[udp](base)\r\n\
+            external_media_address=192.0.2.11\r\n;bind=0.0.0.0\r\n[ws]\r\ntype=transport\r\nprotocol=ws\r\nbind=0.0.0.0\r\n";
+        let after = b"[base](!)\r\ntype=transport\r\nBind => 192.0.2.50:5070 ; B\xfcro, 0.0.0.0:5070\r\n[udp](base)\r\n\
+            external_media_address=192.0.2.50\r\n;bind=0.0.0.0\r\n[ws]\r\ntype=transport\r\nprotocol=ws\r\nbind=0.0.0.0\r\n";
+        let takeover = taken_over(&[
+            (PJSIP, b"#include /etc/asterisk/transports.conf\n"),
+            ("transports.conf", before),
+        ]);
+        assert_eq!(takeover.files["transports.conf"], after);
+        assert_eq!(
+            takeover.changes[0],
+            "transports.conf:3: Bind = 192.0.2.50:5070 (was 0.0.0.0:5070)"
+        );
+    }
+
+    #[test]
+    fn listeners_without_an_address_get_the_floating_one() {
+        let takeover = taken_over(&[
+            (PJSIP, b"[tcp]\ntype=transport\nprotocol=tcp"),
+            (IAX, b"[general]\n[branch]\nsecret=x\n"),
+        ]);
+        for (file, option) in [(PJSIP, "bind"), (IAX, "bindaddr")] {
+            let tree = load(&takeover.files, file).unwrap();
+            assert_eq!(tree.sections[0].values(option).last(), Some("192.0.2.50"));
+        }
+    }
+
+    #[test]
+    fn what_a_second_server_cannot_have_is_named() {
+        let takeover = taken_over(&[
+            (
+                PJSIP,
+                b"[tls]\ntype=transport\nbind=198.51.100.11\npriv_key_file=/etc/ssl/a.key\ncert_file=/etc/asterisk/a.crt\n",
+            ),
+            ("extensions.conf", b"[a]\nexten => 1,1,AGI(/opt/lookup,x/y)\n"),
+            ("asterisk.conf", b"[directories]\nastspooldir => /data\n"),
+            ("manager.conf", b"[general]\nenabled=yes\n[crm]\nsecret=x\n"),
+        ]);
+        assert!(takeover.obstacles[0].starts_with("pjsip.conf:3: only this server"));
+        assert!(takeover.obstacles[1].contains("astspooldir => /data"));
+        assert!(takeover.warnings[0].contains("5038 for crm"));
+        assert_eq!(takeover.needed_files, ["/etc/ssl/a.key".into()].into());
+        assert_eq!(takeover.named_paths, ["/opt/lookup".into()].into());
+    }
+}
