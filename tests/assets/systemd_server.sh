@@ -1,11 +1,11 @@
 #!/bin/bash
-# Boots a server in the present network namespace: Asterisk's root file system, with this machine's systemd as PID 1 and no units but empty targets.
-# Arguments: the server's folder, whose `files` are laid over the root, and the root file system. Needs a mount namespace of its own.
+# Boots a server in the present network namespace: systemd is PID 1, with no units but the journal's, Asterisk's and empty targets.
+# Arguments: a folder for the server's changes, and the layers of its root file system. Needs a mount namespace of its own.
 set -euo pipefail
 cd "$1"
 if [ $$ != 1 ]; then
     # systemd manages every cgroup that it sees, so it gets a new one as its root.
-    mkdir groups && mount -t cgroup2 none groups
+    mkdir -p groups && mount -t cgroup2 none groups
     before=groups$(sed -n 's/^0:://p' /proc/self/cgroup)
     own=$before/pbxha-server-$$
     mkdir "$own"
@@ -17,21 +17,23 @@ if [ $$ != 1 ]; then
     exit
 fi
 read -r outer_pid _ < /proc/self/stat
-mkdir root upper work
-mount -t overlay overlay -o "lowerdir=files:$2,upperdir=upper,workdir=work" root
-programs="/usr/lib/systemd/systemd /usr/bin/systemctl /usr/sbin/nft"
-for file in $programs $(ldd $programs | awk '$2 == "=>" {print $3}'); do
-    [ -e "root$file" ] || install -D "$file" "root$file"
-done
-rm -rf root/etc/systemd root/usr/lib/systemd/system root/usr/lib/systemd/system-generators
-mkdir -p root/etc/systemd/system
-for target in sysinit basic multi-user; do
-    printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' > root/etc/systemd/system/$target.target
-done
+mkdir -p root upper work
+mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work" root
+if [ ! -e root/etc/pbxha-test-server ]; then
+    touch root/etc/pbxha-test-server
+    # The other units would set up this machine's kernel and devices.
+    find root/usr/lib/systemd/system root/etc/systemd/system -mindepth 1 -maxdepth 1 \
+        ! -name asterisk.service ! -name 'systemd-journald.s*' ! -name systemd-journald-dev-log.socket -exec rm -r {} +
+    rm -r root/usr/lib/systemd/system-generators
+    for target in sysinit basic multi-user; do
+        printf '[Unit]\nDefaultDependencies=no\nAllowIsolate=yes\n' > root/etc/systemd/system/$target.target
+    done
+    echo Wants=systemd-journald.service systemd-journald-dev-log.socket >> root/etc/systemd/system/multi-user.target
+    printf '[Journal]\nStorage=volatile\nReadKMsg=no\nAudit=\n' > root/etc/systemd/journald.conf
+fi
 mount -t proc proc root/proc && mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys && mount -t cgroup2 none root/sys/fs/cgroup
 mount -t tmpfs -o mode=755 tmpfs root/dev && cp -a /dev/{null,zero,random,urandom} root/dev
-mkdir root/etc/systemd/system/service.d
-printf '[Service]\nStandardOutput=append:/log\n' > root/etc/systemd/system/service.d/log.conf
+mkdir root/dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts root/dev/pts && ln -s pts/ptmx root/dev/ptmx
 echo "$outer_pid" > pid
 exec setpriv --bounding-set -sys_time,-sys_module,-sys_boot chroot root env -i container=other /usr/lib/systemd/systemd --unit multi-user.target

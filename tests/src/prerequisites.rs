@@ -24,6 +24,7 @@ pub fn install() -> Result<()> {
         linux_ha::CLIENTS,
     ])?;
     asterisk_chroot::rootfs()?;
+    crate::systemd_server::layer()?;
     linux_ha::compile_c_client()?;
     clients::python("")?;
     clients::node("")?;

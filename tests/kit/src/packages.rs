@@ -85,7 +85,7 @@ pub const LINPHONE: PackageSet = PackageSet {
 /// The programs in the commands of the manual.
 pub const MANUAL: PackageSet = PackageSet {
     purpose: "the commands of the manual",
-    packages: &["curl", "jq", "nftables", "systemd"],
+    packages: &["curl", "jq", "nftables"],
 };
 
 /// A browser for WebRTC phones.

@@ -8,6 +8,7 @@ mod ctl;
 mod data;
 mod failover;
 mod health;
+mod install;
 mod interfaces;
 mod manual;
 mod switchover;

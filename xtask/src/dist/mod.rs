@@ -174,6 +174,7 @@ fn build(
         let path = format!("licences/{image_name}-image-{name}.txt");
         write(&folder.join(path), licences_in(image)?)?;
     }
+    pbx_tests::deb::build(&bin, name, &licences, folder)?;
     let plugin = plugin::archive(architecture, &bin, &licences, folder)?;
     step.done();
     Ok(Build {

@@ -11,7 +11,13 @@ use pbx_tests::tools::{cached, log_path};
 use super::tally::Tally;
 
 const LINTERS: [&str; 2] = ["actionlint", "shellcheck"];
-const SCRIPTS: [&str; 1] = ["xtask/src/dist/push.sh"];
+const SCRIPTS: [&str; 5] = [
+    "packaging/completions/pbxctl.bash",
+    "packaging/deb/postinst",
+    "packaging/deb/postrm",
+    "packaging/deb/prerm",
+    "xtask/src/dist/push.sh",
+];
 
 pub(super) fn lint(tally: &mut Tally) {
     let title = "Workflows and scripts";

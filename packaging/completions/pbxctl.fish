@@ -1,0 +1,1 @@
+pbxctl completion fish | source

@@ -1,0 +1,3 @@
+#compdef pbxctl
+eval "$(pbxctl completion zsh)"
+_pbxctl "$@"

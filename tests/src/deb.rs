@@ -1,0 +1,116 @@
+//! Builds the Debian package from the static programs and the files of packaging/, with dpkg-deb. `cargo xtask dist` and the tests share it.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use crate::progress::output_of;
+use crate::test_cluster::repository;
+
+const PROGRAMS: [&str; 4] = ["pbx-ami", "pbx-guard", "pbx-sidecar", "pbxctl"];
+const SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
+const DOC: &str = "usr/share/doc/pbx-ha";
+/// Files of the repository, and their places. The manual's links hold, since its pages keep their folders.
+#[rustfmt::skip]
+const FILES: [(&str, &str); 10] = [
+    ("CHANGELOG.md", "usr/share/doc/pbx-ha/CHANGELOG.md"),
+    ("README.md", "usr/share/doc/pbx-ha/README.md"),
+    ("examples/systemd/pbx-ha-asterisk.service", "usr/lib/systemd/system/pbx-ha-asterisk.service"),
+    ("examples/systemd/pbx-ha-sidecar.service", "usr/lib/systemd/system/pbx-ha-sidecar.service"),
+    ("packaging/completions/pbxctl.bash", "usr/share/bash-completion/completions/pbxctl"),
+    ("packaging/completions/pbxctl.fish", "usr/share/fish/vendor_completions.d/pbxctl.fish"),
+    ("packaging/completions/pbxctl.zsh", "usr/share/zsh/vendor-completions/_pbxctl"),
+    ("packaging/deb/copyright", "usr/share/doc/pbx-ha/copyright"),
+    ("packaging/deb/lintian-overrides", "usr/share/lintian/overrides/pbx-ha"),
+    ("packaging/sidecar.yaml", "usr/share/doc/pbx-ha/examples/sidecar.yaml"),
+];
+
+/// Writes `pbx-ha_VERSION_ARCHITECTURE.deb` into the folder `out`. `licences` has the licence texts of all that is in the programs.
+pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -> Result<PathBuf> {
+    let scratch = tempfile::tempdir().context("create a scratch folder")?;
+    let root = scratch.path();
+    // A pre-release sorts before its release.
+    let version = env!("CARGO_PKG_VERSION").replace('-', "~");
+    let (maintainer, date) = (maintainer()?, last_commit("%cD")?);
+    for name in PROGRAMS {
+        copy(
+            &programs.join(name),
+            &root.join("usr/bin").join(name),
+            0o755,
+        )?;
+    }
+    for (source, target) in FILES {
+        copy(&repository().join(source), &root.join(target), 0o644)?;
+    }
+    for entry in fs::read_dir(repository().join("docs")).context("list docs")? {
+        let page = entry.context("list docs")?;
+        if page.path().is_file() {
+            let target = root.join(DOC).join("docs").join(page.file_name());
+            copy(&page.path(), &target, 0o644)?;
+        }
+    }
+    copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
+    let changelog = format!(
+        "pbx-ha ({version}) stable; urgency=medium\n\n  * See /usr/share/doc/pbx-ha/CHANGELOG.md.\n\n -- {maintainer}  {date}\n"
+    );
+    fs::write(root.join(DOC).join("changelog"), changelog).context("write the changelog")?;
+    let shell =
+        |script: &str| output_of(Command::new("sh").args(["-ec", script]).current_dir(root));
+    shell(&format!("gzip -9n {DOC}/changelog {DOC}/third-party.txt"))?;
+    let size = shell("du --summarize --apparent-size --block-size=1K usr | cut -f1")?;
+    let packaging = repository().join("packaging/deb");
+    for name in SCRIPTS {
+        copy(
+            &packaging.join(name),
+            &root.join("DEBIAN").join(name),
+            0o755,
+        )?;
+    }
+    let control = fs::read_to_string(packaging.join("control")).context("read control")?;
+    let fields = format!(
+        "Version: {version}\nArchitecture: {architecture}\nMaintainer: {maintainer}\nInstalled-Size: {}\nSection:",
+        size.trim()
+    );
+    let control = control.replacen("Section:", &fields, 1);
+    fs::write(root.join("DEBIAN/control"), control).context("write control")?;
+    shell(
+        "find usr -type f | LC_ALL=C sort | xargs md5sum > DEBIAN/md5sums; chmod -R u=rwX,go=rX .",
+    )?;
+    let package = out.join(format!("pbx-ha_{version}_{architecture}.deb"));
+    output_of(
+        Command::new("dpkg-deb")
+            .env("SOURCE_DATE_EPOCH", last_commit("%ct")?)
+            .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])
+            .args([root, &package]),
+    )
+    .context("build the package (this needs Debian's dpkg-deb)")?;
+    Ok(package)
+}
+
+/// Whoever builds it: by Debian's variables, or else the last commit's committer.
+fn maintainer() -> Result<String> {
+    match (std::env::var("DEBFULLNAME"), std::env::var("DEBEMAIL")) {
+        (Ok(name), Ok(address)) => Ok(format!("{name} <{address}>")),
+        _ => last_commit("%cn <%ce>"),
+    }
+}
+
+fn last_commit(format: &str) -> Result<String> {
+    let mut git = Command::new("git");
+    git.current_dir(repository())
+        .args(["log", "-1", &format!("--format={format}")]);
+    let text =
+        output_of(&mut git).context("the package takes its date from git: build it in a clone")?;
+    Ok(text.trim().to_owned())
+}
+
+fn copy(source: &Path, target: &Path, mode: u32) -> Result<()> {
+    let folder = target.parent().expect("a file is in a folder");
+    fs::create_dir_all(folder)
+        .and_then(|()| fs::copy(source, target))
+        .and_then(|_| fs::set_permissions(target, Permissions::from_mode(mode)))
+        .with_context(|| format!("copy {}", source.display()))
+}

@@ -1,0 +1,3 @@
+//! The Debian package, and `pbxctl init`.
+
+mod package;

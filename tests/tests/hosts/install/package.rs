@@ -1,0 +1,196 @@
+//! The life of the Debian package on fresh servers, by the commands of docs/standalone.md: an office's Asterisk becomes a cluster, fails over, is
+//! upgraded, and runs alone again.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::Path;
+
+use pbx_tests::call::Call;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::netns::{Host, Lan};
+use pbx_tests::systemd_server::{self, Server, TIMEOUT, wait_healthy};
+
+const PAGE: &str = include_str!("../../../../docs/standalone.md");
+const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 167, 50), 5060);
+const INSTALL: &str = "apt-get install -y ./pbx-ha_*.deb";
+const REMOVE_ASTERISK: &str = "dpkg --purge asterisk; ! id asterisk";
+/// An office before pbx-ha. Extension 100 answers only where its key of AstDB, its script and its sound are.
+const OFFICE: &str = r"cd /etc/asterisk
+    printf '#include /etc/asterisk/phones.conf\n[udp]\ntype=transport\nbind=0.0.0.0\n' > pjsip.conf
+    printf '[anonymous]\ntype=endpoint\nallow=ulaw\ndtls_private_key=/etc/office/phones.key\n' > phones.conf
+    printf '[default]\nexten => 100,1,AGI(open.agi)\n same => n,GotoIf(${STAT(e,/usr/share/asterisk/sounds/custom/hello.gsm)}?:end)
+        same => n,GotoIf($[${OPEN}${DB(office/open)} = 11]?:end)\n same => n,Answer()\n same => n,Echo()\n same => n(end),Busy()
+        exten => 101,1,AGI(/opt/lookup)\n' > extensions.conf
+    printf '#!/bin/sh\nwhile read -r line && [ -n \042$line\042 ]; do :; done\necho SET VARIABLE OPEN 1\nread -r line\n' |
+        install -m 755 /dev/stdin /usr/share/asterisk/agi-bin/open.agi
+    echo secret | install -D -m 600 -o asterisk /dev/stdin /etc/office/phones.key
+    touch /opt/lookup /usr/local/share/asterisk/sounds/hello.gsm
+    inbox=/var/spool/asterisk/voicemail/default/100/INBOX; mkdir -p $inbox
+    printf '[message]\norigtime=1\n' > $inbox/msg0000.txt; echo audio > $inbox/msg0000.wav
+    systemctl enable --now asterisk
+    asterisk -rx 'database put office open 1'";
+const ASTERISK_PID: &str = "pgrep --exact asterisk";
+
+/// The page's command that begins with `start`, with the addresses of the test's network.
+fn documented(start: &str) -> String {
+    let mut commands = PAGE.lines().filter_map(|line| line.strip_prefix("    "));
+    let command = commands.find(|line| line.starts_with(start)).unwrap();
+    command
+        .replace("192.0.2.1", "198.18.167.")
+        .replace("192.0.2.", "198.18.167.")
+}
+
+fn boot(host: &Host, package: &Path, script: &str) -> Server {
+    let server = Server::boot(host).unwrap();
+    server.receive(package).unwrap();
+    server.run(script).unwrap();
+    server
+}
+
+fn assert_refused(server: &Server, command: &str, message: &str) {
+    let error = format!("{:#}", server.run(command).unwrap_err());
+    assert!(error.contains(message), "{command}: {error}");
+}
+
+fn call(client: &Host, target: SocketAddrV4) -> Call {
+    Call::begin_with_audio(&client.path(), client.address, target, "100").unwrap()
+}
+
+#[test]
+fn an_office_becomes_a_cluster_fails_over_is_upgraded_and_runs_alone_again() {
+    let lan = Lan::create("deb", Ipv4Addr::new(198, 18, 167, 0), 4).unwrap();
+    let (hosts, folder) = (lan.hosts(), tempfile::tempdir().unwrap());
+    let package = systemd_server::package(folder.path()).unwrap();
+    let first = boot(&hosts[0], &package, OFFICE);
+    let second = boot(&hosts[1], &package, "true");
+    let voter = boot(&hosts[2], &package, REMOVE_ASTERISK);
+    let (servers, client) = ([&first, &second], &hosts[3]);
+
+    set_up(&first, &second, &voter);
+    wait_healthy(servers, 0, client, VIP).unwrap();
+    second
+        .run("runuser -u asterisk -- cat /etc/office/phones.key /var/spool/asterisk/voicemail/default/100/INBOX/msg0000.wav")
+        .unwrap();
+    assert_eq!(voter.report().unwrap().detail, "Voter");
+    for report in servers.map(|server| server.report().unwrap()) {
+        assert_eq!((report.problem, report.data_problems), (None, vec![]));
+    }
+
+    // The second server answers extension 100 only with the office's data.
+    let mut lasting = call(client, VIP);
+    upgrade(servers, &voter);
+    let mut active = 0;
+    for command in [
+        "systemctl restart pbx-ha-sidecar",
+        "systemctl kill --signal KILL pbx-ha-asterisk",
+        "systemctl restart pbx-ha-asterisk",
+        "systemctl stop pbx-ha-asterisk; systemctl start pbx-ha-asterisk",
+    ] {
+        std::thread::scope(|scope| {
+            scope.spawn(|| servers[active].run(command).unwrap());
+            lasting.wait_reinvite(TIMEOUT).expect(command);
+        });
+        active = 1 - active;
+        wait_healthy(servers, active, client, VIP).expect(command);
+    }
+    lasting.hang_up().unwrap();
+
+    first.run("dpkg --remove pbx-ha").unwrap();
+    wait_until("the second server to serve", TIMEOUT, || {
+        Ok(second.report().is_some_and(|one| one.detail == "Serving"))
+    })
+    .unwrap();
+    let left = "nft list tables; ip -o address show to 198.18.167.50; ! pgrep 'asterisk|pbx'";
+    assert_eq!(first.run(left).unwrap(), "");
+    let purge = "test -e /etc/pbx-ha/key; dpkg --purge pbx-ha > /dev/null; ls /etc/pbx-ha";
+    assert_eq!(first.run(purge).unwrap(), "asterisk\n");
+    first.run("systemctl enable --now asterisk").unwrap();
+    let own = SocketAddrV4::new(hosts[0].address, VIP.port());
+    call(client, own).hang_up().unwrap();
+}
+
+fn set_up(first: &Server, second: &Server, voter: &Server) {
+    let plain = first.run(ASTERISK_PID).unwrap();
+    for server in [first, second, voter] {
+        server.run(INSTALL).unwrap();
+        assert!(server.run("pgrep pbx").is_err());
+    }
+    let init = documented("pbxctl init");
+    assert_refused(first, &init, "add --yes");
+    let taken = init.replace("167.50", "167.4");
+    assert_refused(first, &taken, "Another machine seems to have");
+    assert_eq!(first.run(ASTERISK_PID).unwrap(), plain);
+    first.run("test ! -e /etc/pbx-ha").unwrap();
+
+    first.run(&format!("{init} --yes")).unwrap();
+    assert_refused(first, &init, "belongs to a cluster already");
+    let file = |name| first.home(name).unwrap();
+    second.receive(&file("pbx-b.join")).unwrap();
+    second.receive(&file("pbx-c.join")).unwrap();
+    voter.receive(&file("pbx-c.join")).unwrap();
+    assert_refused(second, "pbxctl join pbx-c.join", "is for pbx-c");
+
+    // Even while the first server cannot serve, the empty one does not.
+    first.run("systemctl stop pbx-ha-asterisk").unwrap();
+    let join = documented("pbxctl join");
+    let said = std::thread::scope(|scope| {
+        let joining = scope.spawn(|| second.run(&format!("{join} 2>&1")));
+        scope.spawn(|| voter.run("pbxctl join pbx-c.join").unwrap());
+        wait_until("a majority without the first server", TIMEOUT, || {
+            let peers = second.report().and_then(|report| report.peers);
+            Ok(peers.iter().flatten().any(|peer| peer.heard))
+        })
+        .unwrap();
+        assert!(second.run("systemctl is-enabled pbx-ha-asterisk").is_err());
+        first.run("systemctl start pbx-ha-asterisk").unwrap();
+        joining.join().unwrap().unwrap()
+    });
+    assert!(
+        said.contains("/opt/lookup, which this server lacks"),
+        "{said}"
+    );
+}
+
+/// Up to the restart of the active, which is the first server. To dpkg the same version is an upgrade like any other.
+fn upgrade(servers: [&Server; 2], voter: &Server) {
+    for server in [voter, servers[1], servers[0]] {
+        let processes = || server.run("pgrep 'asterisk|pbx-guard'").unwrap();
+        let before = processes();
+        let said = server.run("dpkg --install pbx-ha_*.deb").unwrap();
+        assert!(said.contains("nothing was restarted"), "{said}");
+        assert_eq!(processes(), before);
+    }
+    let restart = documented("pbxctl status --wait");
+    for server in [voter, servers[1]] {
+        server.run(&restart).unwrap();
+        let old = "ls -l $(pgrep pbx | sed 's|.*|/proc/&/exe|') | grep deleted";
+        assert!(server.run(old).is_err());
+    }
+    let reload = "old=$(pgrep -x pbx-sidecar); systemctl reload pbx-ha-sidecar; pbxctl status --wait; test ! -e /proc/$old";
+    servers[1].run(reload).unwrap();
+    servers[0].run("pbxctl status --wait").unwrap();
+}
+
+mod extended {
+    use std::process::Command;
+
+    use pbx_tests::packages::{self, PackageSet};
+
+    use super::*;
+
+    #[test]
+    fn lintian_finds_no_error() {
+        let lintian = PackageSet {
+            purpose: "checking the Debian package",
+            packages: &["lintian"],
+        };
+        packages::ensure(&[lintian]).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let package = systemd_server::package(folder.path()).unwrap();
+        let mut lintian = Command::new("lintian");
+        let output = lintian
+            .args(["--allow-root", "--fail-on=error"])
+            .arg(package);
+        let output = output.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
