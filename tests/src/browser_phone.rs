@@ -2,23 +2,19 @@
 //! browser exits on drop.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use tempfile::NamedTempFile;
 
+use crate::browser::Browser;
 use crate::clients::{asset, jssip};
 use crate::netns::Host;
-use crate::packages;
 use crate::progress::output_of;
 
 /// The prefix of the console lines that report a step.
@@ -40,19 +36,14 @@ pub struct Account<'a> {
 /// The phone.
 #[derive(Debug)]
 pub struct BrowserPhone {
-    browser: Child,
-    folder: PathBuf,
-    steps: Receiver<Value>,
+    browser: Browser,
+    _page: NamedTempFile,
 }
 
 impl BrowserPhone {
     /// Opens the page on `host`, in a browser that trusts no server but the one with this `certificate` (a PEM file).
     pub fn start(host: &Host, account: Account<'_>, certificate: &Path) -> Result<Self> {
-        packages::ensure(&[packages::BROWSER])?;
-        let folder = std::env::temp_dir().join(format!("pbxha-phone-{}", host.namespace));
-        fs::remove_dir_all(&folder).ok();
-        fs::create_dir_all(&folder).context("make the browser's folder")?;
-        let page = folder.join("phone.html");
+        let page = NamedTempFile::with_suffix(".html").context("make the page")?;
         let scripts = [jssip()?, asset("webrtc_phone.js")];
         let scripts =
             scripts.map(|path| format!("<script src=\"file://{}\"></script>", path.display()));
@@ -64,15 +55,7 @@ impl BrowserPhone {
             password,
             echo,
         } = account;
-        let mut browser = host.command("chromium");
-        browser.env("HOME", &folder).args([
-            "--headless",
-            // Chromium's sandbox does not work as root.
-            "--no-sandbox",
-            "--disable-gpu",
-            "--disable-dev-shm-usage",
-            "--no-first-run",
-            "--enable-logging=stderr",
+        let arguments = [
             // A fake microphone that beeps, without a permission prompt.
             "--use-fake-device-for-media-stream",
             "--use-fake-ui-for-media-stream",
@@ -81,37 +64,25 @@ impl BrowserPhone {
                 "--ignore-certificate-errors-spki-list={}",
                 pin_of(certificate)?
             ),
-            &format!("--user-data-dir={}", folder.display()),
             &format!(
                 "file://{}#{server}%20{user}%20{password}%20{echo}",
-                page.display()
+                page.path().display()
             ),
-        ]);
-        browser
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
-        let mut browser = browser.spawn().context("start chromium")?;
-        let log = browser
-            .stderr
-            .take()
-            .context("the browser's log is piped")?;
+        ];
         Ok(Self {
-            browser,
-            folder,
-            steps: read_steps(log),
+            browser: Browser::start(host, &arguments)?,
+            _page: page,
         })
     }
 
-    /// Waits for the next step called `name`; earlier steps are printed and skipped.
+    /// Waits for the next step called `name`; earlier steps are skipped.
     pub fn wait_for(&self, name: &str, timeout: Duration) -> Result<Value> {
         let deadline = Instant::now() + timeout;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let step = self.steps.recv_timeout(left);
-            let step = step.with_context(|| format!("the phone has not told {name:?}"))?;
-            println!("the phone: {step}");
-            if step["step"] == name {
+            let line = self.browser.log().recv_timeout(left);
+            let line = line.with_context(|| format!("the phone has not told {name:?}"))?;
+            if let Some(step) = step_in(&line).filter(|step| step["step"] == name) {
                 return Ok(step);
             }
         }
@@ -127,36 +98,11 @@ impl BrowserPhone {
     }
 }
 
-impl Drop for BrowserPhone {
-    fn drop(&mut self) {
-        let asked = i32::try_from(self.browser.id())
-            .ok()
-            .and_then(Pid::from_raw);
-        // Chromium stops its own children on SIGTERM. It may have exited already.
-        asked.and_then(|pid| kill_process(pid, Signal::TERM).ok());
-        self.browser.wait().ok();
-        fs::remove_dir_all(&self.folder).ok();
-    }
-}
-
-/// Parses steps from the browser's log, which quotes each console line and appends its source location.
-fn read_steps(log: impl Read + Send + 'static) -> Receiver<Value> {
-    let (steps, reported) = channel();
-    thread::spawn(move || {
-        for line in BufReader::new(log).lines().map_while(Result::ok) {
-            let step = line.split_once(MARK).and_then(|(_, rest)| {
-                let text = rest
-                    .rsplit_once("\", source: ")
-                    .map_or(rest, |(text, _)| text);
-                serde_json::from_str(text).ok()
-            });
-            match step {
-                Some(step) => drop(steps.send(step)),
-                None => eprintln!("chromium: {line}"),
-            }
-        }
-    });
-    reported
+/// Parses a step from a line of the browser's log, which quotes each console line and appends its source location.
+fn step_in(line: &str) -> Option<Value> {
+    let (_, rest) = line.split_once(MARK)?;
+    let quoted = rest.rsplit_once("\", source: ");
+    serde_json::from_str(quoted.map_or(rest, |(text, _)| text)).ok()
 }
 
 /// The SPKI hash by which Chromium identifies a certificate's key.

@@ -6,6 +6,7 @@
 pub mod ami;
 pub mod asterisk_chroot;
 pub mod bare_hosts;
+pub mod browser;
 pub mod browser_phone;
 pub mod call;
 pub mod call_capture;

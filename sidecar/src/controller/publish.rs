@@ -79,6 +79,7 @@ impl Controller {
             .active
             .set(i64::from(view.role == Role::Active));
         self.metrics.epoch.set(view.epoch.cast_signed());
+        self.metrics.paused.set(self.live_settings.paused.into());
         self.quorum_diagnosis.on_view(&view);
         let can_win_election =
             self.quorum_diagnosis

@@ -27,6 +27,8 @@ pub struct Metrics {
     pub replication: ReplicationMetrics,
     /// 1 while this node serves.
     pub active: Gauge,
+    /// 1 while this node is paused for maintenance.
+    pub paused: Gauge,
     /// The highest epoch seen.
     pub epoch: Gauge,
     /// Changes of roles by cause, as the ledger has them.
@@ -84,6 +86,7 @@ impl Metrics {
             replication: ReplicationMetrics::new(metrics_registry),
             fence: FenceMetrics::new(metrics_registry),
             active: register(metrics_registry, "active", "1 while this node serves"),
+            paused: register(metrics_registry, "paused", "1 during maintenance"),
             epoch: register(metrics_registry, "epoch", "Highest epoch seen"),
             role_changes: register(
                 metrics_registry,

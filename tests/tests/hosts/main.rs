@@ -11,6 +11,7 @@ mod health;
 mod install;
 mod interfaces;
 mod manual;
+mod status;
 mod switchover;
 
 /// The timeout for what takes a second or less on an idle machine. Several tests run at a time, so it is no limit of the product:

@@ -79,6 +79,16 @@ impl ReplicationMetrics {
             trash: TrashMetrics::new(metrics_registry),
         }
     }
+
+    /// How many items of each kind this node has, by the names of the status.
+    pub fn counts(&self) -> [(&'static str, i64); 4] {
+        [
+            ("registrations", self.registrations.count.get()),
+            ("astdb", self.astdb.count.get()),
+            ("voicemail", self.voicemail.count.get()),
+            ("files", self.files.count.get()),
+        ]
+    }
 }
 
 /// The metrics of one kind of data.

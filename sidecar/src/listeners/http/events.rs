@@ -1,24 +1,26 @@
 //! `/v1/events`: server-sent events, for browsers and scripts; `/v1/jobs`: the newest jobs.
 //!
 //! `event: cluster` carries this node's view of the cluster: the current state first, then every change. `event: job` carries each change of a
-//! job. A slow reader misses intermediate cluster states, and job updates that have left the buffer.
+//! job. A slow reader misses intermediate cluster states, and job updates that have left the buffer. `?details=true` adds the events of
+//! [`page_events`].
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::StatusCode;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use futures::stream::unfold;
+use futures::stream::{select, unfold};
+use futures::{Stream, StreamExt as _};
 use pbx_api::{JOB_UPDATES_CAPACITY, Job, View};
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{OwnedSemaphorePermit, broadcast, watch};
 
-use super::HttpState;
+use super::{HttpState, page_events};
 
 /// The interval of the comments that show the reader, and any proxy, that the stream is alive.
 const KEEPALIVE: Duration = Duration::from_secs(10);
@@ -95,7 +97,7 @@ pub async fn jobs(State(shared): State<HttpState>) -> Response {
 }
 
 /// `GET /v1/events`.
-pub async fn events(State(shared): State<HttpState>) -> Response {
+pub async fn events(State(shared): State<HttpState>, RawQuery(query): RawQuery) -> Response {
     let Ok(permit) = shared.event_clients.clone().try_acquire_owned() else {
         let message = "too many event streams: close some\n";
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
@@ -109,11 +111,22 @@ pub async fn events(State(shared): State<HttpState>) -> Response {
     };
     let stream = unfold(source, |mut source| async move {
         let event = source.next().await?;
-        Some((Ok::<_, Infallible>(event), source))
+        Some((event, source))
     });
-    Sse::new(stream)
-        .keep_alive(KeepAlive::new().interval(KEEPALIVE))
-        .into_response()
+    let query = query.unwrap_or_default();
+    if query.split('&').any(|pair| pair == "details=true") {
+        respond(select(stream, page_events::details(&shared)))
+    } else {
+        respond(stream)
+    }
+}
+
+fn respond(events: impl Stream<Item = Event> + Send + 'static) -> Response {
+    let events = Sse::new(events.map(Ok::<_, Infallible>));
+    // Otherwise nginx, as an Ingress, holds events back until its buffer is full.
+    let unbuffered = [("x-accel-buffering", "no")];
+    let events = events.keep_alive(KeepAlive::new().interval(KEEPALIVE));
+    (unbuffered, events).into_response()
 }
 
 struct Source {
@@ -143,9 +156,19 @@ impl Source {
     }
 }
 
-fn sse_event(name: &str, data: &impl Serialize) -> Event {
+/// An event with `data` as JSON.
+pub fn sse_event(name: &str, data: &impl Serialize) -> Event {
     let json = serde_json::to_string(data).expect("a view and a job are JSON");
     Event::default().event(name).data(json)
+}
+
+/// The state of the node at an index of the view.
+pub fn state_of(view: &View, at: usize) -> &'static str {
+    match (view.active == Some(at), view.nodes[at].is_up) {
+        (true, true) => "active",
+        (false, true) => "standby",
+        (_, false) => "dead",
+    }
 }
 
 fn cluster(view: &View) -> Cluster<'_> {
@@ -153,11 +176,7 @@ fn cluster(view: &View) -> Cluster<'_> {
         let report = node.report.as_ref().filter(|_| node.is_up);
         Node {
             name: &node.name,
-            state: match (view.active == Some(at), node.is_up) {
-                (true, true) => "active",
-                (false, true) => "standby",
-                (_, false) => "dead",
-            },
+            state: state_of(view, at),
             address: node.address.map(|address| address.to_string()),
             detail: report.map(|report| &*report.detail),
             ready: report.map(|report| report.ready),

@@ -1,5 +1,5 @@
 //! The sidecar's HTTP, plain and over TLS. Reading order: this file (routes), [`server`] (connections), [`status`] (read-only endpoints),
-//! [`events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
+//! [`events`], [`page`] and [`page_events`] (for browsers), [`flights`] (the flight recorder), [`actions`], [`backup`], [`trash`] and [`call_records`] (these need the token), [`forecast`] (a switchover's dry run),
 //! [`forward`] (requests for another node), [`websocket`] (SysAdm's events), [`memory_trim`] (freeing memory after
 //! clients leave).
 //!
@@ -13,6 +13,8 @@ mod flights;
 mod forecast;
 mod forward;
 mod memory_trim;
+mod page;
+mod page_events;
 mod server;
 mod status;
 mod trash;
@@ -142,13 +144,14 @@ pub fn router(inputs: HttpInputs) -> Router {
         shared.api.clone(),
         router.clone(),
     ));
+    let router = router.merge(page::router());
     let router = match inputs.sysadm {
         Some(sysadm) => router.merge(websocket::router(
             sysadm,
             shared.event_clients,
             shared.metrics,
         )),
-        None => router,
+        None => router.route("/", get(page::redirect)),
     };
     let router = match inputs.ami {
         Some(ami) => router.merge(ami),

@@ -17,6 +17,7 @@ use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::HttpState;
+use crate::metrics::Metrics;
 
 /// An empty line this often shows a reader that the stream is alive.
 const KEEPALIVE: Duration = Duration::from_secs(3);
@@ -35,16 +36,15 @@ struct Status<'a> {
 /// A link's smoothed measurements.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct LinkTime {
+pub struct LinkTime {
     name: String,
     round_trip_ms: f64,
     jitter_ms: f64,
 }
 
-pub async fn status(State(shared): State<HttpState>) -> Response {
-    let report = shared.report.borrow().clone();
-    let links = shared
-        .metrics
+/// The links that have been measured.
+pub fn link_times(metrics: &Metrics) -> Vec<LinkTime> {
+    let links = metrics
         .heartbeat
         .all_links()
         .filter(|link| link.is_measured());
@@ -54,9 +54,14 @@ pub async fn status(State(shared): State<HttpState>) -> Response {
         round_trip_ms: milliseconds(&link.round_trip),
         jitter_ms: milliseconds(&link.jitter),
     });
+    link_times.collect()
+}
+
+pub async fn status(State(shared): State<HttpState>) -> Response {
+    let report = shared.report.borrow().clone();
     let status = Status {
         report: &report,
-        link_times: link_times.collect(),
+        link_times: link_times(&shared.metrics),
     };
     let mut text = serde_json::to_string_pretty(&status).expect("a report is JSON");
     text.push('\n');
@@ -101,18 +106,22 @@ fn lines(
     })
 }
 
+/// For how long the core's loop has made no step, if it is stuck.
+pub fn stuck_for(metrics: &Metrics) -> Option<Duration> {
+    let last = metrics.last_step_at_ns.load(Ordering::Relaxed);
+    let silent = Duration::from_nanos(pbx_guard::boot_now_ns().saturating_sub(last));
+    (silent >= STUCK_AFTER).then_some(silent)
+}
+
 /// Checks only the core's loop: a container must not be restarted because something else is slow.
 pub async fn healthz(State(shared): State<HttpState>) -> Response {
-    let last = shared.metrics.last_step_at_ns.load(Ordering::Relaxed);
-    let silent = Duration::from_nanos(pbx_guard::boot_now_ns().saturating_sub(last));
-    if silent < STUCK_AFTER {
-        "ok\n".into_response()
-    } else {
-        (
+    match stuck_for(&shared.metrics) {
+        None => "ok\n".into_response(),
+        Some(silent) => (
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("the core made no step for {silent:?}\n"),
         )
-            .into_response()
+            .into_response(),
     }
 }
 

@@ -76,7 +76,7 @@ async fn original(
     up: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Response {
     let Ok(up) = up else {
-        return StatusCode::NOT_FOUND.into_response();
+        return super::page::redirect().await.into_response();
     };
     let is_authenticated = shared.is_authenticated(&headers);
     if is_for_bridge(&headers) {

@@ -1,0 +1,128 @@
+// Follows the node's events, and decides whether what the page shows is live. Reading order: this file, summary.js, sections.js, plot.js,
+// switchover.js.
+
+/** @import { Forecast, Overview, Sample } from "./api.js" */
+import { byId, fill } from "./dom.js";
+import { plotSample } from "./plot.js";
+import { drawCalls, drawData, drawMoves, drawNodes, drawProblems } from "./sections.js";
+import { activeOf, summaryOf } from "./summary.js";
+import { drawSwitchover, forecastOf, onJob, refreshForecast } from "./switchover.js";
+import { moment } from "./words.js";
+
+/** A sample comes every second. A node that loses power closes no connection, so only silence tells. */
+const SILENCE_MS = 3000;
+/** For the first sample of a connection, which a proxy may take a while to open. */
+const CONNECT_TIMEOUT_MS = 6000;
+const RETRY_MS = 1000;
+const CALLS_INTERVAL_MS = 3000;
+
+/** @type {{overview: Overview, sample: Sample, at: number} | undefined} The newest data, and when it came. */
+let known;
+let isLive = false;
+/** @type {Forecast | string} */
+let calls = "Asking the active…";
+/** @type {EventSource | undefined} */
+let source;
+let timer = 0;
+
+function connect() {
+  /** @type {Overview | undefined} Of this connection: the address may lead to another node than before. */
+  let overview;
+  source = new EventSource("../v1/events?details=true");
+  source.addEventListener("overview", (event) => {
+    overview = /** @type {Overview} */ (JSON.parse(event.data));
+    if (isLive && known) known.overview = overview;
+    if (isLive) draw();
+  });
+  source.addEventListener("sample", (event) => {
+    if (!overview) return;
+    const wasLive = isLive;
+    known = { overview, sample: JSON.parse(event.data), at: Date.now() };
+    isLive = true;
+    schedule(disconnect, SILENCE_MS);
+    plotSample(overview, known.sample);
+    draw();
+    if (!wasLive) void refreshCalls();
+  });
+  source.addEventListener("job", (event) => {
+    onJob(JSON.parse(event.data));
+    if (isLive) draw();
+  });
+  // The browser itself gives up for good after a proxy's 502.
+  source.addEventListener("error", disconnect);
+  schedule(disconnect, CONNECT_TIMEOUT_MS);
+}
+
+function disconnect() {
+  source?.close();
+  isLive = false;
+  schedule(connect, RETRY_MS);
+  draw();
+  void refreshForecast();
+}
+
+/**
+ * @param {() => void} step Replaces the step that was due.
+ * @param {number} delayMs
+ */
+function schedule(step, delayMs) {
+  clearTimeout(timer);
+  timer = setTimeout(step, delayMs);
+}
+
+/** @returns {ReturnType<typeof summaryOf>} */
+function summary() {
+  if (known && isLive) return summaryOf(known.overview, known.sample);
+  return {
+    tone: "warn",
+    headline: "Not connected",
+    verdict: known ? `${known.overview.reporter} does not answer. What you see is old, and the role may have moved.` : "The node does not answer.",
+    why: `${known ? `Last heard ${moment(known.at)}. ` : ""}The page keeps trying; another node's page may know more.`,
+  };
+}
+
+function draw() {
+  const { tone, headline, verdict, why } = summary();
+  document.title = `${tone === "good" ? "" : "⚠ "}${headline} · ${known?.overview.cluster ?? "pbx-ha"}`;
+  document.body.classList.toggle("old", !isLive);
+  byId("summary").className = `card ${tone}`;
+  fill("headline", headline);
+  fill("verdict", verdict);
+  fill("why", why);
+  byId("connection").className = isLive ? "good" : "warn";
+  fill("connection", isLive ? `Live from ${known?.overview.reporter}` : "Reconnecting…");
+  drawSwitchover(isLive ? known?.overview : undefined);
+  if (!known) return;
+  const { overview, sample } = known;
+  byId("details").hidden = false;
+  fill("cluster", overview.cluster);
+  fill("version", `pbx-ha ${overview.version}`);
+  drawProblems(overview);
+  drawNodes(overview, isLive);
+  drawData(overview, sample);
+  drawMoves(overview);
+  const active = activeOf(overview);
+  if (!isLive || !active) drawCalls(isLive ? "No active node to ask." : "Not known without a connection.");
+  else drawCalls(typeof calls === "string" || calls.from === active.name ? calls : "Asking the active…");
+}
+
+/** Only the active knows its calls by kind, and its forecast lists them. */
+async function refreshCalls() {
+  if (!isLive || !known || document.hidden || !activeOf(known.overview)) return;
+  calls = await forecastOf({});
+  draw();
+}
+
+/** One round at a time: a browser has only six connections to a server. */
+async function poll() {
+  await Promise.all([refreshCalls(), refreshForecast()]);
+  setTimeout(poll, CALLS_INTERVAL_MS);
+}
+
+// Timers stand still while a device sleeps, and are slowed in a hidden tab.
+document.addEventListener("visibilitychange", () => {
+  if (isLive && known && Date.now() - known.at > SILENCE_MS) disconnect();
+  else void refreshCalls();
+});
+connect();
+void poll();

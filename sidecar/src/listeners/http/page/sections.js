@@ -1,0 +1,134 @@
+// Draws problems, nodes, calls, data and moves.
+
+/** @import { ClusterNode, Forecast, Move, Overview, Sample, Tone } from "./api.js" */
+import { byId, element, fill, terms } from "./dom.js";
+import { healthTone, isReady, isVoter, problemsOf } from "./summary.js";
+import { causeOf, count, moment } from "./words.js";
+
+/** @type {Record<string, string>} */
+const KINDS_OF_DATA = { registrations: "Registrations", astdb: "AstDB", voicemail: "Voicemail", files: "Files" };
+
+/** @type {Record<string, [Tone, string]>} */
+const COPY_LEVELS = {
+  Current: ["good", "Current"],
+  CatchingUp: ["warn", "Catching up"],
+  Behind: ["bad", "Behind"],
+  NotCopied: ["plain", "Not copied"],
+};
+
+/**
+ * @param {Tone} tone
+ * @param {string} text
+ */
+const mark = (tone, text) => element("span", `mark ${tone}`, text);
+
+/** @param {Overview} overview */
+export function drawProblems(overview) {
+  const items = problemsOf(overview).map(({ tone, node, reason, message }) =>
+    element("li", "", element("h3", "", mark(tone, reason), " ", element("span", "muted", node)), element("p", "", message)),
+  );
+  byId("problem-section").hidden = !items.length;
+  fill("problems", ...items);
+}
+
+/**
+ * @param {Overview} overview
+ * @param {ClusterNode} node
+ * @returns {[Tone, string]}
+ */
+function roleOf(overview, node) {
+  if (node.state === "dead") return ["bad", "Silent"];
+  if (node.state === "active") return ["good", "Active"];
+  if (isVoter(node)) return ["plain", "Voter"];
+  return isReady(overview, node) ? ["plain", "Standby"] : ["warn", "Not ready"];
+}
+
+/**
+ * @param {Overview} overview
+ * @param {boolean} isLive
+ */
+export function drawNodes(overview, isLive) {
+  const cards = overview.nodes.map((node) => {
+    const [tone, role] = roleOf(overview, node);
+    const badge = element("span", `badge ${tone}`, isLive ? role : `Was ${role.toLowerCase()}`);
+    const report = isLive ? node.report : undefined;
+    const withAsterisk = isVoter(node) ? undefined : report;
+    const { state, version } = withAsterisk?.asterisk ?? {};
+    const facts = terms([
+      ["State", report?.role === node.state ? report.detail : "Unknown"],
+      ["Health", withAsterisk && mark(healthTone(withAsterisk.health.level), withAsterisk.health.level)],
+      ["Asterisk", state === "Running" ? (version ?? state) : state],
+      ["Address", node.address],
+    ]);
+    return element("li", isLive ? `card ${node.state}` : "card", element("h3", "", node.name, " ", badge), facts);
+  });
+  fill("nodes", ...cards);
+}
+
+/** @param {Forecast | string} calls The active's answer, or why there is none. */
+export function drawCalls(calls) {
+  if (typeof calls === "string") {
+    fill("calls", element("p", "figure muted", "–"), element("p", "muted", calls));
+    return;
+  }
+  /** @type {Map<string, number>} */
+  const kinds = new Map();
+  for (const group of calls.calls) kinds.set(group.kind, (kinds.get(group.kind) ?? 0) + group.count);
+  const total = calls.calls.reduce((sum, group) => sum + group.count, 0);
+  fill(
+    "calls",
+    element("p", "figure", total.toLocaleString("en")),
+    element("p", "muted", `on ${calls.from}`),
+    terms([...kinds].map(([kind, number]) => [kind, number.toLocaleString("en")])),
+  );
+}
+
+/**
+ * @param {ClusterNode} node
+ * @param {string} kind
+ */
+function copyOf(node, kind) {
+  const problem = node.report?.dataProblems?.find((one) => one.name === kind);
+  if (problem) return mark("warn", problem.reason);
+  if (node.state === "active") return element("span", "muted", "Source");
+  const level = node.report?.copies?.find((copy) => copy.name === kind)?.level ?? "Unknown";
+  return level in COPY_LEVELS ? mark(...COPY_LEVELS[level]) : element("span", "muted", level);
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Sample} sample
+ */
+export function drawData(overview, sample) {
+  const nodes = overview.nodes.filter((node) => !isVoter(node));
+  const hasItems = nodes.some((node) => node.name === overview.reporter);
+  const head = ["Kind", ...nodes.map((node) => node.name)].map((title) => element("th", { scope: "col" }, title));
+  const rows = Object.entries(KINDS_OF_DATA).map(([kind, title]) => {
+    const items = hasItems && element("span", { class: "muted", title: `Items on ${overview.reporter}` }, sample.items[kind].toLocaleString("en"));
+    return element("tr", "", element("th", { scope: "row" }, title, " ", items), ...nodes.map((node) => element("td", "", copyOf(node, kind))));
+  });
+  fill("data", element("table", "", element("thead", "", element("tr", "", ...head)), element("tbody", "", ...rows)));
+}
+
+/** @param {Move} move */
+function moveItem(move) {
+  const title = move.from ? `${move.planned ? "Switchover" : "Failover"} to ${move.to}` : `Start on ${move.to}`;
+  const facts = [
+    move.from && `${(move.detectionMs + move.promotionMs + (move.trafficMs ?? 0)).toLocaleString("en")} ms`,
+    move.callsRecovered && `${count(move.callsRecovered, "call")} recovered`,
+    move.callsLost && `${count(move.callsLost, "call")} lost`,
+  ];
+  return element(
+    "li",
+    move.planned ? "plain" : "warn",
+    element("h3", "", title, " ", element("time", { class: "muted", datetime: move.time }, moment(move.time))),
+    element("p", "muted", [causeOf(move), ...facts].filter(Boolean).join(" · ")),
+    move.exit?.log && element("details", "", element("summary", "muted", "Asterisk's last warnings"), element("pre", "", move.exit.log.join("\n"))),
+  );
+}
+
+/** @param {Overview} overview */
+export function drawMoves({ history, counts }) {
+  fill("counts", `${count(counts.failovers, "failover")}, ${count(counts.switchovers, "switchover")}`);
+  fill("moves", ...history.map(moveItem));
+}
