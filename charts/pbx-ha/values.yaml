@@ -73,5 +73,14 @@ metrics:
   prometheusRule:
     # The alerts of files/alerts.yaml.
     enabled: false
+    # Where your people read the manual's folder docs/. If set, each alert has a runbook_url.
+    manualUrl: ""
   # Labels by which your Prometheus selects these objects, such as release: kube-prometheus-stack.
   labels: {}
+  dashboard:
+    # A ConfigMap with files/dashboard.json, for the sidecar of Grafana's chart.
+    enabled: false
+    # The namespace that this sidecar watches. Empty: the release's.
+    namespace: ""
+    # The labels that it looks for. Empty: grafana_dashboard: "1".
+    labels: {}

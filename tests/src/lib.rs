@@ -34,6 +34,7 @@ pub mod plain_asterisk;
 pub mod prerequisites;
 pub mod probe;
 pub mod programs;
+pub mod prometheus;
 pub mod provider;
 pub mod recovery;
 pub mod release_folder;

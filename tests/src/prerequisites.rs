@@ -31,5 +31,6 @@ pub fn install() -> Result<()> {
     clients::jssip()?;
     clients::debian("fail2ban")?;
     crate::release_folder::Registry::program()?;
+    clients::debian("prometheus")?;
     ami::third_party_clients::install()
 }

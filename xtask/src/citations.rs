@@ -11,6 +11,8 @@ use crate::samples::Samples;
 
 /// The document that lists every rule, in protocol order.
 const RULES: &str = "sidecar/crates/core/RULES.md";
+/// The alerts, each of which names a heading of the manual.
+const ALERTS: &str = "charts/pbx-ha/files/alerts.yaml";
 /// The documents checked in addition to all of `docs/`.
 const DOCUMENTS: [&str; 7] = [
     "ARCHITECTURE.md",
@@ -33,6 +35,7 @@ pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<S
         let wrong = samples.violations_in(&text).into_iter();
         violations.extend(wrong.map(|offence| format!("{name}: {offence}")));
     }
+    violations.extend(dead_runbooks(root, &read(root, ALERTS)?)?);
     let rules = read(root, RULES)?;
     violations.extend(unknown_tests(&rules, code).map(|test| format!("{RULES}: no test {test}")));
     for (name, text) in code {
@@ -95,6 +98,23 @@ fn dead_links(root: &Path, name: &str, text: &str) -> Result<std::vec::IntoIter<
     Ok(dead.into_iter())
 }
 
+/// One line for each alert whose annotation `runbook` is missing or leads nowhere.
+fn dead_runbooks(root: &Path, alerts: &str) -> Result<Vec<String>> {
+    let mut violations = Vec::new();
+    for rule in alerts.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap_or_default();
+        let mut lines = rule.lines();
+        match lines.find_map(|line| line.trim().strip_prefix("runbook: ")) {
+            None => violations.push(format!("{ALERTS}: {name} has no runbook")),
+            Some(link) => violations.extend(
+                dead_links(root, "README.md", &format!("]({link})"))?
+                    .map(|link| format!("{ALERTS}: {name}: nothing is at {link}")),
+            ),
+        }
+    }
+    Ok(violations)
+}
+
 /// GitHub's anchor for a heading: lowercase, hyphens for spaces, other punctuation removed.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase();
@@ -155,6 +175,15 @@ mod tests {
             "folders-and-several-configmaps"
         );
         assert_eq!(anchor("# R13: seats"), "r13-seats");
+    }
+
+    #[test]
+    fn alert_without_a_heading_of_the_manual_is_reported() {
+        let alerts = "- alert: Good\n  runbook: docs/troubleshooting.md#reasons\n\
+                      - alert: Moved\n  runbook: docs/troubleshooting.md#gone\n- alert: Bare\n";
+        let found = dead_runbooks(&pbx_tests::test_cluster::repository(), alerts).unwrap();
+        let names: Vec<_> = found.iter().map(|line| line.split(' ').nth(1)).collect();
+        assert_eq!(names, [Some("Moved:"), Some("Bare")]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
 # Rules for Prometheus. The first group reads the operator's metrics, the second one the sidecars'.
+# `runbook` names the page and heading of the manual; with metrics.prometheusRule.manualUrl the chart adds `runbook_url`.
 groups:
 - name: pbx-ha
   rules:
@@ -6,44 +7,71 @@ groups:
     expr: sum by (namespace, cluster) (pbxha_cluster_active) == 0
     for: 15s
     labels: {severity: critical}
-    annotations: {summary: "{{ $labels.cluster }}: no Asterisk is active. kubectl get pbx {{ $labels.cluster }} -o yaml names the reason."}
+    annotations:
+      summary: "{{ $labels.cluster }}: no Asterisk is active."
+      description: "No phone is answered. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/troubleshooting.md#reasons
   - alert: PbxNotRedundant
     expr: pbxha_cluster_redundant == 0
     for: 5m
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.cluster }}: no standby could take over. The condition Redundant names the reason."}
+    annotations:
+      summary: "{{ $labels.cluster }}: no standby could take over."
+      description: "The next fault stops the service. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/troubleshooting.md#a-standby-is-not-ready
   - alert: PbxFailover
     # A cause that has not come before is a new series, of which increase() sees nothing.
     expr: (pbxha_cluster_failovers_total unless pbxha_cluster_failovers_total offset 10m) or increase(pbxha_cluster_failovers_total[10m]) > 0
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.cluster }} has failed over: {{ $labels.cause }}."}
+    annotations:
+      summary: "{{ $labels.cluster }} has failed over: {{ $labels.cause }}."
+      description: "Another node took over. Run: kubectl pbx why -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/troubleshooting.md#why-did-it-fail-over
   - alert: PbxAsteriskRestarted
     expr: (pbxha_cluster_asterisk_restarts_total unless pbxha_cluster_asterisk_restarts_total offset 10m) or increase(pbxha_cluster_asterisk_restarts_total[10m]) > 0
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.node }}: Asterisk was started again in place, and its calls have ended."}
+    annotations:
+      summary: "{{ $labels.node }}: Asterisk was started again in place, and its calls have ended."
+      description: "No standby could take over, or moves were held back. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/health.md#moves-that-are-not-made
   - alert: PbxOperatorAway
     expr: absent(pbxha_operator_reconciles_total)
     for: 5m
     labels: {severity: warning}
-    annotations: {summary: "The operator of pbx-ha tells nothing. Failovers go on without it; the status stands still."}
+    annotations:
+      summary: "The operator of pbx-ha tells nothing. Failovers go on without it; the status stands still."
+      description: "Run: kubectl get pods -A -l app.kubernetes.io/name=pbx-ha-operator"
+      runbook: docs/troubleshooting.md#troubleshooting
 - name: pbx-ha-nodes
   rules:
   - alert: PbxActiveIsSick
     expr: pbxha_health_level >= 2 and pbxha_active == 1
     for: 1m
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.node }} is active and not well: pbxha_sensor_failing names the sensor."}
+    annotations:
+      summary: "{{ $labels.node }} is active and not well."
+      description: "pbxha_sensor_failing names the sensor. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/health.md#sensors
   - alert: PbxAddressClaimed
     expr: increase(pbxha_address_conflicts_total[10m]) > 0
     labels: {severity: critical}
-    annotations: {summary: "Another machine claims a floating address of {{ $labels.node }}."}
+    annotations:
+      summary: "Another machine claims a floating address of {{ $labels.node }}."
+      description: "Phones may reach that machine instead. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/floating_address.md#another-machine-claims-the-address
   - alert: PbxPhonesBehind
     expr: pbxha_phones_lag_seconds > 30
     for: 1m
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.node }}: registrations of phones do not reach every node. Is TCP 6940 open?"}
+    annotations:
+      summary: "{{ $labels.node }}: registrations of phones do not reach every node."
+      description: "Is TCP 6940 open? Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/replication.md#replication-lag
   - alert: PbxDataProblem
     expr: pbxha_data_problems > 0
     for: 1m
     labels: {severity: warning}
-    annotations: {summary: "{{ $labels.node }}: {{ $labels.reason }}. dataProblems in its status has the path and the remedy."}
+    annotations:
+      summary: "{{ $labels.node }}: {{ $labels.reason }}."
+      description: "The status has the path and the remedy. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/troubleshooting.md#reasons

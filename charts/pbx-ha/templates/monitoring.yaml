@@ -1,4 +1,4 @@
-{{- /* For the Prometheus Operator. The parentheses allow `--reuse-values` from a release without these values. */ -}}
+{{- /* For the Prometheus Operator and Grafana. The parentheses allow `--reuse-values` from a release without these values. */ -}}
 {{- if (.Values.metrics.podMonitor).enabled }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
@@ -50,5 +50,26 @@ metadata:
   labels:
     {{- merge (dict) (.Values.metrics.labels | default dict) (include "pbx-ha.labels" . | fromYaml) | toYaml | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- $alerts := .Files.Get "files/alerts.yaml" | fromYaml }}
+  {{- with $base := .Values.metrics.prometheusRule.manualUrl }}
+  {{- range $alerts.groups }}
+  {{- range .rules }}
+  {{- $_ := set .annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" $base) (trimPrefix "docs/" .annotations.runbook)) }}
+  {{- end }}
+  {{- end }}
+  {{- end }}
+  {{- toYaml $alerts | nindent 2 }}
+{{- end }}
+{{- if (.Values.metrics.dashboard).enabled }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "pbx-ha.name" . }}-dashboard
+  namespace: {{ .Values.metrics.dashboard.namespace | default .Release.Namespace }}
+  labels:
+    {{- merge (dict) (.Values.metrics.dashboard.labels | default (dict "grafana_dashboard" "1")) (include "pbx-ha.labels" . | fromYaml) | toYaml | nindent 4 }}
+data:
+  pbx-ha.json: |
+    {{- .Files.Get "files/dashboard.json" | nindent 4 }}
 {{- end }}

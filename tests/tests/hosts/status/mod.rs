@@ -1,5 +1,6 @@
 //! What the web page and the dashboard show.
 
+mod dashboard;
 mod page;
 
 use std::time::Duration;

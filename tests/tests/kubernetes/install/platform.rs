@@ -196,7 +196,9 @@ fn the_chart_has_monitors_and_alerts_by_choice() {
         let template = ["template", "pbx-ha", &chart];
         let rendered = helm(&test_cluster().cluster, &template, &["--set", values]);
         let mut objects = documents(&rendered.unwrap());
-        objects.retain(|object| object["apiVersion"] == "monitoring.coreos.com/v1");
+        objects.retain(|object| {
+            object["apiVersion"] == "monitoring.coreos.com/v1" || object["kind"] == "ConfigMap"
+        });
         objects
     };
     assert_eq!(monitoring("replicas=1"), Vec::<Value>::new());
@@ -214,4 +216,18 @@ fn the_chart_has_monitors_and_alerts_by_choice() {
     assert_eq!(*namespaces, json!({"matchNames": ["a"]}));
     let alerts = fs::read_to_string(Path::new(&chart).join("files/alerts.yaml")).unwrap();
     assert_eq!(rule["spec"], documents(&alerts)[0]);
+
+    let objects = monitoring(
+        "metrics.prometheusRule.enabled=true,metrics.prometheusRule.manualUrl=https://example.org/manual/,metrics.dashboard.enabled=true",
+    );
+    let [dashboard, rule] = &objects[..] else {
+        panic!("{objects:#?}");
+    };
+    assert_eq!(
+        rule["spec"]["groups"][0]["rules"][0]["annotations"]["runbook_url"],
+        "https://example.org/manual/troubleshooting.md#reasons"
+    );
+    assert_eq!(dashboard["metadata"]["labels"]["grafana_dashboard"], "1");
+    let file = fs::read_to_string(Path::new(&chart).join("files/dashboard.json")).unwrap();
+    assert_eq!(dashboard["data"]["pbx-ha.json"], file);
 }

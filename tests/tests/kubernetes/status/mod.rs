@@ -1,5 +1,6 @@
 //! What the status reports.
 
+mod alerts;
 mod asterisk_exit;
 mod blocked_ports;
 mod conditions;

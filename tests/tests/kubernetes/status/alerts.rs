@@ -1,0 +1,99 @@
+//! The chart's alerts and dashboard, in a real Prometheus that scrapes the operator and the sidecars.
+
+use std::net::SocketAddrV4;
+use std::time::Duration;
+
+use pbx_crds::names::HTTP_PORT;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::prometheus::{Dashboard, Prometheus};
+use pbx_tests::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::support::test_cluster;
+
+const OPERATOR_PORT: u16 = 8080;
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[test]
+fn a_failover_and_a_restart_in_place_raise_their_alerts() {
+    let office = test_cluster();
+    let prometheus = Prometheus::start(&office.client().unwrap().0, &targets(office)).unwrap();
+    let kill_active = || {
+        let pod = office.active_pod().unwrap();
+        let asterisk = office.asterisk_of(&pod).unwrap();
+        asterisk.signal(Signal::KILL).unwrap();
+        pod.name
+    };
+    let pause = |is_paused: bool| {
+        let patch = json!({"spec": {"paused": is_paused}}).to_string();
+        office.patch("pbxcluster", NAME, &patch).unwrap();
+        let applied = format!("avg(pbxha_paused) == {}", u8::from(is_paused));
+        prometheus.wait_for(&applied).unwrap();
+    };
+
+    let old = kill_active();
+    let moved = format!(r#"pbxha_cluster_active{{cluster="{NAME}", node!="{old}"}} == 1"#);
+    prometheus.wait_for(&moved).unwrap();
+    let alert = wait_alert(&prometheus, "PbxFailover", "cause", "AsteriskExited");
+    let command = format!("kubectl pbx why -n {NAMESPACE} --pbx {NAME}");
+    assert!(alert.contains(&command), "{alert}");
+    office.wait_healthy().unwrap();
+
+    // A paused cluster restarts Asterisk in place.
+    pause(true);
+    let active = kill_active();
+    wait_alert(&prometheus, "PbxAsteriskRestarted", "node", &active);
+    pause(false);
+    office.wait_healthy().unwrap();
+
+    let rules = prometheus.rules().unwrap();
+    assert!(!rules.is_empty());
+    for rule in rules {
+        assert_eq!(rule["health"], "ok", "{rule}");
+        let query = rule["query"].as_str().unwrap();
+        prometheus.check_names(query).unwrap();
+        let description = rule["annotations"]["description"].to_string();
+        assert!(description.contains("kubectl "), "{rule}");
+    }
+    let dashboard = Dashboard::read(NAMESPACE, NAME).unwrap();
+    prometheus.check_dashboard(&dashboard).unwrap();
+}
+
+/// The pods, with the labels that the chart's `PodMonitor`s give them.
+fn targets(office: &TestCluster) -> Vec<(SocketAddrV4, Value)> {
+    let columns = "--output=custom-columns=:.metadata.name,:.status.podIP";
+    let mut targets = Vec::new();
+    for (namespace, port) in [(NAMESPACE, HTTP_PORT), (OPERATOR_NAMESPACE, OPERATOR_PORT)] {
+        let get = ["get", "pods", "-n", namespace, "--no-headers", columns];
+        for line in office.cluster.kubectl(&get).unwrap().lines() {
+            let (name, address) = line.split_once(' ').unwrap();
+            let labels = match namespace {
+                OPERATOR_NAMESPACE => json!({}),
+                _ if !name.starts_with(NAME) => continue,
+                _ => json!({"namespace": namespace, "cluster": NAME, "node": name}),
+            };
+            let address = address.trim().parse().unwrap();
+            targets.push((SocketAddrV4::new(address, port), labels));
+        }
+    }
+    targets
+}
+
+/// Waits until an alert of the cluster with this label fires; returns its description.
+fn wait_alert(prometheus: &Prometheus, name: &str, label: &str, value: &str) -> String {
+    let mut description = None;
+    wait_until(name, TIMEOUT, || {
+        let rules = prometheus.rules()?;
+        let rule = rules.iter().find(|rule| rule["name"] == name).unwrap();
+        let mut alerts = rule["alerts"].as_array().unwrap().iter();
+        let alert = alerts.find(|alert| {
+            let labels = &alert["labels"];
+            alert["state"] == "firing" && labels["cluster"] == NAME && labels[label] == value
+        });
+        description = alert.map(|alert| alert["annotations"]["description"].to_string());
+        Ok(description.is_some())
+    })
+    .unwrap();
+    description.unwrap()
+}
