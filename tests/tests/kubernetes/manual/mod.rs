@@ -1,3 +1,4 @@
 //! The manual's commands work as they are printed.
 
 mod commands;
+mod tutorial;
