@@ -31,6 +31,6 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{/* An image's name. A release's `push` lists what it has pushed in files/digests.yaml: a tag that is pushed again then names no stale image. */}}
 {{- define "pbx-ha.image" -}}
-{{- $name := printf "%s:%s" .image.repository (.image.tag | default .root.Chart.AppVersion | toString) -}}
+{{- $name := printf "%s:%s" .image.repository (.image.tag | default .root.Chart.AppVersion) -}}
 {{ $name }}{{ with get (.root.Files.Get "files/digests.yaml" | fromYaml) $name }}@{{ . }}{{ end }}
 {{- end }}

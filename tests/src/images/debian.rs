@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -99,10 +100,14 @@ pub(crate) fn unpack(
     let log = log_path("debian-unpack")?;
     let scratch = tempfile::tempdir().context("make a folder for apt")?;
     let scratch = scratch.path();
+    // apt checks signatures as the user `_apt`, who cannot reach keys below a private folder.
+    fs::set_permissions(scratch, fs::Permissions::from_mode(0o755)).context("open apt's folder")?;
+    let mut copy = Command::new("cp");
+    output_of(copy.arg("--archive").arg(like.join("etc/apt")).arg(scratch))?;
     let apt = || {
         let mut apt = Command::new("apt-get");
         for option in [
-            format!("Dir::Etc={}", like.join("etc/apt").display()),
+            format!("Dir::Etc={}", scratch.join("apt").display()),
             format!("Dir::State::Lists={}", scratch.join("lists").display()),
             format!("Dir::Cache={}", scratch.display()),
             "Dir::State::status=/dev/null".to_owned(),
@@ -118,10 +123,11 @@ pub(crate) fn unpack(
     for folder in ["lists/partial", "archives/partial"] {
         fs::create_dir_all(scratch.join(folder)).context("make a folder for apt")?;
     }
-    // A third party's source may fail. If Debian's does, the download says so.
-    step.run(apt().arg("update"), &log).ok();
+    // A third party's source may fail. That matters only if the download fails too.
+    let update = step.run(apt().arg("update"), &log);
     let download = ["--download-only", "--yes", "--no-install-recommends"];
-    step.run(apt().arg("install").args(download).args(names), &log)?;
+    step.run(apt().arg("install").args(download).args(names), &log)
+        .or_else(|error| update.and(Err(error)))?;
 
     let list = root.join(STATUS);
     fs::create_dir_all(list.parent().expect("it is below the root")).context("make a root")?;

@@ -13,6 +13,7 @@ mod interfaces;
 mod manual;
 mod status;
 mod switchover;
+mod tools;
 
 /// The timeout for what takes a second or less on an idle machine. Several tests run at a time, so it is no limit of the product:
 /// those are in the modules `timing`, whose tests run alone.

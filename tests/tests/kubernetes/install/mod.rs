@@ -2,5 +2,6 @@
 
 mod chart;
 mod platform;
+mod registry;
 mod restore;
 mod validation;
