@@ -32,9 +32,15 @@ fn a_failover_and_a_restart_in_place_raise_their_alerts() {
         prometheus.wait_for(&applied).unwrap();
     };
 
+    let own = format!(r#"namespace="{NAMESPACE}", cluster="{NAME}""#);
+    let failovers = format!("(sum(pbxha_cluster_failovers_total{{{own}}}) or vector(0))");
+    let before = prometheus.wait_for(&failovers).unwrap();
+    let before = before[0]["value"][1].as_str().unwrap();
     let old = kill_active();
-    let moved = format!(r#"pbxha_cluster_active{{cluster="{NAME}", node!="{old}"}} == 1"#);
+    let moved = format!(r#"pbxha_cluster_active{{{own}, node!="{old}"}} == 1"#);
     prometheus.wait_for(&moved).unwrap();
+    let counted = format!("{failovers} > {before}");
+    prometheus.wait_for(&counted).unwrap();
     let alert = wait_alert(&prometheus, "PbxFailover", "cause", "AsteriskExited");
     let command = format!("kubectl pbx why -n {NAMESPACE} --pbx {NAME}");
     assert!(alert.contains(&command), "{alert}");
@@ -89,7 +95,7 @@ fn wait_alert(prometheus: &Prometheus, name: &str, label: &str, value: &str) -> 
         let mut alerts = rule["alerts"].as_array().unwrap().iter();
         let alert = alerts.find(|alert| {
             let labels = &alert["labels"];
-            alert["state"] == "firing" && labels["cluster"] == NAME && labels[label] == value
+            alert["state"] == "firing" && labels["namespace"] == NAMESPACE && labels[label] == value
         });
         description = alert.map(|alert| alert["annotations"]["description"].to_string());
         Ok(description.is_some())
