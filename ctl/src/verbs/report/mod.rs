@@ -156,12 +156,12 @@ impl Contents {
         contents.add_log("logs.txt", Ok(lines));
         missing.iter().for_each(|sentence| contents.lacks(sentence));
         let readme = format!(
-            "A report on {} by pbxctl {}. The logs begin at {}, and their times are UTC. check.txt has the versions.\n\n{PRIVACY}\n\nMissing: {}\n",
+            "A report on {} by pbxctl {}. The logs begin at {}, and their times are UTC. check.txt has the versions.\n\n{PRIVACY}\n\nMissing:{}\n",
             cluster.full_name(),
             env!("CARGO_PKG_VERSION"),
-            window.since,
+            window.since.strftime("%Y-%m-%d %H:%M:%S"),
             if contents.missing.is_empty() {
-                "nothing".into()
+                " nothing".into()
             } else {
                 format!("\n- {}", contents.missing.join("\n- "))
             }

@@ -92,9 +92,11 @@ impl Evidence {
     }
 
     fn promoted_at(&self) -> Timestamp {
+        // The ledger has the second; from its beginning, a cause of a millisecond before would fall into the one before.
+        let mid_second = self.record.time.0 + milliseconds(500);
         self.promotion
             .as_ref()
-            .map_or(self.record.time.0, |promotion| promotion.time)
+            .map_or(mid_second, |promotion| promotion.time)
     }
 
     fn decided_at(&self) -> Timestamp {

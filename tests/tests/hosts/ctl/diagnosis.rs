@@ -87,17 +87,18 @@ impl Journal {
         journal
     }
 
-    fn pbxctl(&self, hosts: &BareHosts, index: usize, words: &[&str]) -> Ran {
+    /// `pbxctl` on the host, where it sees this journal.
+    fn command(&self, hosts: &BareHosts, index: usize) -> Command {
         let mut command = Command::new("nsenter");
         command
             .args(["--mount", "--net", "--target", &self.0.id().to_string()])
             .arg(programs::folder(Profile::Local).unwrap().join("pbxctl"));
-        Ran::of(
-            command
-                .env("PBXHA_CONFIG", hosts.folder(index).join("sidecar.yaml"))
-                .args(words),
-        )
-        .unwrap()
+        command.env("PBXHA_CONFIG", hosts.folder(index).join("sidecar.yaml"));
+        command
+    }
+
+    fn pbxctl(&self, hosts: &BareHosts, index: usize, words: &[&str]) -> Ran {
+        Ran::of(self.command(hosts, index).args(words)).unwrap()
     }
 }
 
@@ -412,6 +413,53 @@ mod extended {
             .assert(0, &["fell silent", &format!("only pbx-{old} knows")]);
         hosts.boot(old).unwrap();
         assert_why(&hosts, other, &["started anew", "none across a reboot"]);
+    }
+
+    #[test]
+    fn the_boot_of_a_cold_standby_is_told() {
+        let settings = BareSettings {
+            standby: pbx_crds::cluster::StandbyMode::Cold,
+            ..settings("whycold")
+        };
+        assert_told(
+            settings,
+            |hosts, old| hosts.kill_asterisk(old).unwrap(),
+            &["was killed (SIGKILL)", "had booted"],
+        );
+    }
+
+    #[test]
+    fn the_journal_is_followed_without_a_line_twice() {
+        let hosts = BareHosts::start("follow", 3).unwrap();
+        hosts.wait_healthy(TIMEOUT).unwrap();
+        let (journal, log) = (Journal::of(&hosts, 0), hosts.folder(0).join("followed"));
+        let mut follower = journal.command(&hosts, 0);
+        let mut follower = follower
+            .args(["logs", "--follow"])
+            .stdout(fs::File::create(&log).unwrap())
+            .spawn()
+            .unwrap();
+        let socket = format!("/proc/{}/root/run/systemd/journal/socket", journal.0.id());
+        let followed = wait_until("new lines", TIMEOUT, || {
+            let printed = fs::read_to_string(&log)?;
+            if printed.contains("the end") {
+                UnixDatagram::unbound()?.send_to(
+                    b"MESSAGE=later\nOBJECT_SYSTEMD_UNIT=pbx-ha-sidecar.service\n",
+                    &socket,
+                )?;
+            }
+            Ok(printed.contains("later\n"))
+        });
+        follower.kill().unwrap();
+        follower.wait().unwrap();
+        followed.unwrap();
+        assert_eq!(
+            fs::read_to_string(&log)
+                .unwrap()
+                .matches("the end\n")
+                .count(),
+            2
+        );
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub(super) fn unlogged_error(section: &Section) -> Option<String> {
         .any(|known| known.eq_ignore_ascii_case(bare(kind)))
     {
         return Some(format!(
-            "Asterisk passes over [{name}], since it knows no type={kind}"
+            "Asterisk passes over [{name}], since it knows no type={kind}: write endpoint, aor, auth or another type of pjsip.conf"
         ));
     }
     let why = (kind == "registration").then(|| registration_check::fault(section))??;

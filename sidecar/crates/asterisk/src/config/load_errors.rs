@@ -338,7 +338,7 @@ mod tests {
         let pjsip = "[100]\ntype=endpiont\n[good]\ntype=registration\nServer_uri=sip:a\nclient_uri=sip:b@a\n[trunk]\ntype=registration\n[trunk](+)\nretry_intervall=60\n";
         let found = errors(&[("pjsip.conf", pjsip)], &[]);
         let expected = [
-            "pjsip.conf:1: Asterisk passes over [100], since it knows no type=endpiont",
+            "pjsip.conf:1: Asterisk passes over [100], since it knows no type=endpiont: write endpoint, aor, auth or another type of pjsip.conf",
             "pjsip.conf:7: Asterisk drops the registration [trunk], since it knows no option retry_intervall",
         ];
         assert_eq!(
