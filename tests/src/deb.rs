@@ -13,7 +13,7 @@ use crate::test_cluster::repository;
 const PROGRAMS: [&str; 4] = ["pbx-ami", "pbx-guard", "pbx-sidecar", "pbxctl"];
 const SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 const DOC: &str = "usr/share/doc/pbx-ha";
-/// Files of the repository, and their places. The manual's links hold, since its pages keep their folders.
+/// Files of the repository, and their places.
 #[rustfmt::skip]
 const FILES: [(&str, &str); 10] = [
     ("CHANGELOG.md", "usr/share/doc/pbx-ha/CHANGELOG.md"),
@@ -45,13 +45,12 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
     for (source, target) in FILES {
         copy(&repository().join(source), &root.join(target), 0o644)?;
     }
-    for entry in fs::read_dir(repository().join("docs")).context("list docs")? {
-        let page = entry.context("list docs")?;
-        if page.path().is_file() {
-            let target = root.join(DOC).join("docs").join(page.file_name());
-            copy(&page.path(), &target, 0o644)?;
-        }
-    }
+    output_of(
+        Command::new("cp")
+            .args(["--recursive", "--dereference", "docs", "examples"])
+            .arg(root.join(DOC))
+            .current_dir(repository()),
+    )?;
     copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
     let changelog = format!(
         "pbx-ha ({version}) stable; urgency=medium\n\n  * See /usr/share/doc/pbx-ha/CHANGELOG.md.\n\n -- {maintainer}  {date}\n"

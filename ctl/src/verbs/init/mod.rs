@@ -157,6 +157,19 @@ fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Tak
     for warning in takeover.warnings.iter().chain(&snapshot.warnings) {
         terminal::warn(warning);
     }
+    let is_family = |own: &Interface| {
+        plan.vips
+            .iter()
+            .any(|vip| vip.ip.is_ipv4() == own.ip.is_ipv4())
+    };
+    for own in interfaces.iter().filter(|own| is_family(own)) {
+        if replacements[&own.ip].is_none() {
+            terminal::warn(&format!(
+                "Asterisk will not listen in the network of {} on {}. For phones or trunks there, add a --vip and a transport that is bound to it",
+                own.ip, own.name
+            ));
+        }
+    }
     Ok(takeover)
 }
 
