@@ -325,6 +325,7 @@ mod tests {
         assert!(takeover.obstacles[1].contains("astspooldir => /data"));
         assert!(takeover.warnings[0].contains("5038 for crm"));
         assert_eq!(takeover.needed_files, ["/etc/ssl/a.key".into()].into());
-        assert_eq!(takeover.named_paths, ["/opt/lookup".into()].into());
+        let named = ["/data".into(), "/opt/lookup".into()];
+        assert_eq!(takeover.named_paths, named.into());
     }
 }
