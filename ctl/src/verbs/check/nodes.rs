@@ -54,7 +54,7 @@ fn roles(statuses: &Statuses) -> Vec<Finding> {
             format!("{node} cannot be asked, so nothing else of it is checked: {error}"),
         )
         .fix(format!(
-            "see that the machine and the sidecar of {node} run"
+            "see that the machine and the sidecar of {node} run, and that you may reach them"
         ))
     });
     let mut findings: Vec<Finding> = silent.collect();
