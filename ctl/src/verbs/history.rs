@@ -230,7 +230,7 @@ pub fn milliseconds(count: i64) -> Duration {
 pub fn duration_in_words(duration: Duration) -> String {
     match duration.as_secs() {
         0 => format!("{} ms", duration.as_millis()),
-        ..120 => format!("{:.1} s", duration.as_secs_f64()),
+        1..120 => format!("{:.1} s", duration.as_secs_f64()),
         seconds => format!("{} min", seconds / 60),
     }
 }

@@ -126,7 +126,7 @@ fn capabilities(effective: u64, has_addresses: bool) -> Finding {
     let lacking = |needed: [(&str, u8); 2]| {
         let names = needed
             .into_iter()
-            .filter(|(_, number)| effective >> number & 1 == 0);
+            .filter(|(_, number)| effective & (1 << number) == 0);
         names
             .map(|(name, _)| name)
             .collect::<Vec<_>>()
@@ -171,10 +171,10 @@ mod tests {
 
     #[test]
     fn only_floating_addresses_need_the_network_capabilities() {
-        let deadlines = 1 << 23 | 1 << 14;
+        let deadlines = (1 << 23) | (1 << 14);
         let results = [
             (deadlines, false),
-            (deadlines | 1 << 12, true),
+            (deadlines | (1 << 12), true),
             (0x3000, true),
             (deadlines | 0x3000, true),
         ];

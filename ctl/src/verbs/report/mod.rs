@@ -154,7 +154,9 @@ impl Contents {
         contents.add_nodes(cluster, &statuses);
         let (lines, missing) = source::merge(cluster, &Source::all_of(&cluster.nodes()), window);
         contents.add_log("logs.txt", Ok(lines));
-        missing.iter().for_each(|sentence| contents.lacks(sentence));
+        for sentence in &missing {
+            contents.lacks(sentence);
+        }
         let readme = format!(
             "A report on {} by pbxctl {}. The logs begin at {}, and their times are UTC. check.txt has the versions.\n\n{PRIVACY}\n\nMissing:{}\n",
             cluster.full_name(),

@@ -171,7 +171,9 @@ impl Redactor {
             let (place, said) = line.message.split_once(": ").unwrap_or(("", &line.message));
             line.message = format!("{place}: {}", last_log_lines::mask(said));
         }
-        line.fields.values_mut().for_each(|field| self.value(field));
+        for field in line.fields.values_mut() {
+            self.value(field);
+        }
         Some(line)
     }
 }
