@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use pbx_asterisk::last_log_lines;
-use regex::{Captures, Regex};
+use regex::Regex;
 use serde_json::Value;
 
 use crate::verbs::logs::line::{GUARD, Line};
@@ -33,17 +33,22 @@ const UNIQUE_BYTES: usize = 8;
 /// The known secrets, and the patterns.
 pub struct Redactor {
     secrets: BTreeSet<String>,
-    /// What may follow the first group is private.
-    private_text: Regex,
+    /// In each, what follows the group is private.
+    private_texts: [Regex; 5],
     secret_setting: Regex,
 }
 
 impl Redactor {
     pub fn new() -> Self {
-        // A URL; a login before a host; the rest after a password's name; what a hook has printed; the command of an `#exec`.
-        let private = format!(
-            r#"(\w://)[^\s"'>]+|(\b)[^\s:@"']+:[^\s@"']+@|({SECRET_NAME}\w*"?\s*=>?).*|((?i-u:bearer|basic) )\S+|(the command ended with \S+ )(?s:.*)|(takes in what ).*"#
-        );
+        let private = [
+            // First, since a URL's path may be the secret, and the next would leave it.
+            r#"(://)[^\s"'>]+"#,
+            r#"()[^\s:@"']+:[^\s@"']+@"#,
+            &format!(r#"({SECRET_NAME}\w*"?\s*=>?).*"#),
+            r"((?i-u:bearer|basic) )\S+",
+            // What a hook has printed, and the command of an `#exec`.
+            r"(the command ended with \S+ |takes in what )(?s:.*)",
+        ];
         // A setting; a mailbox, or a room of MeetMe, with its PIN; the PIN of an application.
         let setting = format!(
             r#"(?m)^\s*(?:- )?"?[\w/]*{SECRET_NAME}\w*"?\s*(?:=>?|:)\s*((?:\\;|[^;\r\n])+)|^\s*(?:conf\s*=>?\s*\w+,|\d\w*\s*=>?)\s*-?([\d*#]+)|(?i-u:authenticate|disa)\((\d+)"#
@@ -51,7 +56,7 @@ impl Redactor {
         let compiled = |pattern: &str| Regex::new(pattern).expect("the pattern is valid");
         Self {
             secrets: BTreeSet::new(),
-            private_text: compiled(&private),
+            private_texts: private.map(compiled),
             secret_setting: compiled(&setting),
         }
     }
@@ -124,18 +129,12 @@ impl Redactor {
         for secret in found {
             text = without(&text, secret);
         }
-        let kept = |found: &Captures<'_>| {
-            format!(
-                "{}{MASK}",
-                found
-                    .iter()
-                    .skip(1)
-                    .flatten()
-                    .next()
-                    .map_or("", |kept| kept.as_str())
-            )
-        };
-        self.private_text.replace_all(&text, kept).into_owned()
+        for private in &self.private_texts {
+            text = private
+                .replace_all(&text, format!("${{1}}{MASK}"))
+                .into_owned();
+        }
+        text
     }
 
     /// An object of Kubernetes, a status, or the sidecar's file.
@@ -202,7 +201,7 @@ mod tests {
     fn text_that_looks_private_is_masked_without_being_known() {
         for (text, masked) in [
             (
-                "failed to post to https://hooks.example/T0/abc: refused",
+                "failed to post to https://anna:pw@hooks.example/T0/abc: refused",
                 "failed to post to https://*** refused",
             ),
             ("Dial(IAX2/anna:pw@host/1)", "***host/1)"),
