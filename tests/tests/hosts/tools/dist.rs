@@ -29,6 +29,8 @@ fn release_is_complete_and_its_pushed_chart_names_its_images() {
     release
         .run("ls docs/install.md examples/phones.yaml")
         .unwrap();
+    let deb = format!("dpkg-deb --field pbx-ha_{VERSION}_amd64.deb Package");
+    assert_eq!(release.run(&deb).unwrap(), "pbx-ha\n");
     assert_images_are_the_tested_ones_with_licences(&release);
     assert_sbom_names_what_is_inside(&release);
     assert_plugin_runs(&release);
