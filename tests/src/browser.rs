@@ -137,11 +137,11 @@ impl Browser {
 
     /// Waits until an element's text contains `wanted`.
     pub fn wait_text(&mut self, selector: &str, wanted: &str) -> Result<()> {
-        let waited = wait_until(&format!("{wanted:?} in {selector}"), TIMEOUT, || {
+        let outcome = wait_until(&format!("{wanted:?} in {selector}"), TIMEOUT, || {
             // The tab has no document while it navigates.
             Ok(self.text(selector).is_ok_and(|text| text.contains(wanted)))
         });
-        waited.with_context(|| format!("the page says: {:?}", self.text("body")))
+        outcome.with_context(|| format!("the page says: {:?}", self.text("body")))
     }
 
     /// Presses Tab until the element with this `id` has the focus.

@@ -1,4 +1,4 @@
-//! A fresh Debian server in namespaces, with systemd, dpkg and Debian's Asterisk, and without pbx-ha. tests/assets/systemd_server.sh boots it.
+//! A fresh Debian server in namespaces, with systemd, dpkg and Debian's Asterisk, and without pbx-ha. `tests/assets/systemd_server.sh` boots it.
 
 use std::fs;
 use std::net::SocketAddrV4;
@@ -145,8 +145,8 @@ pub fn wait_healthy(
 ) -> Result<()> {
     wait_until("an active and a standby", TIMEOUT, || {
         let reports = servers.map(|server| server.report().filter(|report| report.ready));
-        let serves = |report: &Report| report.detail == "Serving";
-        Ok(reports[1 - active].is_some() && reports[active].as_ref().is_some_and(serves))
+        let is_serving = |report: &Report| report.detail == "Serving";
+        Ok(reports[1 - active].is_some() && reports[active].as_ref().is_some_and(is_serving))
     })?;
     Call::begin(&client.path(), client.address, vip, "100")?.hang_up()
 }

@@ -35,7 +35,7 @@ impl PortForward {
             output
                 .lines()
                 .map_while(Result::ok)
-                .for_each(|line| drop(sender.try_send(line)))
+                .for_each(|line| drop(sender.try_send(line)));
         });
         let mut said = String::new();
         while let Ok(line) = lines.recv_timeout(timeout) {

@@ -200,7 +200,7 @@ fn open_http(
     api: &ApiContext,
     (token, (backups, call_records)): (Token, (Backups, CallRecords)),
     (sysadm, droonga, ami): (Option<Sysadm>, Option<Droonga>, Option<axum::Router>),
-    routes: &mut Routes,
+    streams: &mut Routes,
 ) {
     let router = http::router(http::HttpInputs {
         report: inputs.report.clone(),
@@ -214,7 +214,7 @@ fn open_http(
         droonga,
         ami,
         forecasts: inputs.forecasts.clone(),
-        from_peers: routes.subscribe(Service::Http),
+        from_peers: streams.subscribe(Service::Http),
     });
     let file = &inputs.config.file;
     let listen = (Some(file.http), file.doors.http.tls_listen);

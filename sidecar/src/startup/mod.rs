@@ -128,12 +128,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         call_count_requests,
     })?;
     let jobs = Jobs::new(requests, job_updates, next_job_id);
-    pbx_guard::schedule::use_short_time_slices();
-    let runtime = Builder::new_current_thread()
-        .enable_all()
-        .build_local(LocalOptions::default())
-        .context("cannot make a runtime")?;
-    runtime.block_on(async move {
+    controller_runtime()?.block_on(async move {
         tokio::task::spawn_local(flight_writer.run(snapshots));
         let objects = objects(&config).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
@@ -143,6 +138,15 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         Box::pin(controller.run(task_events, terminate)).await;
         anyhow::Ok(())
     })
+}
+
+/// Makes this thread the controller's.
+fn controller_runtime() -> anyhow::Result<tokio::runtime::LocalRuntime> {
+    pbx_guard::schedule::use_short_time_slices();
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build_local(LocalOptions::default());
+    runtime.context("cannot make a runtime")
 }
 
 /// R16: the timings of the file, beside those of the last sidecar and those that the operator has noted.

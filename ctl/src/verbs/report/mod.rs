@@ -233,7 +233,7 @@ impl Contents {
                     self.add(
                         &format!("{node}/flights/{}", flight.name),
                         get(&format!("{}/{}", flights::SAVED, flight.name)),
-                    )
+                    );
                 }),
                 Err(error) => self.lacks(&format!(
                     "the saved recordings of {node} are missing: {error:#}"

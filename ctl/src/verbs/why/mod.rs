@@ -62,7 +62,7 @@ pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Res
     match record {
         None => notes.push(no_move(cluster, &ledger)),
         Some(record) if record.planned && epoch.is_none() => {
-            notes.extend(last_failover(cluster, &ledger))
+            notes.extend(last_failover(cluster, &ledger));
         }
         Some(_) => {}
     }

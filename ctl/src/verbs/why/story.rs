@@ -329,7 +329,7 @@ impl Teller<'_> {
                 self.say(Some(*time), format!("Asterisk on {old} was running again."));
             }
             (None, Some(time)) => {
-                self.say(Some(time), format!("The sidecar of {old} started anew."))
+                self.say(Some(time), format!("The sidecar of {old} started anew."));
             }
             _ => {}
         }

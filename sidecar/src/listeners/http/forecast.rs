@@ -73,7 +73,7 @@ fn parse_query(query: &str) -> Result<ForecastQuestion, ErrorResponse> {
             ("to", node) => question.to = Some(node.into()),
             ("strategy", strategy) => {
                 question.strategy =
-                    serde_json::from_value(strategy.into()).map_err(|_| unknown())?
+                    serde_json::from_value(strategy.into()).map_err(|_| unknown())?;
             }
             ("drill", "true") => question.is_drill = true,
             _ => return Err(unknown()),

@@ -36,10 +36,10 @@ const PLANTED: [&str; 8] = [
 struct Journal(Child);
 
 impl Journal {
-    const SCRIPT: &str = r#"for folder in /run/systemd /run/log /var/log; do mkdir -p $folder && mount -t tmpfs tmpfs $folder; done
+    const SCRIPT: &str = r"for folder in /run/systemd /run/log /var/log; do mkdir -p $folder && mount -t tmpfs tmpfs $folder; done
         echo 0123456789abcdef0123456789abcdef > /run/log/id && mount --bind /run/log/id /etc/machine-id
         mkdir /run/systemd/journald.conf.d && printf '[Journal]\nReadKMsg=no\nAudit=\nForwardToWall=no\n' > /run/systemd/journald.conf.d/test.conf
-        exec setpriv --pdeathsig KILL /usr/lib/systemd/systemd-journald"#;
+        exec setpriv --pdeathsig KILL /usr/lib/systemd/systemd-journald";
 
     /// Holds what the host's two services have logged so far, as their units' entries.
     fn of(hosts: &BareHosts, index: usize) -> Self {
@@ -443,7 +443,7 @@ mod extended {
             .spawn()
             .unwrap();
         let socket = format!("/proc/{}/root/run/systemd/journal/socket", journal.0.id());
-        let followed = wait_until("new lines", TIMEOUT, || {
+        let outcome = wait_until("new lines", TIMEOUT, || {
             let printed = fs::read_to_string(&log)?;
             if printed.contains("the end") {
                 UnixDatagram::unbound()?.send_to(
@@ -455,7 +455,7 @@ mod extended {
         });
         follower.kill().unwrap();
         follower.wait().unwrap();
-        followed.unwrap();
+        outcome.unwrap();
         assert_eq!(
             fs::read_to_string(&log)
                 .unwrap()
@@ -496,7 +496,7 @@ mod extended {
                         .args(["link", "set", "lo", "alias", "sick"]),
                 )
                 .unwrap(),
-            )
+            );
         };
         let (hosts, old) = assert_told(settings, sicken, &["The health checks of"]);
         Journal::of(&hosts, old)

@@ -59,7 +59,7 @@ fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             run(&["switchover", "--strategy", "whenidle"])
-                .assert(1, &["Waiting for the end of 1 call", "called off"])
+                .assert(1, &["Waiting for the end of 1 call", "called off"]);
         });
         wait_until("the move waits", TIMEOUT, || {
             Ok(run(&["status"])

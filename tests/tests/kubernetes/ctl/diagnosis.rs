@@ -147,13 +147,13 @@ mod extended {
         let deleted = office
             .cluster
             .kubectl(&["-n", NAMESPACE, "delete", "pod", &old]);
-        let followed = wait_until("the new pod's lines", TIMEOUT, || {
+        let outcome = wait_until("the new pod's lines", TIMEOUT, || {
             Ok(fs::read_to_string(&log)?.contains("the core's thread has started"))
         });
         follower.kill().unwrap();
         follower.wait().unwrap();
         deleted.unwrap();
-        followed.unwrap();
+        outcome.unwrap();
         assert_soon(
             office,
             &["why"],

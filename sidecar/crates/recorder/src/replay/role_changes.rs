@@ -81,10 +81,10 @@ impl<'a> Collector<'a> {
         for effect in effects {
             match effect {
                 Effect::Notice(Notice::Promoted { epoch, cause, .. }) => {
-                    self.push(true, epoch.0, *cause, after)
+                    self.push(true, epoch.0, *cause, after);
                 }
                 Effect::Notice(Notice::Demoted { epoch, cause }) => {
-                    self.push(false, epoch.0, *cause, after)
+                    self.push(false, epoch.0, *cause, after);
                 }
                 Effect::Notice(Notice::RestartedInPlace { .. }) => self.awaits_boot = false,
                 _ => {}
