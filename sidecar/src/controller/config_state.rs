@@ -396,7 +396,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             self.problem = Some(problem(
                 "ConfigWaiting",
                 format!(
-                    "configuration {hash} waits: no standby lives with it yet; see the problems of the other nodes"
+                    "configuration {hash} waits: no standby runs it yet; see the problems of the other nodes, and on servers save the same files on each"
                 ),
             ));
         }

@@ -50,6 +50,9 @@ impl Controller {
             Ok(Some(seat)) if seat == self.config.settings.seat => {
                 Some(format!("{} is active already", self.config.node))
             }
+            Ok(Some(seat)) if self.is_voter(seat.0.into()) => {
+                Some(format!("{} only votes", self.config.name_of(seat)))
+            }
             Ok(Some(seat)) if !self.has_successor(Some(seat)) => Some(format!(
                 "{} is not ready to take over",
                 self.config.name_of(seat)

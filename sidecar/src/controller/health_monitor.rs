@@ -221,7 +221,7 @@ impl Controller {
 
     fn notify_health_change(&mut self) {
         let status = &self.health.assessment.status;
-        tracing::warn!(level = status.level.as_str(), sensors = ?status.sensors, "health changed");
+        tracing::warn!(health = status.level.as_str(), sensors = ?status.sensors, "health changed");
         let why = status.sensors.join(", ");
         self.notify_hooks(HookEvent::HealthChange, Some(why), None);
     }

@@ -47,6 +47,7 @@ mod vip_events;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::peer_streams::reports::PeerStates;
 use crate::switchover::ForecastRequest;
 use kube::Client;
 use pbx_asterisk::bind_addresses::BindAddresses;
@@ -201,6 +202,8 @@ pub struct Channels {
     pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
     pub handover_notices: mpsc::Sender<HandoverNotice>,
+    /// Which peers only vote, and which are paused; the network thread writes it.
+    pub peer_states: watch::Sender<PeerStates>,
     /// Asks for the calls by kind.
     pub call_count_requests: mpsc::Sender<CountRequest>,
     /// Clients ask what a switchover would do.
@@ -243,6 +246,8 @@ pub struct Controller {
     shutdown: Shutdown,
     /// Settings that may change at run time.
     live_settings: LiveSettings,
+    /// A server takes a pause over from its peers once, after its start.
+    may_adopt_pause: bool,
     manual_requests: ManualRequests,
     health: HealthState,
     serving: ServingState,
@@ -295,6 +300,7 @@ impl Controller {
             quorum_diagnosis: QuorumDiagnosis::default(),
             redundancy: Redundancy::default(),
             live_settings,
+            may_adopt_pause: !needs_traffic_read,
             manual_requests: ManualRequests::default(),
             switchover: Switchover::default(),
             config_switchover: None,
@@ -382,6 +388,8 @@ impl Controller {
         mut terminate: tokio::signal::unix::Signal,
     ) {
         let mut replication = self.channels.replication.subscribe();
+        let mut peer_states = self.channels.peer_states.subscribe();
+        peer_states.mark_changed();
         loop {
             let wait = self.next_wait();
             tokio::select! {
@@ -404,6 +412,7 @@ impl Controller {
                 Some(request) = self.channels.forecast_requests.recv() => self.on_forecast_request(request),
                 changed = self.channels.view.changed() => if changed.is_err() { return },
                 _ = replication.changed() => {}
+                _ = peer_states.changed() => self.adopt_pause(),
                 _ = terminate.recv() => {
                     self.shutdown.on_signal();
                     self.on_terminating(None);

@@ -4,6 +4,7 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_crds::switchover::LiveSettings;
 
 use super::Controller;
+use super::quorum_diagnosis::peer_seats;
 use crate::controller::hooks::Hooks;
 use crate::kubernetes::resource::DesiredState;
 
@@ -21,11 +22,25 @@ impl Controller {
 
     /// Pauses or resumes this node only. For hosts, which have no resource with `spec.paused`.
     pub(super) fn set_paused(&mut self, is_paused: bool) {
+        self.may_adopt_pause = false;
         let live = LiveSettings {
             paused: is_paused,
             ..self.live_settings.clone()
         };
         self.apply_settings(live);
+    }
+
+    /// A server that starts while all others are paused is paused too: a reboot is part of the maintenance.
+    pub(super) fn adopt_pause(&mut self) {
+        let states = *self.channels.peer_states.borrow();
+        let peers = peer_seats(&self.config, &self.channels.view.borrow());
+        let paused: Option<Vec<bool>> = peers.map(|seat| Some(states[seat]?.is_paused)).collect();
+        if let Some(paused) = paused
+            && std::mem::take(&mut self.may_adopt_pause)
+            && !paused.contains(&false)
+        {
+            self.set_paused(true);
+        }
     }
 
     /// Applies the schedule of the present settings.

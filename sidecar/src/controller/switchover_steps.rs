@@ -529,8 +529,14 @@ impl Controller {
             is_paused: self.live_settings.paused,
             is_switching_over: self.switchover.is_busy(),
             level: self.health.assessment.status.level,
-            are_standbys_ready: others.all(|seat| view.is_peer_ready[seat]),
+            are_standbys_ready: others.all(|seat| {
+                view.is_peer_ready[seat] || view.is_peer_up[seat] && self.is_voter(seat)
+            }),
         }
+    }
+
+    pub(super) fn is_voter(&self, seat: usize) -> bool {
+        self.channels.peer_states.borrow()[seat].is_some_and(|peer| peer.is_voter)
     }
 
     pub(super) fn seat_of(&self, name: &str) -> Result<Seat, SwitchoverError> {

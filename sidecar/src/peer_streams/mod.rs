@@ -51,11 +51,12 @@ impl PeerStreams {
         }
     }
 
-    /// Sends this node's report to every peer, and returns the queue of theirs. The core gets their timings.
+    /// Sends this node's report to every peer, and returns the queue of theirs. The core gets their timings, and the controller their `states`.
     pub fn exchange_reports(
         &mut self,
         own: &watch::Receiver<Arc<Report>>,
         to_core: mpsc::Sender<ToCore>,
+        states: watch::Sender<reports::PeerStates>,
     ) -> mpsc::Receiver<reports::SeatReport> {
         for seat in self.config.possible_peer_seats() {
             tokio::spawn(reports::send_reports(
@@ -69,6 +70,7 @@ impl PeerStreams {
             self.routes.subscribe(Service::Report),
             sender,
             to_core,
+            states,
         ));
         received
     }

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pbx_core::Seat;
+use pbx_core::{MAX_NODES, Seat};
 use pbx_crds::ledger::Ledger;
-use pbx_crds::report::Report;
+use pbx_crds::report::{Report, VOTER};
 use pbx_peer::stream::message::{read_message, write_message};
 use pbx_peer::stream::{Dialer, Incoming, PeerStream, PeerStreamError, Service, serve_each_peer};
 use tokio::io::AsyncReadExt;
@@ -17,6 +17,17 @@ use crate::daemon::ToCore;
 
 /// A peer's report, by its seat.
 pub type SeatReport = (usize, Arc<Report>);
+
+/// What the controller needs of a peer's report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerState {
+    /// It has no Asterisk.
+    pub is_voter: bool,
+    pub is_paused: bool,
+}
+
+/// By seat; none until the peer's first report.
+pub type PeerStates = [Option<PeerState>; MAX_NODES];
 
 /// A report without its ledger is a few kilobytes.
 const MAX_REPORT_BYTES: usize = 256 << 10;
@@ -51,9 +62,16 @@ pub async fn receive_reports(
     incoming: mpsc::Receiver<Incoming>,
     peer_reports: mpsc::Sender<SeatReport>,
     to_core: mpsc::Sender<ToCore>,
+    states: watch::Sender<PeerStates>,
 ) {
     serve_each_peer(incoming, |Incoming { seat, stream }| {
-        receive_stream(seat, stream, peer_reports.clone(), to_core.clone())
+        receive_stream(
+            seat,
+            stream,
+            peer_reports.clone(),
+            to_core.clone(),
+            states.clone(),
+        )
     })
     .await;
 }
@@ -86,6 +104,7 @@ async fn receive_stream(
     mut stream: PeerStream,
     peer_reports: mpsc::Sender<SeatReport>,
     to_core: mpsc::Sender<ToCore>,
+    states: watch::Sender<PeerStates>,
 ) {
     // Timings change only with a restart of the peer, which ends its stream.
     let mut to_core = Some(to_core);
@@ -96,6 +115,15 @@ async fn receive_stream(
                     let timings = ToCore::PeerTimings(Seat(seat as u8), report.timings);
                     let _ = to_core.send(timings).await;
                 }
+                let state = PeerState {
+                    is_voter: report.detail == VOTER,
+                    is_paused: report.paused,
+                };
+                states.send_if_modified(|states| {
+                    states
+                        .get_mut(seat)
+                        .is_some_and(|known| known.replace(state) != Some(state))
+                });
                 if peer_reports.send((seat, Arc::new(report))).await.is_err() {
                     return;
                 }

@@ -38,9 +38,7 @@ const REQUESTS: usize = 16;
 
 /// Runs the node until it has left the cluster.
 pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
-    rustls::crypto::ring::default_provider()
-        .install_default()
-        .map_err(|_| anyhow::anyhow!("another TLS provider is installed"))?;
+    install_tls_provider()?;
     let records = RecordStore::open(&config.file.record_dir)?;
     let timings = timing_change(&config, &records)?;
     let metrics = metrics(&config);
@@ -85,6 +83,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let channels = controller::Channels {
         replication: watch::Sender::default(),
+        peer_states: watch::Sender::default(),
         sync_requests: sync_tx,
         call_losses: losses_rx,
         handover_notices: handover_tx,
@@ -123,6 +122,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
             fetch_requests: fetch_rx,
         },
         replication: channels.replication.clone(),
+        peer_states: channels.peer_states.clone(),
         losses,
         handover_notices: handover_rx,
         call_count_requests,
@@ -138,6 +138,11 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         Box::pin(controller.run(task_events, terminate)).await;
         anyhow::Ok(())
     })
+}
+
+fn install_tls_provider() -> anyhow::Result<()> {
+    let installed = rustls::crypto::ring::default_provider().install_default();
+    installed.map_err(|_| anyhow::anyhow!("another TLS provider is installed"))
 }
 
 /// Makes this thread the controller's.

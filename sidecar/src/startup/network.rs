@@ -37,6 +37,8 @@ pub struct NetworkInputs {
     pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of planned moves, for the calls.
     pub handover_notices: mpsc::Receiver<HandoverNotice>,
+    /// Which peers only vote, and which are paused.
+    pub peer_states: watch::Sender<crate::peer_streams::reports::PeerStates>,
     /// Requests for the calls by kind.
     pub call_count_requests: mpsc::Receiver<CountRequest>,
 }
@@ -104,7 +106,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         count_requests: inputs.call_count_requests,
     });
     streams.exchange_configurations(inputs.configurations);
-    let peer_reports = streams.exchange_reports(report, inputs.to_core);
+    let peer_reports = streams.exchange_reports(report, inputs.to_core, inputs.peer_states);
     listeners::start(&inputs.listeners, peer_reports, stored_data, &mut streams);
     streams.listen(metrics);
     // Keep the runtime, and with it the spawned tasks, alive.

@@ -57,7 +57,7 @@ pub struct DrillConditions {
     pub is_switching_over: bool,
     /// This node's health level.
     pub level: HealthLevel,
-    /// Every other node is up, and could take over.
+    /// Every other node is up, and could take over or only votes.
     pub are_standbys_ready: bool,
 }
 

@@ -92,6 +92,16 @@ fn two_hosts_and_a_voter_survive_loss_of_the_active() {
             && hosts.http_get(VOTER, "/readyz").is_ok())
     })
     .unwrap();
+    wait_until(
+        "a drill that the voter does not prevent",
+        SHORT_TIMEOUT,
+        || {
+            Ok(hosts
+                .http_get(active, "/v1/switchover?drill=true")?
+                .contains(r#""objection": null"#))
+        },
+    )
+    .unwrap();
 
     hosts.crash(active).unwrap();
     wait_until("the other host active", SHORT_TIMEOUT, || {

@@ -32,7 +32,7 @@ const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
 pub enum ArchiveError {
     /// The data is not gzip.
     #[error(
-        "this is no archive in gzip's format: send the file that GET /v1/backup gave, by curl --data-binary @FILE or -T FILE; or pack its folder by tar -czf"
+        "this is no archive in gzip's format: send the file of a backup (with curl by -T FILE), or pack its folder by tar -czf"
     )]
     NotGzip,
     /// The archive is truncated.
