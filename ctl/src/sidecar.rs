@@ -34,6 +34,15 @@ pub fn with_query(path: &str, parameters: &[(&str, Option<&str>)]) -> String {
     }
 }
 
+/// A sidecar's advice for a client of HTTP, as advice for a user of this program.
+pub fn in_verbs(advice: &str) -> String {
+    let trash = format!("`{} trash`", crate::options::Program::running().name());
+    advice
+        .replace("?include=", "--include ")
+        .replace("?replace=true", "--replace")
+        .replace("GET /v1/trash", &trash)
+}
+
 /// A client of one sidecar.
 #[derive(Clone)]
 pub struct Sidecar {

@@ -13,9 +13,14 @@ use crate::options::Options;
 
 /// Prints a line of the result. Foreign text in it has gone through [`plain`].
 pub fn print(line: &str) {
-    // The reader has gone, as `head` does.
-    if writeln!(std::io::stdout(), "{line}").is_err() {
-        std::process::exit(1);
+    // The reader has gone, as `head` does: end as a program does by SIGPIPE.
+    match writeln!(std::io::stdout(), "{line}") {
+        Ok(()) => {}
+        Err(cause) if cause.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(141),
+        Err(cause) => {
+            error(&format!("cannot write the result: {cause}"));
+            std::process::exit(1);
+        }
     }
 }
 

@@ -100,3 +100,21 @@ pub fn kubectl_pbx(cluster: &Cluster, namespace: &str, words: &[&str]) -> Result
             .args(words),
     )
 }
+
+/// The first run of `status` that finds no problem, or the last one: on a busy machine a link is slow now and then.
+pub fn healthy(status: impl Fn() -> Ran) -> Ran {
+    let mut ran = status();
+    let is_healthy = || {
+        if ran.code != 0 {
+            ran = status();
+        }
+        Ok(ran.code == 0)
+    };
+    // The caller asserts the exit code, and shows the problem.
+    let _ = crate::cluster::wait_until(
+        "a healthy status",
+        std::time::Duration::from_secs(40),
+        is_healthy,
+    );
+    ran
+}

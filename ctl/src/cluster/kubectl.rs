@@ -26,6 +26,22 @@ impl Kubectl {
         })
     }
 
+    /// That of the flags, or else of the context.
+    pub fn namespace(&self) -> String {
+        let of_context = || {
+            self.run(&[
+                "config",
+                "view",
+                "--minify",
+                "--output=jsonpath={..namespace}",
+            ])
+            .ok()
+        };
+        let name = self.flags.namespace.clone().or_else(of_context);
+        name.filter(|name| !name.is_empty())
+            .unwrap_or_else(|| "default".into())
+    }
+
     /// `kubectl WORDS` with the flags, to which more words can be added.
     pub fn command(&self, words: &[&str]) -> Command {
         let flags = [

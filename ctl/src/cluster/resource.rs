@@ -55,14 +55,22 @@ impl Resource {
         let mut resources: Vec<Self> = objects
             .map(|object| Self::new(&kubectl, object.clone()))
             .collect::<Result<_>>()?;
-        let (place, remedy) = if is_everywhere {
-            ("any", "apply one")
+        let place = || {
+            if is_everywhere {
+                "any namespace".into()
+            } else {
+                format!("the namespace {}", kubectl.namespace())
+            }
+        };
+        let remedy = if is_everywhere {
+            "apply one"
         } else {
-            ("this", "choose another with -n, or all with -A")
+            "choose another with -n, or all with -A"
         };
         ensure!(
             !resources.is_empty(),
-            "there is no PbxCluster in {place} namespace: {remedy}"
+            "there is no PbxCluster in {}: {remedy}",
+            place()
         );
         if let Some(name) = &options.pbx {
             let known: Vec<String> = resources
@@ -72,7 +80,8 @@ impl Resource {
             resources.retain(|resource| resource.name == *name);
             ensure!(
                 !resources.is_empty(),
-                "there is no PbxCluster {name} in {place} namespace: choose one of {}",
+                "there is no PbxCluster {name} in {}: choose one of {}",
+                place(),
                 known.join(", ")
             );
         }

@@ -15,8 +15,13 @@ use ureq::http::Method;
 use crate::Outcome;
 use crate::cluster::{Cluster, active_of};
 use crate::options::Options;
-use crate::sidecar::with_query;
+use crate::sidecar::{in_verbs, with_query};
 use crate::terminal::{self, counted, plain};
+
+/// The problems of a node whose Asterisk runs with earlier files.
+const NOT_IN_EFFECT: [&str; 3] = ["ConfigInvalid", "ConfigRejected", "ConfigWaiting"];
+/// Where Debian's Asterisk finds `custom/NAME`.
+const LOCAL_SOUNDS: &str = "/usr/local/share/asterisk/sounds";
 
 #[derive(Args)]
 pub struct Arguments {
@@ -46,15 +51,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         !is_piped || !io::stdout().is_terminal(),
         "an archive is not written to a terminal: name a file"
     );
-    let path = if given.as_os_str().is_empty() || given.is_dir() {
-        given.join(format!(
-            "{}-{}.tar.gz",
-            cluster.name(),
-            jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ")
-        ))
-    } else {
-        given.to_owned()
-    };
+    let path = destination(given, cluster.name())?;
     ensure!(
         is_piped || !path.exists(),
         "{} exists: name another file",
@@ -80,6 +77,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         .node
         .clone()
         .map_or_else(|| source(&cluster), Ok)?;
+    warn_of_omissions(&cluster, &node);
     let query = with_query("/v1/backup", &[("include", arguments.include.as_deref())]);
     let mut archive = cluster
         .authorized(&node)?
@@ -116,6 +114,55 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         Outcome::Problem
     })
+}
+
+fn destination(given: &Path, cluster: &str) -> Result<PathBuf> {
+    if given.as_os_str().is_empty() || given.is_dir() {
+        let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ");
+        return Ok(given.join(format!("{cluster}-{time}.tar.gz")));
+    }
+    let text = given.to_string_lossy();
+    ensure!(
+        !text.ends_with('/'),
+        "there is no folder {text}: make it first"
+    );
+    ensure!(
+        text != cluster,
+        "{text} would be the archive's name: choose the cluster with --pbx {text}"
+    );
+    Ok(given.to_owned())
+}
+
+/// What the archive's own list of omissions cannot know.
+fn warn_of_omissions(cluster: &Cluster, node: &str) {
+    let problem = cluster
+        .sidecar(node)
+        .and_then(|sidecar| sidecar.status())
+        .ok()
+        .and_then(|status| status.report.problem);
+    if let Some(reason) = problem
+        .map(|problem| problem.reason)
+        .filter(|reason| NOT_IN_EFFECT.contains(&&**reason))
+    {
+        terminal::warn(&format!(
+            "the archive gets Asterisk's files as they were last saved, which are not those in use ({reason}); docs/reload.md says how to get those"
+        ));
+    }
+    if let Cluster::Servers(server) = cluster {
+        let is_replicated = server
+            .config
+            .asterisk
+            .copied_folders
+            .iter()
+            .any(|folder| Path::new(LOCAL_SOUNDS).starts_with(folder));
+        if !is_replicated
+            && std::fs::read_dir(LOCAL_SOUNDS).is_ok_and(|mut entries| entries.next().is_some())
+        {
+            terminal::warn(&format!(
+                "{LOCAL_SOUNDS} is not replicated, and so is in no archive: back it up yourself"
+            ));
+        }
+    }
 }
 
 /// The active; while there is none, which is when a backup is wanted most, any node with data.
@@ -186,9 +233,7 @@ fn describe(contents: &Contents) -> String {
         let _ = writeln!(
             text,
             "Not in it: {what}: {}",
-            why.as_str()
-                .unwrap_or_default()
-                .replace("?include=", "--include ")
+            in_verbs(why.as_str().unwrap_or_default())
         );
     }
     text

@@ -32,6 +32,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let folder = match &cluster {
         Cluster::Kubernetes(_) => Path::new(POD_CONFIG_DIR),
         Cluster::Servers(server) => {
+            let status = cluster.sidecar(&node).and_then(|sidecar| sidecar.status());
+            ensure!(
+                !status.is_ok_and(|status| status.report.detail == pbx_crds::report::VOTER),
+                "{node} only votes, and has no Asterisk"
+            );
             if node != server.node {
                 terminal::note(&format!("The console of {node}, by ssh:"));
             }

@@ -13,7 +13,7 @@ use ureq::http::Method;
 use crate::Outcome;
 use crate::cluster::Cluster;
 use crate::options::Options;
-use crate::sidecar::with_query;
+use crate::sidecar::{in_verbs, with_query};
 use crate::terminal::{self, plain};
 
 /// The kinds of data in the report of a restore: their fields, and their names for people.
@@ -87,7 +87,7 @@ pub fn describe(report: &Value) -> String {
             text,
             "Not restored: {}: {}",
             plain(what),
-            plain(why).replace("?replace=true", "--replace")
+            plain(&in_verbs(why))
         );
     }
     text

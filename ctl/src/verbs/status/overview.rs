@@ -49,6 +49,8 @@ pub struct Overview {
     pub switchover: Option<SwitchoverStatus>,
     pub nodes: Vec<Node>,
     pub problems: Vec<Problem>,
+    /// What a reader should know, though it need not be a problem.
+    pub notes: Vec<String>,
     /// Newest first.
     pub last_moves: Vec<FailoverRecord>,
 }
@@ -117,6 +119,16 @@ impl Overview {
             calls: facts.calls,
             switchover: switchovers.find(|switchover| !switchover.state.is_final()),
             problems,
+            notes: facts
+                .why_none_answers()
+                .map(|why| {
+                    format!(
+                        "This is what the operator last wrote, since no sidecar can be asked: {why}"
+                    )
+                })
+                .into_iter()
+                .chain(differing_configuration(&nodes))
+                .collect(),
             last_moves: ledger
                 .entries
                 .into_values()
@@ -149,6 +161,15 @@ impl Facts<'_> {
             .iter()
             .find(|(node, _)| node == name)
             .map(|(_, status)| status)
+    }
+
+    /// Where the operator's status stands in for all sidecars, as for a user who may only read it.
+    fn why_none_answers(&self) -> Option<String> {
+        let (_, first) = self
+            .statuses
+            .first()
+            .filter(|_| self.resource.is_some() && self.reports().next().is_none())?;
+        first.as_ref().err().map(|error| format!("{error:#}"))
     }
 
     fn written_node(&self, name: &str) -> Option<&NodeStatus> {
@@ -267,7 +288,7 @@ impl Facts<'_> {
         let program = self.program;
         let mut problems = self.resource_problems();
         for report in self.reports() {
-            problems.extend(report.problem.clone());
+            problems.extend(report.problem.clone().filter(|_| !report.fenced));
             problems.extend(
                 report
                     .data_problems
@@ -370,7 +391,9 @@ impl Facts<'_> {
             )];
         }
         let mut problems = Vec::new();
-        if let Some(Err(error)) = self.answer_of(name) {
+        if let Some(Err(error)) = self.answer_of(name)
+            && self.why_none_answers().is_none()
+        {
             problems.push(problem(
                 "NotAsked",
                 format!("{name} cannot be asked from here: {error:#}"),
@@ -381,6 +404,8 @@ impl Facts<'_> {
                 "Fenced",
                 format!("{name} is out of service: `{program} unfence {name}` lets it back"),
             ));
+        } else if detail == "Draining" {
+            problems.push(problem("Draining", format!("{name} stands by once its last call has ended; `{program} fence {name}` cuts them")));
         } else if !node.ready && node.state.is_some() {
             problems.push(problem(
                 "NotReady",
@@ -424,6 +449,21 @@ impl Facts<'_> {
         }
         problems
     }
+}
+
+/// Each server has its own copy of Asterisk's files, which may name its own address. In pods they differ only while a change is tried.
+fn differing_configuration(nodes: &[Node]) -> Option<String> {
+    let active = nodes
+        .iter()
+        .find(|node| node.state == Some(NodeState::Active) && node.machine.is_none())?;
+    let hash = active.config_hash.as_ref()?;
+    let other = nodes.iter().find(|node| {
+        node.detail != VOTER && node.config_hash.as_ref().is_some_and(|own| own != hash)
+    })?;
+    Some(format!(
+        "{} runs other files for Asterisk than {}. Unless that is intended, save the same files on every server.",
+        other.name, active.name
+    ))
 }
 
 fn problem(reason: &str, message: String) -> Problem {
@@ -493,8 +533,9 @@ mod tests {
     fn a_user_who_may_only_read_the_resource_sees_the_operators_status() {
         let overview = overview(Err(anyhow!("forbidden")));
         assert_eq!(
-            (overview.is_ready, overview.active.as_deref()),
-            (true, Some("a"))
+            (overview.state, overview.active.as_deref()),
+            (State::Healthy, Some("a"))
         );
+        assert!(overview.notes[0].ends_with("no sidecar can be asked: forbidden"));
     }
 }

@@ -10,6 +10,7 @@ use pbx_crds::status::{FailoverRecord, LinkState, NodeState};
 
 use super::overview::{Node, Overview, State};
 use crate::terminal::{age, counted, local_time, plain, table};
+use crate::verbs::history::cause_in_words;
 
 const NONE: &str = "-";
 
@@ -35,10 +36,17 @@ pub fn screen(overview: &Overview, is_wide: bool, now: Timestamp) -> String {
     if let Some(switchover) = &overview.switchover {
         let _ = writeln!(
             text,
-            "A switchover ({}) is under way: {}.",
+            "A switchover ({}) is under way: {}{}.",
             switchover.strategy.as_str(),
-            plain(&switchover.message)
+            plain(&switchover.message),
+            switchover
+                .calls_left
+                .map(|calls| format!(" ({} left)", counted(calls.into(), "call")))
+                .unwrap_or_default()
         );
+    }
+    for note in &overview.notes {
+        let _ = writeln!(text, "{}", plain(note));
     }
     let heading = [
         "NODE", "STATE", "DETAIL", "SINCE", "HEALTH", "DATA", "LINKS", "ASTERISK", "CONFIG",
@@ -195,7 +203,7 @@ fn describe_move(record: &FailoverRecord) -> String {
         local_time(record.time.0),
         from.unwrap_or_default(),
         record.to,
-        record.cause
+        cause_in_words(record)
     );
     if let Some(before @ 1..) = record.calls_before {
         let _ = write!(

@@ -2,7 +2,7 @@
 
 use pbx_crds::calls::CallsSpec;
 use pbx_tests::cluster::wait_until;
-use pbx_tests::ctl::pbxctl;
+use pbx_tests::ctl::{healthy, pbxctl};
 use serde_json::json;
 
 use crate::calls::fixture::{Office, TIMEOUT};
@@ -30,11 +30,13 @@ fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
     })
     .unwrap();
     let successor = dry_run().unwrap()["to"].as_str().unwrap().to_owned();
-    run(&["status"]).assert(
+    healthy(|| run(&["status"])).assert(
         0,
         &[
             &format!("office: healthy. pbx-{active} is active, with 2 calls."),
             "current",
+            // Each host's pjsip.conf has its own address.
+            "runs other files for Asterisk",
         ],
     );
 
@@ -55,7 +57,7 @@ fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
         );
     });
 
-    run(&["status", "--wait"]).assert(0, &["Switchover, 1 of 2 calls went on"]);
+    run(&["status", "--wait"]).assert(0, &["a switchover was asked for, 1 of 2 calls went on"]);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             run(&["switchover", "--strategy", "whenidle"])
@@ -82,13 +84,31 @@ fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
     assert!((0..3).all(|index| hosts.report(index).unwrap().paused));
     run(&["status"]).assert(3, &["Paused: failovers are paused: `pbxctl resume`"]);
     run(&["drill"]).assert(1, &["paused"]);
+    let started_at = hosts.report(other).unwrap().started_at;
+    hosts
+        .sidecar(other)
+        .unwrap()
+        .signal(rustix::process::Signal::KILL)
+        .unwrap();
+    let is_paused_again = || {
+        Ok(hosts
+            .report(other)
+            .is_ok_and(|report| report.started_at != started_at && report.paused))
+    };
+    wait_until(
+        "a new sidecar takes the pause over",
+        TIMEOUT,
+        is_paused_again,
+    )
+    .unwrap();
     run(&["resume"]).assert(0, &[]);
+    run(&["status", "--wait"]).assert(0, &[]);
 
     run(&["fence", &name]).assert(0, &["is out of service"]);
     assert!(!hosts.actives().contains(&active));
     run(&["status"]).assert(3, &[&format!("`pbxctl unfence {name}`")]);
     run(&["unfence", &name]).assert(0, &[]);
-    run(&["status", "--wait"]).assert(0, &["healthy"]);
+    healthy(|| run(&["status"])).assert(0, &["healthy"]);
 
     // Only a client on the machine itself is forwarded.
     let forwarded = hosts.http_get(own, &format!("/v1/nodes/{name}/v1/status"));

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use pbx_tests::cluster::wait_until;
-use pbx_tests::ctl::{kubectl_pbx, plugin_command};
+use pbx_tests::ctl::{healthy, kubectl_pbx, plugin_command};
 use pbx_tests::test_cluster::{NAME, NAMESPACE, TestCluster};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -25,12 +25,12 @@ fn the_plugin_finds_token_and_active_by_itself() {
         office.active().unwrap(),
         office.standbys().unwrap().remove(0),
     );
-    run(&["status"]).assert(0, &[&format!("office: healthy. {active} is active")]);
-    run(&["status", "-A"]).assert(0, &["NAMESPACE", &active]);
+    healthy(|| run(&["status"])).assert(0, &[&format!("office: healthy. {active} is active")]);
+    healthy(|| run(&["status", "-A"])).assert(0, &["NAMESPACE", &active]);
     run(&["status", "--as", "nobody"]).assert(1, &["forbidden"]);
     kubectl_pbx(&office.cluster, "default", &["status"])
         .unwrap()
-        .assert(1, &["no PbxCluster in this namespace"]);
+        .assert(1, &["no PbxCluster in the namespace default"]);
 
     let folder = tempfile::tempdir().unwrap();
     let archive = folder.path().join("a.tar.gz");
