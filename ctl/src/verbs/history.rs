@@ -30,6 +30,9 @@ pub struct Move {
     pub summary: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_ms: Option<u64>,
+    /// See [`ends_outage`].
+    #[serde(skip)]
+    pub ends_outage: bool,
 }
 
 pub fn run(options: &Options) -> Result<Outcome> {
@@ -52,10 +55,9 @@ pub fn run(options: &Options) -> Result<Outcome> {
             terminal::note(&format!("Only the newest {KEPT_ENTRIES} moves are kept."));
         }
         moves.extend(
-            ledger
-                .history()
-                .into_iter()
-                .map(|record| Move::new(cluster.full_name(), record)),
+            ledger.history().into_iter().map(|record| {
+                Move::new(cluster.full_name(), ends_outage(&ledger, &record), record)
+            }),
         );
     }
     moves.sort_by_key(|one| std::cmp::Reverse(one.record.time.0));
@@ -99,11 +101,23 @@ pub fn unreachable(statuses: &Statuses) -> impl Iterator<Item = (&str, String)> 
         .filter_map(|(node, status)| Some((&**node, format!("{:#}", status.as_ref().err()?))))
 }
 
+/// Whether this is a start after a node had been active. How long none was, and which calls that cut off, is not recorded.
+pub fn ends_outage(ledger: &Ledger, record: &FailoverRecord) -> bool {
+    let has_earlier = ledger.entries.range(..record.epoch).next().is_some();
+    record.cause == Cause::Startup
+        && (has_earlier || ledger.through_epoch > 0 || record.from.is_some())
+}
+
 impl Move {
-    pub fn new(cluster: String, record: FailoverRecord) -> Self {
+    pub fn new(cluster: String, ends_outage: bool, record: FailoverRecord) -> Self {
         Self {
             cluster,
-            summary: cause_in_words(&record),
+            summary: if ends_outage {
+                "no node was active for a time".into()
+            } else {
+                cause_in_words(&record)
+            },
+            ends_outage,
             pause_ms: pause(&record).map(|pause| pause.as_millis() as u64),
             record,
         }
@@ -133,6 +147,7 @@ pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
     let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".into());
     let row = |one: &Move| {
         let record = &one.record;
+        let unknown = || one.ends_outage.then(|| "unknown".to_owned());
         let cells = [
             one.cluster.clone(),
             terminal::local_time(record.time.0),
@@ -140,8 +155,8 @@ pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
             record.epoch.to_string(),
             or_dash(record.from.clone()),
             record.to.clone(),
-            or_dash(pause(record).map(duration_in_words)),
-            or_dash(calls_in_words(record)),
+            or_dash(pause(record).map(duration_in_words).or_else(unknown)),
+            or_dash(calls_in_words(record).or_else(unknown)),
             one.summary.clone(),
             record.cause.to_string(),
             duration_in_words(milliseconds(record.detection_ms)),
@@ -161,10 +176,15 @@ pub fn table(moves: &[Move], has_clusters: bool, is_wide: bool) -> String {
 
 pub fn cause_in_words(record: &FailoverRecord) -> String {
     match record.cause {
+        Cause::AsteriskExited => format!("Asterisk {}", exit_in_words(record.exit.as_ref())),
+        cause => words_for(cause).into(),
+    }
+}
+
+pub fn words_for(cause: Cause) -> &'static str {
+    match cause {
         Cause::Startup => "start: no node was active",
-        Cause::AsteriskExited => {
-            return format!("Asterisk {}", exit_in_words(record.exit.as_ref()));
-        }
+        Cause::AsteriskExited => "Asterisk ended",
         Cause::AsteriskHung => "Asterisk stopped answering",
         Cause::HealthFailed => "the active was unhealthy",
         Cause::NodeSilent => "the active fell silent",
@@ -178,7 +198,6 @@ pub fn cause_in_words(record: &FailoverRecord) -> String {
         Cause::Contention => "two nodes were active",
         Cause::TrafficFailed => "the Service could not be pointed at the active",
     }
-    .into()
 }
 
 /// What follows "Asterisk".
@@ -254,13 +273,17 @@ pub mod tests {
     fn a_row_has_the_whole_pause_the_calls_and_the_cause_in_words() {
         let records = [
             "trafficMs: 1200, callsRecovered: 2, callsLost: 1, exit: {time: '2026-01-02T03:04:05Z', signal: SIGSEGV}",
-            r#"cause: Startup, from: null, to: "b\e[2J""#,
-        ];
-        let text = table(
-            &records.map(|more| Move::new("office".into(), record(more))),
-            false,
-            false,
-        );
+            r#"epoch: 5, cause: Startup, from: null, to: "b\e[2J""#,
+            "epoch: 7, cause: Startup, from: null",
+        ]
+        .map(record);
+        let mut ledger = Ledger::default();
+        for record in &records {
+            ledger.record(record.clone());
+        }
+        let moves =
+            records.map(|record| Move::new("office".into(), ends_outage(&ledger, &record), record));
+        let text = table(&moves, false, false);
         let rows: Vec<String> = text
             .lines()
             .map(|row| row.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -271,7 +294,11 @@ pub mod tests {
             "{text}"
         );
         assert!(
-            rows[2].ends_with("6 - b\\u{1b}[2J - - start: no node was active"),
+            rows[2].ends_with("5 - b\\u{1b}[2J - - start: no node was active"),
+            "{text}"
+        );
+        assert!(
+            rows[3].ends_with("7 - b unknown unknown no node was active for a time"),
             "{text}"
         );
     }

@@ -3,13 +3,16 @@
 use jiff::SignedDuration;
 use pbx_crds::Cause;
 
-use super::story::Evidence;
+use super::story::{Evidence, Outage};
 use crate::verbs::history::is_crash;
 
 /// How much of the logs before and after a move is worth reading.
 const LOG_MARGIN: SignedDuration = SignedDuration::from_secs(60);
 
 pub fn advice(evidence: &Evidence) -> Vec<String> {
+    if let Some(outage) = &evidence.outage {
+        return for_outage(outage, &evidence.program);
+    }
     let record = &evidence.record;
     let mut lines: Vec<String> = for_cause(evidence).into_iter().collect();
     if evidence.count_that_day > 1 && !record.planned {
@@ -36,6 +39,25 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
             evidence.program
         ));
     }
+    lines
+}
+
+fn for_outage(outage: &Outage, program: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    if outage.is_paused {
+        lines.push(format!(
+            "The cluster is paused, and during a pause no standby takes over. To end it: {program} resume"
+        ));
+    }
+    if outage.is_manual {
+        lines.push("failover.mode is Manual, so no standby takes over by itself.".into());
+    }
+    if lines.is_empty() {
+        lines.push("No standby takes over during a pause, without a majority of the nodes, or while it is not ready.".into());
+    }
+    lines.push(format!(
+        "The logs show when the outage began: {program} logs"
+    ));
     lines
 }
 

@@ -15,10 +15,11 @@ use pbx_crds::Cause;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::Report;
 use pbx_crds::status::FailoverRecord;
+use pbx_crds::switchover::FailoverMode;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::story::{Evidence, Story};
+use self::story::{Evidence, Outage, Story};
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
 use crate::cluster::{Cluster, active_of};
@@ -151,6 +152,14 @@ fn gather(
         cluster: cluster.full_name(),
         program: program(cluster),
         is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),
+        outage: history::ends_outage(ledger, record).then(|| {
+            outage(
+                cluster,
+                statuses,
+                earlier.map(|(_, earlier)| earlier),
+                record,
+            )
+        }),
         promotion,
         demotion,
         old_started_at: old.and_then(|report| Some(report.started_at.as_ref()?.0)),
@@ -165,6 +174,27 @@ fn gather(
         count_that_day: ledger.entries.values().filter(is_alike).count(),
         record: record.clone(),
         missing,
+    }
+}
+
+fn outage(
+    cluster: &Cluster,
+    statuses: &Statuses,
+    earlier: Option<&FailoverRecord>,
+    record: &FailoverRecord,
+) -> Outage {
+    let reports = || history::reached(statuses).map(|status| &status.report);
+    let starts = reports().filter_map(|it| Some((it.started_at.as_ref()?.0, it.node.clone())));
+    Outage {
+        earlier: earlier.map(|earlier| (earlier.time.0, earlier.to.clone())),
+        starts: starts.filter(|(time, _)| *time <= record.time.0).collect(),
+        is_paused: reports().any(|report| report.paused),
+        is_manual: match cluster {
+            Cluster::Kubernetes(resource) => {
+                resource.object["spec"]["failover"]["mode"] == "Manual"
+            }
+            Cluster::Servers(server) => server.config.failover.mode == FailoverMode::Manual,
+        },
     }
 }
 

@@ -3,6 +3,7 @@
 //! They are in the order of cause and effect, not of their times: each node's time is by its own clock.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -15,7 +16,7 @@ use serde::Serialize;
 use super::advice::advice;
 use crate::terminal::{age, counted};
 use crate::verbs::history::{
-    Move, duration_in_words, exit_in_words, is_crash, milliseconds, pause,
+    Move, duration_in_words, exit_in_words, is_crash, milliseconds, pause, words_for,
 };
 
 /// All that is known of a move.
@@ -25,6 +26,8 @@ pub struct Evidence {
     pub program: String,
     pub is_kubernetes: bool,
     pub record: FailoverRecord,
+    /// If the move is a start after a node had been active.
+    pub outage: Option<Outage>,
     /// From the new active's flight recorder.
     pub promotion: Option<RoleChange>,
     /// From the old active's.
@@ -40,6 +43,18 @@ pub struct Evidence {
     pub count_that_day: usize,
     /// What could not be had, and why.
     pub missing: Vec<String>,
+}
+
+/// What is known of a time without an active, of which the ledger has only the end.
+pub struct Outage {
+    /// The promotion before it.
+    pub earlier: Option<(Timestamp, String)>,
+    /// When the sidecars began that have run since before its end.
+    pub starts: Vec<(Timestamp, String)>,
+    /// Now: whether it was so then is not recorded.
+    pub is_paused: bool,
+    /// Likewise.
+    pub is_manual: bool,
 }
 
 /// A move in words.
@@ -71,12 +86,19 @@ pub fn tell(evidence: &Evidence) -> Story {
         evidence,
         steps: Vec::new(),
     };
-    teller.cause();
+    match &evidence.outage {
+        Some(outage) => teller.outage(outage),
+        None => teller.cause(),
+    }
     teller.old_side();
     teller.takeover();
     teller.aftermath();
     Story {
-        entry: Move::new(evidence.cluster.clone(), evidence.record.clone()),
+        entry: Move::new(
+            evidence.cluster.clone(),
+            evidence.outage.is_some(),
+            evidence.record.clone(),
+        ),
         steps: teller.steps,
         phones: phones(evidence),
         calls: calls(&evidence.record),
@@ -126,6 +148,32 @@ impl Teller<'_> {
         self.steps.push(Step { time, text });
     }
 
+    fn outage(&mut self, outage: &Outage) {
+        let starts = outage.starts.iter().map(|(time, node)| {
+            (
+                *time,
+                format!("The sidecar of {node} started, and has run since."),
+            )
+        });
+        let earlier = outage.earlier.iter();
+        let earlier = earlier.map(|(time, node)| (*time, format!("{node} became active.")));
+        let mut facts: Vec<_> = starts.chain(earlier).collect();
+        facts.sort_by_key(|(time, _)| *time);
+        for (time, text) in facts {
+            self.say(Some(time), text);
+        }
+        let old = outage
+            .earlier
+            .as_ref()
+            .map_or("the active", |(_, node)| node);
+        self.say(
+            None,
+            format!(
+                "Some time after its promotion {old} ceased to be active, and no node took over. The history does not say when."
+            ),
+        );
+    }
+
     fn cause(&mut self) {
         let evidence = self.evidence;
         let (record, old, new) = (&evidence.record, evidence.old_name(), &evidence.record.to);
@@ -137,7 +185,7 @@ impl Teller<'_> {
         let requester = evidence
             .requested_by
             .as_ref()
-            .map(|who| format!(" ({who})"))
+            .map(|who| format!(" ({})", requester_in_words(who)))
             .unwrap_or_default();
         let text = match record.cause {
             Cause::Startup => {
@@ -241,7 +289,10 @@ impl Teller<'_> {
             _ => {
                 return self.say(
                     Some(demotion.time),
-                    format!("{old} ceased to be active ({:?}).", demotion.cause),
+                    format!(
+                        "{old} ceased to be active{}.",
+                        demotion_in_words(demotion.cause)
+                    ),
                 );
             }
         };
@@ -336,10 +387,36 @@ impl Teller<'_> {
     }
 }
 
+/// The sidecar names a client of HTTP `http ADDRESS:PORT`, and adds `via NODE` if another node passed the request on.
+fn requester_in_words(who: &str) -> String {
+    let (client, via) = who
+        .split_once(" via ")
+        .map_or((who, None), |(client, node)| (client, Some(node)));
+    let address = client
+        .strip_prefix("http ")
+        .and_then(|address| address.parse::<SocketAddr>().ok());
+    match (address.map(|address| address.ip().to_canonical()), via) {
+        (None, _) => who.to_owned(),
+        (Some(ip), _) if !ip.is_loopback() => format!("over HTTP, from {ip}"),
+        (Some(_), via) => format!(
+            "with pbxctl or another client of HTTP, at {}",
+            via.unwrap_or("the active")
+        ),
+    }
+}
+
+/// The core's causes have the names of the resource's.
+fn demotion_in_words(cause: pbx_core::Cause) -> String {
+    let cause = serde_json::to_value(cause).and_then(serde_json::from_value);
+    cause
+        .map(|cause| format!(": {}", words_for(cause)))
+        .unwrap_or_default()
+}
+
 fn phones(evidence: &Evidence) -> String {
     let record = &evidence.record;
     let Some(mut pause) = pause(record) else {
-        return "No phone was answered until then.".into();
+        return "While no node was active, no phone was answered.".into();
     };
     if let Some(booted_at) = evidence
         .promotion
@@ -384,6 +461,9 @@ fn calls(record: &FailoverRecord) -> String {
         record.calls_recovered.unwrap_or(0),
         record.calls_lost.unwrap_or(0),
     ) {
+        (0, 0) if record.cause == Cause::Startup => {
+            "Calls that were up when the last active stopped, if any, are not counted: take them as cut off.".into()
+        }
         (0, 0) => "No answered call is known to have been cut off.".into(),
         (0, _) => format!("{all} ended."),
         (_, 0) => format!("{all} went on through {}.", record.to),
@@ -399,6 +479,7 @@ impl Story {
         let record = &self.entry.record;
         let moved_at = record.time.0.to_zoned(zone.clone());
         let kind = match (&record.from, record.planned) {
+            _ if self.entry.ends_outage => "served again".into(),
             (None, true) => "started".into(),
             (Some(old), true) => format!("moved as planned from {old} to {}", record.to),
             (Some(old), false) if *old == record.to => format!("was interrupted on {old}"),
@@ -458,6 +539,7 @@ mod tests {
             program: "pbxctl".into(),
             is_kubernetes: false,
             record: record(more),
+            outage: None,
             promotion: None,
             demotion: None,
             old_started_at: None,
@@ -539,6 +621,49 @@ mod tests {
         demotion.stall = Some(Duration::from_secs(2));
         silent.demotion = Some(demotion);
         assert_tells(&silent, &["did not run for 2.0 s", "Find what paused a"]);
+    }
+
+    #[test]
+    fn an_outage_is_told_from_a_new_cluster() {
+        let at = |time: &str, node: &str| {
+            (
+                format!("2026-01-02T{time}Z").parse().unwrap(),
+                node.to_owned(),
+            )
+        };
+        let mut back = evidence("cause: Startup, planned: true, from: null, to: a");
+        back.outage = Some(Outage {
+            earlier: Some(at("01:00:05", "a")),
+            starts: vec![at("03:04:00", "a"), at("01:00:00", "b")],
+            is_paused: true,
+            is_manual: false,
+        });
+        assert_tells(
+            &back,
+            &[
+                "office served again",
+                "02:00:00  The sidecar of b started, and has run since",
+                "02:00:05  a became active",
+                "04:04:00  The sidecar of a started",
+                "a ceased to be active, and no node took over",
+                "take them as cut off",
+                "pbxctl resume",
+            ],
+        );
+    }
+
+    #[test]
+    fn requesters_and_causes_are_told_in_words() {
+        for (who, words) in [
+            ("http 127.0.0.1:56834", "client of HTTP, at the active"),
+            ("http [::1]:56834 via c", "client of HTTP, at c"),
+            ("http 192.0.2.7:56834", "over HTTP, from 192.0.2.7"),
+            ("to b", "to b"),
+        ] {
+            assert!(requester_in_words(who).ends_with(words), "{who}");
+        }
+        let words = demotion_in_words(pbx_core::Cause::PodDeleted);
+        assert_eq!(words, ": the active was shut down");
     }
 
     #[test]
