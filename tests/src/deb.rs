@@ -15,7 +15,7 @@ const SCRIPTS: [&str; 3] = ["postinst", "postrm", "prerm"];
 const DOC: &str = "usr/share/doc/pbx-ha";
 /// Files of the repository, and their places.
 #[rustfmt::skip]
-const FILES: [(&str, &str); 10] = [
+const FILES: [(&str, &str); 11] = [
     ("CHANGELOG.md", "usr/share/doc/pbx-ha/CHANGELOG.md"),
     ("README.md", "usr/share/doc/pbx-ha/README.md"),
     ("examples/systemd/pbx-ha-asterisk.service", "usr/lib/systemd/system/pbx-ha-asterisk.service"),
@@ -24,6 +24,7 @@ const FILES: [(&str, &str); 10] = [
     ("packaging/completions/pbxctl.fish", "usr/share/fish/vendor_completions.d/pbxctl.fish"),
     ("packaging/completions/pbxctl.zsh", "usr/share/zsh/vendor-completions/_pbxctl"),
     ("packaging/deb/copyright", "usr/share/doc/pbx-ha/copyright"),
+    ("packaging/deb/init-functions", "usr/lib/lsb/init-functions.d/30-pbx-ha"),
     ("packaging/deb/lintian-overrides", "usr/share/lintian/overrides/pbx-ha"),
     ("packaging/sidecar.yaml", "usr/share/doc/pbx-ha/examples/sidecar.yaml"),
 ];

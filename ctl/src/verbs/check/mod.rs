@@ -131,7 +131,7 @@ pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
     findings.extend(nodes::check(statuses, &probes));
     findings.extend(nodes::timings(statuses, failover.as_ref(), is_fenced));
     findings.sort_by_key(|finding| {
-        ["nodes", "ports", "timings", "versions", "rights"]
+        ["nodes", "ports", "timings", "versions", "rights", "files"]
             .iter()
             .position(|area| *area == finding.area)
     });

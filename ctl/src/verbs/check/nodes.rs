@@ -44,7 +44,19 @@ pub fn check(statuses: &Statuses, probes: &[Probe]) -> Vec<Finding> {
         versions,
         "give all nodes the same Asterisk, unless an upgrade is under way",
     ));
+    findings.extend(same_files(statuses));
     findings
+}
+
+fn same_files(statuses: &Statuses) -> Option<Finding> {
+    let reports = reached(statuses).map(|status| &status.report);
+    let hashes = reports.filter_map(|report| Some((&*report.node, report.config_hash.as_deref()?)));
+    let fix = "unless a change is under way, give all nodes the same files: after a failover the new active's count";
+    let finding = same_version("Asterisk's configuration", hashes, fix)?;
+    Some(Finding {
+        area: "files",
+        ..finding
+    })
 }
 
 fn roles(statuses: &Statuses) -> Vec<Finding> {
@@ -101,10 +113,11 @@ fn roles(statuses: &Statuses) -> Vec<Finding> {
 fn problems(report: &Report) -> Vec<Finding> {
     let node = &report.node;
     let problem = report.problem.iter().map(|problem| {
-        let (result, area) = if problem.reason == HEARTBEATS_BLOCKED {
-            (Verdict::Failed, "ports")
-        } else {
-            (Verdict::Warning, "nodes")
+        let (result, area) = match &*problem.reason {
+            HEARTBEATS_BLOCKED => (Verdict::Failed, "ports"),
+            // As `check -f` judges such files.
+            "ConfigInvalid" | "ConfigRejected" => (Verdict::Failed, "files"),
+            _ => (Verdict::Warning, "nodes"),
         };
         Finding::new(
             result,
@@ -349,6 +362,21 @@ mod tests {
                 "Failed a does not hear b; open UDP 6940 from b to a; both need the same heartbeat key"
             ]
         );
+    }
+
+    #[test]
+    fn files_that_differ_warn_and_refused_ones_fail() {
+        let refused = "problem: {reason: ConfigInvalid, message: why}";
+        let statuses = [
+            status("a", "configHash: one, links: [{name: b, state: Up}]"),
+            status(
+                "b",
+                &format!("configHash: two, links: [{{name: a, state: Up}}], {refused}"),
+            ),
+        ];
+        let found = not_ok(&check(&statuses, &[]));
+        assert!(found[0].starts_with("Failed b reports ConfigInvalid"));
+        assert!(found[1].starts_with("Warning Asterisk's configuration differs: one (a), two (b)"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The checks of this server: the sidecar's file, the modes of its secrets, its capabilities, and nft.
+//! The checks of this server: the sidecar's file, the modes of its secrets, its capabilities, nft, and edits that nothing reads.
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
@@ -6,8 +6,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use pbx_asterisk::config::user_files;
+
 use super::{Finding, Verdict};
 use crate::cluster::server::{DEFAULT_FILE, Server};
+use crate::verbs::init::NOTE;
 
 /// Each with its number in capabilities(7).
 const FOR_ADDRESSES: [(&str, u8); 2] = [("CAP_NET_ADMIN", 12), ("CAP_NET_RAW", 13)];
@@ -42,7 +45,49 @@ pub fn check(server: &Server) -> Vec<Finding> {
     if config.network.is_some() {
         findings.push(nft());
     }
+    let files = &config.asterisk;
+    findings.extend(unread_edits(
+        Path::new(NOTE),
+        &files.defaults_dir,
+        &files.user_dirs,
+    ));
     findings
+}
+
+/// The files beside `note` that were changed after `init` or `join` wrote it, and that the cluster does not have.
+fn unread_edits(note: &Path, defaults: &Path, user_dirs: &[PathBuf]) -> Option<Finding> {
+    let modified = |path: &Path| fs::metadata(path).and_then(|it| it.modified()).ok();
+    let (since, folder, right) = (modified(note)?, note.parent()?, user_dirs.last()?);
+    let mut read = user_dirs.iter().map(PathBuf::as_path).chain([defaults]);
+    if read.any(|dir| dir.canonicalize().ok() == folder.canonicalize().ok()) {
+        return None;
+    }
+    let (shown, used) = (folder.display(), user_files(user_dirs).unwrap_or_default());
+    let unread = match user_files(&[folder.to_owned()]) {
+        Ok(unread) => unread,
+        Err(error) => {
+            let message = format!("{shown} is not checked for edits: {error}");
+            return Some(Finding::warning("files", message));
+        }
+    };
+    let edited: Vec<&str> = unread
+        .iter()
+        .filter(|(name, text)| {
+            modified(&folder.join(name)) > Some(since) && used.get(*name) != Some(text)
+        })
+        .map(|(name, _)| &**name)
+        .collect();
+    let message = format!(
+        "{shown} is not read, but has changes: {}",
+        edited.join(", ")
+    );
+    (!edited.is_empty()).then(|| {
+        Finding::warning("files", message).fix(format!(
+            "make them in {}, on every server; then touch {}",
+            right.display(),
+            note.display()
+        ))
+    })
 }
 
 /// The sidecar's own check, by the program beside this one, or else that of `PATH`.

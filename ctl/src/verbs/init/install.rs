@@ -22,6 +22,8 @@ pub const KEY: &str = "/etc/pbx-ha/key";
 pub const TOKEN: &str = "/etc/pbx-ha/token";
 pub const DEFAULTS: &str = "/etc/pbx-ha/defaults";
 pub const ASTERISK_FILES: &str = "/etc/pbx-ha/asterisk";
+/// After this `init` and `join` set a server up anew.
+pub const UNDO: &str = "systemctl stop pbx-ha-sidecar; rm /etc/pbx-ha/sidecar.yaml";
 const FOLDER: &str = "/etc/pbx-ha";
 const NEW_FILE: &str = "/etc/pbx-ha/sidecar.yaml.new";
 /// The units name it.
@@ -33,8 +35,8 @@ const DATA_FOLDERS: [&str; 3] = [
 ];
 /// The versions of an earlier cluster's data would outrank the first server's data, which has none.
 const INDEX: &str = "/var/lib/asterisk/pbx-ha-index";
-/// The package's prerm removes it.
-const NOTE: &str = "/etc/asterisk/README.pbx-ha";
+/// Its time tells `check` which edits came later. The package's prerm removes it.
+pub const NOTE: &str = "/etc/asterisk/README.pbx-ha";
 
 pub fn check_server(options: &Options) -> Result<()> {
     ensure!(
@@ -68,7 +70,7 @@ pub fn refuse_configured() -> Result<()> {
     ensure!(
         !is_configured(),
         "this server belongs to a cluster already, and nothing was changed. To change that cluster edit {DEFAULT_FILE}. To begin anew, on every \
-         server: systemctl stop pbx-ha-sidecar; rm {DEFAULT_FILE}"
+         server: {UNDO}"
     );
     ensure!(
         !units::is_active(units::SIDECAR),
@@ -113,7 +115,12 @@ pub fn configure(contents: &Contents, sidecar_file: &str) -> Result<()> {
         prepare_data_folders()?;
         outside_files::check(&manifest.named_paths);
         let note = format!(
-            "pbx-ha runs this server's Asterisk, with the files in {ASTERISK_FILES}.\nThose in this folder are not read.\n"
+            "pbx-ha runs this server's Asterisk, with the files in {ASTERISK_FILES}.\nThose in this folder are not read.\n\n\
+             instead of                    use\n\
+             dialplan reload, core reload  nothing: edit {ASTERISK_FILES} on every server, then see pbxctl status\n\
+             asterisk -r                   pbxctl console (the active server's Asterisk)\n\
+             systemctl restart asterisk    systemctl restart pbx-ha-asterisk (the active hands over first)\n\
+             systemctl status asterisk     pbxctl status\n"
         );
         // A server may lack the folder.
         fs::write(NOTE, note).ok();

@@ -39,14 +39,19 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let interfaces = network::interfaces()?;
     ensure!(
         interfaces.iter().any(|one| one.ip == own.address),
-        "{} is for {} at {}, but this server has {}: use this server's file",
+        "{} is for {} at {}, but this server has {}: use this server's file. If pbxctl init was given a wrong address, undo it on {} and \
+         on each server that has joined ({}), and run it again",
         arguments.file.display(),
         own.name,
         own.address,
-        Interface::list(&interfaces)
+        Interface::list(&interfaces),
+        manifest.first,
+        install::UNDO
     );
+    // Either of the two may have been changed since.
+    let holds = |path, secret: &str| fs::read(path).is_ok_and(|own| own == secret.as_bytes());
     let has_joined = install::is_configured()
-        && fs::read(install::KEY).is_ok_and(|key| key == manifest.key.as_bytes());
+        && (holds(install::KEY, &manifest.key) || holds(install::TOKEN, &manifest.token));
     if !has_joined {
         configure(&arguments.file, &contents, own, &interfaces, options)?;
     }
@@ -116,7 +121,8 @@ fn obstacle(report: Option<&Report>, contents: &Contents) -> String {
     if heard.iter().all(|peer| peer.name != *first) {
         format!(
             "{first} is not heard. See that it runs, that UDP and TCP {HEARTBEAT_PORT} are open between the servers, and that this file is of its \
-             last pbxctl init"
+             last pbxctl init. After pbxctl rotate-key the file's key is old: copy {} from {first}, and run systemctl restart pbx-ha-sidecar",
+            install::KEY
         )
     } else if heard.len() < nodes.len() / 2 {
         "a majority of the servers is needed. Run pbxctl join on the others".into()

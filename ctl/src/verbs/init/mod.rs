@@ -19,9 +19,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use base64::Engine as _;
 use clap::Args;
 use pbx_asterisk::config::{self, BuildInputs, Takeover, Trunks};
+use pbx_crds::names::HEARTBEAT_PORT;
 use ring::rand::SystemRandom;
 
 use self::install::ASTERISK_FILES;
+pub use self::install::NOTE;
 use self::join_file::{Contents, Manifest};
 use self::network::{Interface, Vip};
 use self::plan::{Node, Plan};
@@ -87,9 +89,22 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         );
         terminal::confirm(options, &consequence)?;
     }
+    let others = plan.nodes.iter().filter(|node| **node != own);
+    for node in others
+        .clone()
+        .filter(|node| !network::answers(node.address))
+    {
+        let consequence = format!(
+            "{} does not answer at {}, and cannot join like that: correct the address, start that server, or open TCP and UDP {HEARTBEAT_PORT} to it",
+            node.name, node.address
+        );
+        if options.yes {
+            terminal::warn(&consequence);
+        }
+        terminal::confirm(options, &consequence)?;
+    }
     let consequence = "This stops the running Asterisk and ends its calls. Phones are served again once a majority of the servers has joined";
     units::ask_if_asterisk_runs(options, consequence)?;
-    let others = plan.nodes.iter().filter(|node| **node != own);
     let mut steps = String::new();
     for node in others {
         let file = join_file::write(&contents, node, &outside.copied)?;

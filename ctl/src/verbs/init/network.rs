@@ -1,16 +1,20 @@
 //! This server's interfaces, and where a floating address belongs among them.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::socket::SockaddrStorage;
 use pbx_asterisk::config::Replacements;
+use pbx_crds::names::HEARTBEAT_PORT;
 use serde::{Deserialize, Serialize};
 
 /// Far longer than a neighbour takes to answer ARP.
 const ARP_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time for a lost SYN to be sent again.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Discard (RFC 863).
 const DISCARD_PORT: u16 = 9;
 
@@ -146,6 +150,14 @@ pub fn replacements(vips: &[Vip], interfaces: &[Interface]) -> Replacements {
         replacements.insert(own.ip, ips.find(|ip| own.is_in_network(*ip)));
     }
     replacements
+}
+
+/// Whether a server is there. Before it has joined, nothing listens on the port: a refusal is an answer.
+pub fn answers(ip: IpAddr) -> bool {
+    let connected = TcpStream::connect_timeout(&(ip, HEARTBEAT_PORT).into(), CONNECT_TIMEOUT);
+    connected
+        .err()
+        .is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// Whether a neighbour answers ARP for `ip`. Always false for IPv6: the sidecar reports a conflict later.

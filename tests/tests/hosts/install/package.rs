@@ -19,7 +19,8 @@ const OFFICE: &str = r"cd /etc/asterisk
     printf '[anonymous]\ntype=endpoint\nallow=ulaw\ndtls_private_key=/etc/office/phones.key\n' > phones.conf
     printf '[default]\nexten => 100,1,AGI(open.agi)\n same => n,GotoIf(${STAT(e,/usr/share/asterisk/sounds/custom/hello.gsm)}?:end)
         same => n,GotoIf($[${OPEN}${DB(office/open)} = 11]?:end)\n same => n,Answer()\n same => n,Echo()\n same => n(end),Busy()
-        exten => 101,1,AGI(/opt/lookup)\n' > extensions.conf
+        exten => 101,1,AGI(/opt/lookup)\n' > office.conf
+    echo '#include office.conf' >> extensions.conf
     printf '#!/bin/sh\nwhile read -r line && [ -n \042$line\042 ]; do :; done\necho SET VARIABLE OPEN 1\nread -r line\n' |
         install -m 755 /dev/stdin /usr/share/asterisk/agi-bin/open.agi
     echo secret | install -D -m 600 -o asterisk /dev/stdin /etc/office/phones.key
@@ -75,6 +76,8 @@ fn an_office_becomes_a_cluster_fails_over_is_upgraded_and_runs_alone_again() {
         assert_eq!((report.problem, report.data_problems), (None, vec![]));
     }
 
+    keep_habits(&first);
+
     // The second server answers extension 100 only with the office's data.
     let mut lasting = call(client, VIP);
     upgrade(servers, &voter);
@@ -118,6 +121,8 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
     assert_refused(first, &init, "add --yes");
     let taken = init.replace("167.50", "167.4");
     assert_refused(first, &taken, "Another machine seems to have");
+    let misspelt = init.replace("167.3", "167.33");
+    assert_refused(first, &misspelt, "pbx-c does not answer at");
     assert_eq!(first.run(ASTERISK_PID).unwrap(), plain);
     first.run("test ! -e /etc/pbx-ha").unwrap();
 
@@ -148,6 +153,19 @@ fn set_up(first: &Server, second: &Server, voter: &Server) {
         said.contains("/opt/lookup, which this server lacks"),
         "{said}"
     );
+}
+
+/// Debian's rotation of the logs, and an edit in the folder of before.
+fn keep_habits(server: &Server) {
+    // This is what invoke-rc.d runs for logrotate.
+    let rotate = "cd /var/log/asterisk; grep -q 'asterisk logger-reload' /etc/logrotate.d/asterisk
+        mv messages.log messages.log.1; /etc/init.d/asterisk logger-reload; test -e messages.log";
+    server.run(rotate).unwrap();
+    let stock = server.run("pbxctl check -f /etc/pbx-ha/asterisk").unwrap();
+    assert!(!stock.contains("warning"), "{stock}");
+    let edit = "echo '; new' >> /etc/asterisk/rtp.conf; pbxctl check || true";
+    let said = server.run(edit).unwrap();
+    assert!(said.contains("but has changes: rtp.conf\n"), "{said}");
 }
 
 /// Up to the restart of the active, which is the first server. To dpkg the same version is an upgrade like any other.

@@ -20,6 +20,16 @@ const OTHER_FILES: [&str; 6] = [
     "sorcery.conf",
 ];
 
+/// Asterisk's samples for its test modules and scripts, and one to copy from. A stock folder has them, so they are no misspelt names.
+const UNREAD_SAMPLES: [&str; 6] = [
+    "app_skel.conf",
+    "ast_debug_tools.conf",
+    "config_test.conf",
+    "dbsep.conf",
+    "extensions_minivm.conf",
+    "test_sorcery.conf",
+];
+
 /// What is wrong with a configuration. Each message begins with the file and, where one is at fault, the line.
 #[derive(Debug, Default)]
 pub struct Preflight {
@@ -85,7 +95,10 @@ fn add_file_errors(sources: &Sources, found: &mut Preflight) {
             found
                 .errors
                 .extend(skipped.map(|(line, why)| format!("{name}:{line}: {why}")));
-        } else if is_complete && name.to_ascii_lowercase().contains(".conf") {
+        } else if is_complete
+            && name.to_ascii_lowercase().contains(".conf")
+            && !UNREAD_SAMPLES.contains(&&**name)
+        {
             found.warnings.push(format!(
                 "{name}: none of Asterisk's own modules reads a file of this name, and no file includes it: correct its name, or #include it"
             ));
@@ -175,6 +188,7 @@ mod tests {
     fn a_misspelt_name_or_type_is_named() {
         let found = preflight_of(&[
             ("extension.conf", "[a]\n"),
+            ("app_skel.conf", "[general]\n"),
             ("pjsip.conf", "[a]\ntype=Endpoint\n[b]\ntype=endpiont\n"),
         ]);
         assert_eq!(places(&found.warnings), ["pjsip.conf:1", "extension.conf"]);

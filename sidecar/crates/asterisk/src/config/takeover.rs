@@ -20,8 +20,12 @@ use super::{sample_filter, trunks};
 
 const PJSIP: &str = "pjsip.conf";
 const IAX: &str = "iax.conf";
+const MODULES: &str = "modules.conf";
 /// Asterisk refuses its own sample of this file. Among the user's files that would be a problem in the status.
 const REFUSED_SAMPLE: &str = "cel_sqlite3_custom.conf";
+/// A step of the sample dialplan's context for paging. Only `chan_sip` has its application, so it would be a problem in the status.
+const SAMPLE_STEP: &str = "n,SIPAddHeader(Call-Info: Answer-After=0)";
+const SAMPLE_CONTEXTS: [&str; 2] = ["sub-page", "macro-page"];
 /// The options that open a socket.
 const BIND_OPTIONS: [&str; 2] = ["bind", "bindaddr"];
 /// The options that tell phones an address.
@@ -75,6 +79,8 @@ pub fn take_over(folder: &Path, replacements: &Replacements) -> Result<Takeover,
             samples.join(", ")
         ));
     }
+    takeover.disable_sample_step();
+    takeover.choose_voicemail();
     for root in [PJSIP, "pjsip_wizard.conf", IAX] {
         takeover.replace_addresses(root, replacements)?;
     }
@@ -93,6 +99,50 @@ fn load(files: &Files, root: &str) -> Result<Tree, ConfigError> {
 }
 
 impl Takeover {
+    /// A sample dialplan that was added to stays, since the additions may use its contexts.
+    fn disable_sample_step(&mut self) {
+        if self.files.contains_key("sip.conf") {
+            return;
+        }
+        let tree = load(&self.files, "extensions.conf").unwrap_or_default();
+        let found = tree.locations.iter().find_map(|location| {
+            let line = &tree.lines[&*location.file][location.line];
+            let is_sample = SAMPLE_CONTEXTS.contains(&&*tree.sections[location.section?].name)
+                && matches!(&line.statement, Statement::Variable { value, .. } if value.ends_with(SAMPLE_STEP));
+            is_sample.then_some((location, line.bytes.start))
+        });
+        if let Some((location, start)) = found {
+            let text = self
+                .files
+                .get_mut(&*location.file)
+                .expect("the tree has read it");
+            text.insert(start, b';');
+            self.changes.push(format!(
+                "{}:{}: the sample's SIPAddHeader, which needs chan_sip, becomes a comment",
+                location.file,
+                location.line + 1
+            ));
+        }
+    }
+
+    /// Debian has a module for each way to store voicemail. If all are loaded, the second one fails, and takes the first one's applications with it.
+    fn choose_voicemail(&mut self) {
+        let tree = load(&self.files, MODULES).unwrap_or_default();
+        let Some(section) = tree.section("modules") else {
+            return;
+        };
+        let mut values = section.variables.iter().map(|(_, value)| value);
+        let has_chosen = values.any(|module| module.starts_with("app_voicemail"));
+        if !has_chosen && section.values("autoload").any(parser::is_true) {
+            let addition =
+                "[modules](+)\nnoload = app_voicemail_imap.so\nnoload = app_voicemail_odbc.so\n";
+            trunks::append(&mut self.files, MODULES, &tree, addition);
+            self.changes.push(format!(
+                "{MODULES}: noload is added for app_voicemail_imap and app_voicemail_odbc, beside which app_voicemail does not work"
+            ));
+        }
+    }
+
     fn replace_addresses(
         &mut self,
         root: &str,
@@ -307,6 +357,23 @@ mod tests {
         for (file, option) in [(PJSIP, "bind"), (IAX, "bindaddr")] {
             let tree = load(&takeover.files, file).unwrap();
             assert_eq!(tree.sections[0].values(option).last(), Some("192.0.2.50"));
+        }
+    }
+
+    #[test]
+    fn only_the_samples_step_for_chan_sip_becomes_a_comment() {
+        let step = format!("\tsame => {SAMPLE_STEP}\t; for Snoms\n");
+        let dialplan = |mark| format!("[own]\n{step}[sub-page]\n{mark}{step}");
+        let takeover = taken_over(&[("extensions.conf", dialplan("").as_bytes())]);
+        assert_eq!(takeover.files["extensions.conf"], dialplan(";").as_bytes());
+    }
+
+    #[test]
+    fn a_voicemail_module_is_chosen_unless_the_owner_has() {
+        for (own, is_chosen) in [("", true), ("noload => app_voicemail.so\n", false)] {
+            let text = format!("[modules]\nautoload=yes\n{own}[global]\n");
+            let takeover = taken_over(&[(MODULES, text.as_bytes())]);
+            assert_eq!(takeover.files[MODULES] != text.as_bytes(), is_chosen);
         }
     }
 
