@@ -42,7 +42,9 @@ impl Done {
 
 /// Runs the action `name`, and returns the log of its job. A switchover that drains counts as ended once the role has moved.
 pub fn run(sidecar: &Sidecar, name: &str, details: &Value) -> Result<String> {
-    let accepted: Accepted = sidecar.post(&format!("/v1/actions/{name}"), details)?;
+    let accepted: Accepted = sidecar
+        .post(&format!("/v1/actions/{name}"), details)
+        .map_err(|error| under_way(sidecar, &error).map_or(error, anyhow::Error::msg))?;
     let unknown = || {
         format!(
             "the action was begun, and its end is not known: see {} status",
@@ -82,6 +84,31 @@ pub fn run(sidecar: &Sidecar, name: &str, details: &Value) -> Result<String> {
         }
         sleep(POLL_INTERVAL);
     }
+}
+
+/// What keeps the sidecar busy, if that is why it refused. The refusal names only a job's number.
+fn under_way(sidecar: &Sidecar, error: &anyhow::Error) -> Option<String> {
+    Refusal::reason_of(error).filter(|reason| *reason == "Busy")?;
+    let jobs: Vec<Job> = sidecar.json("/v1/jobs").ok()?;
+    let job = jobs.into_iter().find(|job| {
+        job.state != JobState::Finished
+            && error.to_string() == pbx_api::Refusal::Busy(job.id).to_string()
+    })?;
+    let (node, program) = (&sidecar.node, Program::running().name());
+    let switchover = sidecar.status().ok()?.report.switchover;
+    let advice = match switchover.map(|switchover| switchover.state) {
+        Some(SwitchoverState::Waiting) => {
+            format!("It waits for the end of calls; `{program} switchover --cancel` calls it off")
+        }
+        Some(SwitchoverState::Draining) => format!(
+            "The role has moved, and {node} is draining: wait for the end of its calls, or cut them with `{program} fence {node}`"
+        ),
+        _ => "Wait for its end".to_owned(),
+    };
+    let (command, who) = (&job.steps.first()?.command, &job.who);
+    Some(plain(&format!(
+        "{node} is busy with `{command}`, asked for by {who}. {advice}"
+    )))
 }
 
 /// A move of the role.
@@ -127,7 +154,15 @@ impl Move<'_> {
 
     /// Fails if the move would be refused, and asks if it would cut calls.
     pub fn confirm(&self, options: &Options, cluster: &Cluster, active: &str) -> Result<()> {
-        let Some(forecast) = self.forecast(cluster, active)? else {
+        Self::confirm_forecast(options, active, self.forecast(cluster, active)?.as_ref())
+    }
+
+    fn confirm_forecast(
+        options: &Options,
+        active: &str,
+        forecast: Option<&Forecast>,
+    ) -> Result<()> {
+        let Some(forecast) = forecast else {
             return terminal::confirm(
                 options,
                 &format!("{active} runs a release that cannot say whether this cuts calls"),
@@ -159,7 +194,7 @@ impl Move<'_> {
                 options,
                 &format!(
                     "{}This cuts {}, which the strategy WhenIdle would wait for",
-                    describe(&forecast),
+                    describe(forecast),
                     counted(cut, "call")
                 ),
             ),
@@ -168,9 +203,11 @@ impl Move<'_> {
 
     /// Asks if need be, makes the move, and prints its entry of the history.
     pub fn make(&self, options: &Options, cluster: &Cluster) -> Result<Outcome> {
+        let mut forecast = None;
         let (asked, epoch) = match (cluster.active(), self.to) {
             (Ok(active), _) => {
-                self.confirm(options, cluster, &active.report.node)?;
+                forecast = self.forecast(cluster, &active.report.node)?;
+                Self::confirm_forecast(options, &active.report.node, forecast.as_ref())?;
                 (active.report.node, active.report.epoch)
             }
             // While no node is active, the named one takes the role.
@@ -189,7 +226,7 @@ impl Move<'_> {
                 &json!({"to": self.to, "strategy": self.strategy}),
             )?
         };
-        print_move(options, cluster, epoch, log)
+        print_move(options, cluster, epoch, forecast.as_ref(), log)
     }
 }
 
@@ -207,6 +244,7 @@ fn print_move(
     options: &Options,
     cluster: &Cluster,
     after_epoch: i64,
+    forecast: Option<&Forecast>,
     log: String,
 ) -> Result<Outcome> {
     let mut record = None;
@@ -243,9 +281,31 @@ fn print_move(
                 counted(before.into(), "call")
             );
         }
+        text.extend(forecast.and_then(|forecast| drain_remark(cluster, forecast)));
         plain(&text)
     })?;
     Ok(Outcome::Done)
+}
+
+/// What the old active still carries.
+fn drain_remark(cluster: &Cluster, forecast: &Forecast) -> Option<String> {
+    let from = &forecast.from;
+    let switchover = cluster
+        .sidecar(from)
+        .ok()?
+        .status()
+        .ok()?
+        .report
+        .switchover?;
+    let is_draining = switchover.state == SwitchoverState::Draining;
+    let calls = switchover
+        .calls_left
+        .filter(|calls| is_draining && *calls > 0)?;
+    let timeout = jiff::SignedDuration::from_secs(forecast.timeout_seconds.cast_signed());
+    Some(format!(
+        "\n{from} still carries {}, for up to {timeout:#}, and stands by afterwards.",
+        counted(calls.into(), "call")
+    ))
 }
 
 fn is_recovering(cluster: &Cluster, active: &str) -> bool {

@@ -1,8 +1,8 @@
 //! `fence NODE` and `unfence NODE`: keep a node out of service, and let it back.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
-use pbx_crds::report::ReportedRole;
+use pbx_crds::report::{ReportedRole, VOTER};
 use serde_json::json;
 
 use crate::action::{self, Done, Move};
@@ -20,6 +20,10 @@ pub fn fence(Arguments { node }: &Arguments, options: &Options) -> Result<Outcom
     let cluster = Cluster::one(options, Some(node))?;
     let sidecar = cluster.authorized(node)?;
     let report = sidecar.status()?.report;
+    ensure!(
+        report.detail != VOTER,
+        "{node} only votes: it has no Asterisk to keep out of service"
+    );
     if report.role == ReportedRole::Active {
         Move::default().confirm(options, &cluster, node)?;
     } else if report.detail == "Draining" {
@@ -51,9 +55,22 @@ pub fn fence(Arguments { node }: &Arguments, options: &Options) -> Result<Outcom
 
 pub fn unfence(Arguments { node }: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, Some(node))?;
-    action::run(&cluster.authorized(node)?, "unfence", &json!({}))?;
-    Done::print(
-        options,
-        format!("{node} is back in service, and stands by once its Asterisk has started."),
-    )
+    let sidecar = cluster.authorized(node)?;
+    let report = sidecar.status()?.report;
+    // 0.1.0, which has no dry run, does not report a fence.
+    if !report.fenced && !matches!(Move::default().forecast(&cluster, node), Ok(None)) {
+        return Done::print(
+            options,
+            format!("{node} is not fenced: nothing was changed."),
+        );
+    }
+    action::run(&sidecar, "unfence", &json!({}))?;
+    let message = if report.detail == VOTER {
+        format!("{node} is not fenced any more. It only votes.")
+    } else if report.fenced {
+        format!("{node} is back in service, and stands by once its Asterisk has started.")
+    } else {
+        format!("{node} is not fenced now. Its release does not tell whether it was.")
+    };
+    Done::print(options, message)
 }

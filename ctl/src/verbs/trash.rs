@@ -140,6 +140,13 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     for (node, error) in &failures {
         terminal::warn(&format!("the trash of {node} is left out: {error:#}"));
     }
+    for (node, status) in cluster.statuses() {
+        if status.is_ok_and(|status| status.report.detail == "Draining") {
+            terminal::warn(&format!(
+                "{node} is draining: keys that are deleted meanwhile reach its trash afterwards, with that later time"
+            ));
+        }
+    }
     let outcome = match arguments.action {
         Action::List => list(options, &listings)?,
         Action::Restore => restore(arguments, options, &cluster, listings)?,

@@ -22,6 +22,7 @@ use crate::switchover::state_machine::SwitchoverError;
 const DONE: i32 = 0;
 const REFUSED: i32 = 1;
 const TIMED_OUT: i32 = 2;
+const FENCED: &str = "it is kept out until it is unfenced";
 
 /// The ends of the queues to the listeners, and the job under way.
 pub struct Jobs {
@@ -202,6 +203,17 @@ impl Controller {
             self.tick_job();
             return Ok(ActionStart::Done("called off"));
         }
+        if *action == Action::Fence && self.supervisor.phase() == Phase::Draining {
+            self.set_fenced(true)?;
+            self.send(ToCore::EndDrain);
+            self.switchover.on_fenced();
+            // The job of that switchover ends, before this one takes its place.
+            self.jobs.finish(
+                DONE,
+                "the role has moved; the action fence has ended the drain",
+            );
+            return Ok(ActionStart::Done(FENCED));
+        }
         if let Some(running) = &self.jobs.running {
             return Err(Refusal::Busy(running.job.id));
         }
@@ -276,7 +288,7 @@ impl Controller {
             return self.begin_switchover_action(None, None, who);
         }
         self.set_fenced(true)?;
-        Ok(ActionStart::Done("it is kept out until it is unfenced"))
+        Ok(ActionStart::Done(FENCED))
     }
 
     fn set_fenced(&mut self, is_fenced: bool) -> Result<(), Refusal> {

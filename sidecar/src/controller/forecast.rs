@@ -2,7 +2,8 @@
 
 use pbx_api::forecast::{CallGroup, Fate, Forecast};
 use pbx_asterisk::drain;
-use pbx_call_state::tracker::CallsOfKind;
+use pbx_call_state::leg_store::Relayed;
+use pbx_call_state::tracker::{CallSummary, CallsOfKind};
 use pbx_core::{Cause, Seat};
 use pbx_crds::switchover::SwitchoverStrategy;
 use tokio::sync::oneshot;
@@ -15,14 +16,9 @@ use crate::switchover::{ForecastQuestion, ForecastRequest, drills};
 impl Controller {
     pub(super) fn on_forecast_request(&self, request: ForecastRequest) {
         let mut forecast = self.forecast(&request.question);
-        let (count_requests, booted) = (
-            self.channels.call_count_requests.clone(),
-            self.asterisk.booted().cloned(),
-        );
+        let (summary, booted) = (self.call_summary(), self.asterisk.booted().cloned());
         spawn_local(async move {
-            let (reply, answered) = oneshot::channel();
-            let _ = count_requests.send(reply).await;
-            let answered = answered.await.unwrap_or_default();
+            let answered = summary.await.by_kind;
             let all = match booted {
                 Some(booted) => drain::count(&booted.ami).await.unwrap_or_default(),
                 None => 0,
@@ -31,6 +27,16 @@ impl Controller {
             // The client may have gone.
             let _ = request.reply.send(forecast);
         });
+    }
+
+    /// Empty if calls are not tracked.
+    pub(super) fn call_summary(&self) -> impl Future<Output = CallSummary> + use<> {
+        let count_requests = self.channels.call_count_requests.clone();
+        async move {
+            let (reply, summary) = oneshot::channel();
+            let _ = count_requests.send(reply).await;
+            summary.await.unwrap_or_default()
+        }
     }
 
     /// Without the calls.
@@ -102,15 +108,26 @@ fn call_groups(
         kind: "not yet answered, or not over SIP",
         count: all.saturating_sub(calls.iter().map(|calls| calls.count).sum()),
         is_recoverable: false,
+        relayed: Relayed::No,
     });
-    let group = |calls: CallsOfKind| CallGroup {
-        kind: calls.kind.into(),
-        count: calls.count,
-        fate: Fate::of(strategy, calls.is_recoverable),
-    };
-    calls
-        .into_iter()
-        .filter(|calls| calls.count > 0)
-        .map(group)
-        .collect()
+    let mut groups: Vec<CallGroup> = Vec::new();
+    for calls in calls.into_iter().filter(|calls| calls.count > 0) {
+        // Its recovered legs move and the others stay.
+        let is_split = strategy == SwitchoverStrategy::Drain && calls.relayed == Relayed::Partly;
+        let fate = Fate::of(
+            strategy,
+            calls.is_recoverable && !is_split,
+            calls.relayed == Relayed::No,
+        );
+        let is_same = |group: &&mut CallGroup| group.kind == calls.kind && group.fate == fate;
+        match groups.iter_mut().find(is_same) {
+            Some(group) => group.count += calls.count,
+            None => groups.push(CallGroup {
+                kind: calls.kind.into(),
+                count: calls.count,
+                fate,
+            }),
+        }
+    }
+    groups
 }

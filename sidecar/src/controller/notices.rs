@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
+use pbx_asterisk::supervisor::Phase;
 use pbx_call_state::tracker::CallLoss;
 use pbx_core::{Cause, Epoch, Notice};
 use pbx_crds::switchover::HookEvent;
@@ -42,6 +43,10 @@ impl Controller {
                 self.record_pending_fault();
                 self.active_epoch = None;
                 self.switchover.on_demoted();
+                // An Asterisk with nothing to drain is killed, and its exit may be known first.
+                if self.supervisor.phase() == Phase::Stopped {
+                    self.switchover.on_exited();
+                }
                 self.clear_health_switchover();
                 self.update_sensor_role();
                 self.notify_hooks(HookEvent::Demote, Some(crd_cause(cause).to_string()), None);

@@ -7,6 +7,8 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::config::drain_blocker;
 use pbx_asterisk::drain;
 use pbx_asterisk::supervisor::Phase;
+use pbx_call_state::leg_store::Relayed;
+use pbx_call_state::redial::original_channel_id;
 use pbx_call_state::tracker;
 use pbx_call_state::tracker::HandoverForecast;
 use pbx_calls::HandoverNotice;
@@ -30,6 +32,8 @@ use crate::switchover::{drills, request};
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long to wait for the peers to acknowledge the calls. Without that, the new active would end calls that stay here, and miss the newest calls that move.
 const CALL_REPLICATION_TIMEOUT: Duration = Duration::from_millis(200);
+/// Before a draining Asterisk is killed, its last call's record is written and AstDB is committed, which happens once a second.
+const LAST_CALL_DELAY: Duration = Duration::from_secs(2);
 /// The part of the grace period reserved for the handover and for leaving the cluster, with a sync of up to 5 s before and one after.
 const SHUTDOWN_RESERVE: Duration = Duration::from_secs(12);
 
@@ -386,22 +390,42 @@ impl Controller {
         let Some(built_config) = self.asterisk_config.current().cloned() else {
             return self.send(ToCore::Closed(false));
         };
+        let summary = tokio::time::timeout(CALL_REPLICATION_TIMEOUT, self.call_summary());
         self.clear_asterisk_process();
         spawn_local(async move {
-            let closed = drain::close(&built_config, CLOSE_TIMEOUT).await;
-            let _ = to_core.send(ToCore::Closed(closed.is_ok())).await;
+            let (summary, closed) =
+                tokio::join!(summary, drain::close(&built_config, CLOSE_TIMEOUT));
             let mut closed = match closed {
                 Ok(Some(closed)) => closed,
-                Ok(None) => return,
+                Ok(None) => return drop(to_core.send(ToCore::Closed(true)).await),
                 Err(error) => {
                     tracing::warn!(reason = error.reason(), %error, "cannot drain Asterisk: its calls end now");
-                    return;
+                    return drop(to_core.send(ToCore::Closed(false)).await);
                 }
             };
-            let mut left = Some(closed.count());
-            while let Some(calls) = left {
-                let _ = task_events.send(TaskEvent::CallCount(calls)).await;
-                left = closed.next().await;
+            // The successor takes over the calls that were recovered before. Their channels here would never end, and a hangup would run `h` twice.
+            let relayed = summary.unwrap_or_default().relayed;
+            closed.calls.leave_out(|id| {
+                let call = relayed.get(original_channel_id(id))?;
+                (call.share() == Relayed::Wholly).then_some(call.legs)
+            });
+            let count = |calls| task_events.send(TaskEvent::CallCount(calls));
+            let _ = count(closed.calls.count()).await;
+            let drains = !closed.calls.has_only_moved();
+            let _ = to_core.send(ToCore::Closed(drains)).await;
+            if !drains {
+                return;
+            }
+            while let Some(calls) = closed.next().await {
+                let _ = count(calls).await;
+                if closed.calls.has_only_moved() {
+                    tracing::info!("only calls that have moved are left: ending the drain");
+                    let exit = async { while closed.next().await.is_some() {} };
+                    if tokio::time::timeout(LAST_CALL_DELAY, exit).await.is_err() {
+                        let _ = to_core.send(ToCore::EndDrain).await;
+                    }
+                    return;
+                }
             }
         });
     }

@@ -65,8 +65,10 @@ pub enum ToCore {
         /// When the kernel kills Asterisk and any remaining calls.
         until: BootTime,
     },
-    /// Whether Asterisk was successfully closed to new calls.
+    /// Whether Asterisk was closed to new calls and is to drain; otherwise it is killed.
     Closed(bool),
+    /// Kill a draining Asterisk.
+    EndDrain,
     /// A peer's address, read from its pod.
     PeerAddress(Seat, SocketAddr),
     /// The timings that a peer reports.
@@ -333,6 +335,7 @@ impl Daemon {
                 self.work.inputs.push_back(command);
             }
             ToCore::Closed(is_closed) => self.driver.on_closed(is_closed, &mut self.work.orders),
+            ToCore::EndDrain => self.driver.end_drain(&mut self.work.orders),
             ToCore::PeerAddress(seat, address) => self.network.set_peer_address(seat, address),
             ToCore::PeerTimings(seat, timings) => {
                 self.timings

@@ -368,6 +368,14 @@ impl Switchover {
         }
     }
 
+    /// The action `fence` ends the drain, and its calls.
+    pub fn on_fenced(&mut self) {
+        if self.stage == Stage::Draining {
+            let message = "the role has moved; the action fence has ended the drain";
+            self.end(SwitchoverState::Done, message);
+        }
+    }
+
     /// Asterisk has gone.
     pub fn on_exited(&mut self) {
         if self.stage == Stage::Draining {

@@ -46,15 +46,13 @@ pub enum Fate {
 }
 
 impl Fate {
-    /// Under `strategy`, of a call that the new active could take over, or could not.
-    pub fn of(strategy: SwitchoverStrategy, is_recoverable: bool) -> Self {
+    /// Under `strategy`, of a call that the new active could take over, or could not; and that a draining node could keep, or could not.
+    pub fn of(strategy: SwitchoverStrategy, is_recoverable: bool, can_stay: bool) -> Self {
         match strategy {
             SwitchoverStrategy::WhenIdle => Self::Awaited,
-            SwitchoverStrategy::Drain => Self::Drained,
-            SwitchoverStrategy::Immediate | SwitchoverStrategy::Move if is_recoverable => {
-                Self::Recovered
-            }
-            SwitchoverStrategy::Immediate | SwitchoverStrategy::Move => Self::Cut,
+            SwitchoverStrategy::Drain if can_stay => Self::Drained,
+            _ if is_recoverable => Self::Recovered,
+            _ => Self::Cut,
         }
     }
 }

@@ -5,7 +5,7 @@
 //! confirms that it is closed (`ast_shutting_down` in main/manager.c). Nothing here reopens it; only its console can, by `core abort shutdown`.
 //! `core stop when convenient` refuses nothing until the last call has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
@@ -26,6 +26,10 @@ const HANGUP_QUEUE: usize = 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallSet {
     channels: BTreeMap<String, String>,
+    /// The bridge of each channel that was in one when the list was made.
+    bridges: BTreeMap<String, String>,
+    /// The channels whose phones now talk to another node. Nobody hangs these up.
+    moved: BTreeSet<String>,
 }
 
 impl CallSet {
@@ -41,17 +45,46 @@ impl CallSet {
                 .map(|number| (number.to_string(), number.to_string()))
                 .collect(),
         };
-        Self { channels }
+        let bridges = entries.iter().filter_map(|entry| {
+            let bridge = entry.only("BridgeId").filter(|bridge| !bridge.is_empty())?;
+            Some((entry.only("Uniqueid")?.to_owned(), bridge.to_owned()))
+        });
+        Self {
+            channels,
+            bridges: bridges.collect(),
+            moved: BTreeSet::new(),
+        }
+    }
+
+    /// Stops counting the calls that move to another node. `legs_of` has the number of phones in such a call, for the unique id of its first channel.
+    /// Linked ids would not do: the members of a conference share one, and each moves or stays by itself.
+    pub fn leave_out(&mut self, legs_of: impl Fn(&str) -> Option<usize>) {
+        let conversations: BTreeSet<&String> = (self.bridges.iter())
+            .filter(|(id, _)| legs_of(id).is_some_and(|legs| legs > 1))
+            .map(|(_, bridge)| bridge)
+            .collect();
+        let moves = |id: &String, _: &mut String| {
+            let bridge = self.bridges.get(id);
+            legs_of(id).is_some() || bridge.is_some_and(|bridge| conversations.contains(bridge))
+        };
+        let moved = self.channels.extract_if(.., moves);
+        self.moved.extend(moved.map(|(id, _)| id));
+    }
+
+    /// Whether only channels of calls that have moved keep Asterisk from ending.
+    pub fn has_only_moved(&self) -> bool {
+        self.channels.is_empty() && !self.moved.is_empty()
     }
 
     /// A channel ended.
     pub fn on_hangup(&mut self, unique_id: &str) {
         self.channels.remove(unique_id);
+        self.moved.remove(unique_id);
     }
 
     /// Calls, not channels: both legs of one have the same linked id.
     pub fn count(&self) -> u32 {
-        let calls: std::collections::BTreeSet<&String> = self.channels.values().collect();
+        let calls: BTreeSet<&String> = self.channels.values().collect();
         u32::try_from(calls.len()).unwrap_or(u32::MAX)
     }
 }
@@ -61,21 +94,17 @@ pub struct Draining {
     /// Kept open, because Asterisk refuses new logins while shutting down.
     _ami: Ami,
     hangups: mpsc::Receiver<Message>,
-    calls: CallSet,
+    /// The calls that are left.
+    pub calls: CallSet,
 }
 
 impl Draining {
-    /// Calls that are left.
-    pub fn count(&self) -> u32 {
-        self.calls.count()
-    }
-
     /// Waits for the end of a channel; `None` when Asterisk has gone.
     pub async fn next(&mut self) -> Option<u32> {
         let hangup = self.hangups.recv().await?;
         self.calls
             .on_hangup(hangup.only("Uniqueid").unwrap_or_default());
-        Some(self.count())
+        Some(self.calls.count())
     }
 }
 
@@ -212,6 +241,22 @@ mod tests {
         assert_eq!(calls.count(), 2);
         calls.on_hangup("b");
         assert_eq!(calls.count(), 1);
+    }
+
+    #[test]
+    fn a_moved_call_takes_its_partner_along_but_no_member_of_its_conference() {
+        let bridged = |id: &str, bridge: &str| {
+            channel("PJSIP/1", id, bridge)
+                .replace("Linkedid", &format!("BridgeId: {bridge}\r\nLinkedid"))
+        };
+        let text = [("a", "talk"), ("b", "talk"), ("c", "room"), ("d", "room")]
+            .map(|(id, bridge)| bridged(id, bridge))
+            .concat();
+        let mut calls = CallSet::of(&read_messages(&text));
+        calls.leave_out(|id| BTreeMap::from([("a", 2), ("c", 1)]).get(id).copied());
+        assert_eq!((calls.count(), calls.has_only_moved()), (1, false));
+        calls.on_hangup("d");
+        assert_eq!((calls.count(), calls.has_only_moved()), (0, true));
     }
 
     #[test]

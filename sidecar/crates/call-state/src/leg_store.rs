@@ -84,6 +84,37 @@ impl ChannelUpdate {
     }
 }
 
+/// A call with legs that were recovered. No drain can keep these: see [`LegStore::forget_draining_calls`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RelayedCall {
+    /// All its legs.
+    pub legs: usize,
+    /// Those that go through the relay.
+    pub relayed_legs: usize,
+}
+
+impl RelayedCall {
+    /// How much of it goes through the relay.
+    pub fn share(self) -> Relayed {
+        if self.relayed_legs == self.legs {
+            Relayed::Wholly
+        } else {
+            Relayed::Partly
+        }
+    }
+}
+
+/// How much of a call goes through the relay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Relayed {
+    /// No leg.
+    No,
+    /// A party has joined since the recovery.
+    Partly,
+    /// Every leg.
+    Wholly,
+}
+
 #[derive(Debug)]
 struct Entry {
     leg: Leg,
@@ -411,6 +442,21 @@ impl LegStore {
             self.enqueue(name);
         }
         (lost, known)
+    }
+
+    /// The calls with a leg that goes through the relay, by name.
+    pub fn relayed_calls(&self) -> BTreeMap<Box<str>, RelayedCall> {
+        let mut calls = BTreeMap::<_, RelayedCall>::new();
+        let legs = self.entries.values().map(|entry| &entry.leg);
+        for leg in legs.filter(|leg| leg.is_answered() && !leg.is_lost) {
+            if let Some(name) = &leg.linkedid {
+                let call = calls.entry(name.clone()).or_default();
+                call.legs += 1;
+                call.relayed_legs += usize::from(leg.relay_dialog.is_some());
+            }
+        }
+        calls.retain(|_, call| call.relayed_legs > 0);
+        calls
     }
 
     /// Forgets the calls that the previous active drains. Calls that it had itself recovered are kept: their phones send to the VIP, which has

@@ -45,7 +45,7 @@ use pbx_asterisk::config::HTTP_PORT;
 use pbx_call_state::cdr::Cdr;
 use pbx_call_state::leg_store::{Batch, MAX_LEGS};
 use pbx_call_state::snapshot::QueueLogEntry;
-use pbx_call_state::tracker::{CallLoss, CallsOfKind, HandoverForecast};
+use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
 use pbx_crds::calls::CallsSpec;
 use pbx_peer::stream::{Dialer, Incoming};
@@ -81,8 +81,8 @@ pub struct HandoverNotice {
     pub reply: oneshot::Sender<HandoverForecast>,
 }
 
-/// Where to send the calls by kind.
-pub type CountRequest = oneshot::Sender<Vec<CallsOfKind>>;
+/// Where to send the summary of the calls.
+pub type CountRequest = oneshot::Sender<CallSummary>;
 
 /// What call tracking follows, and where it reports.
 pub struct Inputs {
@@ -112,7 +112,7 @@ pub struct Inputs {
     pub losses: watch::Sender<Option<CallLoss>>,
     /// Notices of switchovers.
     pub handovers: mpsc::Receiver<HandoverNotice>,
-    /// Requests for the calls by kind.
+    /// Requests for the summary of the calls.
     pub count_requests: mpsc::Receiver<CountRequest>,
 }
 
@@ -254,7 +254,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
                 if changed.is_err() { return }
             }
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
-            Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.calls_by_kind())),
+            Some(reply) = inputs.count_requests.recv() => drop(reply.send(call_task.tracker.summary())),
             () = call_task.capture.wait() => call_task.read_hep_packets(),
             () = call_task.relay_socket.wait() => call_task.relay_socket.read(now(), &mut call_task.tracker),
             () = call_task.sip_sender.wait() => call_task.sip_sender.read(now(), &mut call_task.tracker),

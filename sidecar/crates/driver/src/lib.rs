@@ -186,6 +186,13 @@ impl Driver {
         }
     }
 
+    /// Ends a drain before its deadline. Any other run is left alone.
+    pub fn end_drain(&mut self, orders: &mut Vec<Order>) {
+        if let RunState::Draining(run) = self.state {
+            orders.push(Order::Send(Command::Stop { run }));
+        }
+    }
+
     /// Stops a standby's Asterisk, for example a hung one; it is restarted as usual. Only the core stops an armed Asterisk.
     pub fn stop_unarmed(&mut self, orders: &mut Vec<Order>) {
         if let (RunState::Running(run), None) = (self.state, self.wanted) {

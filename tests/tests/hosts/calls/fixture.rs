@@ -24,8 +24,13 @@ pub struct Office {
 impl Office {
     /// `calls.recover` is set, whatever `calls` says.
     pub fn start(name: &str, calls: CallsSpec, files: &[(&str, &str)]) -> Self {
+        Self::start_with(name, calls, files, "send_pai=yes")
+    }
+
+    /// With these options in the phones' endpoints.
+    pub fn start_with(name: &str, calls: CallsSpec, files: &[(&str, &str)], options: &str) -> Self {
         let phones = NUMBERS
-            .map(|number| phone_section(number, "send_pai=yes"))
+            .map(|number| phone_section(number, options))
             .concat();
         let files = files.iter().copied().chain([("phones.conf", &*phones)]);
         let hosts = BareHosts::start_with(BareSettings {

@@ -1,8 +1,11 @@
 //! Status, switchovers and maintenance, asked for on a server that stands by.
 
 use pbx_crds::calls::CallsSpec;
+use pbx_tests::bare_hosts::BareHosts;
+use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{healthy, pbxctl};
+use pbx_tests::maintenance::{begin_calls, settings};
 use serde_json::json;
 
 use crate::calls::fixture::{Office, TIMEOUT};
@@ -12,10 +15,11 @@ const DIALPLAN: &str = "[default]\nexten => 600,1,Answer()\n same => n,Echo()\ne
 
 #[test]
 fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
-    let office = Office::start(
+    let office = Office::start_with(
         "ctlmove",
         CallsSpec::default(),
         &[("extensions.conf", DIALPLAN)],
+        "transport=own",
     );
     let (hosts, active) = (&office.hosts, office.active());
     let run = |words: &[&str]| pbxctl(hosts, (active + 1) % 3, words).unwrap();
@@ -69,13 +73,43 @@ fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
                 .contains("A switchover (WhenIdle) is under way"))
         })
         .unwrap();
+        run(&["unfence", &successor]).assert(0, &["is not fenced"]);
         run(&["switchover", "--cancel"]).assert(0, &[]);
     });
+
+    // The recovered call moves again, so the drain waits only for the new one.
+    let (caller, own) = (hosts.host(hosts.count() + 2), hosts.sip(office.active()));
+    let staying = Call::begin(&caller.path(), caller.address, own, "600").unwrap();
+    let drain = ["switchover", "--strategy", "drain"];
+    wait_until("both fates in the dry run", TIMEOUT, || {
+        let calls = &run(&[&drain[..], &["--dry-run", "-o", "json"]].concat()).json()?["calls"];
+        Ok(
+            [&calls[0]["fate"], &calls[1]["fate"]] == ["Drained", "Recovered"]
+                && calls[0]["kind"] == calls[1]["kind"],
+        )
+    })
+    .unwrap();
+    let mut drain_with_echo = || {
+        std::thread::scope(|scope| {
+            scope.spawn(|| echo.wait_reinvite(TIMEOUT).unwrap());
+            run(&drain)
+        })
+    };
+    let remark = format!("{successor} still carries 1 call, for up to 1h");
+    drain_with_echo().assert(0, &["1 went on", &remark]);
+    run(&["trash"]).assert(0, &[&format!("{successor} is draining")]);
+    staying.hang_up().unwrap();
+    office.active();
+
+    // With no other call there is nothing to drain.
+    drain_with_echo().assert(0, &["1 went on"]);
+    office.active();
+    echo.hang_up().unwrap();
 }
 
 #[test]
 fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
-    let mut hosts = pbx_tests::bare_hosts::BareHosts::start("ctlhold", 3).unwrap();
+    let mut hosts = BareHosts::start_with(settings("ctlhold")).unwrap();
     let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let (own, other, name) = ((active + 1) % 3, (active + 2) % 3, format!("pbx-{active}"));
     let run = |words: &[&str]| pbxctl(&hosts, own, words).unwrap();
@@ -108,6 +142,17 @@ fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
     assert!(!hosts.actives().contains(&active));
     run(&["status"]).assert(3, &[&format!("`pbxctl unfence {name}`")]);
     run(&["unfence", &name]).assert(0, &[]);
+    healthy(|| run(&["status"])).assert(0, &["healthy"]);
+
+    let draining = hosts.wait_healthy(TIMEOUT).unwrap();
+    let (_calls, drainer) = (
+        begin_calls(&hosts, draining, 1).unwrap(),
+        format!("pbx-{draining}"),
+    );
+    run(&["switchover", "--strategy", "drain"]).assert(0, &["still carries 1 call"]);
+    run(&["fence", &drainer]).assert(1, &["This cuts them"]);
+    run(&["fence", &drainer, "--yes"]).assert(0, &["is out of service"]);
+    run(&["unfence", &drainer]).assert(0, &["is back in service"]);
     healthy(|| run(&["status"])).assert(0, &["healthy"]);
 
     // Only a client on the machine itself is forwarded.

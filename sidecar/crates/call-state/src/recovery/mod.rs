@@ -18,7 +18,7 @@ use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::{PhoneSearch, Reachability};
 use crate::dialog_tracker::CapturedMessage;
 use crate::leg::Leg;
-use crate::leg_store::LegStore;
+use crate::leg_store::{LegStore, Relayed};
 use crate::message::{Message, StartLine};
 use crate::redial::{
     Destination, Party, Redial, Unrecoverable, is_past_channel_id, unique_channel_id,
@@ -242,8 +242,8 @@ impl Recovery {
     }
 
     /// The number of calls that a successor could take over, by a description that follows "3 calls".
-    pub fn recoverable(&self, store: &LegStore) -> BTreeMap<&'static str, u32> {
-        let mut counts = BTreeMap::new();
+    pub fn recoverable(&self, store: &LegStore) -> BTreeMap<(&'static str, Relayed), u32> {
+        let (mut counts, relayed_calls) = (BTreeMap::new(), store.relayed_calls());
         for call in self.group(store, store.names()).0 {
             let application = store
                 .get(&call.legs[0])
@@ -259,7 +259,11 @@ impl Recovery {
                 (Kind::Application, Some(PARK)) => "in a parking space",
                 (Kind::Application, _) => "in a menu, voicemail or another application",
             };
-            *counts.entry(kind).or_default() += 1;
+            let relayed = store
+                .get(&call.legs[0])
+                .and_then(|leg| relayed_calls.get(leg.linkedid.as_ref()?))
+                .map_or(Relayed::No, |call| call.share());
+            *counts.entry((kind, relayed)).or_default() += 1;
         }
         counts
     }

@@ -10,7 +10,7 @@
 
 mod relaying;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
 use crate::hep::HepPacket;
 use crate::leg::Leg;
-use crate::leg_store::{Batch, ChannelUpdate, LegStore};
+use crate::leg_store::{Batch, ChannelUpdate, LegStore, Relayed, RelayedCall};
 use crate::message::{Message, to_bytes};
 use crate::recovery::{self, Recovery};
 use crate::redial::{Redial, Unrecoverable};
@@ -74,6 +74,17 @@ pub struct CallsOfKind {
     pub count: u32,
     /// Whether the next active could take them over.
     pub is_recoverable: bool,
+    /// How much of each was recovered before.
+    pub relayed: Relayed,
+}
+
+/// The answered calls, as a switchover needs to know them.
+#[derive(Clone, Debug, Default)]
+pub struct CallSummary {
+    /// All of them.
+    pub by_kind: Vec<CallsOfKind>,
+    /// Those that were recovered before, by name.
+    pub relayed: BTreeMap<Box<str>, RelayedCall>,
 }
 
 /// How a lost leg has ended.
@@ -278,25 +289,43 @@ impl Tracker {
         }
     }
 
-    /// The answered calls, by kind.
-    pub fn calls_by_kind(&self) -> Vec<CallsOfKind> {
-        let of_kind = |kind, count, is_recoverable| CallsOfKind {
+    /// The answered calls.
+    pub fn summary(&self) -> CallSummary {
+        CallSummary {
+            by_kind: self.calls_by_kind(),
+            relayed: self.store.relayed_calls(),
+        }
+    }
+
+    fn calls_by_kind(&self) -> Vec<CallsOfKind> {
+        let of_kind = |(kind, relayed), count, is_recoverable| CallsOfKind {
             kind,
             count,
             is_recoverable,
+            relayed,
         };
         let recoverable = self.recovery.recoverable(&self.store).into_iter();
         let mut all: Vec<_> = recoverable
             .map(|(kind, count)| of_kind(kind, count, true))
             .collect();
-        let others =
-            (self.calls() as u32).saturating_sub(all.iter().map(|calls| calls.count).sum());
         let kind = if self.recovery.is_enabled() {
             "that cannot be recovered, such as in AGI programs"
         } else {
             "in progress"
         };
-        all.extend((others > 0).then(|| of_kind(kind, others, false)));
+        let mut others =
+            (self.calls() as u32).saturating_sub(all.iter().map(|calls| calls.count).sum());
+        let relayed_calls = self.store.relayed_calls();
+        for relayed in [Relayed::Wholly, Relayed::Partly] {
+            let calls = relayed_calls.values().filter(|it| it.share() == relayed);
+            let counted = all.iter().filter(|calls| calls.relayed == relayed);
+            let left = (calls.count() as u32).saturating_sub(counted.map(|it| it.count).sum());
+            let count = left.min(others);
+            others -= count;
+            all.push(of_kind((kind, relayed), count, false));
+        }
+        all.push(of_kind((kind, Relayed::No), others, false));
+        all.retain(|calls| calls.count > 0);
         all
     }
 
