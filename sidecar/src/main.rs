@@ -55,7 +55,6 @@ enum CliCommand {
 }
 
 fn main() -> ExitCode {
-    pbx_guard::memory::release_large_buffers();
     pbx_support::log::init_json();
     let (path, is_check) = match Arguments::parse().command {
         CliCommand::Run { config } => (config, false),

@@ -17,21 +17,6 @@ pub fn trim_heap() {
 #[cfg(not(target_env = "gnu"))]
 pub fn trim_heap() {}
 
-/// Has large buffers go back to the kernel when they are freed. By itself glibc raises its thresholds to the largest buffer yet, and each thread's arena
-/// then keeps that much for good, beyond the reach of [`trim_heap`]: a megabyte each after a few copies of the flight recorder.
-#[cfg(target_env = "gnu")]
-#[allow(unsafe_code, reason = "nothing wraps mallopt")]
-pub fn release_large_buffers() {
-    /// Above the chunks of replicated files. Setting any value ends the adjustment.
-    const MMAP_THRESHOLD: libc::c_int = 192 << 10;
-    // SAFETY: it takes two numbers and the allocator's own lock.
-    unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD) };
-}
-
-/// Other allocators adjust no threshold.
-#[cfg(not(target_env = "gnu"))]
-pub fn release_large_buffers() {}
-
 /// Locks current and future pages of this process as they are touched, so that memory pressure cannot evict them. Untouched pages are not
 /// loaded. Child processes do not inherit the lock.
 ///
