@@ -71,7 +71,7 @@ impl AsteriskLifecycle {
         let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
         self.crash_loop = exit.map(|exit| Problem {
             reason: "AsteriskCrashLoop".into(),
-            message: format!("Asterisk on {node} ended {quick_exits} times within seconds of its start (see the log of its container), last with: {exit}"),
+            message: format!("Asterisk on {node} ended {quick_exits} times within seconds of its start (see its log), last with: {exit}"),
         });
     }
 
@@ -229,7 +229,7 @@ impl Controller {
             } else {
                 tracing::warn!(
                     after = ?pbx_asterisk::SLOW_BOOT,
-                    "Asterisk is not fully booted yet: see the log of its container"
+                    "Asterisk is not fully booted yet: see its log"
                 );
                 boot.await
             };

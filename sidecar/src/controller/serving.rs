@@ -351,7 +351,7 @@ impl Controller {
             return Some(Problem {
                 reason: GUARD_MISSING.into(),
                 message: format!(
-                    "the guard of Asterisk on {} does not run, so neither does Asterisk: start it, or see the log of its container",
+                    "the guard of Asterisk on {} does not run, so neither does Asterisk: start it, or see its log",
                     self.config.node
                 ),
             });
