@@ -63,11 +63,11 @@ impl CallSet {
             .filter(|(id, _)| legs_of(id).is_some_and(|legs| legs > 1))
             .map(|(_, bridge)| bridge)
             .collect();
-        let moves = |id: &String, _: &mut String| {
+        let is_moving = |id: &String, _: &mut String| {
             let bridge = self.bridges.get(id);
             legs_of(id).is_some() || bridge.is_some_and(|bridge| conversations.contains(bridge))
         };
-        let moved = self.channels.extract_if(.., moves);
+        let moved = self.channels.extract_if(.., is_moving);
         self.moved.extend(moved.map(|(id, _)| id));
     }
 
