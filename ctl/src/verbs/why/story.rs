@@ -624,7 +624,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_told_from_a_new_cluster() {
+    fn an_outage_differs_from_a_new_cluster() {
         let at = |time: &str, node: &str| {
             (
                 format!("2026-01-02T{time}Z").parse().unwrap(),
@@ -653,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn requesters_and_causes_are_told_in_words() {
+    fn requesters_and_causes_are_in_words() {
         for (who, words) in [
             ("http 127.0.0.1:56834", "client of HTTP, at the active"),
             ("http [::1]:56834 via c", "client of HTTP, at c"),

@@ -250,7 +250,7 @@ fn a_crash_is_explained_and_reported_without_secrets() {
 }
 
 #[test]
-fn a_cut_network_fails_the_check_and_is_told_from_a_dead_machine() {
+fn a_cut_network_fails_the_check_and_differs_from_a_dead_machine() {
     let hosts = BareHosts::start("check", 3).unwrap();
     let old = hosts.wait_healthy(TIMEOUT).unwrap();
     let other = (old + 1) % 3;
@@ -339,7 +339,7 @@ mod extended {
     use super::*;
 
     /// Breaks the active of new hosts, and asks another host why.
-    fn assert_told(
+    fn assert_explained(
         settings: BareSettings,
         fault: impl FnOnce(&mut BareHosts, usize),
         parts: &[&str],
@@ -353,17 +353,17 @@ mod extended {
 
     #[test]
     fn each_end_of_asterisk_has_its_words() {
-        assert_told(
+        assert_explained(
             settings("whykill"),
             |hosts, old| hosts.kill_asterisk(old).unwrap(),
             &["was killed (SIGKILL)", "out of memory"],
         );
-        assert_told(
+        assert_explained(
             settings("whystop"),
             |hosts, old| drop(hosts.console(old, "core stop now")),
             &["was told to stop", "core stop now"],
         );
-        assert_told(
+        assert_explained(
             settings("whyhang"),
             |hosts, old| hosts.asterisk(old).unwrap().signal(Signal::STOP).unwrap(),
             &["stopped answering", "which sensors failed"],
@@ -372,12 +372,12 @@ mod extended {
 
     #[test]
     fn planned_moves_have_their_words() {
-        assert_told(
+        assert_explained(
             settings("whymove"),
             |hosts, old| hosts.post_action(old, "switchover", "{}").unwrap(),
             &["moved as planned", "had been asked for ("],
         );
-        assert_told(
+        assert_explained(
             settings("whydown"),
             |hosts, old| hosts.shut_down(old).unwrap(),
             &["was being stopped", "cannot be asked"],
@@ -385,7 +385,7 @@ mod extended {
     }
 
     #[test]
-    fn a_dead_machine_is_named_and_a_paused_one_is_told_from_it() {
+    fn a_dead_machine_is_named_and_a_paused_one_differs_from_it() {
         let pause = |hosts: &mut BareHosts, old: usize| {
             let _frozen = freeze(&hosts.all_processes(old).unwrap()).unwrap();
             wait_until("another active", TIMEOUT, || {
@@ -393,12 +393,12 @@ mod extended {
             })
             .unwrap();
         };
-        assert_told(
+        assert_explained(
             settings("whyfrz"),
             pause,
             &["its sidecar did not run for", "Find what paused"],
         );
-        let (mut hosts, old) = assert_told(
+        let (mut hosts, old) = assert_explained(
             settings("whyoff"),
             |hosts, old| hosts.crash(old).unwrap(),
             &["for the last time", "had agreed", "cannot be asked"],
@@ -419,12 +419,12 @@ mod extended {
     }
 
     #[test]
-    fn the_boot_of_a_cold_standby_is_told() {
+    fn the_boot_of_a_cold_standby_is_explained() {
         let settings = BareSettings {
             standby: pbx_crds::cluster::StandbyMode::Cold,
             ..settings("whycold")
         };
-        assert_told(
+        assert_explained(
             settings,
             |hosts, old| hosts.kill_asterisk(old).unwrap(),
             &["was killed (SIGKILL)", "had booted"],
@@ -466,7 +466,7 @@ mod extended {
     }
 
     #[test]
-    fn a_lost_quorum_is_told() {
+    fn a_lost_quorum_is_explained() {
         let cut_all = |hosts: &mut BareHosts, old: usize| {
             (0..3).for_each(|index| hosts.host(index).cut().unwrap());
             wait_until("no active", TIMEOUT, || {
@@ -475,7 +475,7 @@ mod extended {
             .unwrap();
             (0..3).for_each(|index| hosts.host(index).heal().unwrap());
         };
-        assert_told(
+        assert_explained(
             settings("whyquor"),
             cut_all,
             &["had lost contact with", "It stopped its Asterisk"],
@@ -498,7 +498,7 @@ mod extended {
                 .unwrap(),
             );
         };
-        let (hosts, old) = assert_told(settings, sicken, &["The health checks of"]);
+        let (hosts, old) = assert_explained(settings, sicken, &["The health checks of"]);
         Journal::of(&hosts, old)
             .pbxctl(&hosts, old, &["why"])
             .assert(0, &["(failing: database"]);
@@ -510,7 +510,7 @@ mod extended {
             release: Release::Previous,
             ..settings("whyold")
         };
-        let (hosts, old) = assert_told(
+        let (hosts, old) = assert_explained(
             settings,
             |hosts, old| hosts.kill_asterisk(old).unwrap(),
             &["was killed with it", "release 0.1.0"],

@@ -134,7 +134,7 @@ mod extended {
     use super::*;
 
     #[test]
-    fn logs_follow_a_replaced_pod_and_its_move_is_told() {
+    fn logs_follow_a_replaced_pod_and_its_move_is_explained() {
         let office = test_cluster();
         let old = office.active().unwrap();
         let folder = tempfile::tempdir().unwrap();
