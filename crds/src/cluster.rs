@@ -10,8 +10,9 @@ use crate::doors::DoorsSpec;
 use crate::duration::ShortDuration;
 pub use crate::files::ConfigSource;
 use crate::health::HealthSpec;
-use crate::network::{FenceSpec, NetworkMode, VipSpec};
+use crate::network::{FenceSpec, HealthCheckSpec, NetworkMode, RouteSpec, VipSpec};
 use crate::network_policy::NetworkPolicySpec;
+use crate::node_values::NodeValuesSpec;
 use crate::rollout::RolloutSpec;
 pub use crate::service::{PortSpec, Protocol, ServiceSpec, ServiceType, TrafficPolicy};
 use crate::status::PbxClusterStatus;
@@ -68,6 +69,10 @@ pub struct PbxClusterSpec {
     /// How phones and trunks reach the active node.
     #[serde(default)]
     pub network: NetworkSpec,
+    /// Values that differ from node to node, for Asterisk's files and network.commands. Of the entries that match a node, the last wins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub node_values: Vec<NodeValuesSpec>,
     /// When a standby takes over.
     #[serde(default)]
     pub failover: FailoverSpec,
@@ -120,12 +125,14 @@ fn default_nodes() -> u8 {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.mode == oldSelf.mode").message("network.mode cannot be changed: make a new PbxCluster with the new mode and move the phones to it"),
-    validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0)").message("mode Host has no floating address: add vip with an address and an interface, or use mode Pod"),
+    validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)").message("mode Host has no floating address and no fenced port: add vip with an address and an interface, or fence.ports for SIP and RTP, or use mode Pod"),
+    validation = Rule::new("self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))").message("waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out"),
+    validation = Rule::new("!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration('1s') && duration(self.waitForTraffic) <= duration('5m'))").message("waitForTraffic is not between 1s and 5m: correct it, or leave it out"),
     validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("self.mode != 'Host' || !has(self.policy)").message("a NetworkPolicy does not apply to pods on their machine's network: leave policy out with mode Host, and use the machines' firewall")
 )]
 pub struct NetworkSpec {
-    /// Pod: phones use the Service. Host: phones use floating addresses on the nodes' own network. It cannot be changed once the
+    /// Pod: phones use the Service. Host: phones use the machines' own network. It cannot be changed once the
     /// cluster is made.
     #[serde(default)]
     pub mode: NetworkMode,
@@ -139,6 +146,16 @@ pub struct NetworkSpec {
     /// Ports that a standby's machine answers at none of its addresses. Mode Host only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceSpec>,
+    /// Where the address takes seconds to move: a new active recovers calls, registers trunks and renews subscriptions when the first traffic has
+    /// arrived, or after this time (1s to 5m). Mode Host only. Default: at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_for_traffic: Option<ShortDuration>,
+    /// A health URL for load balancers and DNS services. Mode Host only. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<HealthCheckSpec>,
+    /// A kernel route to each routed address on the active's machine, for BIRD or FRR to export; `{}` turns it on. Mode Host only. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<RouteSpec>,
     /// A NetworkPolicy that closes the ports of pbx-ha itself (heartbeats, HTTP, AMI) to strangers; `{}` turns it on. SIP, RTP and all other
     /// ports stay open. A change is applied at once. Mode Pod only. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -185,6 +202,10 @@ pub struct FailoverSpec {
     /// How planned moves treat calls. A change is applied at once, and replaces the pods if it changes their termination grace period.
     #[serde(default)]
     pub switchover: SwitchoverSpec,
+    /// Where moving the traffic is slow: an Asterisk that has died is started again on its node, and only a second death within five minutes moves
+    /// the role. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restart_in_place: bool,
 }
 
 /// The active node's behaviour without a quorum.
@@ -208,6 +229,7 @@ impl Default for FailoverSpec {
             preferred_node: None,
             mode: FailoverMode::default(),
             switchover: SwitchoverSpec::default(),
+            restart_in_place: false,
         }
     }
 }

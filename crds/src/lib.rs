@@ -15,6 +15,7 @@
 //! - [`last_good`]: the Secret with the last configuration that served.
 //! - [`ledger`]: history and counts, merged by epoch so that nothing is counted twice.
 //! - [`network`]: floating addresses; [`network_policy`]: who reaches the ports of pbx-ha.
+//! - [`node_values`]: values that differ from node to node.
 //! - [`quorum`]: what stands in the witness Lease.
 //! - [`report`]: what a sidecar tells the operator and its peers.
 //! - [`sidecar_config`]: the YAML file of a sidecar, written by the operator or by the owner of a bare host.
@@ -44,6 +45,7 @@ pub mod metadata;
 pub mod names;
 pub mod network;
 pub mod network_policy;
+pub mod node_values;
 pub mod pod_parts;
 pub mod quorum;
 pub mod report;

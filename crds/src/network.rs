@@ -1,4 +1,5 @@
-//! Floating addresses, for phones that are not on the pod network: the fields of `spec.network` that go with mode Host.
+//! The fields of `spec.network` that go with mode Host, for phones that are not on the pod network: floating addresses, the fence, and ways to
+//! tell the network where the active is.
 
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -13,7 +14,7 @@ pub enum NetworkMode {
     /// Through a Service whose one endpoint is the active pod; any cluster, Pod Security `restricted`.
     #[default]
     Pod,
-    /// Through floating addresses on the nodes' own network: a few milliseconds to move, media included. The pods use the
+    /// Through the machines' own network, media included: at floating addresses, or at each machine's own. The pods use the
     /// host's network, and the sidecars need NET_ADMIN and NET_RAW: the namespace must allow `privileged` Pod Security.
     Host,
 }
@@ -23,16 +24,37 @@ pub enum NetworkMode {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("self.address.matches('^[0-9a-fA-F:.]+/[0-9]+$')")
-        .message("address is not an address with the length of its network's prefix: write it as 192.0.2.50/24 or 2001:db8::50/64")
+        .message("address is not an address with the length of its network's prefix: write it as 192.0.2.50/24 or 2001:db8::50/64"),
+    validation = Rule::new("has(self.interface) || (has(self.routed) && self.routed)")
+        .message("interface is missing: name the interface of the address's network, or set routed to true")
 )]
 pub struct VipSpec {
     /// The address and the length of its network's prefix, such as 192.0.2.50/24 or 2001:db8::50/64. Nobody else may have it.
     #[schemars(length(min = 4, max = 64))]
     pub address: String,
-    /// Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0.
+    /// Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 15))]
     pub interface: String,
+    /// Routers or a load balancer bring the address to the active's machine. It may be outside the machine's subnet, and is neither announced nor
+    /// answered for by ARP. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub routed: bool,
 }
+
+/// A health URL for load balancers and DNS services.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HealthCheckSpec {
+    /// The TCP port at which every path answers 200 on the active and 503 elsewhere.
+    #[schemars(range(min = 1, max = 65535))]
+    pub port: u16,
+}
+
+/// A kernel route to each routed address while the node serves, for a routing daemon to export.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RouteSpec {}
 
 /// The traffic that a standby's machine does not answer, beside that to the floating addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -42,6 +64,10 @@ pub struct FenceSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 20))]
     pub ports: Vec<FencedPortsSpec>,
+    /// A standby refuses these ports (ICMP port unreachable, TCP reset) instead of dropping their packets, so that phones go on to the next SRV
+    /// record at once. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reject: bool,
 }
 
 /// A port or a range of ports.
@@ -69,6 +95,7 @@ pub fn sidecar_network(vip: &[VipSpec], fence: &FenceSpec) -> NetworkConfig {
     let addresses = vip.iter().map(|vip| VipConfig {
         address: vip.address.clone(),
         interface: vip.interface.clone(),
+        routed: vip.routed,
     });
     let ports = fence.ports.iter().map(|ports| FencedPorts {
         protocol: ports.protocol,
@@ -79,6 +106,8 @@ pub fn sidecar_network(vip: &[VipSpec], fence: &FenceSpec) -> NetworkConfig {
         vip: addresses.collect(),
         fence: FenceConfig {
             ports: ports.collect(),
+            reject: fence.reject,
         },
+        ..NetworkConfig::default()
     }
 }

@@ -157,6 +157,9 @@ pub const ASTERISK_INCOMPLETE: &str = "AsteriskIncomplete";
 /// Problem reason: no traffic is routed to the active.
 pub const TRAFFIC_FAILED: &str = "TrafficFailed";
 
+/// Problem reason, a warning: the new active waits for its traffic (`network.waitForTraffic`).
+pub const TRAFFIC_PENDING: &str = "TrafficPending";
+
 /// Problem reason: Asterisk lacks something that its configuration names.
 pub const SIP_MISSING: &str = "SipMissing";
 

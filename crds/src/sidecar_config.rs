@@ -11,6 +11,7 @@ use crate::cluster::{FailoverSpec, PortSpec, StandbyMode, TrunkPolicy};
 use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 use crate::names;
+use crate::node_values::NodeValuesSpec;
 use crate::sidecar_doors::DoorsConfig;
 pub use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 use crate::switchover::{DrillSpec, HookSpec, LiveSettings};
@@ -63,6 +64,9 @@ pub struct SidecarConfig {
     /// Floating addresses, and the fence that the kernel keeps around them. Left out: roles only, no address moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkConfig>,
+    /// Values that differ from node to node. Of the entries that match, the last wins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_values: Vec<NodeValuesSpec>,
     /// The cluster's objects in Kubernetes: the witness, the seats and the traffic. Left out on bare hosts that have three nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesConfig>,

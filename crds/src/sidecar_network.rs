@@ -1,18 +1,30 @@
-//! The section `network` of a sidecar's file: floating addresses and fenced ports.
+//! The section `network` of a sidecar's file: floating addresses, fenced ports, and ways to tell the network where the active is.
 
 use serde::{Deserialize, Serialize};
 
+use crate::duration::ShortDuration;
+use crate::network::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
 
-/// Floating addresses of a host.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// How traffic reaches a host while it is active, and only then.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NetworkConfig {
-    /// The addresses that the active answers at. All of them move together.
+    /// The addresses that the active answers at. All of them move together. Without any, each host serves at its own address, behind `fence.ports`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub vip: Vec<VipConfig>,
     /// Further traffic that the kernel holds back from a host that is not active.
     #[serde(default)]
     pub fence: FenceConfig,
+    /// The longest that a new active waits for the traffic before it recovers calls and registers trunks. Left out: it does not wait.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait_for_traffic: Option<ShortDuration>,
+    /// A health URL for load balancers and DNS services.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health_check: Option<HealthCheckSpec>,
+    /// A kernel route to each routed address while the node serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<RouteSpec>,
 }
 
 /// One floating address.
@@ -21,8 +33,12 @@ pub struct NetworkConfig {
 pub struct VipConfig {
     /// Address and length of its network's prefix, such as `192.0.2.50/24`.
     pub address: String,
-    /// The link it belongs to.
+    /// The link it belongs to. Optional for a routed address.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub interface: String,
+    /// Routers or a load balancer bring it here: it may be outside the host's subnet, and has no ARP.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub routed: bool,
 }
 
 /// The fenced traffic beside that of the floating addresses, which are fenced whole.
@@ -32,6 +48,9 @@ pub struct FenceConfig {
     /// Ports that only the active answers, at every address of the host. Loopback is left alone.
     #[serde(default)]
     pub ports: Vec<FencedPorts>,
+    /// A standby refuses these ports instead of dropping their packets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reject: bool,
 }
 
 /// A port or a range of ports.

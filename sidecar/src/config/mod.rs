@@ -6,7 +6,9 @@
 mod interfaces;
 mod links;
 mod network;
+mod node_values;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
@@ -89,6 +91,8 @@ pub struct ValidatedConfig {
     pub next_key_problem: Option<String>,
     /// The floating addresses and their fence, if addresses float.
     pub vip_plan: Option<VipPlan>,
+    /// This node's values, by their names without `PBXHA_`.
+    pub values: BTreeMap<String, String>,
     /// This node as an endpoint, if traffic is moved by an EndpointSlice.
     pub endpoint: Option<OwnEndpoint>,
     /// The links to the peers.
@@ -184,6 +188,7 @@ fn check(
     let preferred_seat = preferred_seat(&file, &mut problems);
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
+    let values = node_values::resolve(&file, environment, &node);
     let vip_plan = network::plan(&file, &mut problems);
     if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(
@@ -227,6 +232,7 @@ fn check(
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
+        values,
         endpoint,
         links,
         names,

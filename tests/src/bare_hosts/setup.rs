@@ -9,8 +9,8 @@ use anyhow::{Context, Result};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::names::{HEARTBEAT_PORT, HTTP_PORT};
 use pbx_crds::sidecar_config::{
-    AsteriskConfig, FenceConfig, HeartbeatConfig, LinkAddress, NetworkConfig, PeerConfig,
-    SidecarConfig, VipConfig,
+    AsteriskConfig, HeartbeatConfig, LinkAddress, NetworkConfig, PeerConfig, SidecarConfig,
+    VipConfig,
 };
 use pbx_crds::sidecar_doors::{
     AmiDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, TlsFiles, WebrtcDoor,
@@ -192,10 +192,11 @@ impl BareHosts {
         let vip = |address: String| VipConfig {
             address,
             interface: HOST_LINK.into(),
+            routed: false,
         };
         self.settings.has_vip.then(|| NetworkConfig {
             vip: vec![vip(format!("{VIP}/24")), vip(format!("{VIP6}/64"))],
-            fence: FenceConfig::default(),
+            ..NetworkConfig::default()
         })
     }
 
@@ -242,6 +243,7 @@ impl BareHosts {
             },
             record_dir: home.join("record"),
             network: self.network(),
+            node_values: Vec::new(),
             kubernetes: None,
         }
     }

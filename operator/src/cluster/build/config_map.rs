@@ -94,6 +94,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         },
         record_dir: "/run/pbx-ha/record".into(),
         network: cluster.vip_config.clone(),
+        node_values: cluster.node_values.clone(),
         kubernetes: Some(KubernetesConfig {
             namespace: cluster.namespace.clone(),
             lease: names::lease(&cluster.name),

@@ -23,6 +23,7 @@ use pbx_crds::files::ConfigSource;
 use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::network::{NetworkMode, sidecar_network};
 use pbx_crds::network_policy::NetworkPolicySpec;
+use pbx_crds::node_values::NodeValuesSpec;
 use pbx_crds::sidecar_config::NetworkConfig;
 use pbx_crds::storage::StorageSpec;
 use pbx_crds::{PbxCluster, names, timing};
@@ -103,6 +104,7 @@ pub struct ValidatedCluster {
     pub service: ServiceSpec,
     /// Floating addresses, in Host mode.
     pub vip_config: Option<NetworkConfig>,
+    pub node_values: Vec<NodeValuesSpec>,
     /// Timings.
     pub failover: FailoverSpec,
     /// The handling of calls whose Asterisk has died.
@@ -260,6 +262,7 @@ pub fn validate(
         containers: asterisk.containers,
         service: spec.network.service.clone(),
         vip_config,
+        node_values: spec.node_values.clone(),
         failover: spec.failover.clone(),
         calls: spec.calls.clone(),
         doors: spec.doors.clone(),
@@ -343,16 +346,21 @@ fn vip_config(network: &NetworkSpec) -> Result<Option<NetworkConfig>, ValidateEr
     if network.mode == NetworkMode::Pod {
         return Ok(None);
     }
-    if network.vip.is_empty() {
+    let fence = network.fence.clone().unwrap_or_default();
+    if network.vip.is_empty() && fence.ports.is_empty() {
         return Err(ValidateError::Vip(
-            "mode Host has no floating address: add one with an interface".into(),
+            "mode Host has no floating address: add one with an interface, or fence.ports for SIP and RTP".into(),
         ));
     }
     for vip in &network.vip {
         check_address(&vip.address)?;
     }
-    let fence = network.fence.clone().unwrap_or_default();
-    Ok(Some(sidecar_network(&network.vip, &fence)))
+    Ok(Some(NetworkConfig {
+        wait_for_traffic: network.wait_for_traffic,
+        health_check: network.health_check,
+        route: network.route,
+        ..sidecar_network(&network.vip, &fence)
+    }))
 }
 
 fn check_address(text: &str) -> Result<(), ValidateError> {
