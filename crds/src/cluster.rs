@@ -129,6 +129,8 @@ fn default_nodes() -> u8 {
     validation = Rule::new("self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))").message("waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration('1s') && duration(self.waitForTraffic) <= duration('5m'))").message("waitForTraffic is not between 1s and 5m: correct it, or leave it out"),
     validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out"),
+    validation = Rule::new("self.mode == 'Host' || !has(self.keepService) || !self.keepService").message("keepService needs mode Host: leave it out, since mode Pod always has the Service"),
+    validation = Rule::new("!has(self.keepService) || !self.keepService || !has(self.vip) || self.vip.size() == 0 || (self.service.type == 'LoadBalancer' && self.vip.exists(vip, has(vip.routed) && vip.routed))").message("with keepService and vip, the Service's load balancer announces the floating address: set service.type to LoadBalancer, and routed to true for that address"),
     validation = Rule::new("self.mode != 'Host' || !has(self.policy)").message("a NetworkPolicy does not apply to pods on their machine's network: leave policy out with mode Host, and use the machines' firewall")
 )]
 pub struct NetworkSpec {
@@ -136,9 +138,13 @@ pub struct NetworkSpec {
     /// cluster is made.
     #[serde(default)]
     pub mode: NetworkMode,
-    /// The Service, named like the cluster, whose one endpoint is the active node. Mode Pod only: with Host there is none.
+    /// The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set.
     #[serde(default)]
     pub service: ServiceSpec,
+    /// Makes the Service in mode Host too, with the active's machine as its endpoint. With vip, it has none of Asterisk's ports, and only makes a load
+    /// balancer such as MetalLB announce the routed address from that machine. A change replaces the pods. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_service: bool,
     /// The addresses that are always at the active node; all of them move together. Mode Host only.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]
