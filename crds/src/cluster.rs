@@ -39,6 +39,7 @@ use crate::switchover::{DrillSpec, FailoverMode, HookSpec, LiveSettings, Switcho
     validation = Rule::new("self.metadata.name.size() <= 40").message("the name is longer than 40 characters: shorten it, since the names of pods and objects are made from it"),
     validation = Rule::new("!self.metadata.name.contains('.')").message("the name contains a dot: use letters, digits and '-', since pods' host names are made from it"),
     validation = Rule::new("oldSelf.hasValue() || self.spec.network.mode == 'Host' || !self.metadata.name.matches('^[0-9]')").optional_old_self(true).message("the name begins with a digit, which Kubernetes refuses for the Service of the same name: begin it with a letter"),
+    validation = Rule::new("!has(self.spec.network.keepService) || !self.spec.network.keepService || !self.metadata.name.matches('^[0-9]')").message("the name begins with a digit, which Kubernetes refuses for the Service of keepService: make a cluster whose name begins with a letter"),
     validation = Rule::new("self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')").message("with an even number of nodes deadtime must be at least 350ms above warntime, the time to take the witness: raise deadtime, lower warntime, or use 3 or 5 nodes"),
     validation = Rule::new("self.spec.network.mode == 'Host' || duration(self.spec.failover.deadtime) >= duration('80ms')").message("deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime"),
     validation = Rule::new("(has(self.spec.calls) && self.spec.calls.recover) || (self.spec.failover.switchover.strategy != 'Move' && (!has(self.spec.drills.strategy) || self.spec.drills.strategy != 'Move'))").message("the strategy Move takes calls along by calls.recover: set that to true (it needs network.mode Host), or choose another strategy"),
@@ -166,6 +167,28 @@ pub struct NetworkSpec {
     /// ports stay open. A change is applied at once. Mode Pod only. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<NetworkPolicySpec>,
+}
+
+impl NetworkSpec {
+    /// Whether the cluster has a Service and its EndpointSlice.
+    pub fn has_service(&self) -> bool {
+        self.mode == NetworkMode::Pod || self.keep_service
+    }
+
+    /// The ports of the Service and its slice. kube-proxy sends a Service's ports to the machine's own address, where an Asterisk that is bound to a
+    /// floating address does not listen. Such a Service must have a port all the same, and gets that of the discard protocol (RFC 863).
+    pub fn service_ports(&self) -> Vec<PortSpec> {
+        if self.vip.is_empty() {
+            return self.service.ports.clone();
+        }
+        vec![PortSpec {
+            name: "discard".into(),
+            port: 9,
+            protocol: Protocol::Tcp,
+            target_port: None,
+            node_port: None,
+        }]
+    }
 }
 
 /// When a standby takes over. The times have the names of Linux-HA's.
