@@ -160,6 +160,9 @@ pub const TRAFFIC_FAILED: &str = "TrafficFailed";
 /// Problem reason, a warning: the new active waits for its traffic (`network.waitForTraffic`).
 pub const TRAFFIC_PENDING: &str = "TrafficPending";
 
+/// Problem reason: no address floats, and Asterisk uses a port that `network.fence.ports` lacks.
+pub const PORTS_NOT_FENCED: &str = "PortsNotFenced";
+
 /// Problem reason: Asterisk lacks something that its configuration names.
 pub const SIP_MISSING: &str = "SipMissing";
 

@@ -188,7 +188,7 @@ fn check(
     let preferred_seat = preferred_seat(&file, &mut problems);
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
-    let values = node_values::resolve(&file, environment, &node);
+    let values = node_values::resolve(&file, environment, &node, &mut problems);
     let vip_plan = network::plan(&file, &mut problems);
     if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(

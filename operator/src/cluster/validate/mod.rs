@@ -23,7 +23,7 @@ use pbx_crds::files::ConfigSource;
 use pbx_crds::metadata::MetadataSpec;
 use pbx_crds::network::{NetworkMode, sidecar_network};
 use pbx_crds::network_policy::NetworkPolicySpec;
-use pbx_crds::node_values::NodeValuesSpec;
+use pbx_crds::node_values::{self, NodeValuesSpec};
 use pbx_crds::sidecar_config::NetworkConfig;
 use pbx_crds::storage::StorageSpec;
 use pbx_crds::{PbxCluster, names, timing};
@@ -163,6 +163,8 @@ pub enum ValidateError {
     Zones,
     #[error("spec.network.vip: {0}")]
     Vip(String),
+    #[error("spec.{0}")]
+    NodeValues(String),
     #[error(
         "spec.failover.preferredNode is \"{given}\", which is no node of this cluster: choose one of {known}"
     )]
@@ -188,6 +190,7 @@ impl ValidateError {
             | Self::PodParts(_)
             | Self::Zones
             | Self::Vip(_)
+            | Self::NodeValues(_)
             | Self::PreferredNode { .. } => "InvalidSpec",
         }
     }
@@ -208,6 +211,7 @@ pub fn validate(
     check_ports(&spec.network.service)?;
     volume_mounts::check(&spec.asterisk)?;
     check_zones(&spec.asterisk)?;
+    check_node_values(&spec.node_values)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
     let vip_config = vip_config(&spec.network)?;
     let asterisk = spec.asterisk.clone();
@@ -332,6 +336,11 @@ fn check_ports(service: &ServiceSpec) -> Result<(), ValidateError> {
         }
     }
     Ok(())
+}
+
+fn check_node_values(entries: &[NodeValuesSpec]) -> Result<(), ValidateError> {
+    let first = node_values::problems(entries).into_iter().next();
+    first.map_or(Ok(()), |problem| Err(ValidateError::NodeValues(problem)))
 }
 
 fn check_zones(asterisk: &AsteriskSpec) -> Result<(), ValidateError> {
