@@ -32,7 +32,8 @@ pub struct VipSpec {
     /// The address and the length of its network's prefix, such as 192.0.2.50/24 or 2001:db8::50/64. Nobody else may have it.
     #[schemars(length(min = 4, max = 64))]
     pub address: String,
-    /// Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address.
+    /// Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address, which
+    /// is not put on it: the node is then ready only while this interface has a carrier.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 15))]
     pub interface: String,

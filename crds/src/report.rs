@@ -163,6 +163,9 @@ pub const TRAFFIC_PENDING: &str = "TrafficPending";
 /// Problem reason: no address floats, and Asterisk uses a port that `network.fence.ports` lacks.
 pub const PORTS_NOT_FENCED: &str = "PortsNotFenced";
 
+/// Problem reason, a warning: the kernel would keep the IPv6 route of a dead sidecar for long (`network.route`).
+pub const ROUTE_EXPIRES_LATE: &str = "RouteExpiresLate";
+
 /// Problem reason: Asterisk lacks something that its configuration names.
 pub const SIP_MISSING: &str = "SipMissing";
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use pbx_crds::cluster::Protocol;
 use pbx_crds::sidecar_config::{FencedPorts, NetworkConfig, SidecarConfig, VipConfig};
-use pbx_vip::plan::{PortRange, Vip, VipPlan};
+use pbx_vip::plan::{LOOPBACK, PortRange, Vip, VipPlan};
 
 /// More addresses than any PBX needs; each is announced several times at a promotion.
 const MAX_ADDRESSES: usize = 8;
@@ -44,9 +44,14 @@ fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Vip> {
             network.vip.len()
         ));
     }
+    if network.route.is_some() && !network.vip.iter().any(|vip| vip.routed) {
+        problems.push(
+            "network.route: there is no routed address: set routed to true in network.vip, or leave route out".into(),
+        );
+    }
     let mut addresses: Vec<Vip> = Vec::new();
     for (at, vip) in network.vip.iter().enumerate() {
-        check_interface(at, &vip.interface, problems);
+        check_interface(at, vip, problems);
         match parse_address(vip) {
             Err(why) => problems.push(format!("network.vip[{at}].address: {why}")),
             Ok(address) if addresses.iter().any(|other| other.ip == address.ip) => {
@@ -81,18 +86,32 @@ fn parse_address(vip: &VipConfig) -> Result<Vip, String> {
             "{ip} is not the address of one host on a link: choose a free address of the link's network"
         ));
     }
-    let interface = vip.interface.clone();
+    let interface = match vip.interface.as_str() {
+        "" => LOOPBACK,
+        name => name,
+    };
     Ok(Vip {
         ip,
-        prefix,
-        interface,
+        // On the loopback device all addresses of a prefix would be local.
+        prefix: if vip.routed { max_prefix } else { prefix },
+        interface: interface.into(),
+        is_routed: vip.routed,
     })
 }
 
-fn check_interface(at: usize, name: &str, problems: &mut Vec<String>) {
+fn check_interface(at: usize, vip: &VipConfig, problems: &mut Vec<String>) {
+    let name = &vip.interface;
+    if name.is_empty() {
+        if !vip.routed {
+            problems.push(format!(
+                "network.vip[{at}].interface: is missing: name the interface of the address's network, or set routed to true"
+            ));
+        }
+        return;
+    }
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@:".contains(&byte);
     let is_name = (1..=MAX_INTERFACE_BYTES).contains(&name.len()) && name.bytes().all(is_plain);
-    if !is_name || name == "lo" {
+    if !is_name || (name == LOOPBACK && !vip.routed) {
         problems.push(format!(
             "network.vip[{at}].interface: {name:?} is no link that a client can reach: name one that `ip link` shows"
         ));
@@ -208,6 +227,28 @@ network:
         assert_eq!(plan.table, "pbxha_main_office");
         assert_eq!(plan.interfaces(), ["eth0"]);
         assert_eq!((plan.addresses[1].prefix, plan.ports[1].last), (64, 20000));
+    }
+
+    #[test]
+    fn routed_address_needs_no_interface_and_is_a_single_address() {
+        let (plan, problems) = plan_of(
+            "  vip: [{address: 203.0.113.50/24, routed: true}, {address: '2001:db8::50/64', interface: tun0, routed: true}]\n  route: {}\n",
+        );
+        assert_eq!(problems, [""; 0]);
+        let plan = plan.unwrap();
+        assert_eq!(plan.interfaces(), [""; 0]);
+        let found = plan.addresses.iter();
+        let found: Vec<_> = found
+            .map(|vip| (vip.prefix, &*vip.interface, vip.device()))
+            .collect();
+        assert_eq!(found, [(32, "lo", "lo"), (128, "tun0", "lo")]);
+    }
+
+    #[test]
+    fn address_that_is_not_routed_needs_an_interface_and_has_no_route() {
+        let (_, problems) = plan_of("  vip: [{address: 192.0.2.50/24}]\n  route: {}\n");
+        assert!(problems[0].starts_with("network.route: there is no routed address"));
+        assert!(problems[1].starts_with("network.vip[0].interface: is missing"));
     }
 
     #[test]

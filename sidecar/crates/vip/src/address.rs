@@ -9,7 +9,9 @@ use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt};
 use rtnetlink::Handle;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::address::{
+    AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
+};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 use thiserror::Error;
 
@@ -154,6 +156,10 @@ pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), Addre
         .address()
         .add(index, address.ip, address.prefix)
         .replace();
+    if address.is_routed {
+        // With a wider scope, a link without an IPv4 address would borrow it as the source of the host's own traffic.
+        request.message_mut().header.scope = AddressScope::Host;
+    }
     let attributes = &mut request.message_mut().attributes;
     attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Flags(_)));
     attributes.push(AddressAttribute::Flags(
@@ -165,7 +171,7 @@ pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), Addre
     request.execute().await.map_err(|source| AddressError::Add {
         ip: address.ip,
         prefix: address.prefix,
-        interface: address.interface.clone(),
+        interface: address.device().into(),
         source,
     })
 }
@@ -279,6 +285,7 @@ mod tests {
             ip,
             prefix: 24,
             interface: "eth0".into(),
+            is_routed: false,
         };
         let link = link(&[("192.0.2.50", 24)]);
         assert!(link.has_usable(&vip) && !link.is_on_link(ip, &[vip]));
@@ -291,6 +298,7 @@ mod tests {
             ip,
             prefix: 64,
             interface: "eth0".into(),
+            is_routed: false,
         };
         let mut message = AddressMessage::default();
         message.header.prefix_len = 64;

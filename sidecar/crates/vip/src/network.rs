@@ -118,7 +118,7 @@ impl VipNetwork {
         // It would add them again.
         self.reconciler.abort();
         for address in &self.plan.addresses {
-            let link = address::read_link(&self.handle, &address.interface).await?;
+            let link = address::read_link(&self.handle, address.device()).await?;
             address::remove(&self.handle, link.index, address.ip).await?;
         }
         Ok(())
@@ -179,7 +179,9 @@ impl AddressReconciler {
         let mut links = BTreeMap::new();
         for address in &self.plan.addresses {
             let link = self.ensure_address(address, fence).await?;
-            links.insert(address.interface.clone(), link);
+            if !address.is_routed {
+                links.insert(address.interface.clone(), link);
+            }
         }
         if links != self.links {
             self.reopen(&links)?;
@@ -191,8 +193,7 @@ impl AddressReconciler {
     /// Ensures that the address is on its link, provided that the fence is healthy. Returns the link.
     async fn ensure_address(&self, address: &Vip, fence: &FenceEvent) -> Result<Link, Problem> {
         let interface = &address.interface;
-        let read = || address::read_link(&self.handle, interface);
-        let link = read().await.map_err(|error| address_problem(&error))?;
+        let link = self.read_link(interface).await?;
         if let FenceEvent::Broken { reason, message } = fence {
             return Err(problem(reason, message.clone()));
         }
@@ -205,15 +206,30 @@ impl AddressReconciler {
                 ),
             ));
         }
+        if address.is_routed {
+            let loopback = self.read_link(address.device()).await?;
+            return self.add_if_missing(address, loopback).await;
+        }
         if !link.is_on_link(address.ip, &self.plan.addresses) {
             return Err(problem(
                 "AddressNotOnLink",
                 format!(
-                    "{}/{} is in no network that this host has an own address of on {interface}: correct network.vip, or give {interface} its address",
+                    "{}/{} is in no network that this host has an own address of on {interface}: correct network.vip, give {interface} its address, or set routed to true if routers bring the address here",
                     address.ip, address.prefix
                 ),
             ));
         }
+        self.add_if_missing(address, link).await
+    }
+
+    async fn read_link(&self, interface: &str) -> Result<Link, Problem> {
+        let link = address::read_link(&self.handle, interface).await;
+        link.map_err(|error| address_problem(&error))
+    }
+
+    /// Returns `link` as it is with the address.
+    async fn add_if_missing(&self, address: &Vip, link: Link) -> Result<Link, Problem> {
+        let interface = address.device();
         if link.has_usable(address) {
             return Ok(link);
         }
@@ -227,7 +243,7 @@ impl AddressReconciler {
         address::add(&self.handle, link.index, address)
             .await
             .map_err(|error| address_problem(&error))?;
-        let link = read().await.map_err(|error| address_problem(&error))?;
+        let link = self.read_link(interface).await?;
         if let Some(why) = link.unusable(address.ip) {
             let message = format!("{} on {interface} is {why}", address.ip);
             return Err(problem("AddressNotAdded", message));
@@ -240,7 +256,7 @@ impl AddressReconciler {
 
     fn reopen(&mut self, links: &BTreeMap<String, Link>) -> Result<(), Problem> {
         let open = |address: &Vip| Announcer::open(address, &links[&address.interface]);
-        let announcers: Result<Vec<_>, _> = self.plan.addresses.iter().map(open).collect();
+        let announcers: Result<Vec<_>, _> = self.plan.announced().map(open).collect();
         let announcers =
             announcers.map_err(|error| problem("CannotAnnounce", error.to_string()))?;
         self.announcers.replace(announcers);
@@ -250,12 +266,7 @@ impl AddressReconciler {
         for (interface, link) in links {
             match ConflictWatch::open(link) {
                 Ok(watch) => {
-                    let vips = self
-                        .plan
-                        .addresses
-                        .iter()
-                        .map(|address| address.ip)
-                        .collect();
+                    let vips = self.plan.announced().map(|address| address.ip).collect();
                     let task =
                         spawn_local(watch_conflicts(watch, vips, link.mac, self.events.clone()));
                     self.watches.push(task.abort_handle());

@@ -37,6 +37,7 @@ fn plan(ip: IpAddr, prefix: u8) -> VipPlan {
             ip,
             prefix,
             interface: "eth0".into(),
+            is_routed: false,
         }],
         ports: Vec::new(),
         recovers_calls: false,

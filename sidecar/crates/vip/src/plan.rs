@@ -24,8 +24,24 @@ pub struct Vip {
     pub ip: IpAddr,
     /// Length of its network's prefix.
     pub prefix: u8,
-    /// The link it belongs to.
+    /// The link that its traffic comes by, and that must have a carrier. [`LOOPBACK`] for a routed address that names none.
     pub interface: String,
+    /// Routers bring its traffic, and neighbours are told nothing of it.
+    pub is_routed: bool,
+}
+
+/// The name of the loopback device.
+pub const LOOPBACK: &str = "lo";
+
+impl Vip {
+    /// The link that has the address. A routed one is on the loopback device, where neighbour discovery neither answers for it nor sends from it.
+    pub fn device(&self) -> &str {
+        if self.is_routed {
+            LOOPBACK
+        } else {
+            &self.interface
+        }
+    }
 }
 
 /// Fenced ports.
@@ -40,10 +56,15 @@ pub struct PortRange {
 }
 
 impl VipPlan {
-    /// The links concerned, each once, in the order of the file.
+    /// The addresses that neighbours find by ARP or neighbour discovery.
+    pub fn announced(&self) -> impl Iterator<Item = &Vip> {
+        self.addresses.iter().filter(|address| !address.is_routed)
+    }
+
+    /// The links of the announced addresses, each once, in the order of the file.
     pub fn interfaces(&self) -> Vec<&str> {
         let mut interfaces: Vec<&str> = Vec::new();
-        for address in &self.addresses {
+        for address in self.announced() {
             if !interfaces.contains(&address.interface.as_str()) {
                 interfaces.push(&address.interface);
             }

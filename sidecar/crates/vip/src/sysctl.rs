@@ -1,18 +1,16 @@
 //! Checks at startup the sysctls that floating addresses need; returns one message per wrong setting.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::plan::VipPlan;
+use super::plan::{Vip, VipPlan};
 
 /// The settings below `root` (`/proc/sys/net`) with which the service cannot work.
 pub fn check(plan: &VipPlan, root: &Path) -> Vec<String> {
-    let has_ipv6 = |interface: &&str| {
-        let mut addresses = plan.addresses.iter();
-        addresses.any(|address| address.interface == *interface && address.ip.is_ipv6())
-    };
-    let interfaces = plan.interfaces().into_iter().filter(has_ipv6);
-    let off = interfaces.filter(|interface| {
+    let ipv6 = plan.addresses.iter().filter(|address| address.ip.is_ipv6());
+    let interfaces: BTreeSet<&str> = ipv6.map(Vip::device).collect();
+    let off = interfaces.into_iter().filter(|interface| {
         let path = root.join("ipv6/conf").join(interface).join("disable_ipv6");
         fs::read_to_string(path).is_ok_and(|text| text.trim() == "1")
     });
@@ -27,7 +25,6 @@ pub fn check(plan: &VipPlan, root: &Path) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::Vip;
 
     #[test]
     fn ipv6_that_is_off_is_an_error_where_an_ipv6_address_floats() {
@@ -41,6 +38,7 @@ mod tests {
             ip: ip.parse().unwrap(),
             prefix: 24,
             interface: interface.into(),
+            is_routed: false,
         };
         let plan = VipPlan {
             table: "pbxha_office".into(),

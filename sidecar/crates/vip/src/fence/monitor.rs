@@ -147,7 +147,7 @@ impl FenceMonitor {
                 tracing::warn!(
                     said = output,
                     "this kernel fences no ARP on other links than the floating address's own (CONFIG_NF_TABLES_ARP): \
-                     on a host with several, sysctl -w net.ipv4.conf.all.arp_ignore=1"
+                     on a host with several, or with a routed address, sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
                 );
                 Ok(())
             }

@@ -49,19 +49,27 @@ pub fn rules(plan: &VipPlan, timeout_steps: TimeoutSteps, secrets: Secrets) -> S
     text
 }
 
-/// Rules that block ARP for each address on all links but its own. A separate transaction, since not every kernel supports ARP tables.
+/// Rules that block ARP for each address on all links but its own, and for a routed one on all. Packet sockets, such as that of `MetalLB`'s
+/// speaker, pass no such rule. A separate transaction, since not every kernel supports ARP tables.
 pub fn arp_rules(plan: &VipPlan) -> String {
     let table = format!("arp {}", plan.table);
     let mut text = format!("add table {table}\n");
-    let hook = " { type filter hook input priority 0; policy accept; }";
-    add_chain(&mut text, &format!("{table} in"), hook);
-    for address in &plan.addresses {
-        let (ip, interface) = (address.ip, &address.interface);
-        if ip.is_ipv4() {
-            // Only requests: the answers to what the active itself asks with this address may come by any link.
-            let arp_request = format!("arp operation request arp daddr ip {ip}");
-            let rule = format!("add rule {table} in iifname != \"{interface}\" {arp_request} drop");
-            line(&mut text, &rule);
+    for (chain, hook) in [("in", "input"), ("out", "output")] {
+        let hook = format!(" {{ type filter hook {hook} priority 0; policy accept; }}");
+        add_chain(&mut text, &format!("{table} {chain}"), &hook);
+    }
+    for address in plan.addresses.iter().filter(|address| address.ip.is_ipv4()) {
+        let (ip, device) = (address.ip, address.device());
+        // Only requests: the answers to what the active itself asks with this address may come by any link.
+        let arp_request = format!("arp operation request arp daddr ip {ip}");
+        let rule = format!("add rule {table} in iifname != \"{device}\" {arp_request} drop");
+        line(&mut text, &rule);
+        if address.is_routed {
+            // Linux asks from the source of the waiting packet. Neighbours would learn the address from that, and routers ignore a sender of
+            // another subnet. A probe (RFC 5227, 2.1.1) is answered, and teaches nothing.
+            let as_probe =
+                format!("arp operation request arp saddr ip {ip} arp saddr ip set 0.0.0.0");
+            line(&mut text, &format!("add rule {table} out {as_probe}"));
         }
     }
     text
@@ -237,7 +245,7 @@ fn write_link_table(
             );
         }
         let is_here = |address: &&Vip| address.interface == interface;
-        for address in plan.addresses.iter().filter(is_here) {
+        for address in plan.announced().filter(is_here) {
             write_neighbour_rules(text, &table, at, address.ip);
         }
     }
@@ -357,6 +365,7 @@ mod tests {
             ip: ip.parse().unwrap(),
             prefix: 24,
             interface: interface.into(),
+            is_routed: false,
         };
         VipPlan {
             table: "pbxha_office".into(),

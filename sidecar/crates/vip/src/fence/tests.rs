@@ -71,6 +71,7 @@ impl Fixture {
             ip,
             prefix: 24,
             interface: "eth0".into(),
+            is_routed: false,
         };
         let plan = VipPlan {
             table: "pbxha_test".into(),
