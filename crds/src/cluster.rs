@@ -4,6 +4,7 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::address_commands::CommandsSpec;
 pub use crate::asterisk::{AsteriskSpec, PullPolicy, StandbyMode, TrunkPolicy, ZoneSpread};
 use crate::calls::CallsSpec;
 use crate::doors::DoorsSpec;
@@ -129,6 +130,7 @@ fn default_nodes() -> u8 {
     validation = Rule::new("self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)").message("mode Host has no floating address and no fenced port: add vip with an address and an interface, or fence.ports for SIP and RTP, or use mode Pod"),
     validation = Rule::new("self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))").message("waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("!has(self.route) || (has(self.vip) && self.vip.exists(one, has(one.routed) && one.routed))").message("route has no routed address: set routed to true in vip, or leave route out"),
+    validation = Rule::new("self.mode == 'Host' || !has(self.commands)").message("commands need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration('1s') && duration(self.waitForTraffic) <= duration('5m'))").message("waitForTraffic is not between 1s and 5m: correct it, or leave it out"),
     validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("self.mode == 'Host' || !has(self.keepService) || !self.keepService").message("keepService needs mode Host: leave it out, since mode Pod always has the Service"),
@@ -164,6 +166,10 @@ pub struct NetworkSpec {
     /// A kernel route to each routed address on the active's machine, for BIRD or FRR to export; `{}` turns it on. Mode Host only. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<RouteSpec>,
+    /// Commands that keep an address at the active through a vendor's API, such as an Elastic IP. With them waitForTraffic is 60s unless it is
+    /// set. Mode Host only. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commands: Option<CommandsSpec>,
     /// A NetworkPolicy that closes the ports of pbx-ha itself (heartbeats, HTTP, AMI) to strangers; `{}` turns it on. SIP, RTP and all other
     /// ports stay open. A change is applied at once. Mode Pod only. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]

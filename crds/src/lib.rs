@@ -14,7 +14,7 @@
 //! - [`rollout`]: how pods are replaced.
 //! - [`last_good`]: the Secret with the last configuration that served.
 //! - [`ledger`]: history and counts, merged by epoch so that nothing is counted twice.
-//! - [`network`]: floating addresses; [`network_policy`]: who reaches the ports of pbx-ha.
+//! - [`network`]: floating addresses; [`address_commands`]: commands that move one; [`network_policy`]: who reaches the ports of pbx-ha.
 //! - [`node_values`]: values that differ from node to node.
 //! - [`quorum`]: what stands in the witness Lease.
 //! - [`report`]: what a sidecar tells the operator and its peers.
@@ -27,6 +27,7 @@
     reason = "descriptions are read by people (`kubectl explain`), who see no markdown"
 )]
 
+pub mod address_commands;
 pub mod asterisk;
 pub mod asterisk_exit;
 pub mod calls;

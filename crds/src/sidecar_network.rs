@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::address_commands::CommandsConfig;
 use crate::duration::ShortDuration;
 use crate::network::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
@@ -25,6 +26,9 @@ pub struct NetworkConfig {
     /// A kernel route to each routed address while the node serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<RouteSpec>,
+    /// Commands that keep an address at the active through a vendor's API.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commands: Option<CommandsConfig>,
 }
 
 /// One floating address.

@@ -154,6 +154,7 @@ async fn call(hook: &HookSpec, event: HookEvent, json: &str) -> Result<(), HookE
         CommandOutcome::Exited {
             code,
             stdout: output,
+            ..
         } => Err(HookError::Command { code, output }),
         CommandOutcome::TimedOut => Err(HookError::TimedOut { limit }),
         CommandOutcome::NotStarted(source) => Err(HookError::Start {

@@ -26,7 +26,18 @@ pub enum CommandOutcome {
         code: Option<i32>,
         /// The beginning of its standard output.
         stdout: String,
+        /// The end of its standard error.
+        stderr: String,
     },
+}
+
+/// Kills a process group when it is dropped, and so also when the task that runs the command is aborted.
+struct ProcessGroup(Pid);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
 }
 
 /// Runs `command` in a process group of its own with `input` on its standard input, and kills the group at the end of `limit`.
@@ -44,7 +55,7 @@ pub async fn run_bounded(
         .envs(environment.iter().copied())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true)
         .spawn();
@@ -53,32 +64,31 @@ pub async fn run_bounded(
         Err(error) => return CommandOutcome::NotStarted(error),
     };
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+    let group = group.map(ProcessGroup);
     let ended = SlicedTimeout::wait(limit, communicate(&mut child, input)).await;
     // Always kill the group: the command's children may outlive it and hold its output open.
-    if let Some(group) = group {
-        let _ = kill_process_group(group, Signal::KILL);
-    }
-    let Some((code, stdout)) = ended else {
+    drop(group);
+    let Some(exited) = ended else {
         // Reap the killed child, or it would stay a zombie.
         let _ = child.wait().await;
         return CommandOutcome::TimedOut;
     };
-    CommandOutcome::Exited { code, stdout }
+    exited
 }
 
-async fn communicate(child: &mut Child, input: &[u8]) -> (Option<i32>, String) {
-    let output = child.stdout.take();
+async fn communicate(child: &mut Child, input: &[u8]) -> CommandOutcome {
+    let (output, errors) = (child.stdout.take(), child.stderr.take());
     if let Some(mut stdin) = child.stdin.take() {
         // A command need not read its input.
         let _ = stdin.write_all(input).await;
     }
-    let mut stdout = Vec::new();
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let status = {
         let reading = async {
-            match output {
-                Some(output) => drain(output, &mut stdout).await,
-                None => std::future::pending().await,
-            }
+            tokio::join!(
+                drain(output, &mut stdout, keep_beginning),
+                drain(errors, &mut stderr, keep_end)
+            );
         };
         tokio::pin!(reading);
         tokio::select! {
@@ -90,16 +100,28 @@ async fn communicate(child: &mut Child, input: &[u8]) -> (Option<i32>, String) {
             }
         }
     };
-    let code = status.ok().and_then(|status| status.code());
-    (code, String::from_utf8_lossy(&stdout).into_owned())
+    CommandOutcome::Exited {
+        code: status.ok().and_then(|status| status.code()),
+        stdout: String::from_utf8_lossy(&stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&stderr).into_owned(),
+    }
 }
 
-async fn drain(mut output: impl AsyncRead + Unpin, stdout: &mut Vec<u8>) {
-    let mut buffer = [0; 4096];
+async fn drain(output: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>, cut: fn(&mut Vec<u8>)) {
+    let Some(mut output) = output else { return };
+    let mut buffer = [0; 1024];
     while let Ok(length @ 1..) = output.read(&mut buffer).await {
-        let room = MAX_OUTPUT_BYTES - stdout.len();
-        stdout.extend_from_slice(&buffer[..length.min(room)]);
+        kept.extend_from_slice(&buffer[..length]);
+        cut(kept);
     }
+}
+
+fn keep_beginning(bytes: &mut Vec<u8>) {
+    bytes.truncate(MAX_OUTPUT_BYTES);
+}
+
+fn keep_end(bytes: &mut Vec<u8>) {
+    bytes.drain(..bytes.len().saturating_sub(MAX_OUTPUT_BYTES));
 }
 
 #[cfg(test)]
@@ -115,7 +137,7 @@ mod tests {
             Duration::from_secs(5),
         )
         .await;
-        let CommandOutcome::Exited { code, stdout } = flood else {
+        let CommandOutcome::Exited { code, stdout, .. } = flood else {
             panic!("{flood:?}");
         };
         assert_eq!((code, stdout.len()), (Some(0), MAX_OUTPUT_BYTES));

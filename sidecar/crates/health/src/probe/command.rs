@@ -19,7 +19,7 @@ pub(super) async fn read(command: &[String], limit: Duration) -> Reading {
             let text = format!("killed: it did not end within {limit:?}");
             Reading::new(Verdict::Critical, text)
         }
-        CommandOutcome::Exited { code, stdout } => evaluate(code, &stdout),
+        CommandOutcome::Exited { code, stdout, .. } => evaluate(code, &stdout),
     }
 }
 
