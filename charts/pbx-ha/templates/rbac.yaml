@@ -30,8 +30,12 @@ rules:
     resources: [persistentvolumeclaims]
     verbs: [get, create, patch]
   - apiGroups: [""]
-    resources: [configmaps, services, serviceaccounts]
+    resources: [configmaps, serviceaccounts]
     verbs: [get, list, watch, create, patch]
+  # delete, of slices too: when spec.network.keepService is turned off.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, list, watch, create, patch, delete]
   # patch: the role label; delete: rolling; create: where the StatefulSet is held up, see spec.asterisk.storage.
   - apiGroups: [""]
     resources: [pods]
@@ -39,7 +43,7 @@ rules:
   # update: a right of the sidecars, which nobody may give without having it.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
-    verbs: [get, list, watch, create, patch, update]
+    verbs: [get, list, watch, create, patch, update, delete]
   # patch: a right of the sidecars.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]

@@ -7,6 +7,8 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
+use pbx_crds::cluster::NetworkSpec;
+use pbx_crds::network::NetworkMode;
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::storage::VOLUME;
 use pbx_crds::{PbxClusterStatus, names};
@@ -135,6 +137,17 @@ impl TemplateFacts {
     }
 }
 
+/// Whether any active is to write the slice. In mode Host a pod of an older template may be from before `keepService` was set. It writes none, and
+/// the rollout that replaces it must not wait for that.
+pub fn is_slice_written(
+    network: &NetworkSpec,
+    template: &TemplateFacts,
+    pods: &BTreeMap<String, PodFacts>,
+) -> bool {
+    let is_updated = |pod: &PodFacts| pod.revision.is_some() && pod.revision == template.revision;
+    network.mode == NetworkMode::Pod || (network.keep_service && pods.values().all(is_updated))
+}
+
 impl Observed {
     /// The pod of `node` and its sidecar's last report.
     pub fn node(&self, node: &str) -> (Option<&PodFacts>, Option<&NodeReport>) {
@@ -164,7 +177,7 @@ impl Observed {
         Some(pod.name.clone())
     }
 
-    /// Whether the EndpointSlice points to `node`. Always true with floating addresses, which have no slice.
+    /// Whether the EndpointSlice points to `node`. Always true without a slice.
     pub fn has_traffic(&self, node: Option<&str>) -> bool {
         self.traffic.is_none() || self.traffic_target().as_deref() == node
     }
@@ -411,6 +424,20 @@ status: {{conditions: [{{type: PodScheduled, status: 'False', reason: Unschedula
             problem_for("0/3 nodes are available: 3 Insufficient cpu.").0,
             "Unschedulable"
         );
+    }
+
+    #[test]
+    fn in_mode_host_the_slice_counts_once_all_pods_have_keep_service() {
+        let mut observed = crate::testing::observed();
+        let is_written = |network: &str, observed: &Observed| {
+            let network = serde_yaml::from_str(network).unwrap();
+            is_slice_written(&network, &observed.template, &observed.pods)
+        };
+        assert!(is_written("{mode: Host, keepService: true}", &observed));
+        assert!(!is_written("{mode: Host}", &observed));
+        observed.pods.get_mut("office-0").unwrap().revision = Some("r0".into());
+        assert!(!is_written("{mode: Host, keepService: true}", &observed));
+        assert!(is_written("{}", &observed));
     }
 
     #[test]

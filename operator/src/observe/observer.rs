@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::cluster_events::{self, RedundancyTracker, ReportedProblems, RoleEvents};
-use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts};
+use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts, is_slice_written};
 use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
 use super::report_stream::{self, StreamEvent};
@@ -312,6 +312,8 @@ impl Observer {
         let set: Option<StatefulSet> =
             uid.and_then(|uid| caches.get_owned(&self.key.namespace, &self.key.name, &uid));
         let slice: Option<EndpointSlice> = self.cached(&names::endpoint_slice(&self.key.name));
+        let template = set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set));
+        let slice = slice.filter(|_| is_slice_written(&cluster.spec.network, &template, &pods));
         Observed {
             name: self.key.name.clone(),
             created_at: created_at(cluster),
@@ -321,7 +323,7 @@ impl Observer {
             objects: self.mailbox.objects(),
             pods,
             reports: self.reports.clone(),
-            template: set.map_or_else(TemplateFacts::default, |set| TemplateFacts::of(&set)),
+            template,
             rollout: RolloutFacts::of(cluster),
             refused: self.refusals.found(),
             traffic: slice.map(|slice| TrafficFacts::of(&slice)),

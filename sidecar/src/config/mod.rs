@@ -132,6 +132,11 @@ impl ValidatedConfig {
         (0..self.names.len()).filter(move |seat| *seat != own)
     }
 
+    /// This node as an endpoint, if it is on the pod network, where no fence keeps traffic from a standby.
+    pub fn pod_endpoint(&self) -> Option<&OwnEndpoint> {
+        self.endpoint.as_ref().filter(|_| self.vip_plan.is_none())
+    }
+
     /// The ports of the EndpointSlice, as they were when this pod was made.
     pub fn slice_ports(&self) -> Vec<SlicePort> {
         let kubernetes = self.file.kubernetes.as_ref();
@@ -444,6 +449,16 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
         assert_eq!((config.settings.seat, config.settings.nodes), (Seat(1), 2));
         assert!(config.settings.traffic_needs_api);
         assert_eq!(config.name_of(Seat(0)), "office-0");
+    }
+
+    #[test]
+    fn a_pod_on_the_hosts_network_may_have_a_slice_beside_its_fence() {
+        let text = format!("{POD}network: {{vip: [{{address: 192.0.2.50/24, interface: eth0}}]}}");
+        let config =
+            check_text(&text, &pod_environment()).unwrap_or_else(|problems| panic!("{problems:?}"));
+        assert!(config.endpoint.is_some() && config.vip_plan.is_some());
+        assert!(config.settings.traffic_needs_api);
+        assert!(config.pod_endpoint().is_none());
     }
 
     #[test]

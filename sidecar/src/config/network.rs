@@ -15,16 +15,6 @@ const MAX_INTERFACE_BYTES: usize = 15;
 /// The plan of a file that has a `network`; every problem is added with its path.
 pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<VipPlan> {
     let network = file.network.as_ref()?;
-    let is_slice_named = file
-        .kubernetes
-        .as_ref()
-        .is_some_and(|kubernetes| kubernetes.endpoint_slice.is_some());
-    if is_slice_named {
-        problems.push(
-            "network: the traffic is moved by kubernetes.endpointSlice already: leave one of the two out"
-                .into(),
-        );
-    }
     let addresses = addresses(network, problems);
     for (at, address) in addresses.iter().enumerate() {
         check_use(file, at, address, problems);

@@ -264,7 +264,7 @@ impl Controller {
     }
 
     fn begin_pause(&mut self, is_paused: bool) -> Result<ActionStart, Refusal> {
-        if self.endpoints.is_some() {
+        if self.config.resource_namespace().is_some() {
             let message = "spec.paused of the PbxCluster says so: change it there";
             return Err(Refusal::NotPossible(message.into()));
         }

@@ -1,4 +1,4 @@
-//! Moves the traffic in Pod mode: carries out the steps of the [endpoint reconciler](crate::controller::endpoint_reconciler) and reports their results to it.
+//! Moves the traffic of a Service: carries out the steps of the [endpoint reconciler](crate::controller::endpoint_reconciler) and reports their results to it.
 
 use std::time::Duration;
 

@@ -283,7 +283,7 @@ impl Controller {
             .as_ref()
             .and_then(|objects| objects.traffic.clone())
             .map(|traffic| EndpointState::new(traffic, config.slice_ports()));
-        let needs_traffic_read = endpoints.is_some();
+        let needs_traffic_read = config.pod_endpoint().is_some();
         let live_settings = config.file.live_settings();
         let is_cold = config.file.asterisk.standby == StandbyMode::Cold;
         let lockout = Lockout::load(&config.file.record_dir);

@@ -76,7 +76,7 @@ impl QuorumDiagnosis {
             return None;
         }
         let (node, port) = (&config.node, config.file.heartbeat.peer_port());
-        let node_kind = if config.endpoint.is_some() {
+        let node_kind = if config.pod_endpoint().is_some() {
             "pods"
         } else {
             "hosts"

@@ -1,4 +1,4 @@
-//! Moving the traffic in Pod mode: one write of the EndpointSlice from the old active to the new one, never through empty
+//! Moving the traffic of a Service: one write of the EndpointSlice from the old active to the new one, never through empty
 //! (an empty step leaves stale UDP flows in conntrack), bound to the version read and to a newer epoch (I2). Its ports change with the
 //! same write, see [`ports`].
 

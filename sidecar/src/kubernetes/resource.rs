@@ -25,7 +25,7 @@ pub fn desired_state(resource: &PbxCluster) -> DesiredState {
     DesiredState {
         live_settings: LiveSettings::of(&resource.spec),
         request: resource.annotations().get(SWITCHOVER_ANNOTATION).cloned(),
-        ports: ports::desired(&resource.spec.network.service.ports),
+        ports: ports::desired(&resource.spec.network.service_ports()),
     }
 }
 

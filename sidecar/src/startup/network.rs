@@ -96,8 +96,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         seats: config.possible_peer_seats().collect(),
         vips: vips.map(|vip| vip.ip).collect(),
         pod: config
-            .endpoint
-            .as_ref()
+            .pod_endpoint()
             .and_then(|own| own.address.parse().ok()),
         settings: config.file.calls.clone(),
         metrics: metrics.calls.clone(),

@@ -18,6 +18,7 @@ mod network_policy;
 mod previous_timings;
 mod restore;
 mod service;
+mod service_removal;
 mod stateful_set;
 pub mod template;
 mod witness;
@@ -173,7 +174,7 @@ async fn apply_in_order(
     }
     objects.claim_ownership().await?;
     objects.apply(&resources.service_account).await?;
-    objects.apply(&resources.role).await?;
+    objects.apply_role(resources).await?;
     objects.apply(&resources.role_binding).await?;
     objects.apply_sidecar_config(resources).await?;
     let mut service_problem = None;
@@ -198,6 +199,9 @@ async fn apply_in_order(
     if let Some(pods) = &resources.stateful_set {
         claim_problem =
             Box::pin(objects.apply_stateful_set(resource, pods, &resources.claims)).await?;
+        if resources.traffic.is_none() && claim_problem.is_none() {
+            objects.remove_unused_service().await?;
+        }
     }
     let is_refused = service_problem.is_some() || claim_problem.is_some();
     let refused_retry = is_refused.then_some(REFUSED_RETRY);
@@ -265,7 +269,10 @@ impl Objects<'_> {
             .and_then(|live| service::keep_immutable_fields(&mut desired, live));
         let body = to_json(&desired);
         match self.apply_if_changed(live.as_ref(), &desired, body).await {
-            Ok(()) => Ok(immutable_problem),
+            Ok(()) => Ok(immutable_problem.or_else(|| {
+                let address = self.cluster.announced_address?;
+                service::pending_address(&desired, live.as_ref(), address)
+            })),
             Err(error) => service::refusal(&error).map(Some).ok_or(error),
         }
     }

@@ -1,9 +1,9 @@
-//! Immutable fields of a Service, and refusals of a Service by the API server. Pure.
+//! Immutable fields of a Service, refusals of a Service by the API server, and an address that its load balancer has not assigned. Pure.
 //!
 //! The clusterIP and loadBalancerClass of an existing Service cannot change. Only the user can choose when to recreate the Service, because phones
 //! and firewalls know the old address.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use kube::ResourceExt;
@@ -65,6 +65,34 @@ pub fn refusal(error: &ApplyError) -> Option<Problem> {
         message: format!(
             "Kubernetes refuses the Service {name}: {}; change spec.network.service",
             status.message
+        ),
+    })
+}
+
+/// The problem to report while the load balancer has not given the Service the floating `address`: until then nobody announces it.
+pub fn pending_address(
+    desired: &Service,
+    live: Option<&Service>,
+    address: Ipv4Addr,
+) -> Option<Problem> {
+    let ingress = live.and_then(|live| {
+        live.status
+            .as_ref()?
+            .load_balancer
+            .as_ref()?
+            .ingress
+            .as_ref()
+    });
+    let address = address.to_string();
+    let mut assigned = ingress.into_iter().flatten();
+    if assigned.any(|one| one.ip.as_ref() == Some(&address)) {
+        return None;
+    }
+    let (name, namespace) = (desired.name_any(), desired.namespace().unwrap_or_default());
+    Some(Problem {
+        reason: "LoadBalancerPending".into(),
+        message: format!(
+            "no load balancer has given the Service {name} the address {address} yet, so phones cannot reach it. If that lasts, add the address to an IPAddressPool of MetalLB; `kubectl describe service {name} --namespace {namespace}` says why"
         ),
     })
 }

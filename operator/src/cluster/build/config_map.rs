@@ -98,7 +98,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
         kubernetes: Some(KubernetesConfig {
             namespace: cluster.namespace.clone(),
             lease: names::lease(&cluster.name),
-            endpoint_slice: cluster.vip_config.is_none().then(|| EndpointSliceConfig {
+            endpoint_slice: cluster.has_service.then(|| EndpointSliceConfig {
                 name: names::endpoint_slice(&cluster.name),
                 ports: with_target_ports(&cluster.service.ports),
             }),

@@ -29,6 +29,7 @@ use pbx_crds::names;
 
 pub use self::endpoint_slice::merge_ports;
 pub use self::last_good::LastGood;
+pub use self::rbac::slice_rule;
 use super::validate::{Config, ValidatedCluster};
 
 /// The objects of a cluster that are applied.
@@ -43,7 +44,7 @@ pub struct Resources {
     pub detour: Lease,
     /// The sidecars' file.
     pub sidecar_config: ConfigMap,
-    /// Where phones and trunks go; `None`: to floating addresses.
+    /// The Service and its slice; `None` in Host mode without `keepService`.
     pub traffic: Option<Traffic>,
     /// Keeps voluntary disruptions to one pod at a time.
     pub disruption_budget: PodDisruptionBudget,
@@ -55,7 +56,7 @@ pub struct Resources {
     pub stateful_set: Option<StatefulSet>,
 }
 
-/// Where phones and trunks go in Pod mode.
+/// The objects that lead to the active node.
 #[derive(Clone, Debug)]
 pub struct Traffic {
     /// The Service without a selector.
@@ -85,7 +86,7 @@ pub fn build(cluster: &ValidatedCluster) -> Resources {
             spec: None,
         },
         sidecar_config: config_map::build(cluster, sidecar_yaml),
-        traffic: cluster.vip_config.is_none().then(|| Traffic {
+        traffic: cluster.has_service.then(|| Traffic {
             service: service::build(cluster),
             endpoint_slice: endpoint_slice::build(cluster),
         }),

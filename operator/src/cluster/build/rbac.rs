@@ -40,18 +40,23 @@ pub fn role(cluster: &ValidatedCluster) -> Role {
         ),
         rule("", "pods", pods.collect(), &["get"]),
     ];
-    if cluster.vip_config.is_none() {
-        rules.push(rule(
-            "discovery.k8s.io",
-            "endpointslices",
-            vec![names::endpoint_slice(name)],
-            &["get", "list", "watch", "patch", "update"],
-        ));
+    if cluster.has_service {
+        rules.push(slice_rule(name));
     }
     Role {
         metadata: metadata(cluster, names::sidecar_account(name)),
         rules: Some(rules),
     }
+}
+
+/// The permission to write the EndpointSlice of the cluster `name`.
+pub fn slice_rule(name: &str) -> PolicyRule {
+    rule(
+        "discovery.k8s.io",
+        "endpointslices",
+        vec![names::endpoint_slice(name)],
+        &["get", "list", "watch", "patch", "update"],
+    )
 }
 
 pub fn role_binding(cluster: &ValidatedCluster) -> RoleBinding {

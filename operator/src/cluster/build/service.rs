@@ -19,6 +19,8 @@ pub fn build(cluster: &ValidatedCluster) -> Service {
             type_: Some(type_name(requested.type_).into()),
             ports: Some(requested.ports.iter().map(port).collect()),
             external_traffic_policy: external_traffic_policy(cluster),
+            // Its one port leads nowhere.
+            allocate_load_balancer_node_ports: cluster.announced_address.map(|_| false),
             cluster_ip: requested.cluster_ip.clone(),
             load_balancer_ip: requested.load_balancer_ip.clone(),
             load_balancer_class: requested.load_balancer_class.clone(),

@@ -4,7 +4,7 @@
 //! that were stored under older rules.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{
     Affinity, Container, EnvVar, LocalObjectReference, PodSecurityContext, ResourceRequirements,
@@ -31,8 +31,10 @@ use pbx_crds::{PbxCluster, names, timing};
 use super::dereference::{ConfigFound, Dereferenced, Missing};
 use crate::settings::Settings;
 
+mod service;
 mod volume_mounts;
 
+pub use service::KeepServiceError;
 pub use volume_mounts::VolumeMountError;
 
 /// The label of a Kubernetes node that names its zone.
@@ -100,8 +102,11 @@ pub struct ValidatedCluster {
     pub volume_mounts: Vec<VolumeMount>,
     /// The user's own containers.
     pub containers: Vec<Container>,
-    /// The Service, in Pod mode.
+    /// Whether there is a Service: in Pod mode, or by `keepService`.
+    pub has_service: bool,
     pub service: ServiceSpec,
+    /// The floating address that the Service's load balancer is to announce.
+    pub announced_address: Option<Ipv4Addr>,
     /// Floating addresses, in Host mode.
     pub vip_config: Option<NetworkConfig>,
     pub node_values: Vec<NodeValuesSpec>,
@@ -155,6 +160,8 @@ pub enum ValidateError {
         "spec.network.service.ports: {0}: give each port its own name, and each protocol its own port"
     )]
     Ports(String),
+    #[error("spec.network.keepService: {0}")]
+    KeepService(KeepServiceError),
     #[error(transparent)]
     PodParts(#[from] VolumeMountError),
     #[error(
@@ -187,6 +194,7 @@ impl ValidateError {
             | Self::NoConfig
             | Self::Timing { .. }
             | Self::Ports(_)
+            | Self::KeepService(_)
             | Self::PodParts(_)
             | Self::Zones
             | Self::Vip(_)
@@ -204,7 +212,7 @@ pub fn validate(
     let cluster = dereferenced.cluster;
     let spec = &cluster.spec;
     let name = cluster.name_any();
-    check_name(&name, spec.network.mode)?;
+    check_name(&name, spec.network.has_service())?;
     check_nodes(spec.nodes)?;
     check_config(cluster)?;
     check_timing(spec)?;
@@ -214,6 +222,8 @@ pub fn validate(
     check_node_values(&spec.node_values)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
     let vip_config = vip_config(&spec.network)?;
+    let (service, announced_address) =
+        service::resolve(&spec.network).map_err(ValidateError::KeepService)?;
     let asterisk = spec.asterisk.clone();
     Ok(ValidatedCluster {
         owner: cluster
@@ -264,7 +274,9 @@ pub fn validate(
         volumes: asterisk.volumes,
         volume_mounts: asterisk.volume_mounts,
         containers: asterisk.containers,
-        service: spec.network.service.clone(),
+        has_service: spec.network.has_service(),
+        service,
+        announced_address,
         vip_config,
         node_values: spec.node_values.clone(),
         failover: spec.failover.clone(),
@@ -273,12 +285,11 @@ pub fn validate(
     })
 }
 
-fn check_name(name: &str, mode: NetworkMode) -> Result<(), ValidateError> {
+fn check_name(name: &str, has_service: bool) -> Result<(), ValidateError> {
     if name.len() > 40 || name.contains('.') {
         return Err(ValidateError::Name(name.into()));
     }
-    // With floating addresses there is no Service.
-    if mode == NetworkMode::Pod && name.starts_with(|first: char| first.is_ascii_digit()) {
+    if has_service && name.starts_with(|first: char| first.is_ascii_digit()) {
         return Err(ValidateError::NameStartsWithDigit(name.into()));
     }
     Ok(())
@@ -476,8 +487,8 @@ mod tests {
 
     #[test]
     fn a_name_that_no_service_can_have_is_refused_where_there_is_a_service() {
-        let reported = check_name("3cx", NetworkMode::Pod).unwrap_err().to_string();
+        let reported = check_name("3cx", true).unwrap_err().to_string();
         assert!(reported.contains("begins with a letter"), "{reported}");
-        check_name("3cx", NetworkMode::Host).unwrap();
+        check_name("3cx", false).unwrap();
     }
 }

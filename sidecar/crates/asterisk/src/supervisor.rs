@@ -57,7 +57,7 @@ pub struct Supervisor {
     phase: Phase,
     /// The guard, which starts Asterisk, is connected.
     has_guard: bool,
-    /// Traffic is moved by an EndpointSlice.
+    /// Traffic is moved by an EndpointSlice, and no fence keeps it from a standby.
     needs_traffic_read: bool,
     /// Cold standby: Asterisk runs only on the active.
     is_cold: bool,

@@ -208,8 +208,54 @@ fn vip_fails_over_and_spec_changes_apply_in_host_mode() {
         .map(|node| node.state);
     let states: Vec<NodeState> = states.collect();
     assert!(states.contains(&NodeState::Active) && states.contains(&NodeState::Standby));
-    check_spec_changes_apply(&PbxFixture { cluster, watcher });
+    let pbx = PbxFixture { cluster, watcher };
+    check_spec_changes_apply(&pbx);
+    check_service_is_kept(&pbx);
     test_cluster::remove_namespace(cluster, NAMESPACE).unwrap();
+}
+
+/// Checks the operator's part of `keepService`, on a cluster whose pods find no machine. `networks::metallb` has the rest.
+fn check_service_is_kept(pbx: &PbxFixture) {
+    const KEPT: &str = "
+apiVersion: pbxha.dev/v1alpha1
+kind: PbxCluster
+metadata: {name: kept}
+spec:
+  asterisk: {config: {configMap: desk-asterisk}, nodeSelector: {machine: none}}
+  network: {mode: Host, keepService: true, service: {type: LoadBalancer}, vip: [{address: 203.0.113.50/32, routed: true}]}
+";
+    let field = |object: &str, path: &str| {
+        let output = format!("--output=jsonpath={{{path}}}");
+        pbx.kubectl(&["get", object, "--ignore-not-found", &output])
+    };
+    let reason = || {
+        let path = ".status.conditions[?(@.type=='Progressing')].reason";
+        field("pbxcluster/kept", path)
+    };
+    let wait = |what: &str, is_so: &dyn Fn() -> bool| {
+        wait_until(what, WAIT_TIMEOUT, || Ok(is_so())).unwrap();
+    };
+    let may_write_slice = || field("role/kept-sidecar", ".rules").contains("endpointslices");
+    pbx.cluster
+        .apply_text(&["--namespace", NAMESPACE], KEPT)
+        .unwrap();
+    wait("the problem", &|| reason() == "LoadBalancerPending");
+    assert_eq!(field("service/kept", ".spec.ports[*].port"), "9");
+    assert_eq!(
+        field("service/kept", ".spec.loadBalancerIP"),
+        "203.0.113.50"
+    );
+    assert!(may_write_slice());
+
+    let assigned = r#"--patch={"status":{"loadBalancer":{"ingress":[{"ip":"203.0.113.50"}]}}}"#;
+    pbx.kubectl(&["patch", "service/kept", "--subresource=status", assigned]);
+    wait("the problem's end", &|| reason() != "LoadBalancerPending");
+
+    let off = r#"--patch={"spec":{"network":{"keepService":false}}}"#;
+    pbx.kubectl(&["patch", "pbxcluster/kept", "--type=merge", off]);
+    wait("the right to be withdrawn", &|| !may_write_slice());
+    let left = pbx.kubectl(&["get", "services,endpointslices", "--output=name"]);
+    assert_eq!(left, "");
 }
 
 /// Checks that changes to a running cluster's resource have the same effect as in mode Pod.
