@@ -20,6 +20,7 @@ const ALL: u16 = 3_u16.to_be();
 const BUFFER_BYTES: usize = 8 << 20;
 /// Version 2, and the payload type of PCMU with or without the marker bit (RFC 3550, 5.1).
 const RTP_STARTS: [[u8; 2]; 2] = [[0x80, 0], [0x80, 0x80]];
+const RTP_HEADER_BYTES: usize = 12;
 
 /// A capture on a phone's host. The kernel keeps the packets until they are read.
 #[derive(Debug)]
@@ -33,8 +34,8 @@ pub struct CallCapture {
 pub struct CapturedPackets {
     /// The Call-ID of each 200 that answered an INVITE, in either direction, with its time.
     pub accepted: Vec<(SystemTime, String)>,
-    /// The arrival of each RTP packet.
-    pub rtp: Vec<SystemTime>,
+    /// The arrival of each RTP packet, and its audio.
+    pub rtp: Vec<(SystemTime, Vec<i16>)>,
 }
 
 impl CallCapture {
@@ -61,7 +62,8 @@ impl CallCapture {
                 continue;
             };
             if source != self.phone && RTP_STARTS.iter().any(|start| payload.starts_with(start)) {
-                entries.rtp.push(at);
+                let audio = payload.iter().skip(RTP_HEADER_BYTES).copied();
+                entries.rtp.push((at, audio.map(from_ulaw).collect()));
             }
             entries
                 .accepted
@@ -84,12 +86,20 @@ impl CallCapture {
 impl CapturedPackets {
     /// The longest audio gap, from the first packet until `end`.
     pub fn longest_audio_gap(&self, end: SystemTime) -> Option<Duration> {
-        let next = self.rtp.iter().skip(1).chain([&end]);
-        let pauses = self.rtp.iter().zip(next);
+        let arrivals = || self.rtp.iter().map(|(at, _)| at);
+        let pauses = arrivals().zip(arrivals().skip(1).chain([&end]));
         pauses
             .filter_map(|(at, next)| next.duration_since(*at).ok())
             .max()
     }
+}
+
+/// A sample of µ-law (ITU-T G.711) in 16 bits.
+fn from_ulaw(byte: u8) -> i16 {
+    const BIAS: i16 = 0x84;
+    let (exponent, mantissa) = ((!byte >> 4) & 7, i16::from(!byte & 0x0f));
+    let magnitude = (((mantissa << 3) + BIAS) << exponent) - BIAS;
+    if byte < 0x80 { -magnitude } else { magnitude }
 }
 
 fn accepted_call(payload: &[u8]) -> Option<String> {

@@ -29,6 +29,7 @@ pub mod maintenance;
 pub mod manual;
 pub mod measure;
 pub mod neighbours;
+pub mod networks;
 pub mod phone;
 pub mod plain_asterisk;
 pub mod prerequisites;

@@ -10,6 +10,7 @@ pub fn install() -> Result<()> {
     packages::ensure(&[
         packages::ARPING,
         packages::ASTERISK_CHROOT,
+        packages::BALANCER,
         packages::BROWSER,
         packages::CLUSTER,
         packages::COMPILER,

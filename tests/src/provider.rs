@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -20,6 +21,7 @@ const CHALLENGE: &str =
 #[derive(Debug)]
 pub struct Provider {
     bindings: Arc<Mutex<BTreeSet<IpAddr>>>,
+    requests: Arc<AtomicUsize>,
 }
 
 impl Provider {
@@ -30,12 +32,15 @@ impl Provider {
         let own = socket.local_addr()?;
         let bindings = Arc::new(Mutex::new(BTreeSet::new()));
         let shared = Arc::downgrade(&bindings);
+        let requests = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&requests);
         thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Some(bindings) = shared.upgrade() {
                 let Ok((length, from)) = socket.recv_from(&mut buffer) else {
                     continue;
                 };
+                counted.fetch_add(1, Ordering::Relaxed);
                 thread::sleep(ROUND_TRIP);
                 let request = String::from_utf8_lossy(&buffer[..length]);
                 let of = |name| header(&request, name).unwrap_or_default();
@@ -53,7 +58,12 @@ impl Provider {
                 socket.send_to(answer.as_bytes(), from).ok();
             }
         });
-        Ok(Self { bindings })
+        Ok(Self { bindings, requests })
+    }
+
+    /// How many requests have arrived, also those that were challenged.
+    pub fn requests(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
     }
 
     /// Whether `host` is registered, and no other.

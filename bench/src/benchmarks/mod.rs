@@ -17,6 +17,7 @@ mod groups;
 mod interfaces;
 mod latency;
 mod measured;
+mod networks;
 mod output;
 mod state;
 
@@ -27,6 +28,8 @@ pub(crate) enum Command {
     Ami(ami::Arguments),
     /// Answered calls that outlive their Asterisk, on bare hosts, with audio (needs root; 10 minutes)
     Calls(calls::Arguments),
+    /// A call from behind NAT through a failover: balancers, BGP, clouds' addresses and two sites (needs root; 20 minutes)
+    Networks(networks::Arguments),
     /// Registrations, keys, voicemail and recordings on their way to the standbys, on bare hosts (needs root and 5 GB of disk; 15 minutes)
     State(state::Arguments),
     /// The clients' interfaces on bare hosts: event delay, crash detection, client load and round trips, compared with heartbeat (needs root and
@@ -68,6 +71,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
         Command::Ami(arguments) => ami::run(&arguments),
         Command::Asterisk(arguments) => on_cluster(|| asterisk::run(&arguments)),
         Command::Calls(arguments) => calls::run(&arguments),
+        Command::Networks(arguments) => networks::run(&arguments),
         Command::State(arguments) => state::run(&arguments),
         Command::Doors(arguments) => interfaces::run(&arguments),
         Command::E2e(arguments) => on_cluster(|| e2e::run(&arguments)),

@@ -92,12 +92,12 @@ impl Host {
 
     /// Blocks the switch port. The carrier stays up, so the host notices nothing.
     pub fn silence(&self) -> Result<()> {
-        self.set_port(PORT_DISABLED)
+        set_port(&self.outer_link, PORT_DISABLED)
     }
 
     /// The port passes packets again.
     pub fn unsilence(&self) -> Result<()> {
-        self.set_port(PORT_FORWARDING)
+        set_port(&self.outer_link, PORT_FORWARDING)
     }
 
     /// The MAC address of the host's link. As on a real machine, it survives recreating the host, so neighbour tables stay valid.
@@ -105,10 +105,34 @@ impl Host {
         mac_of(self.address)
     }
 
-    fn set_port(&self, state: &str) -> Result<()> {
-        let mut bridge = Command::new("bridge");
-        bridge.args(["link", "set", "dev", &self.outer_link, "state", state]);
-        output_of(&mut bridge).map(drop)
+    /// Gives the host a further link, named `link` (at most 5 bytes), to any switch. The link is removed with the host.
+    pub fn plug(&self, link: &str, bridge: &str, address: Ipv4Addr) -> Result<Cable> {
+        let cable = Cable {
+            namespace: self.namespace.clone(),
+            outer_link: format!("{}{link}", self.outer_link),
+            address,
+        };
+        // The kernel may not yet have removed the link of an earlier host of this name.
+        ip(&["link", "del", &cable.outer_link]).ok();
+        cable.create(bridge, link)?;
+        Ok(cable)
+    }
+
+    /// Runs `ip` on the host with the words of `arguments`, and returns its output.
+    pub fn ip(&self, arguments: &str) -> Result<String> {
+        output_of(self.command("ip").args(arguments.split_whitespace()))
+    }
+
+    /// Makes the host a router, which also passes packets whose answers would take another way.
+    pub fn enable_forwarding(&self) -> Result<()> {
+        let settings = [
+            ("ip_forward", "1"),
+            ("conf/all/rp_filter", "0"),
+            ("conf/default/rp_filter", "0"),
+        ];
+        let set = |(name, value)| std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value);
+        run_in(&self.path(), || settings.into_iter().try_for_each(set))?
+            .context("enable forwarding")
     }
 
     /// Whether the link passes packets.
@@ -181,24 +205,36 @@ impl Cable {
         ip(&["link", "set", &self.outer_link, "up"])
     }
 
-    fn create(&self, bridge: &str) -> Result<()> {
+    /// Blocks the switch port. The carrier stays up, so the host notices nothing.
+    pub fn silence(&self) -> Result<()> {
+        set_port(&self.outer_link, PORT_DISABLED)
+    }
+
+    /// The port passes packets again.
+    pub fn unsilence(&self) -> Result<()> {
+        set_port(&self.outer_link, PORT_FORWARDING)
+    }
+
+    fn create(&self, bridge: &str, link: &str) -> Result<()> {
         let (namespace, outer) = (self.namespace.as_str(), self.outer_link.as_str());
         let address = format!("{}/{PREFIX_LENGTH}", self.address);
         let mac = format_mac(mac_of(self.address));
         ip(&[
-            "link", "add", outer, "type", "veth", "peer", "name", CABLE_LINK, "address", &mac,
-            "netns", namespace,
+            "link", "add", outer, "type", "veth", "peer", "name", link, "address", &mac, "netns",
+            namespace,
         ])?;
         ip(&["link", "set", outer, "master", bridge, "up"])?;
-        ip(&["-n", namespace, "addr", "add", &address, "dev", CABLE_LINK])?;
-        ip(&["-n", namespace, "link", "set", CABLE_LINK, "up"])
+        ip(&["-n", namespace, "addr", "add", &address, "dev", link])?;
+        ip(&["-n", namespace, "link", "set", link, "up"])
     }
 }
 
-/// Hosts on one switch, gone when dropped.
+/// Hosts on a switch for each subnet, gone when dropped.
 #[derive(Debug)]
 pub struct Lan {
     bridge: String,
+    /// Each subnet's first address and its switch, beginning with `bridge`.
+    switches: Vec<(Ipv4Addr, String)>,
     hosts: Vec<Host>,
     cables: Vec<Cable>,
     _name_lock: File,
@@ -208,29 +244,56 @@ impl Lan {
     /// Makes `count` hosts with the addresses `network`.1 and following, for instance 198.18.64.1.
     /// `name` (at most 8 bytes) must be unique to the test, since links and namespaces are named after it.
     pub fn create(name: &str, network: Ipv4Addr, count: u8) -> Result<Self> {
-        let bridge = format!("{name}-br");
+        let [a, b, c, _] = network.octets();
+        let addresses: Vec<_> = (1..=count).map(|d| Ipv4Addr::new(a, b, c, d)).collect();
+        Self::create_at(name, &addresses)
+    }
+
+    /// Makes a host for each address, and a switch for each /24 among them. No host has a route to another subnet.
+    pub fn create_at(name: &str, addresses: &[Ipv4Addr]) -> Result<Self> {
         let name_lock = lock_name(name)?;
-        remove_leftovers(name, count)?;
-        ip(&["link", "add", &bridge, "type", "bridge"])?;
+        remove_leftovers(name, addresses.len())?;
         let mut lan = Self {
-            bridge,
+            bridge: format!("{name}-br"),
+            switches: Vec::new(),
             hosts: Vec::new(),
             cables: Vec::new(),
             _name_lock: name_lock,
         };
-        ip(&["link", "set", &lan.bridge, "up"])?;
-        let [a, b, c, _] = network.octets();
-        for index in 1..=count {
+        for (address, index) in addresses.iter().zip(1..) {
+            if lan.switch_of(*address).is_none() {
+                lan.add_switch(*address)?;
+            }
             let host = Host {
                 namespace: format!("{name}-{index}"),
                 outer_link: format!("{name}-{index}"),
-                address: Ipv4Addr::new(a, b, c, index),
+                address: *address,
             };
             // Register the host first, so that it is cleaned up even if creation fails halfway.
             lan.hosts.push(host.clone());
-            host.create(&lan.bridge, None)?;
+            host.create(lan.switch_of(*address).context("no switch")?, None)?;
         }
         Ok(lan)
+    }
+
+    fn add_switch(&mut self, address: Ipv4Addr) -> Result<()> {
+        let switch = match self.switches.len() {
+            0 => self.bridge.clone(),
+            number => format!("{}s{number}", self.bridge),
+        };
+        // A killed run may have left it.
+        ip(&["link", "del", &switch]).ok();
+        ip(&["link", "add", &switch, "type", "bridge"])?;
+        self.switches.push((address, switch.clone()));
+        // Without ARP the machine itself never answers for a host's address that it happens to have too.
+        ip(&["link", "set", &switch, "arp", "off", "up"])
+    }
+
+    /// Name of the switch of the subnet that has `address`.
+    pub fn switch_of(&self, address: Ipv4Addr) -> Option<&str> {
+        let mut switches = self.switches.iter();
+        let found = switches.find(|(first, _)| first.octets()[..3] == address.octets()[..3]);
+        found.map(|(_, switch)| switch.as_str())
     }
 
     /// Gives every host a second link, on a second switch, with addresses of `network`.
@@ -246,7 +309,7 @@ impl Lan {
                 address: Ipv4Addr::new(a, b, c, index),
             };
             self.cables.push(cable.clone());
-            cable.create(&switch)?;
+            cable.create(&switch, CABLE_LINK)?;
         }
         Ok(())
     }
@@ -259,7 +322,7 @@ impl Lan {
             outer_link: format!("{}y", host.outer_link),
             address,
         };
-        cable.create(&self.bridge)?;
+        cable.create(&self.bridge, CABLE_LINK)?;
         Ok(cable)
     }
 
@@ -272,7 +335,7 @@ impl Lan {
         format!("{}2", self.bridge)
     }
 
-    /// Name of the switch.
+    /// Name of the first host's switch.
     pub fn bridge(&self) -> &str {
         &self.bridge
     }
@@ -294,7 +357,9 @@ impl Drop for Lan {
         for host in &self.hosts {
             host.remove();
         }
-        ip(&["link", "del", &self.bridge]).ok();
+        for (_, switch) in &self.switches {
+            ip(&["link", "del", switch]).ok();
+        }
     }
 }
 
@@ -309,7 +374,7 @@ fn lock_name(name: &str) -> Result<File> {
 }
 
 /// Removes the processes, namespaces and links that a killed run left under `name`.
-fn remove_leftovers(name: &str, count: u8) -> Result<()> {
+fn remove_leftovers(name: &str, count: usize) -> Result<()> {
     for index in 1..=count {
         let host = Host {
             namespace: format!("{name}-{index}"),
@@ -323,9 +388,7 @@ fn remove_leftovers(name: &str, count: u8) -> Result<()> {
             host.remove();
         }
     }
-    for bridge in [format!("{name}-br"), format!("{name}-br2")] {
-        ip(&["link", "del", &bridge]).ok();
-    }
+    ip(&["link", "del", &format!("{name}-br2")]).ok();
     Ok(())
 }
 
@@ -368,6 +431,12 @@ pub fn command_in(path: &Path, program: &str) -> Command {
         .arg(format!("--net={}", path.display()))
         .arg(program);
     command
+}
+
+fn set_port(link: &str, state: &str) -> Result<()> {
+    let mut bridge = Command::new("bridge");
+    bridge.args(["link", "set", "dev", link, "state", state]);
+    output_of(&mut bridge).map(drop)
 }
 
 fn mac_of(address: Ipv4Addr) -> [u8; 6] {

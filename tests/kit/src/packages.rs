@@ -100,6 +100,18 @@ pub const KEEPALIVED: PackageSet = PackageSet {
     packages: &["keepalived"],
 };
 
+/// A load balancer's health checks.
+pub const BALANCER: PackageSet = PackageSet {
+    purpose: "a load balancer",
+    packages: &["curl", "keepalived"],
+};
+
+/// A DNS server for SRV records.
+pub const NAME_SERVER: PackageSet = PackageSet {
+    purpose: "a DNS server",
+    packages: &["dnsmasq-base"],
+};
+
 /// A peer of the failover benchmark: Linux-HA.
 pub const HEARTBEAT: PackageSet = PackageSet {
     purpose: "heartbeat, to compare with",

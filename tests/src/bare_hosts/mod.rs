@@ -84,6 +84,8 @@ pub struct BareSettings {
     pub has_ami_hub: bool,
     /// Extra Asterisk configuration files, as name and content.
     pub files: Vec<(String, String)>,
+    /// For each host, YAML whose sections replace those of its sidecar's file. Empty: none.
+    pub sections: Vec<String>,
     /// Whether each host's disk holds only 256 MiB, so that a test can fill it.
     pub has_small_disks: bool,
     /// For each host, the seconds by which its wall clock is ahead. Empty: all hosts read the machine's clock.
@@ -114,6 +116,7 @@ impl BareSettings {
             has_webrtc: false,
             has_ami_hub: true,
             files: Vec::new(),
+            sections: Vec::new(),
             has_small_disks: false,
             clocks_ahead: Vec::new(),
             profile: Profile::Local,
@@ -156,6 +159,12 @@ impl BareHosts {
 
     /// Starts hosts; returns at once.
     pub fn start_with(settings: BareSettings) -> Result<Self> {
+        let lan = Lan::create(&settings.name, NETWORK, settings.hosts + settings.clients)?;
+        Self::start_on(lan, settings)
+    }
+
+    /// Like `start_with`, on the first hosts of `lan`.
+    pub fn start_on(lan: Lan, settings: BareSettings) -> Result<Self> {
         if settings.has_vip {
             packages::ensure(&[packages::FENCE])?;
         }
@@ -173,7 +182,6 @@ impl BareHosts {
         }
         let rootfs = asterisk_chroot::rootfs()?;
         let folder = std::env::temp_dir().join(format!("pbxha-{}", settings.name));
-        let lan = Lan::create(&settings.name, NETWORK, settings.hosts + settings.clients)?;
         // Clean up after a run that was killed.
         for index in 0..usize::from(settings.hosts) {
             for mounted in mounts(&folder.join(index.to_string())) {
@@ -242,14 +250,15 @@ impl BareHosts {
         (0..self.count()).filter(is_active).collect()
     }
 
-    /// Waits until one host is active and sees all others as ready to take over; returns the active host.
+    /// Waits until one host is active and sees all others as ready to take over, or as voters; returns the active host.
     pub fn wait_healthy(&self, timeout: Duration) -> Result<usize> {
         let mut healthy_since = None;
         wait_until("one active and ready standbys", timeout, || {
             let reports = (0..self.count()).filter_map(|index| self.report(index).ok());
             // The active also reports ready, so check the role too.
-            let is_ready_standby =
-                |report: &Report| report.ready && report.role == ReportedRole::Standby;
+            let is_ready_standby = |report: &Report| {
+                (report.ready || report.detail == "Voter") && report.role == ReportedRole::Standby
+            };
             let ready = reports.filter(is_ready_standby).count();
             if self.actives().len() != 1 || ready + 1 < self.count() {
                 healthy_since = None;

@@ -66,13 +66,23 @@ impl BareHosts {
         }
         write(&home.join("key"), &KEY)?;
         write(&home.join("token"), TOKEN.as_bytes())?;
-        let settings = serde_yaml::to_string(&self.settings(index, &home))
-            .context("write the sidecar's file")?;
+        let settings = self.sidecar_file(index, &home)?;
         write(&home.join("sidecar.yaml"), settings.as_bytes())?;
         if self.settings.has_vip {
             self.add_static_ipv6(index)?;
         }
         Ok(())
+    }
+
+    fn sidecar_file(&self, index: usize, home: &Path) -> Result<String> {
+        let mut file = serde_yaml::to_value(self.settings(index, home))?;
+        if let Some(sections) = self.settings.sections.get(index) {
+            let sections: serde_yaml::Mapping =
+                serde_yaml::from_str(sections).context("read the test's sections")?;
+            let file = file.as_mapping_mut().context("the file has no sections")?;
+            file.extend(sections);
+        }
+        serde_yaml::to_string(&file).context("write the sidecar's file")
     }
 
     /// Assigns the host its static IPv6 address in the floating address's subnet.

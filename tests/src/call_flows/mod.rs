@@ -20,7 +20,7 @@ mod office;
 mod reception;
 mod records;
 mod step;
-mod tones;
+pub(crate) mod tones;
 
 use comparison::Comparison;
 pub use flow::Flow;

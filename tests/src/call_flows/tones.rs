@@ -33,7 +33,7 @@ pub(super) fn voices(samples: &[i16], period: Period, frames: usize) -> BTreeSet
 }
 
 /// Whether a tone fills at least `frames` frames, by Goertzel's algorithm.
-pub(super) fn has_tone(samples: &[i16], hertz: u16, frames: usize) -> bool {
+pub(crate) fn has_tone(samples: &[i16], hertz: u16, frames: usize) -> bool {
     let factor = 2.0 * radians_per_sample(hertz).cos();
     let is_filled = |frame: &&[i16]| {
         let (last, before) = frame.iter().fold((0.0, 0.0), |(last, before), sample| {

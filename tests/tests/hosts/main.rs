@@ -11,6 +11,7 @@ mod health;
 mod install;
 mod interfaces;
 mod manual;
+mod networks;
 mod status;
 mod switchover;
 mod tools;

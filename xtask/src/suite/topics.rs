@@ -12,7 +12,7 @@ pub(super) struct Topic {
 }
 
 #[rustfmt::skip]
-static TOPICS: [Topic; 13] = [
+static TOPICS: [Topic; 14] = [
     topic("calls", &["pbx-call-state", "pbx-calls"]),
     topic("configuration", &["pbx-asterisk", "pbx-sidecar"]),
     topic("ctl", &["pbx-ctl"]),
@@ -22,6 +22,7 @@ static TOPICS: [Topic; 13] = [
     topic("install", &["pbx-crds", "pbx-operator"]),
     topic("interfaces", &["pbx-ami", "pbx-api", "pbx-compat", "pbx-sidecar", "pbx-support"]),
     topic("manual", &[]),
+    topic("networks", &["pbx-vip"]),
     topic("status", &["pbx-crds", "pbx-operator"]),
     topic("switchover", &["pbx-sidecar"]),
     topic("tools", &["pbx-bench", "pbx-testkit", "pbx-tests", "xtask"]),
