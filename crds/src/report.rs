@@ -166,6 +166,9 @@ pub const PORTS_NOT_FENCED: &str = "PortsNotFenced";
 /// Problem reason, a warning: the kernel would keep the IPv6 route of a dead sidecar for long (`network.route`).
 pub const ROUTE_EXPIRES_LATE: &str = "RouteExpiresLate";
 
+/// Problem reason: the new active has waited in vain for its traffic, and calls were lost.
+pub const TRAFFIC_MISSING: &str = "TrafficMissing";
+
 /// Problem reason: Asterisk lacks something that its configuration names.
 pub const SIP_MISSING: &str = "SipMissing";
 

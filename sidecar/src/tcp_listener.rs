@@ -17,7 +17,11 @@ pub fn bind(address: SocketAddr, freebind: bool) -> io::Result<TcpListener> {
     )?;
     match address {
         SocketAddr::V4(_) => socket.set_freebind_v4(freebind)?,
-        SocketAddr::V6(_) => socket.set_freebind_v6(freebind)?,
+        SocketAddr::V6(_) => {
+            socket.set_freebind_v6(freebind)?;
+            // `[::]` means both families, whatever net.ipv6.bindv6only says.
+            socket.set_only_v6(false)?;
+        }
     }
     // Lets a restarted sidecar bind while its predecessor's connections linger.
     socket.set_reuse_address(true)?;

@@ -7,7 +7,7 @@ use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
     HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE,
-    SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED,
+    SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED, TRAFFIC_MISSING, TRAFFIC_PENDING,
 };
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -116,10 +116,12 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
     if let Some(problem) = own_problem {
         let detail = observed.connected(active).map(|report| &*report.detail);
         // The node is active but does not answer SIP.
-        if matches!(detail, Some("NoSip" | "Restarting" | "ShuttingDown")) {
+        if matches!(detail, Some("NoSip" | "Restarting" | "ShuttingDown"))
+            || problem.reason == TRAFFIC_MISSING
+        {
             return verdict("Available", false, &problem.reason, problem.message);
         }
-        if [SIP_MISSING, FAULT_FOLLOWS].contains(&&*problem.reason) {
+        if [SIP_MISSING, FAULT_FOLLOWS, TRAFFIC_PENDING].contains(&&*problem.reason) {
             let message = format!("{active} serves; {}", problem.message);
             return verdict("Available", true, &problem.reason, message);
         }

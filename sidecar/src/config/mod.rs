@@ -10,8 +10,10 @@ mod node_values;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use pbx_core::{Incarnation, MAX_NODES, Occupant, OnQuorumLoss, Seat, Seats, Settings, Timing};
+use pbx_crds::node_values::ADDRESS;
 use pbx_crds::sidecar_config::{PeerConfig, SidecarConfig};
 use pbx_crds::switchover::SwitchoverStrategy;
 use pbx_crds::timing::Timings;
@@ -126,6 +128,11 @@ impl ValidatedConfig {
         }
     }
 
+    /// The longest that a new active waits for its traffic, if it does.
+    pub fn traffic_timeout(&self) -> Option<Duration> {
+        self.file.network.as_ref()?.wait_for_traffic.map(Into::into)
+    }
+
     /// The seats that other nodes have or may get. On Kubernetes nodes are added while this one runs, and its file does not name them.
     pub fn possible_peer_seats(&self) -> impl Iterator<Item = usize> + use<> {
         let own = usize::from(self.settings.seat.0);
@@ -194,10 +201,14 @@ fn check(
     let keys = keys.inspect_err(|error| problems.push(format!("heartbeat.keyFile: {error}")));
     let endpoint = endpoint(&file, environment, &node, &mut problems);
     let values = node_values::resolve(&file, environment, &node, &mut problems);
-    let vip_plan = network::plan(&file, &mut problems);
+    let vip_plan = network::plan(
+        &file,
+        values.get(ADDRESS).and_then(|it| it.parse().ok()),
+        &mut problems,
+    );
     if file.calls.recover && file.network.is_none() && endpoint.is_none() {
         problems.push(
-            "calls.recover: needs floating addresses: add network.vip, or leave it out".into(),
+            "calls.recover: needs floating addresses or fenced ports: add network.vip or network.fence.ports, or leave it out".into(),
         );
     }
     check_strategies(&file, &mut problems);

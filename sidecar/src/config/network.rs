@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use pbx_crds::cluster::Protocol;
 use pbx_crds::sidecar_config::{FencedPorts, NetworkConfig, SidecarConfig, VipConfig};
@@ -12,14 +14,28 @@ const MAX_ADDRESSES: usize = 8;
 /// The kernel's limit for a link's name, without the closing zero.
 const MAX_INTERFACE_BYTES: usize = 15;
 
+/// What `waitForTraffic` may be.
+const TRAFFIC_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_mins(5);
+
 /// The plan of a file that has a `network`; every problem is added with its path.
-pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<VipPlan> {
+pub fn plan(
+    file: &SidecarConfig,
+    own_address: Option<IpAddr>,
+    problems: &mut Vec<String>,
+) -> Option<VipPlan> {
     let network = file.network.as_ref()?;
     let addresses = addresses(network, problems);
     for (at, address) in addresses.iter().enumerate() {
         check_use(file, at, address, problems);
     }
+    let own_address = own_address.filter(|_| network.vip.is_empty());
+    if network.vip.is_empty() && own_address.is_none() {
+        problems.push("network: without vip this node serves at its own address, which is not known: give it an address in nodes, or ADDRESS in nodeValues".into());
+    }
+    check_traffic(file, network, problems);
     Some(VipPlan {
+        own_address,
+        rejects: network.fence.reject,
         table: table_name(&file.cluster),
         addresses,
         ports: ports(file, network, problems),
@@ -27,8 +43,36 @@ pub fn plan(file: &SidecarConfig, problems: &mut Vec<String>) -> Option<VipPlan>
     })
 }
 
+/// The fields by which the network finds the active, and the node waits for that.
+fn check_traffic(file: &SidecarConfig, network: &NetworkConfig, problems: &mut Vec<String>) {
+    if let Some(wait) = network
+        .wait_for_traffic
+        .filter(|wait| !TRAFFIC_TIMEOUTS.contains(&wait.get()))
+    {
+        problems.push(format!(
+            "network.waitForTraffic: {wait} is not between 1s and 5m: correct it, or leave it out"
+        ));
+    }
+    let taken = [0, file.http.port(), file.heartbeat.peer_port()];
+    if let Some(check) = network
+        .health_check
+        .filter(|check| taken.contains(&check.port))
+    {
+        problems.push(format!(
+            "network.healthCheck.port: {} is not a port of its own: choose another, such as 8082",
+            check.port
+        ));
+    }
+    if network.fence.reject && network.fence.ports.is_empty() {
+        problems.push("network.fence.reject: applies to fence.ports, and there are none: list them, or leave it out".into());
+    }
+}
+
 fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Vip> {
-    if !(1..=MAX_ADDRESSES).contains(&network.vip.len()) {
+    if network.vip.is_empty() && network.fence.ports.is_empty() {
+        problems.push("network.vip: 0 addresses: list one, or fence.ports for SIP and RTP, or leave network out".into());
+    }
+    if network.vip.len() > MAX_ADDRESSES {
         problems.push(format!(
             "network.vip: {} addresses: list 1 to {MAX_ADDRESSES}, or leave network out",
             network.vip.len()
@@ -203,7 +247,10 @@ network:
     fn plan_of(network: &str) -> (Option<VipPlan>, Vec<String>) {
         let file = serde_yaml::from_str(&format!("{HOSTS}{network}")).unwrap();
         let mut problems = Vec::new();
-        (plan(&file, &mut problems), problems)
+        (
+            plan(&file, "192.0.2.11".parse().ok(), &mut problems),
+            problems,
+        )
     }
 
     #[test]
@@ -262,6 +309,35 @@ network:
         ] {
             assert!(text.contains(part), "{part} is missing in\n{text}");
         }
+    }
+
+    #[test]
+    fn without_a_vip_the_node_serves_at_its_own_address() {
+        let (plan, problems) = plan_of("  fence: {ports: [{port: 5060}]}\n");
+        assert_eq!(problems, [""; 0]);
+        assert_eq!(
+            plan.unwrap().service_addresses(),
+            [IpAddr::from([192, 0, 2, 11])]
+        );
+        let (plan, problems) = plan_of(
+            "  vip: [{address: 192.0.2.50/24, interface: eth0}]\n  waitForTraffic: 1h\n  healthCheck: {port: 8081}\n  fence: {reject: true}\n",
+        );
+        assert_eq!(
+            plan.unwrap().service_addresses(),
+            [IpAddr::from([192, 0, 2, 50])]
+        );
+        let paths: Vec<_> = problems
+            .iter()
+            .filter_map(|it| it.split(':').next())
+            .collect();
+        assert_eq!(
+            paths,
+            [
+                "network.waitForTraffic",
+                "network.healthCheck.port",
+                "network.fence.reject"
+            ]
+        );
     }
 
     #[test]

@@ -370,10 +370,23 @@ impl Controller {
         self.asterisk.abort_trunks_task();
     }
 
+    /// Gives Asterisk the active's files, unless the trunks wait for the traffic.
+    pub(super) fn enable_trunks(&self) {
+        if let Some(built_config) = self.asterisk_config.current()
+            && !self.traffic_wait.holds_trunks()
+        {
+            built_config.link(true);
+        }
+        self.register_trunks();
+    }
+
     /// Also makes sure that the active's `queue_log` is not paused.
     pub(super) fn register_trunks(&self) {
         if let Some((built_config, booted)) = self.serving_asterisk() {
             spawn_local(built_config.clone().resume_queue_log());
+            if self.traffic_wait.holds_trunks() {
+                return;
+            }
             spawn_local(built_config.clone().register_trunks());
             spawn_local(
                 built_config.qualify_static_contacts(booted, self.config.file.asterisk.trunks),

@@ -155,8 +155,10 @@ impl Controller {
                 endpoints.reconciler.on_written(epoch, Some(view));
                 endpoints.compare_ports();
                 endpoints.problem = None;
-                self.history.on_traffic_moved(epoch.0.cast_signed(), took);
-                self.update_ledger_metrics();
+                if !self.traffic_wait.is_enabled() {
+                    self.history.on_traffic_moved(epoch.0.cast_signed(), took);
+                    self.update_ledger_metrics();
+                }
             }
             MoveOutcome::Superseded(view) => {
                 endpoints.reconciler.on_written(epoch, None);
@@ -183,6 +185,7 @@ impl Controller {
             reason: "TrafficFailed".into(),
             message: format!("{error}: check the sidecar's Role and the API server"),
         });
+        self.send_condition();
         self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
     }
 

@@ -200,10 +200,10 @@ impl Controller {
                     sensors = ?self.health.assessment.status.sensors,
                     "this node is unhealthy: handing over if another node is healthier"
                 );
+                self.health.is_switchover_requested = true;
                 // The core compares the ranks.
                 self.send_condition();
                 self.serving.set_pending_fault(cause);
-                self.health.is_switchover_requested = true;
                 self.send_input(&Input::Command(Command::Switchover { to: None, cause }));
             }
             Decision::RestartStandby => {
@@ -238,6 +238,10 @@ impl Controller {
             .suppressed
             .get_or_create(&Reason { reason })
             .inc();
+    }
+
+    pub(super) fn is_moving_for_health(&self) -> bool {
+        self.health.is_switchover_requested
     }
 
     pub(super) fn clear_health_switchover(&mut self) {

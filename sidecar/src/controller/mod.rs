@@ -2,10 +2,10 @@
 //!
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
-//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`shutdown`];
+//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`restart_in_place`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
-//! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses);
+//! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses), [`traffic_wait`];
 //! - the API server: [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`actions`] and [`job_completion`] (from clients), [`manual_requests`], [`switchover_steps`];
 //! - reporting: [`publish`], [`report`], [`quorum_diagnosis`], [`redundancy`], [`hooks`].
@@ -38,10 +38,12 @@ mod quorum_diagnosis;
 mod redundancy;
 mod reload;
 mod report;
+mod restart_in_place;
 mod serving;
 mod settings;
 mod shutdown;
 mod switchover_steps;
+mod traffic_wait;
 mod vip_events;
 
 use std::sync::Arc;
@@ -57,7 +59,7 @@ use pbx_asterisk::sip_readiness::Inventory;
 use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{AsteriskProcess, BootedAsterisk, config_watch};
 use pbx_call_state::tracker::{CallLoss, HandoverForecast};
-use pbx_calls::{CountRequest, HandoverNotice};
+use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_core::{
     ApiAnswer, ApiCall, CallId, Command, Condition, Epoch, Input, LeaseView, Notice, Seat,
 };
@@ -89,9 +91,11 @@ use self::last_good_writer::LastGoodWriter;
 use self::load_checks::LoadChecks;
 use self::manual_requests::ManualRequests;
 pub use self::publish::initial_report;
+use self::restart_in_place::RestartInPlace;
 use self::serving::ServingState;
 use self::shutdown::Shutdown;
 use self::switchover_steps::ConfigSwitchover;
+use self::traffic_wait::TrafficWait;
 pub use self::vip_events::VipState;
 use crate::config::ValidatedConfig;
 use crate::controller::hooks::Hooks;
@@ -202,6 +206,10 @@ pub struct Channels {
     pub call_losses: watch::Receiver<Option<CallLoss>>,
     /// Announces a planned move; answered once the peers know whether the calls stay or move.
     pub handover_notices: mpsc::Sender<HandoverNotice>,
+    /// Whether lost calls wait for the traffic.
+    pub traffic: watch::Sender<Traffic>,
+    /// The first packet of that traffic has come.
+    pub traffic_arrivals: mpsc::Receiver<()>,
     /// Which peers only vote, and which are paused; the network thread writes it.
     pub peer_states: watch::Sender<PeerStates>,
     /// Asks for the calls by kind.
@@ -237,6 +245,8 @@ pub struct Controller {
     active_epoch: Option<Epoch>,
     /// In Pod mode.
     endpoints: Option<EndpointState>,
+    traffic_wait: TrafficWait,
+    restart_in_place: RestartInPlace,
     is_api_reachable: bool,
     /// The condition last sent to the core, which forgets readiness whenever Asterisk exits.
     sent_condition: Option<Condition>,
@@ -296,6 +306,8 @@ impl Controller {
             hooks: Hooks::start(live_settings.hooks.clone(), metrics.clone()),
             serving: ServingState::new(config.settings.timing.deadtime, is_cold, now()),
             graceful_stop: GracefulStop::default(),
+            traffic_wait: TrafficWait::new(config.traffic_timeout()),
+            restart_in_place: RestartInPlace::default(),
             bind_addresses: BindAddresses::default(),
             quorum_diagnosis: QuorumDiagnosis::default(),
             redundancy: Redundancy::default(),
@@ -408,6 +420,7 @@ impl Controller {
                 },
                 Some(done) = done.recv() => self.on_task_event(done),
                 event = vip_events::next_event(&mut self.vip) => self.on_vip_event(event),
+                Some(()) = self.channels.traffic_arrivals.recv() => self.on_traffic_arrived(),
                 request = self.jobs.next_request() => self.on_request(request),
                 Some(request) = self.channels.forecast_requests.recv() => self.on_forecast_request(request),
                 changed = self.channels.view.changed() => if changed.is_err() { return },
@@ -438,6 +451,7 @@ impl Controller {
             self.tick_shutdown();
             self.tick_job();
             self.tick_traffic();
+            self.tick_traffic_wait();
             self.tick_redundancy();
             self.tick_vips();
             self.send_condition();
@@ -520,6 +534,7 @@ impl Controller {
             TaskEvent::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
             TaskEvent::Booted(booted) => {
                 self.record_boot();
+                self.restart_in_place.on_booted();
                 self.check_start(&booted);
                 self.on_inventory(booted.inventory.clone());
                 self.asterisk.on_booted(booted.clone());
@@ -576,6 +591,8 @@ impl Controller {
             self.asterisk_config.next_deadline(),
             self.last_good_writer.next_deadline(),
             self.traffic_deadline(),
+            self.traffic_wait.next_deadline(),
+            self.restart_in_place.next_deadline(now()),
             self.redundancy.next_deadline(),
             self.candidacy.next_deadline(now()),
             self.channels.replication.borrow().next_deadline(now()),

@@ -6,10 +6,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::supervisor::Phase;
 use pbx_call_state::tracker::CallLoss;
-use pbx_core::{Cause, Epoch, Notice};
+use pbx_core::{Cause, Epoch, Notice, Suppression};
 use pbx_crds::switchover::HookEvent;
 
-use super::{Controller, switchover_steps};
+use super::{Controller, now, switchover_steps};
 use crate::daemon::ToCore;
 use crate::state_store::history::{CallCounts, Promotion, crd_cause};
 
@@ -51,11 +51,20 @@ impl Controller {
                 self.update_sensor_role();
                 self.notify_hooks(HookEvent::Demote, Some(crd_cause(cause).to_string()), None);
                 self.release_traffic();
+                self.traffic_wait.on_demoted();
                 self.supervisor.on_role(false);
             }
             Notice::RestartedInPlace { reason, .. } => {
                 self.record_pending_fault();
-                let reason = switchover_steps::suppression_reason(reason);
+                let reason = if reason == Suppression::HeldBack
+                    && !self.is_held_back()
+                    && self.restarts_in_place()
+                {
+                    "RestartInPlace"
+                } else {
+                    switchover_steps::suppression_reason(reason)
+                };
+                self.restart_in_place.on_restarted(now());
                 self.on_restarted_in_place(reason);
                 self.metrics.asterisk_restarts.inc();
                 self.notify_hooks(HookEvent::AsteriskRestart, Some(reason.into()), None);
@@ -75,12 +84,10 @@ impl Controller {
         self.active_epoch = Some(epoch);
         self.manual_requests.on_active();
         self.supervisor.on_role(true);
+        self.traffic_wait.on_active(now(), resumes);
         self.acquire_traffic(epoch, resumes);
         self.update_sensor_role();
-        if let Some(built_config) = self.asterisk_config.current() {
-            built_config.link(true);
-        }
-        self.register_trunks();
+        self.enable_trunks();
         self.asterisk.on_active(resumes);
         self.register_lost_trunks();
     }
@@ -90,6 +97,9 @@ impl Controller {
         self.history
             .on_calls(loss.epoch.cast_signed(), CallCounts { before, recovered });
         self.update_ledger_metrics();
+        if recovered == 0 {
+            self.traffic_wait.on_all_calls_lost();
+        }
         if before > recovered {
             let count = format!("{} of {before} calls", before - recovered);
             self.notify_hooks(HookEvent::CallsLost, Some(count), None);

@@ -27,7 +27,9 @@ impl Controller {
             is_ready: self.is_ready() && !self.awaits_newer_data,
             is_api_reachable: self.is_api_reachable,
             rank: self.rank(),
-            is_held_back: self.is_held_back() || self.fault_follows_role(),
+            is_held_back: self.is_held_back()
+                || self.fault_follows_role()
+                || self.restarts_in_place(),
         };
         if self.sent_condition != Some(condition) {
             self.sent_condition = Some(condition);
@@ -91,6 +93,7 @@ impl Controller {
         let timings = timings_problem(&self.config, &view);
         let no_quorum = no_quorum_problem(&view);
         let key_mismatch = key_mismatch_problem(&self.config, &view);
+        let traffic = self.traffic_wait.problem(&self.config.node);
         let switchover = self.switchover_status();
         let has_asterisk = !self.config.file.vote_only;
         let serving = self.serving_problem().filter(|_| has_asterisk);
@@ -144,6 +147,7 @@ impl Controller {
                 .or(serving.as_ref())
                 .or_else(|| self.vip.as_ref()?.problem())
                 .or(no_quorum.as_ref())
+                .or(traffic.as_ref())
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(self.asterisk_config.problem())

@@ -107,6 +107,7 @@ impl Controller {
                 vip.is_ready = false;
                 vip.problem = Some(problem);
                 if let Some(epoch) = self.active_epoch {
+                    self.send_condition();
                     self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
                 }
             }

@@ -1,11 +1,12 @@
 //! The interfaces for clients: HTTP, AMI, WebRTC and the compatibility protocols.
 //!
 //! Reading order: [`view`] (what all of them show), [`open`] (each listener), [`route`] and [`actions`] (which node carries out a request), [`http`],
-//! [`ami_hub`], [`webrtc`], [`heartbeat`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
+//! [`ami_hub`], [`webrtc`], [`heartbeat`], [`health_check`], [`fd_limit`]. The compatibility protocols themselves are in `pbx-compat`.
 
 mod actions;
 mod ami_hub;
 pub mod fd_limit;
+pub mod health_check;
 mod heartbeat;
 pub mod http;
 mod open;

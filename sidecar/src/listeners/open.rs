@@ -138,7 +138,7 @@ fn open_heartbeat(
     tokio::spawn(relay);
 }
 
-fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
+pub(super) fn on_dropped(inputs: &ListenerInputs) -> OnDropped {
     let dropped = inputs.metrics.clients_dropped.clone();
     OnDropped::new(move |reason| count_reason(&dropped, reason))
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use anyhow::Context;
+use pbx_calls::Traffic;
 use pbx_core::TimingChange;
 use pbx_peer::heartbeat::network::stream_keys;
 use pbx_recorder::writer::{FlightWriter, NodeIdentity, RecorderHandle};
@@ -81,7 +82,14 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (count_tx, call_count_requests) = mpsc::channel(1);
     let (forecasts, forecast_requests) = mpsc::channel(1);
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
+    let (arrivals_tx, traffic_arrivals) = mpsc::channel(1);
     let channels = controller::Channels {
+        traffic: watch::Sender::new(
+            config
+                .traffic_timeout()
+                .map_or(Traffic::Here, |_| Traffic::Awaited),
+        ),
+        traffic_arrivals,
         replication: watch::Sender::default(),
         peer_states: watch::Sender::default(),
         sync_requests: sync_tx,
@@ -124,6 +132,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         replication: channels.replication.clone(),
         peer_states: channels.peer_states.clone(),
         losses,
+        traffic: channels.traffic.subscribe(),
+        traffic_arrivals: arrivals_tx,
         handover_notices: handover_rx,
         call_count_requests,
     })?;

@@ -5,11 +5,12 @@ use std::time::SystemTime;
 use anyhow::Context;
 use pbx_asterisk::AsteriskProcess;
 use pbx_call_state::tracker::CallLoss;
-use pbx_calls::{CountRequest, HandoverNotice};
+use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_peer::stream::{Service, StreamKey};
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
 use pbx_support::role::RoleState;
+use pbx_vip::plan::VipPlan;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::ValidatedConfig;
@@ -35,6 +36,10 @@ pub struct NetworkInputs {
     pub replication: watch::Sender<ReplicationStatus>,
     /// Calls that ended with the previous active.
     pub losses: watch::Sender<Option<CallLoss>>,
+    /// Whether those wait for the traffic.
+    pub traffic: watch::Receiver<Traffic>,
+    /// Signals its first packet.
+    pub traffic_arrivals: mpsc::Sender<()>,
     /// Notices of planned moves, for the calls.
     pub handover_notices: mpsc::Receiver<HandoverNotice>,
     /// Which peers only vote, and which are paused.
@@ -47,6 +52,10 @@ pub struct NetworkInputs {
 pub fn spawn(inputs: NetworkInputs) -> anyhow::Result<()> {
     listeners::fd_limit::raise();
     let runtime = super::runtime()?;
+    {
+        let _context = runtime.enter();
+        listeners::health_check::open(&inputs.listeners)?;
+    }
     // Now, before the controller starts an Asterisk that writes to it.
     let astdb_written_at = astdb_written_at(&inputs.listeners.config);
     let network = move || {
@@ -85,7 +94,7 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         metrics: metrics.replication.clone(),
     };
     let stored_data = pbx_replication::start(replication, &streams.dialer, &mut streams.routes);
-    let vips = config.vip_plan.iter().flat_map(|plan| &plan.addresses);
+    let plan = config.vip_plan.as_ref();
     pbx_calls::start(pbx_calls::Inputs {
         role: inputs.role,
         asterisk: inputs.asterisk,
@@ -94,7 +103,12 @@ async fn run(mut inputs: NetworkInputs, astdb_written_at: Option<SystemTime>) {
         own_seat: config.settings.seat.0.into(),
         record_dir: config.file.record_dir.clone(),
         seats: config.possible_peer_seats().collect(),
-        vips: vips.map(|vip| vip.ip).collect(),
+        vips: plan.map(VipPlan::service_addresses).unwrap_or_default(),
+        fenced_ports: plan
+            .filter(|plan| plan.addresses.is_empty())
+            .map(VipPlan::udp_ports),
+        traffic: inputs.traffic,
+        traffic_arrivals: inputs.traffic_arrivals,
         pod: config
             .pod_endpoint()
             .and_then(|own| own.address.parse().ok()),

@@ -59,6 +59,7 @@ mod tests {
         BindAddresses::of(&[Transport {
             name: "udp".into(),
             address: address.parse().ok(),
+            ..Transport::default()
         }])
     }
 

@@ -171,6 +171,7 @@ mod tests {
         let transport = |name: &&str| Transport {
             name: (*name).to_owned(),
             address: None,
+            ..Transport::default()
         };
         names.iter().map(transport).collect()
     }

@@ -289,6 +289,11 @@ impl LegStore {
         self.entries.keys().cloned().collect()
     }
 
+    /// All legs.
+    pub fn iter(&self) -> impl Iterator<Item = &Leg> {
+        self.entries.values().map(|entry| &entry.leg)
+    }
+
     /// A leg by its name.
     pub fn get(&self, name: &str) -> Option<&Leg> {
         self.entries.get(name).map(|entry| &entry.leg)

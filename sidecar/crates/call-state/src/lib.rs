@@ -12,7 +12,8 @@
 //! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records).
 //! - Recovering them: [`recovery`] (which, and when), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
 //!   old and new dialogs), [`application`] and [`arguments`] (queues, conferences, menus), [`sdp`],
-//!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets).
+//!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets),
+//!   [`external_address`] (NAT).
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
 //!
 //! Not here: sockets and AMI (`pbx-calls`), and the keys of encrypted media, which are forwarded and never stored.
@@ -23,6 +24,7 @@ pub mod arguments;
 pub mod cdr;
 pub mod connection;
 pub mod dialog_tracker;
+pub mod external_address;
 pub mod fuzz;
 pub mod hep;
 pub mod identity;

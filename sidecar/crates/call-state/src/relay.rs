@@ -7,7 +7,7 @@
 //! RFC 3261 obliges a phone to take a re-INVITE that changes where its media go. The phone never sees the new dialog, and the PBX never the old one.
 //! The new dialog's state is kept in the leg ([`RelayDialog`]), so that a restarted sidecar gets it back with the leg.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -183,8 +183,10 @@ pub struct RelayedLeg<'a> {
     pub relay: SocketAddr,
     /// Where requests to the phone come from.
     pub source: SocketAddr,
-    /// The relay is at an address that the dead PBX had, so NAT leads to it as before.
-    pub is_at_vip: bool,
+    /// Host and port at which a phone beyond NAT reaches `source`.
+    pub external_signaling_address: Option<Box<str>>,
+    /// Where such a phone sends its media.
+    pub external_media_address: Option<IpAddr>,
 }
 
 impl RelayedLeg<'_> {
@@ -199,8 +201,7 @@ impl RelayedLeg<'_> {
 
     /// Where the phone reaches the relay. Over UDP that is the PBX's own port, whose messages are captured.
     fn address_for_phone(&self) -> String {
-        let external = self.leg.external_signaling_address.as_deref();
-        match external.filter(|_| self.is_at_vip) {
+        match self.external_signaling_address.as_deref() {
             None => self.source.to_string(),
             Some(external) if self.leg.is_udp => external.to_owned(),
             Some(external) => {
@@ -502,7 +503,7 @@ impl RelayedLeg<'_> {
                 format!("<sip:{tag}@{address}{}>", transport(self.leg)),
             );
         }
-        if let Some(external) = self.leg.external_media_address.filter(|_| self.is_at_vip) {
+        if let Some(external) = self.external_media_address {
             let own = [self.relay.ip(), self.relay_dialog.pbx.ip()];
             message.body = sdp::replace_address(&message.body, &own, external).into();
         }

@@ -11,7 +11,7 @@
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file).
 //! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over),
 //!   `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
-//!   UDP and TCP), `cdr_writer` (call detail records).
+//!   UDP and TCP), `cdr_writer` (call detail records), `traffic_watch` (when the address has arrived).
 //! - [`metrics`], which `reporting` updates.
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
@@ -34,15 +34,18 @@ mod restore;
 #[cfg(test)]
 mod sample_tests;
 mod sip_sender;
+mod traffic_watch;
 
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::config::HTTP_PORT;
+use pbx_asterisk::config::{HTTP_PORT, Transport};
 use pbx_call_state::cdr::Cdr;
+use pbx_call_state::external_address::ExternalAddresses;
 use pbx_call_state::leg_store::{Batch, MAX_LEGS};
 use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
@@ -64,6 +67,8 @@ use self::relay_socket::RelaySocket;
 use self::relay_tcp::RelayConnections;
 use self::reporting::MetricsReporter;
 use self::sip_sender::SipSender;
+pub use self::traffic_watch::Traffic;
+use self::traffic_watch::TrafficWatch;
 use crate::metrics::CallMetrics;
 
 /// Capacity of the loop's event queue; senders wait when it is full.
@@ -100,8 +105,14 @@ pub struct Inputs {
     pub record_dir: PathBuf,
     /// The other seats.
     pub seats: Vec<usize>,
-    /// The VIPs.
+    /// In mode Host, where this node serves: the VIPs, or else the machine's own address.
     pub vips: Vec<IpAddr>,
+    /// Without VIPs, the fenced UDP ports of the machine's own address.
+    pub fenced_ports: Option<Vec<RangeInclusive<u16>>>,
+    /// Whether the phones' traffic has arrived.
+    pub traffic: watch::Receiver<Traffic>,
+    /// Signals the first packet of that traffic.
+    pub traffic_arrivals: mpsc::Sender<()>,
     /// This pod's address, in mode Pod.
     pub pod: Option<IpAddr>,
     /// Whether and how calls are taken over; otherwise they are only ended.
@@ -210,6 +221,11 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         is_in_pod: inputs.pod.is_some(),
         settings: inputs.settings,
         capture: HepCapture::open(),
+        has_own_address: inputs.fenced_ports.is_some(),
+        traffic_watch: TrafficWatch::new(
+            inputs.vips.clone(),
+            inputs.fenced_ports.unwrap_or_else(|| vec![1..=u16::MAX]),
+        ),
         sip_sender: SipSender::new(inputs.vips),
         is_active,
         batch_senders,
@@ -227,6 +243,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     };
     inputs.asterisk.mark_changed();
     inputs.role.mark_changed();
+    call_task.on_traffic(*inputs.traffic.borrow());
     loop {
         if call_task.batching.take_paused() {
             // The peers get all changes of the pause at once, in one batch. First the other tasks pass on what Asterisk has sent.
@@ -246,8 +263,14 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             changed = inputs.role.changed() => {
                 let active_rx = *inputs.role.borrow_and_update();
                 call_task.on_role_change(active_rx);
+                call_task.on_traffic(*inputs.traffic.borrow());
                 if changed.is_err() { return }
             }
+            Ok(()) = inputs.traffic.changed() => call_task.on_traffic(*inputs.traffic.borrow_and_update()),
+            () = call_task.traffic_watch.wait() => if call_task.traffic_watch.read(&call_task.tracker) {
+                // One signal in the queue is enough.
+                let _ = inputs.traffic_arrivals.try_send(());
+            },
             changed = inputs.asterisk.changed() => {
                 let process = inputs.asterisk.borrow_and_update().clone();
                 call_task.on_asterisk_change(process);
@@ -263,6 +286,21 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     }
 }
 
+/// `None` if only Asterisk knows them: a transport has a host name, or they are in a database.
+fn external_addresses(transports: &[Transport]) -> Option<ExternalAddresses> {
+    let parse = |option: fn(&Transport) -> Option<&str>| {
+        let values = transports.iter().filter_map(option);
+        values
+            .map(|value| value.parse().ok())
+            .collect::<Option<_>>()
+    };
+    transports.first()?;
+    Some(ExternalAddresses {
+        signaling: parse(|transport| transport.external_signaling_address.as_deref())?,
+        media: parse(|transport| transport.external_media_address.as_deref())?,
+    })
+}
+
 /// The tracker, and the connections that carry out its steps.
 struct CallTask {
     tracker: Tracker,
@@ -271,6 +309,9 @@ struct CallTask {
     connections: RelayConnections,
     /// A pod has no raw sockets.
     is_in_pod: bool,
+    /// No address floats, so the dead Asterisk may have had another public address.
+    has_own_address: bool,
+    traffic_watch: TrafficWatch,
     settings: CallsSpec,
     sip_sender: SipSender,
     is_active: watch::Sender<bool>,
@@ -333,6 +374,15 @@ impl CallTask {
         }
     }
 
+    fn on_traffic(&mut self, traffic: Traffic) {
+        let is_active = *self.is_active.borrow();
+        self.traffic_watch
+            .set_watching(is_active && traffic != Traffic::Here);
+        self.tracker.set_clock(unix_time().as_secs());
+        self.tracker
+            .set_waiting_for_traffic(now(), traffic == Traffic::Awaited);
+    }
+
     fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
         let before = self.connection.take().map(|process| process.process_number);
         let process_number = process.as_ref().map(|process| process.number);
@@ -342,6 +392,11 @@ impl CallTask {
             self.capture.set_server(None);
         }
         let Some(process) = process else { return };
+        if self.has_own_address {
+            let transports = &process.built_config.snapshot.transports;
+            self.tracker
+                .set_external_addresses(external_addresses(transports));
+        }
         if before != process_number {
             self.tracker.set_clock(unix_time().as_secs());
             self.tracker.on_pbx_started(now());

@@ -20,13 +20,13 @@ const MAX_RESPONSE_BYTES: usize = 1 << 16;
 const RESET_RETRY_DELAY: Duration = Duration::from_millis(600);
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-const UDP_HEADER_BYTES: usize = 8;
+pub const UDP_HEADER_BYTES: usize = 8;
 /// A filter that drops everything: a raw socket would otherwise get a copy of each incoming datagram.
 const DROP_ALL_FILTER: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
 /// The sockets for sending to phones.
 pub struct SipSender {
-    /// The VIPs.
+    /// The VIPs, or the machine's own address behind fenced ports.
     vips: Vec<IpAddr>,
     /// The raw socket, with its source address.
     raw: Option<(IpAddr, Socket)>,
@@ -194,7 +194,8 @@ fn preferred_source(hop: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-fn open_raw(source: IpAddr, protocol: Protocol) -> io::Result<Socket> {
+/// A raw socket at this address that receives nothing.
+pub fn open_raw(source: IpAddr, protocol: Protocol) -> io::Result<Socket> {
     let domain = if source.is_ipv4() {
         Domain::IPV4
     } else {

@@ -183,6 +183,9 @@ impl AddressReconciler {
                 links.insert(address.interface.clone(), link);
             }
         }
+        if let FenceEvent::Broken { reason, message } = fence {
+            return Err(problem(reason, message.clone()));
+        }
         if links != self.links {
             self.reopen(&links)?;
             self.links = links;

@@ -40,7 +40,7 @@ fn plan(ip: IpAddr, prefix: u8) -> VipPlan {
             is_routed: false,
         }],
         ports: Vec::new(),
-        recovers_calls: false,
+        ..VipPlan::default()
     }
 }
 

@@ -1,11 +1,12 @@
 //! The settings of the VIPs: which addresses move, on which links, and which ports are fenced.
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use pbx_crds::cluster::Protocol;
 
 /// The floating addresses and fenced ports.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VipPlan {
     /// Name of the tables in nftables.
     pub table: String,
@@ -13,6 +14,10 @@ pub struct VipPlan {
     pub addresses: Vec<Vip>,
     /// Ports that only the active answers, at every address of the host.
     pub ports: Vec<PortRange>,
+    /// A shut fence refuses these ports instead of dropping their packets.
+    pub rejects: bool,
+    /// Where this node serves if no address floats.
+    pub own_address: Option<IpAddr>,
     /// The dead Asterisk's calls are taken over after a promotion.
     pub recovers_calls: bool,
 }
@@ -59,6 +64,18 @@ impl VipPlan {
     /// The addresses that neighbours find by ARP or neighbour discovery.
     pub fn announced(&self) -> impl Iterator<Item = &Vip> {
         self.addresses.iter().filter(|address| !address.is_routed)
+    }
+
+    /// Where this node serves: the floating addresses, or else its own.
+    pub fn service_addresses(&self) -> Vec<IpAddr> {
+        let vips = self.addresses.iter().map(|vip| vip.ip);
+        vips.chain(self.own_address).collect()
+    }
+
+    /// The fenced UDP ports.
+    pub fn udp_ports(&self) -> Vec<RangeInclusive<u16>> {
+        let udp = self.ports.iter().filter(|it| it.protocol == Protocol::Udp);
+        udp.map(|range| range.first..=range.last).collect()
     }
 
     /// The links of the announced addresses, each once, in the order of the file.

@@ -47,7 +47,7 @@ mod tests {
                 address("2001:db8::50", "eth0"),
             ],
             ports: Vec::new(),
-            recovers_calls: false,
+            ..VipPlan::default()
         };
         let found = check(&plan, root.path());
         assert_eq!(found.len(), 1);

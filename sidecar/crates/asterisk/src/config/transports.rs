@@ -3,15 +3,19 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::super::raw_text;
-use super::tree::Tree;
+use super::tree::{Section, Tree};
 
 /// A `type=transport` of pjsip.conf.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transport {
     /// Its section, as Asterisk's answers show it.
     pub name: String,
     /// The bind address; `None` for a wildcard or a host name.
     pub address: Option<IpAddr>,
+    /// An IP address or a host name.
+    pub external_signaling_address: Option<String>,
+    /// Likewise.
+    pub external_media_address: Option<String>,
 }
 
 /// The transports in the files. Those in a database are not known here.
@@ -19,9 +23,15 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
     let sections = pjsip.sections.iter();
     let of_transports =
         sections.filter(|section| !section.is_template && section.is_of_type("transport"));
+    let option = |section: &Section, name| {
+        let value = section.values(name).last();
+        value.filter(|value| !value.is_empty()).map(str::to_owned)
+    };
     let transports = of_transports.map(|section| Transport {
         name: raw_text::to_lossy(&section.name),
         address: section.values("bind").last().and_then(address_of),
+        external_signaling_address: option(section, "external_signaling_address"),
+        external_media_address: option(section, "external_media_address"),
     });
     transports.collect()
 }

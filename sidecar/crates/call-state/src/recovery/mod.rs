@@ -17,6 +17,7 @@ use self::plan::{Call, Kind};
 use crate::application::{Application, CONFBRIDGE, PARK};
 use crate::connection::{PhoneSearch, Reachability};
 use crate::dialog_tracker::CapturedMessage;
+use crate::external_address::ExternalAddresses;
 use crate::leg::Leg;
 use crate::leg_store::{LegStore, Relayed};
 use crate::message::{Message, StartLine};
@@ -63,8 +64,10 @@ struct Attempt {
 pub struct Recovery {
     /// The relay's addresses. Empty disables recovery.
     addresses: Vec<IpAddr>,
-    /// The addresses are those that the dead PBX had.
-    are_vips: bool,
+    /// The addresses are behind the fence, and phones reach them as they reached the dead PBX: mode Host.
+    is_fenced: bool,
+    /// This PBX's own, where they may differ from the dead PBX's.
+    external: Option<ExternalAddresses>,
     /// The owner has named a context for callers who cannot be put back.
     has_fallback: bool,
     search: PhoneSearch,
@@ -86,12 +89,19 @@ pub struct Recovery {
 
 impl Recovery {
     /// Phones reach the relay at `addresses`.
-    pub fn new(addresses: Vec<IpAddr>, are_vips: bool) -> Self {
+    pub fn new(addresses: Vec<IpAddr>, is_fenced: bool) -> Self {
         Self {
             addresses,
-            are_vips,
+            is_fenced,
+            // No NAT leads to a pod.
+            external: (!is_fenced).then(ExternalAddresses::default),
             ..Self::default()
         }
+    }
+
+    /// Phones are told these addresses instead of the dead PBX's; `None`: those of the dead PBX.
+    pub fn set_external_addresses(&mut self, external: Option<ExternalAddresses>) {
+        self.external = external;
     }
 
     /// Callers who cannot be put back are dialled too, for [`Destination::Fallback`].
@@ -104,9 +114,9 @@ impl Recovery {
         !self.addresses.is_empty()
     }
 
-    /// Whether the relay is at floating addresses, and so behind the fence.
+    /// Whether the relay is behind the fence.
     pub fn is_fenced(&self) -> bool {
-        self.are_vips && self.is_enabled()
+        self.is_fenced && self.is_enabled()
     }
 
     /// Whether a phone may send a request in a dialog that the PBX does not know, and that goes on.
@@ -134,7 +144,7 @@ impl Recovery {
     /// A leg that was taken over, at its relay. Datagrams leave from the PBX's port where the phone knows the address, or NAT and firewalls stop them.
     pub fn relayed<'a>(&self, leg: &'a Leg) -> Option<RelayedLeg<'a>> {
         let relay = self.relay_of(leg)?;
-        let port = if self.are_vips && leg.is_udp {
+        let port = if self.is_fenced && leg.is_udp {
             leg.local_address.port()
         } else {
             RELAY_PORT
@@ -144,7 +154,14 @@ impl Recovery {
             relay_dialog: leg.relay_dialog.as_deref()?,
             relay,
             source: SocketAddr::new(relay.ip(), port),
-            is_at_vip: self.are_vips,
+            external_signaling_address: match &self.external {
+                Some(own) => own.signaling_for(leg),
+                None => leg.external_signaling_address.clone(),
+            },
+            external_media_address: match &self.external {
+                Some(own) => own.media_for(leg),
+                None => leg.external_media_address,
+            },
         })
     }
 
@@ -344,7 +361,7 @@ impl Recovery {
     fn party(&self, leg: &Leg) -> Option<Party> {
         match self.search.reachability(&leg.name()) {
             None | Some(Reachability::Relayed) => {
-                Party::relayed(leg, self.relay_of(leg)?, self.are_vips)
+                Party::relayed(leg, self.relay_of(leg)?, self.is_fenced)
             }
             Some(Reachability::Direct(address)) => Party::replaced(leg, *address),
             Some(_) => None,
@@ -354,7 +371,7 @@ impl Recovery {
     fn may_recover(&self, leg: &Leg) -> bool {
         let relayed = leg
             .destination()
-            .and_then(|_| Party::relayed(leg, self.relay_of(leg)?, self.are_vips));
+            .and_then(|_| Party::relayed(leg, self.relay_of(leg)?, self.is_fenced));
         relayed.is_some() || (self.is_enabled() && Party::replaced(leg, leg.next_hop).is_some())
     }
 

@@ -9,6 +9,7 @@
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
 mod relaying;
+mod traffic_wait;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -17,8 +18,10 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::traffic_wait::TrafficWait;
 use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
+use crate::external_address::ExternalAddresses;
 use crate::hep::HepPacket;
 use crate::leg::Leg;
 use crate::leg_store::{Batch, ChannelUpdate, LegStore, Relayed, RelayedCall};
@@ -175,11 +178,12 @@ pub struct Tracker {
     learning_until: Option<BootTime>,
     /// When the fence last began to hold back the PBX's 481 responses.
     held_481_at: Option<BootTime>,
+    traffic_wait: TrafficWait,
     steps: VecDeque<Step>,
 }
 
 impl Tracker {
-    /// `vips` are the addresses that phones know. If there are none, lost calls are ended and never taken over.
+    /// `vips` are the floating addresses, or else the machine's own behind fenced ports. If there are none, lost calls are ended and never taken over.
     pub fn new(vips: Vec<IpAddr>) -> Self {
         Self {
             dialogs: DialogTracker::new(!vips.is_empty()),
@@ -199,6 +203,11 @@ impl Tracker {
     /// Callers who cannot be put back are dialled too, for the owner's context.
     pub fn enable_fallback(&mut self) {
         self.recovery.enable_fallback();
+    }
+
+    /// Without floating addresses: this PBX's external addresses, or `None` if they are not known.
+    pub fn set_external_addresses(&mut self, external: Option<ExternalAddresses>) {
+        self.recovery.set_external_addresses(external);
     }
 
     /// Adds a port on which the PBX serves clients of this machine.
@@ -251,6 +260,7 @@ impl Tracker {
             self.replicate_at = None;
             self.handover = None;
             self.learning_until = None;
+            self.traffic_wait.postponed = None;
         }
     }
 
@@ -268,7 +278,9 @@ impl Tracker {
 
     /// Whether this node is the active, and neither a phone nor a switchover waits for its next step.
     pub fn is_idle(&self) -> bool {
-        let is_waited_for = self.handover.is_some() || self.teardowns.next_deadline().is_some();
+        let is_waited_for = self.handover.is_some()
+            || self.teardowns.next_deadline().is_some()
+            || self.traffic_wait.postponed.is_some();
         self.role.is_active && self.recovery.is_finished() && !is_waited_for
     }
 
@@ -655,6 +667,9 @@ impl Tracker {
     }
 
     fn on_pbx_lost(&mut self, now: BootTime, is_promotion: bool) {
+        if self.traffic_wait.postpone(is_promotion) {
+            return;
+        }
         let (orphaned, known) = self.store.mark_lost();
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
         let legs = legs.filter(|leg| leg.is_answered());

@@ -98,7 +98,9 @@ impl Tracker {
 
     /// When the fence is asked again to hold back 481s. If the sidecar dies, they pass after [`HOLD_481_TIME`].
     pub(super) fn next_481_hold(&self) -> Option<BootTime> {
-        let is_needed = self.role.is_active && self.recovery.has_old_dialogs();
+        let has_old_dialogs =
+            self.recovery.has_old_dialogs() || self.traffic_wait.postponed.is_some();
+        let is_needed = self.role.is_active && has_old_dialogs;
         self.held_481_at
             .filter(|_| is_needed)
             .map(|at| at.after(HOLD_481_TIME / 4))
@@ -115,7 +117,8 @@ impl Tracker {
             .leg_of_phone(&captured.message)
             .filter(|leg| !leg.is_lost)?;
         let (name, has_relay_dialog) = (leg.name(), leg.relay_dialog.is_some());
-        let is_awaited = self.recovery.is_pending(&name);
+        let is_awaited = self.recovery.is_pending(&name)
+            || (self.recovery.is_enabled() && self.is_postponed(leg));
         (is_awaited || has_relay_dialog).then_some(())?;
         match (&captured.message.start, captured.message.cseq()?.1) {
             (StartLine::Request(_), "REFER") if !self.may_transfer(now) => {

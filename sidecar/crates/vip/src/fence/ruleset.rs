@@ -7,7 +7,7 @@
 //! so a third table keeps all other links silent, also those that come later, whoever is active: the address belongs to its link.
 //!
 //! One kind of packet leaves a shut gate: a TCP reset. It serves no request, and without it a phone would not notice that its connection
-//! ended with the role.
+//! ended with the role. By choice, fenced ports also answer with ICMP's port unreachable.
 //!
 //! ```text
 //!   in, out ──► gate: in set lease? pass : drop
@@ -27,6 +27,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pbx_call_state::relay::{HOLD_481_REQUEST, HOLD_481_TIME, RELAY_PORT, RELAY_USER};
+
+use pbx_crds::cluster::Protocol;
 
 use super::renewal::{Request, Secrets};
 use super::timeout_steps::{FRESH_WINDOW, TimeoutSteps};
@@ -123,11 +125,34 @@ fn write_address_table(
             &format!("add rule {table} out {family} saddr {ip} jump gate"),
         );
     }
-    for ports in &plan.ports {
+    write_port_rules(text, &table, plan);
+}
+
+/// Fences ports at all addresses of the host. Incoming packets are judged after routing, so that those forwarded to pods pass.
+fn write_port_rules(text: &mut String, table: &str, plan: &VipPlan) {
+    let hook = format!(" {{ type filter hook input priority {PRIORITY}; policy accept; }}");
+    add_chain(text, &format!("{table} ports"), &hook);
+    // At a floating address the relay's port is fenced with all others.
+    let relay = [Protocol::Udp, Protocol::Tcp].map(|protocol| PortRange {
+        protocol,
+        first: RELAY_PORT,
+        last: RELAY_PORT,
+    });
+    let relay = relay
+        .iter()
+        .filter(|_| plan.recovers_calls && plan.own_address.is_some());
+    for ports in plan.ports.iter().chain(relay) {
         let (protocol, range) = format_ports(*ports);
+        let verdict = match (plan.rejects, ports.protocol) {
+            (false, _) => "jump gate".to_owned(),
+            (true, Protocol::Udp) => format!("{KEY} != @lease counter name dropped reject"),
+            (true, Protocol::Tcp) => {
+                format!("{KEY} != @lease counter name dropped reject with tcp reset")
+            }
+        };
         line(
             text,
-            &format!("add rule {table} in iifname != \"lo\" {protocol} dport {range} jump gate"),
+            &format!("add rule {table} ports iifname != \"lo\" {protocol} dport {range} {verdict}"),
         );
         line(
             text,
@@ -162,7 +187,7 @@ fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Sec
         &format!("add rule {table} out {is_request} {renew} drop"),
     );
     let is_481 = payload_begins(b"SIP/2.0 481 Call");
-    for Vip { ip, .. } in &plan.addresses {
+    for ip in &plan.service_addresses() {
         let from_asterisk = format!(
             "oifname != \"lo\" {} saddr {ip} udp sport != {RELAY_PORT}",
             family_of(*ip)
@@ -183,7 +208,7 @@ fn write_relay_redirect(text: &mut String, table: &str, plan: &VipPlan) {
     add_chain(text, &format!("{table} relay"), &hook);
     for method in ["INVITE", "CANCEL", "ACK"] {
         let is_placeholder = payload_begins(format!("{method} sip:{RELAY_USER}@").as_bytes());
-        for Vip { ip, .. } in &plan.addresses {
+        for ip in &plan.service_addresses() {
             let redirect = format!(
                 "{} daddr set {ip} udp dport set {RELAY_PORT}",
                 family_of(*ip)
@@ -347,8 +372,6 @@ fn line(text: &mut String, line: &str) {
 
 #[cfg(test)]
 mod tests {
-    use pbx_crds::cluster::Protocol;
-
     use super::*;
 
     fn text() -> String {
@@ -375,7 +398,7 @@ mod tests {
                 first: 10_000,
                 last: 20_000,
             }],
-            recovers_calls: false,
+            ..VipPlan::default()
         }
     }
 
@@ -386,7 +409,7 @@ mod tests {
             "add rule inet pbxha_office in ip daddr 192.0.2.50 jump gate",
             "add rule inet pbxha_office out tcp flags rst accept\nadd rule inet pbxha_office in ip daddr",
             "add rule inet pbxha_office out ip6 saddr fd00::50 jump gate",
-            "add rule inet pbxha_office in iifname != \"lo\" udp dport 10000-20000 jump gate",
+            "add rule inet pbxha_office ports iifname != \"lo\" udp dport 10000-20000 jump gate",
             "add rule netdev pbxha_office out0 arp saddr ip 192.0.2.50 jump gate",
             "add rule netdev pbxha_office in1 icmpv6 type nd-neighbor-solicit @th,64,128 0xfd000000000000000000000000000050 jump gate",
             "add rule inet pbxha_office renew limit rate over 500/second burst 1 packets goto fresh",

@@ -77,7 +77,7 @@ impl Fixture {
             table: "pbxha_test".into(),
             addresses: addresses.map(vip).to_vec(),
             ports: Vec::new(),
-            recovers_calls: false,
+            ..VipPlan::default()
         };
         let mut registry = Registry::with_prefix("pbxha");
         let metrics = FenceMetrics::new(&mut registry);

@@ -9,10 +9,12 @@ use crate::hep::tests::packet;
 use crate::redial::{Destination, Party};
 
 mod dialog;
+mod external_address;
 mod mute;
 mod plan;
 mod privacy;
 mod route;
+mod traffic_wait;
 
 const PBX: &str = "192.0.2.50:5060";
 const ALICE: &str = "192.0.2.21:5060";

@@ -1,0 +1,123 @@
+//! Watches for the first datagram of the phones' traffic, while this node waits for it.
+//!
+//! Their RTP comes to ports that the dead Asterisk had, and that nobody has here. A raw socket gets a copy of each datagram that has passed the fence.
+
+use std::io;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use pbx_call_state::Tracker;
+use socket2::{Protocol, SockFilter};
+use tokio::net::UdpSocket;
+
+use crate::sip_sender::{UDP_HEADER_BYTES, open_raw};
+
+/// The longest IPv4 header, UDP's, and the beginning of the payload.
+const CAPTURED_BYTES: usize = 96;
+/// Datagrams read before yielding to other tasks.
+const MAX_READS_PER_TURN: usize = 64;
+
+/// Whether the address that phones use has arrived at this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Traffic {
+    /// Not yet: lost calls are neither recovered nor ended.
+    Awaited,
+    /// Not within the limit: the node goes on, and still watches.
+    Overdue,
+    /// It has, or this node does not wait for it.
+    Here,
+}
+
+/// The sockets, which are open only while traffic is watched for.
+pub struct TrafficWatch {
+    addresses: Vec<IpAddr>,
+    ports: Vec<RangeInclusive<u16>>,
+    /// Raw ones, which are read as datagram sockets are.
+    sockets: Vec<UdpSocket>,
+}
+
+impl TrafficWatch {
+    /// The phones' traffic comes to these UDP ports of these addresses.
+    pub fn new(addresses: Vec<IpAddr>, ports: Vec<RangeInclusive<u16>>) -> Self {
+        Self {
+            addresses,
+            ports,
+            sockets: Vec::new(),
+        }
+    }
+
+    /// Opens or closes the sockets.
+    pub fn set_watching(&mut self, is_watching: bool) {
+        if !is_watching {
+            self.sockets.clear();
+        } else if self.sockets.is_empty() {
+            let opened = self.addresses.iter().filter_map(|ip| {
+                let socket = open_raw(*ip, Protocol::UDP).and_then(|socket| {
+                    socket.attach_filter(&filter(*ip, &self.ports))?;
+                    UdpSocket::from_std(socket.into())
+                });
+                let warn = |error: &io::Error| tracing::warn!(%ip, %error, "cannot watch for the traffic: this node waits for all of network.waitForTraffic");
+                socket.inspect_err(warn).ok()
+            });
+            self.sockets = opened.collect();
+        }
+    }
+
+    /// Waits until a socket is readable.
+    pub async fn wait(&self) {
+        std::future::poll_fn(|context| {
+            let mut ready = self.sockets.iter().map(|it| it.poll_recv_ready(context));
+            let ready = ready.find(std::task::Poll::is_ready);
+            ready.unwrap_or(std::task::Poll::Pending).map(drop)
+        })
+        .await;
+    }
+
+    /// Whether one of the received datagrams proves that the traffic is here.
+    pub fn read(&self, tracker: &Tracker) -> bool {
+        let mut packet = [0; CAPTURED_BYTES];
+        for socket in &self.sockets {
+            for _ in 0..MAX_READS_PER_TURN {
+                let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
+                    break;
+                };
+                // Only IPv4 delivers its header (raw(7), ipv6(7)).
+                let header_words = if from.is_ipv4() { packet[0] & 0xf } else { 0 };
+                let payload = packet.get(usize::from(header_words) * 4 + UDP_HEADER_BYTES..length);
+                if payload.is_some_and(|payload| tracker.proves_traffic(from.ip(), payload)) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+}
+
+/// Accepts the datagrams to `ports`. The machine's own address also gets heartbeats, and all traffic of an overlay network.
+fn filter(ip: IpAddr, ports: &[RangeInclusive<u16>]) -> Vec<SockFilter> {
+    const LOAD_IPV4_HEADER_LENGTH: u16 = 0xb1;
+    const LOAD_INDEX: u16 = 0x01;
+    const LOAD_HALF_WORD_AT_INDEX: u16 = 0x48;
+    const JUMP_IF_AT_LEAST: u16 = 0x35;
+    const JUMP_IF_ABOVE: u16 = 0x25;
+    const RETURN: u16 = 0x06;
+    const DESTINATION_PORT_OFFSET: u32 = 2;
+    let find_udp_header = if ip.is_ipv4() {
+        LOAD_IPV4_HEADER_LENGTH
+    } else {
+        LOAD_INDEX
+    };
+    let mut program = vec![
+        SockFilter::new(find_udp_header, 0, 0, 0),
+        SockFilter::new(LOAD_HALF_WORD_AT_INDEX, 0, 0, DESTINATION_PORT_OFFSET),
+    ];
+    for range in ports {
+        program.extend([
+            SockFilter::new(JUMP_IF_AT_LEAST, 0, 2, (*range.start()).into()),
+            SockFilter::new(JUMP_IF_ABOVE, 1, 0, (*range.end()).into()),
+            SockFilter::new(RETURN, 0, 0, u32::MAX),
+        ]);
+    }
+    program.push(SockFilter::new(RETURN, 0, 0, 0));
+    program
+}

@@ -1,0 +1,102 @@
+//! `failover.restartInPlace`: the role stays for the first death of Asterisk within five minutes. The core is told by the flag that also pauses
+//! failovers, so every other reason to move clears it first.
+
+use std::time::Duration;
+
+use pbx_core::BootTime;
+
+use super::{Controller, now};
+
+/// A second death within this time moves the role.
+const WINDOW: Duration = Duration::from_mins(5);
+/// How long the restarted Asterisk may take to boot. Without the flag the core allows a second.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// This node's last restart in place. Pure.
+#[derive(Debug, Default)]
+pub(super) struct RestartInPlace {
+    restarted_at: Option<BootTime>,
+    /// The first restart of the window is under way.
+    is_booting: bool,
+}
+
+impl RestartInPlace {
+    pub(super) fn on_restarted(&mut self, now: BootTime) {
+        self.is_booting = self.is_window_over(now);
+        self.restarted_at = Some(now);
+    }
+
+    pub(super) fn on_booted(&mut self) {
+        self.is_booting = false;
+    }
+
+    /// When [`Self::keeps_role`] changes by itself.
+    pub(super) fn next_deadline(&self, now: BootTime) -> Option<BootTime> {
+        let since = self.restarted_at?;
+        let due = [BOOT_TIMEOUT, WINDOW].map(|time| since.after(time));
+        due.into_iter().find(|at| *at > now)
+    }
+
+    fn keeps_role(&self, now: BootTime) -> bool {
+        let may_boot = |since| self.is_booting && now.since(since) < BOOT_TIMEOUT;
+        self.is_window_over(now) || self.restarted_at.is_some_and(may_boot)
+    }
+
+    fn is_window_over(&self, now: BootTime) -> bool {
+        self.restarted_at
+            .is_none_or(|since| now.since(since) >= WINDOW)
+    }
+}
+
+impl Controller {
+    /// Whether an Asterisk that dies now is to be started again here.
+    pub(super) fn restarts_in_place(&self) -> bool {
+        let preferred = self.config.settings.preferred_seat;
+        // The role is about to return to the preferred node anyway.
+        let is_failback_due = preferred.is_some_and(|seat| {
+            seat != self.config.settings.seat
+                && self.channels.view.borrow().is_peer_ready[usize::from(seat.0)]
+        });
+        let has_traffic_failed = !self.is_network_ready()
+            || self
+                .endpoints
+                .as_ref()
+                .is_some_and(|it| it.problem().is_some());
+        self.config.file.failover.restart_in_place
+            && self.active_epoch.is_some()
+            && self.supervisor.has_guard()
+            && self.restart_in_place.keeps_role(now())
+            && !(is_failback_due || has_traffic_failed || self.is_moving_for_health())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> BootTime {
+        BootTime(0).after(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn second_death_within_five_minutes_moves_the_role() {
+        let mut restart = RestartInPlace::default();
+        assert!(restart.keeps_role(at(0)));
+        restart.on_restarted(at(0));
+        restart.on_booted();
+        assert_eq!(
+            [1, 299, 300].map(|it| restart.keeps_role(at(it))),
+            [false, false, true]
+        );
+        assert_eq!(restart.next_deadline(at(10)), Some(at(300)));
+    }
+
+    #[test]
+    fn slow_boot_keeps_the_role_for_ten_seconds_and_a_failed_one_does_not() {
+        let mut restart = RestartInPlace::default();
+        restart.on_restarted(at(0));
+        assert_eq!([9, 10].map(|it| restart.keeps_role(at(it))), [true, false]);
+        restart.on_restarted(at(1));
+        assert!(!restart.keeps_role(at(1)));
+    }
+}
