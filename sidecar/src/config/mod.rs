@@ -125,6 +125,8 @@ impl ValidatedConfig {
             asterisk: self.file.asterisk.clone(),
             has_webrtc: self.file.doors.webrtc.is_some(),
             recovers_calls: self.file.calls.recover,
+            values: self.values.clone(),
+            own_address: pbx_asterisk::config::OwnAddress::of(&self.file, &self.values),
         }
     }
 

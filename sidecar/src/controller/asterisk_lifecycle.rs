@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::bind_addresses::ADDRESS_POLL_INTERVAL;
+use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::faults::Fault;
 use pbx_asterisk::supervisor::SupervisorAction;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
@@ -102,12 +103,15 @@ impl Controller {
             && let Some(verified) =
                 pbx_asterisk::load_other_verified(&self.config.file.asterisk, built.as_ref().ok())
         {
-            self.load_checks.trust_config();
-            self.set_initial_config(verified, None);
-            return self.on_config_built(built);
+            return self.resume_config(verified, built);
         }
         match built {
             Ok(built_config) if built_config.snapshot.invalid_files.is_empty() => {
+                let snapshot = &built_config.snapshot;
+                if is_running && snapshot.has_values() && snapshot.is_other_standby_linked() {
+                    // Asterisk never worked with its files, perhaps because of a value that has now been corrected.
+                    self.send(ToCore::StopStandby);
+                }
                 self.set_initial_config(built_config, None);
             }
             Ok(invalid) => self.fetch_last_good(Some(invalid)),
@@ -120,6 +124,29 @@ impl Controller {
                 self.asterisk_config.on_build_failed(&error);
                 self.fetch_last_good(None);
             }
+        }
+    }
+
+    /// Goes on with the configuration of the running Asterisk. Changed files and changed values get their trial.
+    fn resume_config(&mut self, running: BuiltConfig, mut built: Result<BuiltConfig, ConfigError>) {
+        let settings = self.config.asterisk_settings();
+        let is_usable =
+            |built: &BuiltConfig| built.snapshot.newly_invalid(&running.snapshot).is_none();
+        let are_files_usable = built.as_ref().is_ok_and(is_usable);
+        let rebuilt = running.with_values_of(&settings);
+        if rebuilt.is_some() && are_files_usable {
+            // Built again, since a snapshot that was not in use has made room for the other.
+            built = pbx_asterisk::configure(&settings);
+        }
+        let (running, with_new_values) = match rebuilt {
+            Some(same) if same.snapshot.path == running.snapshot.path => (same, None),
+            other => (running, other),
+        };
+        self.load_checks.trust_config();
+        self.set_initial_config(running, None);
+        self.on_config_built(built);
+        if let Some(with_new_values) = with_new_values.filter(|_| !are_files_usable) {
+            self.asterisk_config.on_new_values(now(), with_new_values);
         }
     }
 

@@ -79,6 +79,8 @@ pub(super) struct ConfigState<C = BuiltConfig> {
     problem: Option<Problem>,
     /// Why the last trial or reload failed. It is the problem again whenever the same files are built.
     rejection: Option<Problem>,
+    /// Why the user's files are refused, while the candidate is the current configuration with new values. It outlasts that candidate's trial.
+    refusal: Option<Problem>,
     /// The active to which the current configuration was last announced, and when.
     last_announced: Option<(Seat, BootTime)>,
 }
@@ -95,6 +97,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             is_reloading: false,
             problem: None,
             rejection: None,
+            refusal: None,
             last_announced: None,
         }
     }
@@ -177,7 +180,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             self.queued = Some(Ok(built));
             return None;
         }
-        (self.problem, self.queued) = (None, None);
+        (self.problem, self.queued, self.refusal) = (None, None, None);
         let Some(current) = &self.current else {
             self.current = Some(built);
             return Some(ConfigAction::AllowStart);
@@ -206,6 +209,15 @@ impl<C: ConfigVersion> ConfigState<C> {
     pub(super) fn on_build_failed(&mut self, error: &ConfigError) {
         self.problem = Some(problem("ConfigInvalid", error.to_string()));
         self.queued = self.previous.as_ref().and(self.problem.clone()).map(Err);
+    }
+
+    /// Takes the current configuration with changed values, while the user's files are refused.
+    pub(super) fn on_new_values(&mut self, now: BootTime, built: C) {
+        if let Some(current) = &self.current {
+            self.rollout.on_files(now, built.hash(), current.hash());
+            self.candidate = Some(built);
+            self.refusal.clone_from(&self.problem);
+        }
     }
 
     /// A peer announced that it runs `hash` successfully.
@@ -367,7 +379,7 @@ impl<C: ConfigVersion> ConfigState<C> {
     /// Accepts the current configuration and drops the previous one.
     fn commit(&mut self) {
         self.previous = None;
-        self.problem = None;
+        self.problem = self.refusal.take();
         self.rollout.on_applied();
     }
 
@@ -636,6 +648,19 @@ mod tests {
         assert_eq!(configs.on_tick(at(60), STANDBY, None), None);
         configs.on_built(at(61), FakeConfig("old"));
         assert_eq!(configs.problem(), None);
+    }
+
+    #[test]
+    fn new_values_are_applied_while_the_files_stay_refused() {
+        let mut configs = with_old();
+        configs.on_built(NOW, FakeConfig("new!"));
+        configs.on_new_values(NOW, FakeConfig("values"));
+        configs.on_peer_verified(NOW, "pbx-b", "values");
+        configs.on_tick(NOW, ACTIVE, None);
+        configs.on_reload_started();
+        configs.on_reload_finished(&ReloadOutcome::Read, true);
+        assert_eq!(configs.settled(), Some(&FakeConfig("values")));
+        assert_eq!(reason(&configs), Some("ConfigRejected"));
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl Controller {
             let (reply, answer) = oneshot::channel();
             let _ = fetch_requests.send(reply).await;
             let (seat, bundle) = answer.await.ok()??;
-            let unpacked = unpack_received(&config.file.asterisk, bundle).await;
+            let unpacked = unpack_received(&config.asterisk_settings(), bundle).await;
             let unpacked = unpacked.inspect_err(|error: &ConfigError| {
                 tracing::warn!(seat, %error, "a peer's configuration cannot be used");
             });
@@ -184,7 +184,7 @@ async fn saved(config: &ValidatedConfig) -> Option<FallbackConfig> {
     });
     let (bundle, at) = reading.await.expect("reading a Secret does not panic")?;
     let unpacked = match bundle {
-        Ok(bundle) => unpack_received(&config.file.asterisk, bundle).await,
+        Ok(bundle) => unpack_received(&config.asterisk_settings(), bundle).await,
         Err(error) => Err(error),
     };
     let built_config = unpacked.inspect_err(|error| {

@@ -98,6 +98,7 @@ impl Controller {
         let has_asterisk = !self.config.file.vote_only;
         let serving = self.serving_problem().filter(|_| has_asterisk);
         let ignored = self.ignored_problem();
+        let unfenced = self.unfenced_problem();
         let not_saved = self.last_good_problem();
         let mut replication = self.channels.replication.borrow().status(now());
         replication.retain(|_| has_asterisk);
@@ -151,6 +152,7 @@ impl Controller {
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(self.asterisk_config.problem())
+                .or(unfenced.as_ref())
                 .or(self.drills.problem())
                 .or(behind.as_ref())
                 .or(call_records.as_ref())

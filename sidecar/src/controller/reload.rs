@@ -2,12 +2,13 @@
 //! [`ConfigState`](super::config_state::ConfigState) decides each step.
 
 use pbx_asterisk::bind_addresses::BindAddresses;
-use pbx_asterisk::config::ConfigError;
+use pbx_asterisk::config::{ConfigError, only_fenced_ports};
 use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT, trial};
 use pbx_core::Seat;
+use pbx_crds::report::Problem;
 use pbx_crds::switchover::SwitchoverStrategy;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_local;
@@ -124,6 +125,13 @@ impl Controller {
             self.bind_addresses = BindAddresses::of(&built_config.snapshot.transports);
             self.send(ToCore::BindAddresses(self.bind_addresses.clone()));
         }
+    }
+
+    /// The problem of ports of the present configuration that nothing fences.
+    pub(super) fn unfenced_problem(&self) -> Option<Problem> {
+        let fenced = only_fenced_ports(&self.config.file)?;
+        let built_config = self.asterisk_config.current()?;
+        built_config.snapshot.unfenced_ports(fenced)
     }
 
     fn rollout_state(&self) -> RolloutInputs {

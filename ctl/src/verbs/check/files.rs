@@ -4,13 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use pbx_asterisk::config::{BuildInputs, Trunks, preflight};
+use pbx_asterisk::config::{
+    BuildInputs, OwnAddress, Trunks, assume_values, only_fenced_ports, preflight,
+};
 use pbx_crds::cluster::TrunkPolicy;
-use pbx_crds::sidecar_config::SidecarConfig;
+use pbx_crds::node_values::{self, ADDRESS, MACHINE, NODE, NodeValuesSpec, Values};
 
 use super::{Arguments, Finding};
 use crate::cluster::Cluster;
-use crate::cluster::server::DEFAULT_FILE;
+use crate::cluster::server::{DEFAULT_FILE, Server};
 use crate::options::Options;
 
 pub const LIMITS: &str = "Only a running Asterisk finds unknown options, wrong values and dialplan steps, missing modules and applications, and ports or \
@@ -26,7 +28,12 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
     for (index, dir) in arguments.folders.iter().enumerate() {
         user_dirs.push(without_git(dir, &folder(&index.to_string())?)?);
     }
-    let server = server_settings(options)?;
+    let server = this_server(options)?;
+    let mut values = server.as_ref().map_or_else(sample_values, |server| {
+        node_values::of_node(&server.config, &server.node, &server.node, None)
+    });
+    values.extend(arguments.values.iter().cloned());
+    let server = server.map(|server| server.config);
     let is_untouched = arguments.untouched_trunks
         || server
             .as_ref()
@@ -39,7 +46,7 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
         .as_ref()
         .map(|config| config.asterisk.defaults_dir.clone())
         .filter(|dir| dir.is_dir());
-    let found = preflight(&BuildInputs {
+    let mut inputs = BuildInputs {
         defaults_dir: defaults.map_or_else(|| folder("defaults"), Ok)?,
         user_dirs,
         out_dir: folder("built")?,
@@ -57,7 +64,20 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
         vips: vips
             .filter_map(|vip| vip.address.split('/').next()?.parse().ok())
             .collect(),
-    });
+        own_address: server
+            .as_ref()
+            .and_then(|config| OwnAddress::of(config, &values)),
+        values,
+    };
+    let assumed = if server.is_none() {
+        assume_values(&mut inputs)
+    } else {
+        Vec::new()
+    };
+    let mut found = preflight(&inputs, server.as_ref().and_then(only_fenced_ports));
+    found.warnings.extend(assumed.iter().map(|(name, place)| {
+        format!("{place}: $(PBXHA_{name}) needs a value on each node: see that nodeValues has it, and pass --value {name}=TEXT to check with one")
+    }));
     let errors = found
         .errors
         .into_iter()
@@ -76,13 +96,41 @@ pub fn check(arguments: &Arguments, options: &Options) -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The sidecar's file, if this is a server of a cluster.
-fn server_settings(options: &Options) -> Result<Option<SidecarConfig>> {
+/// Parses `NAME=TEXT` by the rules of `nodeValues`.
+pub fn parse_value(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text
+        .split_once('=')
+        .ok_or("write NAME=TEXT, such as TRUNK=sip.example")?;
+    let pair = (name.to_owned(), value.to_owned());
+    let entry = NodeValuesSpec {
+        values: [pair.clone()].into(),
+        ..NodeValuesSpec::default()
+    };
+    let problem = node_values::problems(&[entry]).pop();
+    match problem
+        .as_deref()
+        .and_then(|problem| problem.split_once(": "))
+    {
+        Some((_path, why)) if ![NODE, MACHINE].contains(&name) => Err(why.to_owned()),
+        _ => Ok(pair),
+    }
+}
+
+/// Stand-ins for the values that every node has.
+fn sample_values() -> Values {
+    let samples = [(ADDRESS, "192.0.2.1"), (MACHINE, "machine"), (NODE, "node")];
+    samples
+        .map(|(name, text)| (name.to_owned(), text.to_owned()))
+        .into()
+}
+
+/// This server, if it is one of a cluster.
+fn this_server(options: &Options) -> Result<Option<Server>> {
     if options.is_kubernetes() || (options.config.is_none() && !Path::new(DEFAULT_FILE).exists()) {
         return Ok(None);
     }
     Ok(match Cluster::one(options, None)? {
-        Cluster::Servers(server) => Some(server.config),
+        Cluster::Servers(server) => Some(*server),
         Cluster::Kubernetes(_) => None,
     })
 }

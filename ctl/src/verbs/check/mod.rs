@@ -29,6 +29,9 @@ pub struct Arguments {
     /// With -f: the files are for a cluster with `asterisk.trunks: Untouched`
     #[arg(long, requires = "folders")]
     untouched_trunks: bool,
+    /// With -f: the text for `$(PBXHA_NAME)`. May be repeated. On a server the default is its own
+    #[arg(long = "value", value_name = "NAME=TEXT", requires = "folders", value_parser = files::parse_value)]
+    values: Vec<(String, String)>,
 }
 
 /// The result of one check.

@@ -20,6 +20,7 @@ use base64::Engine as _;
 use clap::Args;
 use pbx_asterisk::config::{self, BuildInputs, Takeover, Trunks};
 use pbx_crds::names::HEARTBEAT_PORT;
+use pbx_crds::node_values::Values;
 use ring::rand::SystemRandom;
 
 use self::install::ASTERISK_FILES;
@@ -158,6 +159,8 @@ fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Tak
         recovers_calls: plan.recovers_calls,
         has_voicemail_folder: true,
         vips: plan.vips.iter().map(|vip| vip.ip).collect(),
+        values: Values::new(),
+        own_address: None,
     };
     let snapshot = config::build(&inputs).with_context(refusal)?;
     terminal::note(&format!(

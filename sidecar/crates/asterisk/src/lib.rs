@@ -32,9 +32,10 @@ use std::time::Duration;
 
 use ami_client::{Ami, AmiError, EventSubscription, Message};
 use ari::Ari;
-use config::{BuildInputs, ChangedFiles, Snapshot, Trunks};
+use config::{BuildInputs, ChangedFiles, OwnAddress, Snapshot, Trunks};
 use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
+use pbx_crds::node_values::Values;
 use pbx_crds::sidecar_config::AsteriskConfig;
 use rollout::ReloadOutcome;
 use sip_readiness::Inventory;
@@ -61,6 +62,10 @@ pub struct Settings {
     pub vips: Vec<IpAddr>,
     /// `calls.recover`.
     pub recovers_calls: bool,
+    /// This node's values.
+    pub values: Values,
+    /// The address at which this node serves, where none floats.
+    pub own_address: Option<OwnAddress>,
 }
 
 /// A built configuration, with what is needed to talk to the Asterisk that reads it.
@@ -91,10 +96,9 @@ pub struct BootedAsterisk {
     pub inventory: Option<Inventory>,
 }
 
-/// Builds the configuration directory. Asterisk reads the standby's copy until it is promoted.
-pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError> {
+fn build_inputs(settings: &Settings) -> BuildInputs {
     let asterisk = &settings.asterisk;
-    let inputs = BuildInputs {
+    BuildInputs {
         defaults_dir: asterisk.defaults_dir.clone(),
         user_dirs: asterisk.user_dirs.clone(),
         out_dir: asterisk.config_dir.clone(),
@@ -105,6 +109,8 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
         quick_registration: true,
         has_webrtc: settings.has_webrtc,
         vips: settings.vips.clone(),
+        values: settings.values.clone(),
+        own_address: settings.own_address,
         recovers_calls: settings.recovers_calls,
         // A pod with floating addresses mounts no spool into the sidecar, unless it has a volume. A server may get its folders later.
         has_voicemail_folder: std::env::var_os("KUBERNETES_SERVICE_HOST").is_none()
@@ -112,7 +118,13 @@ pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError
                 .voicemail_folder()
                 .parent()
                 .is_some_and(Path::is_dir),
-    };
+    }
+}
+
+/// Builds the configuration directory. Asterisk reads the standby's copy until it is promoted.
+pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError> {
+    let asterisk = &settings.asterisk;
+    let inputs = build_inputs(settings);
     std::fs::create_dir_all(&inputs.out_dir).ok();
     let mut snapshot = config::build_with_sources(&inputs)?;
     snapshot.warnings.extend(copied_logs_warning(asterisk));
@@ -137,14 +149,14 @@ fn copied_logs_warning(asterisk: &AsteriskConfig) -> Option<String> {
 
 /// Writes a configuration received from a peer, on a blocking thread.
 pub async fn unpack_received(
-    asterisk: &AsteriskConfig,
+    settings: &Settings,
     bundle: Vec<u8>,
 ) -> Result<BuiltConfig, config::ConfigError> {
-    let out_dir = asterisk.config_dir.clone();
+    let inputs = build_inputs(settings);
     let written = tokio::task::spawn_blocking(move || {
         Ok(BuiltConfig {
-            snapshot: config::unpack(&bundle, &out_dir)?,
-            secret: config::ami_secret(&out_dir)?,
+            snapshot: config::unpack(&bundle, &inputs)?,
+            secret: config::ami_secret(&inputs.out_dir)?,
         })
     });
     written.await.expect("writing a snapshot does not panic")
@@ -155,7 +167,7 @@ pub fn load_other_verified(
     asterisk: &AsteriskConfig,
     built: Option<&BuiltConfig>,
 ) -> Option<BuiltConfig> {
-    let built = built.map(|built| built.snapshot.hash.as_str());
+    let built = built.map(|built| &built.snapshot);
     Some(BuiltConfig {
         snapshot: config::load_other_verified(&asterisk.config_dir, built)?,
         secret: config::ami_secret(&asterisk.config_dir).ok()?,
@@ -163,6 +175,21 @@ pub fn load_other_verified(
 }
 
 impl BuiltConfig {
+    /// The same files with the values of `settings`; `None` if they have no placeholder, or a value is missing.
+    pub fn with_values_of(&self, settings: &Settings) -> Option<Self> {
+        if !self.snapshot.has_values() {
+            return None;
+        }
+        let snapshot = config::rebuild(&self.snapshot, &build_inputs(settings));
+        let snapshot = snapshot.inspect_err(|error| {
+            tracing::warn!(%error, "the configuration in use keeps its earlier values");
+        });
+        Some(Self {
+            snapshot: snapshot.ok()?,
+            secret: self.secret.clone(),
+        })
+    }
+
     /// Whether the link that Asterisk reads through exists. A restarted sidecar leaves an existing link unchanged.
     pub fn is_linked(&self) -> bool {
         self.snapshot.config_dir.exists()

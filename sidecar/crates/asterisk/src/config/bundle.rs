@@ -2,6 +2,8 @@
 //!
 //! A node starts with an empty volume in a new pod or after a reboot. If the files are broken by then, it cannot rebuild the snapshot that its peers
 //! still run. A compressed bundle is also saved in a Secret in case all nodes are lost, so later releases must be able to read this format.
+//!
+//! A snapshot with this node's values is never packed: its template is (`template.rs`), and the receiver builds that with its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
@@ -18,6 +20,7 @@ use super::overwritten::Checksums;
 use super::snapshot::{self, Analysis, Snapshot};
 use super::sources::{self, Files};
 use super::trunks::{RoleFiles, TrunkPlan};
+use super::{BuildInputs, build_from, template};
 
 /// The format version, which is the first byte of a bundle.
 const VERSION: u8 = 1;
@@ -48,6 +51,9 @@ struct Bundle {
 
 /// Packs the snapshot. Fails if it was written to, since `unpack` would refuse the result.
 pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
+    if snapshot.has_values() {
+        return template::read_packed(&snapshot.path);
+    }
     let read = |copy: &str| sources::read_dir(&snapshot.path.join(copy));
     let (active, mut standby) = (read(snapshot::ACTIVE)?, read(snapshot::STANDBY)?);
     if Checksums::of(&active, &standby) != *snapshot.checksums {
@@ -70,19 +76,28 @@ pub fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, ConfigError> {
     Ok(postcard::to_allocvec(&bundle).expect("files can be serialised"))
 }
 
-/// Unpacks a snapshot and writes it below `out_dir`.
-pub fn unpack(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
+/// Unpacks a configuration, and writes this node's snapshot of it.
+pub fn unpack(bytes: &[u8], inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    if bytes.first() == Some(&template::VERSION) {
+        return build_from(template::unpack(bytes)?, inputs);
+    }
+    unpack_snapshot(bytes, &inputs.out_dir)
+}
+
+/// Whether a file of this name stays inside its folder.
+pub(super) fn is_safe_name(name: &str) -> bool {
+    let mut parts = Path::new(name).components();
+    parts.all(|part| matches!(part, std::path::Component::Normal(_)))
+}
+
+pub(super) fn unpack_snapshot(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
     let bundle: Bundle = postcard::from_bytes(bytes).map_err(|_| ConfigError::InvalidBundle)?;
-    let is_safe = |name: &String| {
-        let mut parts = Path::new(name).components();
-        parts.all(|part| matches!(part, std::path::Component::Normal(_)))
-    };
     if bundle.version != VERSION
         || !bundle
             .active
             .keys()
             .chain(bundle.standby.keys())
-            .all(is_safe)
+            .all(|name| is_safe_name(name))
     {
         return Err(ConfigError::InvalidBundle);
     }
@@ -118,7 +133,7 @@ pub fn unpack(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
         path: out_dir.to_owned(),
         source,
     })?;
-    snapshot::write(role_files, analysis, out_dir)
+    snapshot::write(role_files, analysis, None, out_dir)
 }
 
 /// Compresses a bundle to fit into the Secret.

@@ -2,7 +2,7 @@
 
 use pbx_testkit::samples::assert_encodes;
 
-use super::{AriEndpoint, Bundle, TrunkPlan, VERSION, decompress, unpack};
+use super::{AriEndpoint, Bundle, TrunkPlan, VERSION, decompress, unpack_snapshot};
 
 #[test]
 fn fields() {
@@ -37,5 +37,8 @@ fn fields() {
 fn secret() {
     let folder = tempfile::tempdir().unwrap();
     let packed = decompress(include_bytes!("samples/0.1.0/last-good.deflate")).unwrap();
-    assert_eq!(unpack(&packed, folder.path()).unwrap().hash, "131cf196fbdf");
+    assert_eq!(
+        unpack_snapshot(&packed, folder.path()).unwrap().hash,
+        "131cf196fbdf"
+    );
 }

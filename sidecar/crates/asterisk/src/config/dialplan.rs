@@ -10,6 +10,7 @@ use super::extconfig::RealtimeMappings;
 use super::parser::is_true;
 use super::snapshot::hex;
 use super::sources::{self, Files};
+use super::template;
 use super::tree::{OnUnresolved, Tree};
 
 const EXTENSIONS: &str = "extensions.conf";
@@ -18,7 +19,7 @@ const OTHER_LANGUAGES: [&str; 2] = ["extensions.ael", "extensions.lua"];
 /// What is known of a dialplan from its files.
 #[derive(Clone, Debug, Default)]
 pub struct Dialplan {
-    /// Over extensions.conf with its includes and without comments, and over extensions.ael and extensions.lua.
+    /// Over extensions.conf with its includes and without comments, and over extensions.ael and extensions.lua. A node's values have no part in it.
     pub hash: Box<str>,
     /// `extenpatternmatchnew`, which does not prefer an extension for one caller ID to the one for everybody.
     pub has_new_matcher: bool,
@@ -29,7 +30,19 @@ pub struct Dialplan {
 impl Dialplan {
     /// Reads the folder that Asterisk reads.
     pub fn read(dir: &Path) -> Result<Self, ConfigError> {
-        Self::of(&sources::read_dir(dir)?)
+        let mut dialplan = Self::of(&sources::read_dir(dir)?)?;
+        if let Some(hash) = template::dialplan_hash(dir) {
+            dialplan.hash = hash.into();
+        }
+        Ok(dialplan)
+    }
+
+    /// The names of the files that it consists of.
+    pub(super) fn file_names(files: &Files) -> BTreeSet<String> {
+        let tree = Tree::load(files, EXTENSIONS, OnUnresolved::Ignore).unwrap_or_default();
+        let others = OTHER_LANGUAGES.map(String::from).into_iter();
+        let others = others.filter(|name| files.contains_key(name));
+        tree.lines.into_keys().chain(others).collect()
     }
 
     /// Whether Asterisk certainly has no such context.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use pbx_crds::files::how_to_place;
+use pbx_crds::node_values::PlaceholderError;
 
 /// Why no snapshot was built.
 #[derive(Debug, thiserror::Error)]
@@ -132,6 +133,16 @@ pub enum ConfigError {
         /// The fault.
         problem: &'static str,
     },
+    /// A `$(PBXHA_NAME)` that cannot be replaced.
+    #[error("{file}:{line}: {cause}")]
+    Placeholder {
+        /// The file's name.
+        file: String,
+        /// Its line, from 1.
+        line: usize,
+        /// The fault.
+        cause: PlaceholderError,
+    },
     /// Includes that are nested too deep, or repeated too often.
     #[error(
         "{file} and its includes have more than {limit} statements or are nested too deep: include each file once"
@@ -217,7 +228,7 @@ impl ConfigError {
             Self::NotText { .. } | Self::NotUtf8 { .. } | Self::LineEnds { .. } => "ConfigNotText",
             Self::UnresolvableInclude { .. } | Self::UnresolvableExec { .. } => "UnseenInclude",
             Self::MissingInclude { .. } => "MissingInclude",
-            Self::Syntax { .. } => "ConfigRefused",
+            Self::Syntax { .. } | Self::Placeholder { .. } => "ConfigRefused",
             Self::IncludeLoop { .. } => "IncludeLoop",
             Self::SharedInclude { .. } => "SharedInclude",
             Self::InheritsFromRegistration { .. } => "InheritsFromRegistration",

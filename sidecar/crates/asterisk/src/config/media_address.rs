@@ -6,10 +6,15 @@
 //! `media_address` is added.
 //!
 //! A transport on all addresses is reported and not changed: it may serve a second network, or a trunk that knows the host's own address.
+//!
+//! Where no address floats, the node's `ADDRESS` takes the place of the floating one: it may be a machine's second address.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
+
+use pbx_crds::node_values::{ADDRESS, Values};
+use pbx_crds::sidecar_config::SidecarConfig;
 
 use super::super::bind_addresses::can_bind;
 use super::super::raw_text;
@@ -25,14 +30,47 @@ use super::trunks::{WIZARD, append};
 const BIND_RTP: &str = "bind_rtp_to_media_address";
 const BIND_T38: &str = "t38_bind_udptl_to_media_address";
 
+/// The address at which a node serves where none floats.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnAddress {
+    /// The value `ADDRESS`.
+    pub ip: IpAddr,
+    /// Whether `nodeValues` names it, so that the kernel may send from another.
+    pub is_overridden: bool,
+}
+
+impl OwnAddress {
+    /// That of the node with this file and these values; `None` where addresses float, and without a fence.
+    pub fn of(file: &SidecarConfig, values: &Values) -> Option<Self> {
+        super::only_fenced_ports(file)?;
+        let address = values.get(ADDRESS)?;
+        let mut entries = file.node_values.iter();
+        Some(Self {
+            ip: address.parse().ok()?,
+            is_overridden: entries.any(|entry| entry.values.get(ADDRESS) == Some(address)),
+        })
+    }
+}
+
 /// Adds the floating address to the endpoints of pjsip.conf and `pjsip_wizard.conf`, and returns warnings.
 pub(super) fn overlay(files: &mut Files, vips: &[IpAddr]) -> Vec<String> {
     if vips.is_empty() {
         return Vec::new();
     }
+    bind_to(files, vips, false)
+}
+
+/// Like [`overlay`], for the node's own address.
+pub(super) fn overlay_own(files: &mut Files, address: OwnAddress) -> Vec<String> {
+    let mut warnings = bind_to(files, &[address.ip], true);
+    warnings.retain(|_| address.is_overridden);
+    warnings
+}
+
+fn bind_to(files: &mut Files, vips: &[IpAddr], is_own: bool) -> Vec<String> {
     let load = |files: &Files, name| Tree::load(files, name, OnUnresolved::Ignore);
     let pjsip = load(files, "pjsip.conf").unwrap_or_default();
-    let transports = Transports::read(&pjsip, vips);
+    let transports = Transports::read(&pjsip, vips, is_own);
     if transports.vips.is_empty() {
         return transports.warnings;
     }
@@ -67,7 +105,7 @@ struct Transports {
 }
 
 impl Transports {
-    fn read(pjsip: &Tree, vips: &[IpAddr]) -> Self {
+    fn read(pjsip: &Tree, vips: &[IpAddr], is_own: bool) -> Self {
         let mut found = Self::default();
         for section in pjsip.sections.iter().filter(|one| opens_socket(one)) {
             let bind = section.values("bind").last();
@@ -77,13 +115,13 @@ impl Transports {
                     found.vips.insert(host);
                     // As for a drain: RTP then arrives at the host's own address.
                     let external = section.values("external_media_address").last();
-                    let is_own = |ip: IpAddr| !vips.contains(&ip) && can_bind(&ip);
-                    found.has_own_address |= external.and_then(host_of).is_some_and(is_own);
+                    let is_local = |ip: IpAddr| !vips.contains(&ip) && can_bind(&ip);
+                    found.has_own_address |= external.and_then(host_of).is_some_and(is_local);
                 }
                 host => {
                     found.has_own_address = true;
                     let any = host.filter(IpAddr::is_unspecified);
-                    let warning = any.and_then(|any| wildcard_warning(section, any, vips));
+                    let warning = any.and_then(|any| wildcard_warning(section, any, vips, is_own));
                     found.warnings.extend(warning);
                 }
             }
@@ -107,17 +145,28 @@ pub(super) fn opens_socket(section: &Section) -> bool {
         && !["ws", "wss", "flow"].iter().any(is_protocol)
 }
 
-fn wildcard_warning(section: &Section, any: IpAddr, vips: &[IpAddr]) -> Option<String> {
+fn wildcard_warning(
+    section: &Section,
+    any: IpAddr,
+    vips: &[IpAddr],
+    is_own: bool,
+) -> Option<String> {
     let vip = vips.iter().find(|vip| vip.is_ipv4() == any.is_ipv4())?;
-    let host = match vip {
-        IpAddr::V4(vip) => vip.to_string(),
-        IpAddr::V6(vip) => format!("[{vip}]"),
+    let (meant, host) = if is_own {
+        ("ADDRESS", "$(PBXHA_ADDRESS)".to_owned())
+    } else {
+        ("the floating one", vip.to_string())
+    };
+    let host = if vip.is_ipv6() {
+        format!("[{host}]")
+    } else {
+        host
     };
     let bind = section.values("bind").last().unwrap_or_default();
     let address = bind.parse::<std::net::SocketAddr>();
     let port = address.map_or_else(|_| String::new(), |address| format!(":{}", address.port()));
     Some(format!(
-        "transport {} of pjsip.conf is bound to all addresses, so its calls use this host's own address instead of the floating one, and phones \
+        "transport {} of pjsip.conf is bound to all addresses, so its calls use this host's own address instead of {meant}, and phones \
          behind NAT get no answer or no audio: set bind={host}{port}",
         raw_text::to_lossy(&section.name)
     ))

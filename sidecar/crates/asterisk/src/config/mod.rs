@@ -23,6 +23,7 @@
 //! a trial has to find), `affected_modules.rs` (what a reload has to load), `bundle.rs` (from one node to another), `verified.rs` (the last snapshot that
 //! worked), `source_archive.rs` (the user's original files), `voicemail.rs` (PINs), `overwritten.rs` (writes into a snapshot),
 //! `log_channel.rs` (the sidecar's own log of Asterisk) and `load_report.rs` (what that says of the files), `preflight.rs` (a check without Asterisk), `error.rs`.
+//! For values of a node: `placeholders.rs` (putting them in), `template.rs` (the files without them), `ports.rs` (what must be fenced).
 //! For floating addresses: `media_address.rs` (where RTP leaves from), `trunks_static.rs` (what is qualified after a promotion).
 //! For `pbxctl init`: `takeover.rs` (the files of a single Asterisk).
 //! Not here: when to build, when to switch, and the reload itself (`ami_client`).
@@ -50,6 +51,8 @@ mod overrides;
 mod overwritten;
 mod parser;
 mod path_rewrite;
+mod placeholders;
+mod ports;
 mod preflight;
 mod queue_log;
 mod registration_check;
@@ -61,6 +64,7 @@ mod snapshot;
 mod source_archive;
 mod sources;
 mod takeover;
+mod template;
 mod transports;
 mod tree;
 mod trunks;
@@ -72,6 +76,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use pbx_crds::node_values::Values;
+
 pub use affected_modules::ChangedFiles;
 pub use ari::AriEndpoint;
 pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack};
@@ -82,8 +88,10 @@ pub use expected::{ExpectedObjects, expected_objects};
 pub use hep::{HEP_PORT, capture_server};
 pub use load_report::LoadReport;
 pub use log_channel::LogChannel;
+pub use media_address::OwnAddress;
 pub use overrides::{AMI_PORT, AMI_USER, HTTP_PORT, MAX_WEB_CLIENTS, SELF_ENDPOINT};
-pub use preflight::{Preflight, preflight};
+pub use ports::only_fenced_ports;
+pub use preflight::{Preflight, assume_values, preflight};
 pub use queue_log::QueueLogSettings;
 pub(crate) use queue_log::pause_file;
 pub use restart::{RestartReason, needs_restart};
@@ -92,6 +100,7 @@ pub use snapshot::{Snapshot, activate, summarize};
 pub(crate) use snapshot::{config_dir_of, is_linked_to_standby};
 pub use source_archive::build_with_sources;
 pub use takeover::{Replacements, Takeover, take_over};
+use template::Template;
 pub use transports::Transport;
 use tree::{OnUnresolved, Tree};
 pub use trunks::Trunks;
@@ -130,15 +139,46 @@ pub struct BuildInputs {
     pub has_voicemail_folder: bool,
     /// The floating addresses, from which RTP is to leave.
     pub vips: Vec<IpAddr>,
+    /// This node's values.
+    pub values: Values,
+    /// The address from which RTP is to leave where none floats.
+    pub own_address: Option<OwnAddress>,
 }
 
 /// Builds a snapshot from the current inputs. Asterisk does not see it until `activate` is called.
 pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
-    let config_dir = snapshot::config_dir_of(&inputs.out_dir);
     let mut sources = sources::read(&inputs.defaults_dir, &inputs.user_dirs)?;
     let accepted = sources.files.remove(ACCEPT_FILE).unwrap_or_default();
+    sources.user_files.remove(ACCEPT_FILE);
+    let mut snapshot = build_from(sources, inputs)?;
+    snapshot.is_accepted = memchr::memmem::find(&accepted, snapshot.hash.as_bytes()).is_some();
+    Ok(snapshot)
+}
+
+/// Builds a snapshot that has values again, with those of `inputs`.
+pub fn rebuild(snapshot: &Snapshot, inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
+    unpack(&template::read_packed(&snapshot.path)?, inputs)
+}
+
+fn build_from(
+    mut sources: sources::Sources,
+    inputs: &BuildInputs,
+) -> Result<Snapshot, ConfigError> {
+    let config_dir = snapshot::config_dir_of(&inputs.out_dir);
+    let template = placeholders::may_have_any(&sources).then(|| Template::of(&sources));
+    let replaced = placeholders::replace(&mut sources, &inputs.values);
+    if let Some(failure) = replaced.failures.into_iter().next() {
+        return Err(failure.into());
+    }
+    let mut template = template.filter(|_| !replaced.files.is_empty());
     path_rewrite::rewrite_paths(&mut sources, &config_dir);
     let samples = sample_filter::remove(&mut sources);
+    if let Some(template) = &mut template {
+        let names = Dialplan::file_names(&sources.files);
+        if !names.is_disjoint(&replaced.files) {
+            template.hash_dialplan(&names);
+        }
+    }
     if !samples.is_empty() {
         tracing::info!(files = ?samples, "Asterisk's samples are left out of these defaults: supply a file of your own to use one");
     }
@@ -152,12 +192,17 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
         has_webrtc: inputs.has_webrtc,
     };
     let mut warnings = overrides::overlay(&mut sources, &settings)?;
+    warnings.extend(replaced.warnings);
     warnings.extend(run_user.warning());
     queue_log::overlay(&mut sources.files, &settings.config_dir)?;
     let log = LogChannel::new(&inputs.out_dir);
     log.overlay(&mut sources.files);
     hep::overlay(&mut sources.files);
     warnings.extend(media_address::overlay(&mut sources.files, &inputs.vips));
+    // Without a template the address would become part of the hash.
+    if let Some(address) = inputs.own_address.filter(|_| template.is_some()) {
+        warnings.extend(media_address::overlay_own(&mut sources.files, address));
+    }
     events::overlay(&mut sources.files, inputs.recovers_calls);
     if inputs.has_voicemail_folder {
         voicemail::overlay(&mut sources.files);
@@ -194,9 +239,7 @@ pub fn build(inputs: &BuildInputs) -> Result<Snapshot, ConfigError> {
         invalid_files,
         ari_endpoint,
     };
-    let mut snapshot = snapshot::write(role_files, analysis, &inputs.out_dir)?;
-    snapshot.is_accepted = memchr::memmem::find(&accepted, snapshot.hash.as_bytes()).is_some();
-    Ok(snapshot)
+    snapshot::write(role_files, analysis, template.as_ref(), &inputs.out_dir)
 }
 
 /// The user's files by their names, as they were written: for an archive.

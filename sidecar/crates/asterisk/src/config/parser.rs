@@ -145,6 +145,15 @@ pub(super) fn skipped_lines(text: &[u8], lines: &[Line]) -> Vec<(usize, &'static
     skipped
 }
 
+/// Whether Asterisk reads the byte at `at` of `line`, whose bytes are `raw`. That byte must not be part of a comment's marker.
+pub(super) fn is_code(line: &Line, raw: &[u8], at: usize) -> bool {
+    let code_length = |end: usize| {
+        let mut depth = line.depth_before;
+        without_comments(&raw[..end], &mut depth).map_or(0, |code| code.len())
+    };
+    raw.len() <= LINE_LIMIT_BYTES && code_length(at + 1) > code_length(at)
+}
+
 fn intern(word: &mut Text, interned: &mut HashSet<Text>) {
     if let Some(known) = interned.get(word) {
         word.clone_from(known);
@@ -253,7 +262,7 @@ fn parse_statement(code: &[u8]) -> Statement {
     }
 }
 
-/// A name as it is written between the brackets of a section header.
+/// A name or value as it is written, so that no comment begins in it.
 pub(super) fn escaped(name: &str) -> String {
     name.replace(';', "\\;")
 }

@@ -4,11 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pbx_crds::error_chain::chain;
+use pbx_crds::node_values::PlaceholderError;
+use pbx_crds::sidecar_config::FencedPorts;
 
 use super::invalid_files::{self, MODULE_CONFIG_FILES};
 use super::sources::{self, Sources};
 use super::tree::{OnUnresolved, Tree};
-use super::{BuildInputs, build, load_errors, parser, path_rewrite, sample_filter};
+use super::{
+    BuildInputs, ConfigError, build, load_errors, parser, path_rewrite, placeholders, sample_filter,
+};
 
 /// The files that Asterisk reads beside [`MODULE_CONFIG_FILES`].
 const OTHER_FILES: [&str; 6] = [
@@ -39,15 +43,24 @@ pub struct Preflight {
     pub warnings: Vec<String>,
 }
 
-/// Writes into `inputs.out_dir`, which must be a scratch folder.
-pub fn preflight(inputs: &BuildInputs) -> Preflight {
+/// Writes into `inputs.out_dir`, which must be a scratch folder. `fenced` are the fenced ports, where no address floats.
+pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Preflight {
     let mut found = Preflight::default();
     match build(inputs) {
-        Ok(snapshot) => found.warnings = snapshot.warnings,
+        Ok(snapshot) => {
+            let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced));
+            found.warnings = snapshot.warnings;
+            found
+                .warnings
+                .extend(unfenced.map(|problem| problem.message));
+        }
         Err(error) => found.errors.push(chain(&error)),
     }
     // A build stops at its first error, and an administrator wants to see all.
     if let Ok(mut sources) = sources::read(&inputs.defaults_dir, &inputs.user_dirs) {
+        let failures = placeholders::replace(&mut sources, &inputs.values).failures;
+        let failures = failures.into_iter().map(ConfigError::from);
+        found.errors.extend(failures.map(|error| error.to_string()));
         path_rewrite::rewrite_paths(&mut sources, &inputs.out_dir);
         sample_filter::remove(&mut sources);
         add_file_errors(&sources, &mut found);
@@ -58,6 +71,24 @@ pub fn preflight(inputs: &BuildInputs) -> Preflight {
         .warnings
         .retain(|warning| seen.insert(warning.clone()));
     found
+}
+
+/// For a check that does not know the node: gives each missing value its own name as its text. Returns the names, each with its first place.
+pub fn assume_values(inputs: &mut BuildInputs) -> Vec<(String, String)> {
+    let Ok(mut sources) = sources::read(&inputs.defaults_dir, &inputs.user_dirs) else {
+        return Vec::new();
+    };
+    let mut assumed = Vec::new();
+    for failure in placeholders::replace(&mut sources, &inputs.values).failures {
+        if let PlaceholderError::Unknown { name, .. } = failure.cause
+            && name.starts_with(|first: char| first.is_ascii_uppercase())
+            && name == name.to_ascii_uppercase()
+            && inputs.values.insert(name.clone(), name.clone()).is_none()
+        {
+            assumed.push((name, format!("{}:{}", failure.file, failure.line)));
+        }
+    }
+    assumed
 }
 
 fn add_file_errors(sources: &Sources, found: &mut Preflight) {
@@ -128,17 +159,22 @@ mod tests {
         for (name, text) in files {
             fs::write(user_dir.join(name), text).unwrap();
         }
-        preflight(&BuildInputs {
-            defaults_dir,
-            user_dirs: vec![user_dir],
-            out_dir,
-            trunks: Trunks::ActiveOnly,
-            quick_registration: true,
-            has_webrtc: false,
-            recovers_calls: false,
-            has_voicemail_folder: true,
-            vips: Vec::new(),
-        })
+        preflight(
+            &BuildInputs {
+                defaults_dir,
+                user_dirs: vec![user_dir],
+                out_dir,
+                trunks: Trunks::ActiveOnly,
+                quick_registration: true,
+                has_webrtc: false,
+                recovers_calls: false,
+                has_voicemail_folder: true,
+                vips: Vec::new(),
+                values: BTreeMap::new(),
+                own_address: None,
+            },
+            None,
+        )
     }
 
     fn places(messages: &[String]) -> Vec<&str> {

@@ -3,6 +3,7 @@
 //!
 //! The folder's name begins with the link's, since AMI's actions on files take only a file whose real path begins with the text of `astetcdir`
 //! (`is_restricted_file` in main/manager.c). Nothing else beside the snapshots may have such a name. Release 0.1.0 named the folder `<hash>`.
+//! Files with placeholders give a folder whose hash is this node's own (`template.rs`).
 //!
 //! A snapshot is written under a temporary name and then renamed, so it is never seen incomplete. Asterisk modifies some files in place (`dialplan
 //! save`, `UpdateConfig`). So snapshots share no files, and an existing snapshot is compared with its inputs before reuse, unless it is in
@@ -17,6 +18,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::fs::{self, Permissions};
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -33,7 +35,9 @@ use super::error::ConfigError;
 use super::invalid_files::InvalidFile;
 use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
+use super::ports::rtp_ports;
 use super::sources::Files;
+use super::template::{self, Template};
 use super::transports::Transport;
 use super::trunks::{RoleFiles, TrunkPlan};
 use super::voicemail::ConfiguredPins;
@@ -57,7 +61,7 @@ pub(super) const STANDBY: &str = "standby";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     /// Twelve hex digits over all names and contents, the AMI secret aside: equal on all nodes with
-    /// equal inputs.
+    /// equal inputs, whatever their values.
     pub hash: String,
     /// The directory that holds both copies.
     pub path: PathBuf,
@@ -68,6 +72,8 @@ pub struct Snapshot {
     pub trunks: TrunkPlan,
     /// The SIP transports that Asterisk must have.
     pub transports: Vec<Transport>,
+    /// The ports of RTP and RTCP.
+    pub rtp_ports: RangeInclusive<u16>,
     /// How registrations of phones are replicated.
     pub contacts: ContactPlan,
     /// Messages about settings of the user that have no effect.
@@ -118,6 +124,26 @@ impl Snapshot {
             reason: CONFIG_IGNORED.into(),
             message,
         })
+    }
+
+    /// Whether the files had placeholders, so that it holds this node's values.
+    pub fn has_values(&self) -> bool {
+        template::is_in(&self.path)
+    }
+
+    /// Whether the link that Asterisk reads through leads to the standby's copy of another snapshot.
+    pub fn is_other_standby_linked(&self) -> bool {
+        let out_dir = self.path.parent().unwrap_or(&self.path);
+        let linked = linked_folder(out_dir, CURRENT);
+        is_linked_to_standby(&self.config_dir)
+            && linked.is_some_and(|folder| !self.path.ends_with(folder))
+    }
+
+    /// The hash in its folder's name, which differs from [`Self::hash`] if it has values.
+    pub(super) fn folder_hash(&self) -> &str {
+        let name = self.path.file_name().and_then(|name| name.to_str());
+        let hash = name.and_then(|name| name.strip_prefix(FOLDER_PREFIX));
+        hash.unwrap_or(&self.hash)
     }
 
     /// The log of the Asterisk that reads it.
@@ -183,17 +209,25 @@ pub(crate) fn config_dir_of(out_dir: &Path) -> PathBuf {
 pub(super) fn write(
     role_files: RoleFiles,
     analysis: Analysis,
+    template: Option<&Template>,
     out_dir: &Path,
 ) -> Result<Snapshot, ConfigError> {
-    let hash = hash_of(&role_files, out_dir);
-    let folder = folder_name(&hash);
+    let of_content = hash_of(&role_files, out_dir);
+    let (folder, hash) = match template.map(Template::hash) {
+        None => (folder_name(&of_content), of_content),
+        // Two templates may give the same content on one node.
+        Some(hash) => {
+            let of_both = short_hash(&Sha256::digest(of_content + hash));
+            (folder_name(&of_both), hash.to_owned())
+        }
+    };
     let path = out_dir.join(&folder);
     let written = prune(out_dir, &folder).and_then(|()| {
         let is_in_use = linked_folder(out_dir, CURRENT).as_deref() == Some(&*folder);
         if is_in_use || matches_disk(&role_files, &path) {
             return Ok(());
         }
-        write_new(&role_files, out_dir, &folder)
+        write_new(&role_files, template, out_dir, &folder)
     });
     written.map_err(|source| ConfigError::Write {
         path: path.clone(),
@@ -204,6 +238,7 @@ pub(super) fn write(
         config_dir: config_dir_of(out_dir),
         trunks: role_files.plan,
         transports: analysis.transports,
+        rtp_ports: rtp_ports(&role_files.active),
         warnings: analysis.warnings,
         invalid_files: analysis.invalid_files,
         is_accepted: false,
@@ -240,7 +275,12 @@ pub(super) fn hash_of(role_files: &RoleFiles, out_dir: &Path) -> String {
             }
         }
     }
-    hex(&hasher.finalize())[..HASH_DIGITS].to_owned()
+    short_hash(&hasher.finalize())
+}
+
+/// A digest as the hash of a configuration.
+pub(super) fn short_hash(digest: &[u8]) -> String {
+    hex(digest)[..HASH_DIGITS].to_owned()
 }
 
 fn without<'a>(text: &'a [u8], part: &Finder<'_>) -> Cow<'a, [u8]> {
@@ -266,10 +306,16 @@ fn matches_disk(role_files: &RoleFiles, path: &Path) -> bool {
     is_same(ACTIVE, &role_files.active) && is_same(STANDBY, &role_files.standby)
 }
 
-fn write_new(role_files: &RoleFiles, out_dir: &Path, folder: &str) -> io::Result<()> {
+fn write_new(
+    role_files: &RoleFiles,
+    template: Option<&Template>,
+    out_dir: &Path,
+    folder: &str,
+) -> io::Result<()> {
     let building = out_dir.join(format!(".{folder}{PARTIAL}"));
     let in_use = linked_folder(out_dir, CURRENT).map(|name| out_dir.join(name));
     let written = write_copies(role_files, &building, in_use.as_deref()).and_then(|()| {
+        template.map_or(Ok(()), |template| template.write(&building))?;
         remove(&out_dir.join(folder))?;
         fs::rename(&building, out_dir.join(folder))
     });

@@ -213,7 +213,7 @@ fn has_cr_line_ends(bytes: &[u8], name: &str) -> bool {
     has_cr && !bytes.contains(&b'\n') && is_configuration(name)
 }
 
-fn is_configuration(name: &str) -> bool {
+pub(super) fn is_configuration(name: &str) -> bool {
     let extension = Path::new(name).extension();
     extension.is_some_and(|extension| extension == "conf")
 }

@@ -2,7 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use pbx_crds::service::Protocol;
+
 use super::super::raw_text;
+use super::media_address::opens_socket;
 use super::tree::{Section, Tree};
 
 /// A `type=transport` of pjsip.conf.
@@ -16,6 +19,8 @@ pub struct Transport {
     pub external_signaling_address: Option<String>,
     /// Likewise.
     pub external_media_address: Option<String>,
+    /// Where other machines reach it; `None` on loopback, and without a socket of its own.
+    pub port: Option<(Protocol, u16)>,
 }
 
 /// The transports in the files. Those in a database are not known here.
@@ -32,6 +37,7 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
         address: section.values("bind").last().and_then(address_of),
         external_signaling_address: option(section, "external_signaling_address"),
         external_media_address: option(section, "external_media_address"),
+        port: port_of(section),
     });
     transports.collect()
 }
@@ -41,6 +47,25 @@ pub(super) fn host_of(text: &str) -> Option<IpAddr> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     let with_port = || text.parse::<SocketAddr>().map(|address| address.ip());
     bare.parse().or_else(|_| with_port()).ok()
+}
+
+fn port_of(transport: &Section) -> Option<(Protocol, u16)> {
+    let bind = transport.values("bind").last().unwrap_or_default();
+    let is_loopback = host_of(bind).is_some_and(|host| host.is_loopback());
+    if is_loopback || !opens_socket(transport) {
+        return None;
+    }
+    let protocol = transport.values("protocol").last().unwrap_or_default();
+    let (protocol, default) = match &*protocol.to_ascii_lowercase() {
+        "tcp" => (Protocol::Tcp, 5060),
+        "tls" => (Protocol::Tcp, 5061),
+        _ => (Protocol::Udp, 5060),
+    };
+    let parts = bind
+        .rsplit_once(':')
+        .filter(|_| bind.parse::<IpAddr>().is_err());
+    let port = parts.and_then(|(_, port)| port.parse::<u16>().ok());
+    Some((protocol, port.filter(|port| *port != 0).unwrap_or(default)))
 }
 
 fn address_of(bind: &str) -> Option<IpAddr> {

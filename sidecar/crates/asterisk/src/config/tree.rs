@@ -433,7 +433,7 @@ fn syntax_error(file: &str, line: usize, problem: &'static str) -> ConfigError {
 }
 
 /// Shell patterns with `*`, `?` and `[a-z]`, none of which passes a slash or a leading dot.
-fn glob_matches(pattern: &str, name: &str) -> bool {
+pub(super) fn glob_matches(pattern: &str, name: &str) -> bool {
     let (patterns, names): (Vec<_>, Vec<_>) =
         (pattern.split('/').collect(), name.split('/').collect());
     patterns.len() == names.len()

@@ -21,6 +21,7 @@ const FILE: &str = "proven.json";
 /// The properties of a snapshot that cannot be derived from its files.
 #[derive(Serialize, Deserialize)]
 struct VerifiedRecord {
+    /// The hash in the name of the snapshot's folder.
     hash: String,
     trunks: TrunkPlan,
     #[serde(rename = "way")]
@@ -34,7 +35,7 @@ struct VerifiedRecord {
 /// Records that Asterisk ran well with `snapshot`.
 pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
     let record = VerifiedRecord {
-        hash: snapshot.hash.clone(),
+        hash: snapshot.folder_hash().to_owned(),
         trunks: snapshot.trunks.clone(),
         ari_endpoint: snapshot.contacts.ari_endpoint.clone(),
         unqualified_aors: BTreeSet::clone(&snapshot.contacts.unqualified_aors),
@@ -46,8 +47,11 @@ pub fn record_verified(snapshot: &Snapshot) -> io::Result<()> {
     )
 }
 
-/// The recorded snapshot, if it is still there and its hash is not `built`. A record that cannot be read counts as none.
-pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapshot> {
+/// The recorded snapshot, if it is still there and is not `built`. A record that cannot be read counts as none.
+///
+/// Its hash is that of its folder. So one with values counts as a configuration that no other node has, until it is built again and found unchanged.
+pub fn load_other_verified(out_dir: &Path, built: Option<&Snapshot>) -> Option<Snapshot> {
+    let built = built.map(Snapshot::folder_hash);
     let record = serde_json::from_slice::<VerifiedRecord>(&fs::read(out_dir.join(FILE)).ok()?).ok();
     let record = record.filter(|record| Some(record.hash.as_str()) != built)?;
     let names = [snapshot::folder_name(&record.hash), record.hash.clone()];
@@ -61,6 +65,7 @@ pub fn load_other_verified(out_dir: &Path, built: Option<&str>) -> Option<Snapsh
         config_dir: snapshot::config_dir_of(out_dir),
         trunks: record.trunks,
         transports: super::read_pjsip(&files).unwrap_or_default().0,
+        rtp_ports: super::ports::rtp_ports(&files),
         contacts: ContactPlan {
             ari_endpoint: record.ari_endpoint,
             unqualified_aors: Arc::new(record.unqualified_aors),

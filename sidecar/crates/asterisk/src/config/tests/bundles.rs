@@ -8,7 +8,11 @@ const FIRST_FORMAT: &[u8] = include_bytes!("bundle-1");
 
 fn unpacked(bundle: &[u8]) -> (tempfile::TempDir, Result<Snapshot, ConfigError>) {
     let out = tempfile::tempdir().unwrap();
-    let snapshot = decompress(bundle).and_then(|bundle| unpack(&bundle, out.path()));
+    let inputs = BuildInputs {
+        out_dir: out.path().to_owned(),
+        ..Fixture::new().inputs()
+    };
+    let snapshot = decompress(bundle).and_then(|bundle| unpack(&bundle, &inputs));
     (out, snapshot)
 }
 
@@ -38,7 +42,7 @@ fn unpacked_bundle_has_same_hash_and_local_paths() {
 fn damaged_or_newer_bundle_is_rejected() {
     let bundle = pack(&Fixture::new().build()).unwrap();
     let mut later = bundle.clone();
-    later[0] += 1;
+    later[0] = template::VERSION + 1;
     let mut altered = bundle.clone();
     *altered.last_mut().unwrap() ^= 1;
     let middle = altered.len() / 2;

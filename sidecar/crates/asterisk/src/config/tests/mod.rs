@@ -9,6 +9,7 @@ use super::*;
 mod bundles;
 mod differential;
 mod real_world;
+mod values;
 
 const USER: &str = "[trunk]\ntype=registration\nserver_uri=sip:a\n\n[100]\ntype=endpoint\n";
 
@@ -42,16 +43,25 @@ impl Fixture {
 
     fn build_with(&self, trunks: Trunks) -> Result<Snapshot, ConfigError> {
         build(&BuildInputs {
+            trunks,
+            ..self.inputs()
+        })
+    }
+
+    fn inputs(&self) -> BuildInputs {
+        BuildInputs {
             defaults_dir: self.path("etc"),
             user_dirs: vec![self.path("user")],
             out_dir: self.path("out"),
-            trunks,
+            trunks: Trunks::ActiveOnly,
             quick_registration: true,
             recovers_calls: false,
             has_webrtc: false,
             has_voicemail_folder: true,
             vips: Vec::new(),
-        })
+            values: Values::new(),
+            own_address: None,
+        }
     }
 }
 

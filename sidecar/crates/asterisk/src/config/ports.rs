@@ -1,0 +1,164 @@
+//! The ports at which Asterisk answers other machines, and those among them that the fence leaves open. Where no address floats, only
+//! `network.fence.ports` keeps a standby from answering. Pure.
+
+use std::ops::RangeInclusive;
+
+use pbx_crds::report::{PORTS_NOT_FENCED, Problem};
+use pbx_crds::service::Protocol;
+use pbx_crds::sidecar_config::{FencedPorts, SidecarConfig};
+
+use super::snapshot::{Snapshot, summarize};
+use super::sources::Files;
+use super::transports::Transport;
+use super::tree::{OnUnresolved, Tree};
+
+/// `rtpstart` and `rtpend` where rtp.conf has none, or unreasonable ones.
+const DEFAULT_RTP: (u16, u16) = (5000, 31000);
+const MIN_RTP_PORT: u16 = 1024;
+
+/// The fenced ports, if no address floats.
+pub fn only_fenced_ports(file: &SidecarConfig) -> Option<&[FencedPorts]> {
+    let network = file.network.as_ref()?;
+    network.vip.is_empty().then_some(&network.fence.ports[..])
+}
+
+/// The ports of RTP and RTCP, as `rtp_reload` and `rtp_allocate_transport` of `res_rtp_asterisk.c` choose them.
+pub(super) fn rtp_ports(files: &Files) -> RangeInclusive<u16> {
+    let tree = Tree::load(files, "rtp.conf", OnUnresolved::Ignore).unwrap_or_default();
+    let port = |name, default| {
+        let sections = tree.sections.iter();
+        let general =
+            sections.filter(|it| !it.is_template && it.name.eq_ignore_ascii_case("general"));
+        let text = general.filter_map(|it| it.values(name).last()).next();
+        text.map_or(default, leading_port)
+    };
+    let start = port("rtpstart", DEFAULT_RTP.0);
+    let (start, end) = (
+        start.saturating_add(start % 2),
+        port("rtpend", DEFAULT_RTP.1),
+    );
+    let (start, end) = if start < end {
+        (start, end)
+    } else {
+        DEFAULT_RTP
+    };
+    // RTP takes even ports, and its RTCP the next one.
+    start..=(end | 1)
+}
+
+/// As `atoi` reads it, within Asterisk's limits.
+fn leading_port(text: &str) -> u16 {
+    let digits = text.split(|it: char| !it.is_ascii_digit()).next();
+    let digits = digits.filter(|digits| !digits.is_empty());
+    let port = digits.map_or(0, |digits| digits.parse().unwrap_or(u16::MAX));
+    port.max(MIN_RTP_PORT)
+}
+
+impl Snapshot {
+    /// The problem of ports that Asterisk uses and `fenced` lacks.
+    pub fn unfenced_ports(&self, fenced: &[FencedPorts]) -> Option<Problem> {
+        let missing = missing_entries(&self.transports, &self.rtp_ports, fenced);
+        (!missing.is_empty()).then(|| Problem {
+            reason: PORTS_NOT_FENCED.into(),
+            message: format!(
+                "a standby is not kept from answering at all of Asterisk's ports: add to network.fence.ports {}",
+                summarize(&missing)
+            ),
+        })
+    }
+}
+
+fn missing_entries(
+    transports: &[Transport],
+    rtp: &RangeInclusive<u16>,
+    fenced: &[FencedPorts],
+) -> Vec<String> {
+    let mut missing = Vec::new();
+    let mut require = |protocol: Protocol, ports: RangeInclusive<u16>, purpose: &str| {
+        if !is_covered(protocol, &ports, fenced) {
+            let (protocol, (first, last)) = (protocol.as_str(), ports.into_inner());
+            missing.push(if first == last {
+                format!("{{protocol: {protocol}, port: {first}}} for {purpose}")
+            } else {
+                format!("{{protocol: {protocol}, port: {first}, endPort: {last}}} for {purpose}")
+            });
+        }
+    };
+    for transport in transports {
+        if let Some((protocol, port)) = transport.port {
+            let purpose = format!("transport {} of pjsip.conf", transport.name);
+            require(protocol, port..=port, &purpose);
+        }
+    }
+    require(Protocol::Udp, rtp.clone(), "RTP and RTCP (rtp.conf)");
+    missing
+}
+
+fn is_covered(protocol: Protocol, ports: &RangeInclusive<u16>, fenced: &[FencedPorts]) -> bool {
+    let mut next = *ports.start();
+    loop {
+        let entries = fenced.iter();
+        let entries = entries.filter(|it| it.protocol == protocol && it.port <= next);
+        match entries.map(|it| it.end_port.unwrap_or(it.port)).max() {
+            Some(last) if last >= *ports.end() => return true,
+            Some(last) if last >= next => next = last + 1,
+            _ => return false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::transports::transports;
+    use super::*;
+
+    fn file(name: &str, text: &str) -> Files {
+        [(name.to_owned(), text.as_bytes().to_vec())].into()
+    }
+
+    #[test]
+    fn rtp_ports_are_those_that_asterisk_chooses() {
+        for (text, ports) in [
+            ("", 5000..=31001),
+            ("rtpstart=10000\nrtpend=20000", 10000..=20001),
+            ("rtpstart=10001\nrtpend=19999", 10002..=19999),
+            ("rtpstart=40000", 5000..=31001),
+            ("rtpstart=x\nrtpend=70000 ports", 1024..=65535),
+        ] {
+            let files = file("rtp.conf", &format!("[general]\n{text}"));
+            assert_eq!(rtp_ports(&files), ports, "{text}");
+        }
+    }
+
+    #[test]
+    fn each_open_port_is_named_with_its_entry() {
+        let pjsip = "[t](!)\ntype=transport\nbind=192.0.2.1\n[udp](t)\n[tcp](t)\nprotocol=TCP\nbind=[::]:5070\n[tls](t)\nprotocol=tls\n\
+                     [named](t)\nbind=pbx.example:5080\n[local](t)\nbind=127.0.0.1:5090\n[ws](t)\nprotocol=wss\n";
+        let pjsip = Tree::load(&file("p", pjsip), "p", OnUnresolved::Fail).unwrap();
+        let missing = |fenced: &[(Protocol, u16, u16)]| {
+            let fenced = fenced.iter().map(|&(protocol, port, end)| FencedPorts {
+                protocol,
+                port,
+                end_port: Some(end),
+            });
+            let fenced: Vec<_> = fenced.collect();
+            missing_entries(&transports(&pjsip), &(10000..=20001), &fenced)
+        };
+        let mut fenced = vec![(Protocol::Udp, 5060, 5070), (Protocol::Udp, 10000, 20000)];
+        assert_eq!(
+            missing(&fenced),
+            [
+                "{protocol: TCP, port: 5070} for transport tcp of pjsip.conf",
+                "{protocol: TCP, port: 5061} for transport tls of pjsip.conf",
+                "{protocol: UDP, port: 5080} for transport named of pjsip.conf",
+                "{protocol: UDP, port: 10000, endPort: 20001} for RTP and RTCP (rtp.conf)"
+            ]
+        );
+        fenced.extend([
+            (Protocol::Udp, 20001, 65535),
+            (Protocol::Udp, 5080, 5080),
+            (Protocol::Tcp, 5061, 5070),
+        ]);
+        assert_eq!(missing(&fenced), [""; 0]);
+    }
+}
