@@ -318,6 +318,9 @@ fn files_are_checked_without_a_cluster() {
     )
     .unwrap();
     check().assert(0, &["Only a running Asterisk finds"]);
+    let values = "[globals]\nA=$(PBXHA_ADDRESS)\nB=$(PBXHA_TRUNK)\n";
+    fs::write(folder.path().join("extensions.conf"), values).unwrap();
+    check().assert(0, &["extensions.conf:3: $(PBXHA_TRUNK) needs a value"]);
     fs::write(
         folder.path().join("extensions.conf"),
         "[default]\nexten 100,1,Answer()\n#include gone.conf\n",
