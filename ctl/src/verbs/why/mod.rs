@@ -152,6 +152,7 @@ fn gather(
         cluster: cluster.full_name(),
         program: program(cluster),
         is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),
+        has_kube_proxy: matches!(cluster, Cluster::Kubernetes(resource) if resource.object["spec"]["network"]["mode"] != "Host"),
         outage: history::ends_outage(ledger, record).then(|| {
             outage(
                 cluster,

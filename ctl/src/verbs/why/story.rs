@@ -25,6 +25,8 @@ pub struct Evidence {
     /// How the user begins a command.
     pub program: String,
     pub is_kubernetes: bool,
+    /// Phones use the Service: mode Pod.
+    pub has_kube_proxy: bool,
     pub record: FailoverRecord,
     /// If the move is a start after a node had been active.
     pub outage: Option<Outage>,
@@ -354,7 +356,12 @@ impl Teller<'_> {
         let (old, new) = (evidence.old_name(), &evidence.record.to);
         if let Some(traffic_ms) = evidence.record.traffic_ms {
             let time = evidence.promoted_at() + milliseconds(traffic_ms);
-            self.say(Some(time), format!("The Service pointed at {new}."));
+            let sentence = if evidence.has_kube_proxy {
+                format!("The Service pointed at {new}.")
+            } else {
+                format!("The traffic went to {new}.")
+            };
+            self.say(Some(time), sentence);
         }
         if let Some(time) = evidence
             .promotion
@@ -439,12 +446,16 @@ fn phones(evidence: &Evidence) -> String {
         Cause::TrafficFailed => ", and before that for 2 s",
         _ => "",
     };
-    let proxy = if record.traffic_ms.is_some() {
+    let proxy = if evidence.has_kube_proxy && record.traffic_ms.is_some() {
         " kube-proxy adds up to a second to that."
     } else {
         ""
     };
-    let bound = if record.cause == Cause::NodeSilent {
+    // Without calls, the first packet may come long after the address.
+    let was_idle = !evidence.has_kube_proxy
+        && record.traffic_ms.is_some()
+        && record.calls_before.unwrap_or(0) == 0;
+    let bound = if record.cause == Cause::NodeSilent || was_idle {
         "up to"
     } else {
         "about"
@@ -538,6 +549,7 @@ mod tests {
             cluster: "office".into(),
             program: "pbxctl".into(),
             is_kubernetes: false,
+            has_kube_proxy: false,
             record: record(more),
             outage: None,
             promotion: None,

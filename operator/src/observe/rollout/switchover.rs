@@ -35,9 +35,11 @@ impl Strategies {
             NetworkMode::Pod => Drain,
             NetworkMode::Host => WhenIdle,
         };
+        // Callers would hear silence while the address moves.
+        let is_slow = spec.network.wait_for_traffic.is_some() || spec.network.commands.is_some();
         let preferred = match (spec.rollout.strategy, spec.failover.switchover.strategy) {
             (Some(Immediate), Immediate) => return None,
-            (None, Immediate) if spec.calls.recover => Move,
+            (None, Immediate) if spec.calls.recover && !is_slow => Move,
             (None, Immediate) => waiting,
             (Some(chosen), _) | (None, chosen) => chosen,
         };
@@ -221,6 +223,12 @@ mod tests {
                 "{spec}"
             );
         }
+    }
+
+    #[test]
+    fn rollout_waits_for_calls_where_the_address_is_slow_to_move() {
+        let spec = "calls: {recover: true}, network: {mode: Host, waitForTraffic: 60s}";
+        assert_eq!(strategies(spec).map(|all| all.preferred), Some(WhenIdle));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use pbx_core::{Effect, GuardEvent};
+use pbx_crds::cluster::Protocol;
 use pbx_testkit::netns::{Lan, run_in};
 use pbx_testkit::packages;
 use prometheus_client::encoding::text::encode;
@@ -15,7 +16,7 @@ use prometheus_client::registry::Registry;
 use super::*;
 use crate::announce::Announcers;
 use crate::gate::FenceGate;
-use crate::plan::Vip;
+use crate::plan::{PortRange, Vip};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_OPEN_TIME: Duration = Duration::from_millis(800);
@@ -48,6 +49,10 @@ impl Deref for Fixture {
 impl Fixture {
     /// `name` is the test's own.
     fn new(name: &str, third: u8) -> Self {
+        Self::with_plan(name, third, |plan| plan)
+    }
+
+    fn with_plan(name: &str, third: u8, change: impl FnOnce(VipPlan) -> VipPlan) -> Self {
         packages::ensure(&[packages::FENCE]).unwrap();
         let lan = Lan::create(name, [198, 18, third, 0].into(), 2).unwrap();
         let addresses = [
@@ -83,7 +88,7 @@ impl Fixture {
         let metrics = FenceMetrics::new(&mut registry);
         let network = TestNetwork {
             lan,
-            plan,
+            plan: change(plan),
             metrics,
             registry,
         };
@@ -228,6 +233,44 @@ fn nothing_passes_until_opened_and_the_kernel_shuts_it_alone_as_root() {
     assert!(fixture.are_open());
     fixture.fence.close();
     assert_eq!(fixture.answers(), [false; 2]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn fenced_ports_are_dropped_or_refused_at_the_hosts_own_address_as_root() {
+    for (name, third, rejects, error) in [
+        ("fenceP", 91, false, io::ErrorKind::WouldBlock),
+        ("fenceQ", 92, true, io::ErrorKind::ConnectionRefused),
+    ] {
+        let own = IpAddr::from([198, 18, third, 50]);
+        let mut fixture = Fixture::with_plan(name, third, |plan| VipPlan {
+            addresses: Vec::new(),
+            ports: [Protocol::Udp, Protocol::Tcp]
+                .map(|protocol| PortRange {
+                    protocol,
+                    first: 5060,
+                    last: 5061,
+                })
+                .into(),
+            own_address: Some(own),
+            recovers_calls: true,
+            rejects,
+            ..plan
+        });
+        let client = fixture.lan.hosts()[1].path();
+        let ask = || {
+            let socket = run_in(&client, || UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+            socket
+                .set_read_timeout(Some(Duration::from_millis(400)))
+                .unwrap();
+            socket.connect((own, 5060)).unwrap();
+            socket.send(b"?").unwrap();
+            socket.recv(&mut [0; 8]).map_err(|error| error.kind())
+        };
+        assert_eq!(ask(), Err(error));
+        fixture.open_for(MAX_OPEN_TIME);
+        assert_eq!(ask(), Ok(1));
+    }
 }
 
 /// The fence's own checks play no part: nobody calls it here.
