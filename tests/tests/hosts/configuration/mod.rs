@@ -4,6 +4,7 @@ mod declined_modules;
 mod file_actions;
 mod image_modules;
 mod load_errors;
+mod node_values;
 mod overwritten;
 mod reloads;
 mod requirements;

@@ -45,6 +45,11 @@ pub(super) fn may_have_any(sources: &Sources) -> bool {
     candidates(sources).next().is_some()
 }
 
+/// Whether `text` has a placeholder in place of a value, as after `assume_values`.
+pub(super) fn is_assumed(text: &str) -> bool {
+    text.contains(PLACEHOLDER_START)
+}
+
 fn candidates(sources: &Sources) -> impl Iterator<Item = &String> {
     let has_any = |text: &Vec<u8>| first_placeholder(text).is_some() && !text.contains(&0);
     let names = sources.user_files.iter();

@@ -73,7 +73,8 @@ pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Prefli
     found
 }
 
-/// For a check that does not know the node: gives each missing value its own name as its text. Returns the names, each with its first place.
+/// For a check that does not know the node: gives each missing value its own placeholder as its text, which the checks of registrations and includes pass over.
+/// Returns the names, each with its first place.
 pub fn assume_values(inputs: &mut BuildInputs) -> Vec<(String, String)> {
     let Ok(mut sources) = sources::read(&inputs.defaults_dir, &inputs.user_dirs) else {
         return Vec::new();
@@ -83,7 +84,10 @@ pub fn assume_values(inputs: &mut BuildInputs) -> Vec<(String, String)> {
         if let PlaceholderError::Unknown { name, .. } = failure.cause
             && name.starts_with(|first: char| first.is_ascii_uppercase())
             && name == name.to_ascii_uppercase()
-            && inputs.values.insert(name.clone(), name.clone()).is_none()
+            && inputs
+                .values
+                .insert(name.clone(), format!("$(PBXHA_{name})"))
+                .is_none()
         {
             assumed.push((name, format!("{}:{}", failure.file, failure.line)));
         }
@@ -159,22 +163,21 @@ mod tests {
         for (name, text) in files {
             fs::write(user_dir.join(name), text).unwrap();
         }
-        preflight(
-            &BuildInputs {
-                defaults_dir,
-                user_dirs: vec![user_dir],
-                out_dir,
-                trunks: Trunks::ActiveOnly,
-                quick_registration: true,
-                has_webrtc: false,
-                recovers_calls: false,
-                has_voicemail_folder: true,
-                vips: Vec::new(),
-                values: BTreeMap::new(),
-                own_address: None,
-            },
-            None,
-        )
+        let mut inputs = BuildInputs {
+            defaults_dir,
+            user_dirs: vec![user_dir],
+            out_dir,
+            trunks: Trunks::ActiveOnly,
+            quick_registration: true,
+            has_webrtc: false,
+            recovers_calls: false,
+            has_voicemail_folder: true,
+            vips: Vec::new(),
+            values: BTreeMap::new(),
+            own_address: None,
+        };
+        assume_values(&mut inputs);
+        preflight(&inputs, None)
     }
 
     fn places(messages: &[String]) -> Vec<&str> {
@@ -218,6 +221,14 @@ mod tests {
             "part.conf:2",
         ];
         assert_eq!(places(&found.errors), expected, "{found:?}");
+    }
+
+    #[test]
+    fn an_assumed_value_causes_no_error() {
+        let pjsip = "[a]\ntype=registration\nserver_uri=$(PBXHA_URI)\nclient_uri=$(PBXHA_URI)\nexpiration=$(PBXHA_TIME)\n\
+                     #include $(PBXHA_SITE).conf\n[b]\ntype=endpoint\ncontext=$(PBXHA_lower)\n";
+        let found = preflight_of(&[("pjsip.conf", pjsip)]);
+        assert_eq!(places(&found.errors), ["pjsip.conf:9"], "{found:?}");
     }
 
     #[test]

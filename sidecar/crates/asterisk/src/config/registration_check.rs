@@ -2,6 +2,7 @@
 //! registrations, so its trial cannot find this. Of a URI only the scheme and spaces are checked. Pure.
 
 use super::parser::is_true;
+use super::placeholders::is_assumed;
 use super::tree::Section;
 
 /// Options whose value is an unsigned number.
@@ -24,7 +25,7 @@ pub(super) fn fault(section: &Section) -> Option<String> {
     let value = |option| section.values(option).last().unwrap_or_default();
     for option in ["server_uri", "client_uri", "outbound_proxy"] {
         let is_unused = option == "outbound_proxy" && value(option).is_empty();
-        if !is_unused && !is_sip_uri(value(option)) {
+        if !is_unused && !is_assumed(value(option)) && !is_sip_uri(value(option)) {
             return Some(format!("{option} is no SIP URI: write {option}=sip:…"));
         }
     }
@@ -36,7 +37,8 @@ fn option_fault(option: &str, value: &str) -> Option<String> {
     // Sorcery skips names that begin with `@`, and compares the others without case.
     let is_in = |names: &[&str]| names.iter().any(|name| name.eq_ignore_ascii_case(option));
     if is_in(&NUMBERS) {
-        (!is_number(value)).then(|| format!("{option} is no number: write digits only"))
+        (!is_number(value) && !is_assumed(value))
+            .then(|| format!("{option} is no number: write digits only"))
     } else if option.starts_with('@') || is_in(&OTHER_OPTIONS) {
         None
     } else {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::super::raw_text;
 use super::error::ConfigError;
 use super::parser::{self, Header, Line, Statement, Text};
+use super::placeholders::is_assumed;
 use super::sources::Files;
 
 /// Asterisk cuts longer names of sections.
@@ -399,7 +400,7 @@ impl Reader<'_> {
             .filter(|known| glob_matches(relative, known))
             .cloned()
             .collect();
-        if found.is_empty() && !optional {
+        if found.is_empty() && !optional && !is_assumed(name) {
             return Err(ConfigError::MissingInclude {
                 file: file.to_owned(),
                 line: line + 1,
