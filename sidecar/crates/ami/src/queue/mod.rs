@@ -112,14 +112,7 @@ impl Queue {
         scheduler.skip_ids_below(store.first_unused()?);
         store.write(&unknown, &[])?;
         let (requests, inbox) = mpsc::channel(INBOX_CAPACITY);
-        let worker = Worker {
-            scheduler,
-            is_ready: false,
-            store: store.clone(),
-            waiters: Vec::new(),
-            replies: Vec::new(),
-            submissions: hub.submissions,
-        };
+        let worker = Worker::new(scheduler, store.clone(), hub.submissions);
         let weak_requests = requests.downgrade();
         let mut notifications = hub.notifications;
         spawn("ami-queue", move || worker.run(inbox))?;
@@ -244,11 +237,25 @@ struct Worker {
     store: Arc<Store>,
     waiters: Vec<(u64, Reply<Option<Record>>)>,
     /// Replies held back until their actions are on disk.
-    replies: Vec<(Reply<Enqueued>, Enqueued)>,
+    replies: Vec<(Reply<Enqueued>, Result<Enqueued, QueueError>)>,
+    /// Requests for a record, held back too: a state that a client was told must be in the listings, and outlast a restart.
+    lookups: Vec<(u64, bool, Reply<Option<Record>>)>,
     submissions: mpsc::Sender<Submission>,
 }
 
 impl Worker {
+    fn new(scheduler: Scheduler, store: Arc<Store>, submissions: mpsc::Sender<Submission>) -> Self {
+        Self {
+            scheduler,
+            is_ready: false,
+            store,
+            waiters: Vec::new(),
+            replies: Vec::new(),
+            lookups: Vec::new(),
+            submissions,
+        }
+    }
+
     fn run(mut self, mut inbox: mpsc::Receiver<Request>) {
         // The first batch is empty, so restored records are settled without waiting for a request.
         let mut batch = Vec::new();
@@ -272,15 +279,15 @@ impl Worker {
                 arrivals,
                 lane,
                 reply,
-            } => match self.accept(&arrivals, lane.as_deref()) {
-                Ok(enqueued) => self.replies.push((reply, enqueued)),
-                Err(error) => answer(reply, Err(error)),
-            },
+            } => {
+                let accepted = self.accept(&arrivals, lane.as_deref());
+                self.replies.push((reply, accepted));
+            }
             Request::Get {
                 id,
                 until_end,
                 reply,
-            } => self.look_up(id, until_end, reply),
+            } => self.lookups.push((id, until_end, reply)),
             Request::Lane { lane, reply } => answer(reply, self.lane(&lane)),
             Request::Hub(HubEvent::Ready(is_ready)) => self.is_ready = is_ready,
             Request::Hub(HubEvent::Originated(originated)) => {
@@ -375,8 +382,11 @@ impl Worker {
         if !changes.records.is_empty() || !changes.expired.is_empty() {
             self.store.write(&changes.records, &changes.expired)?;
         }
-        for (reply, enqueued) in self.replies.drain(..) {
-            answer(reply, Ok(enqueued));
+        for (reply, accepted) in self.replies.drain(..) {
+            answer(reply, accepted);
+        }
+        for (id, until_end, reply) in std::mem::take(&mut self.lookups) {
+            self.look_up(id, until_end, reply);
         }
         for submission in changes.submissions {
             // The hub ends only with the process.
@@ -404,4 +414,45 @@ fn answer<T>(reply: Reply<T>, result: Result<T, QueueError>) {
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::class::Classes;
+    use crate::hub::{Completion, Outcome};
+
+    #[test]
+    fn an_end_that_arrives_with_a_request_is_told_only_once_it_is_on_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Arc::new(Store::open(&folder.path().join("queue")).unwrap());
+        let (submissions, _hub) = mpsc::channel(1);
+        let mut worker = Worker::new(Scheduler::default(), store.clone(), submissions);
+        let ping = NewAction::new(vec!["Action: Ping".into()], Classes::ALL).unwrap();
+        let id = worker.accept(&[ping], None).unwrap().ids[0];
+        worker.handle(Request::Hub(HubEvent::Ready(true)));
+        worker.commit().unwrap();
+
+        worker.handle(Request::Hub(HubEvent::Ended(vec![Outcome {
+            number: id,
+            completion: Completion::Answered { is_success: false },
+            answer: b"Response: Error\r\n\r\n".to_vec(),
+        }])));
+        let answers = [false, true].map(|until_end| {
+            let (reply, mut answer) = oneshot::channel();
+            worker.handle(Request::Get {
+                id,
+                until_end,
+                reply,
+            });
+            assert_eq!(answer.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+            answer
+        });
+        worker.commit().unwrap();
+        let stored = store.get(id).unwrap().unwrap();
+        assert_eq!(stored.state, State::Failed);
+        for mut answer in answers {
+            assert_eq!(answer.try_recv(), Ok(Ok(Some(stored.clone()))));
+        }
+    }
 }
