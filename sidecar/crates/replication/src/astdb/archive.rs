@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::families::is_replicated;
 use super::queries::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use super::{AstDbReplica, KeyValue, MAX_KEYS, key_text};
+use crate::engine::Store as _;
 use crate::rules::Entry;
 
 /// The result of restoring a key from a backup.
@@ -24,6 +25,11 @@ pub enum RestoreOutcome {
 }
 
 impl AstDbReplica {
+    /// Has Asterisk's database read before the next job, which otherwise knows it as of the last poll.
+    pub fn refresh(&mut self) {
+        self.store.request_scan();
+    }
+
     /// Keys that this node knows.
     pub fn count(&self) -> usize {
         self.replica.index.counts().live

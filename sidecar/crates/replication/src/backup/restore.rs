@@ -19,7 +19,7 @@ use super::placing::NOT_ACTIVE;
 use super::report::RestoreReport;
 use super::staged_archive::{StagedArchive, Targets};
 use super::{Backups, CLIENT_TIMEOUT, on_disk_thread};
-use crate::astdb::RestoreOutcome;
+use crate::astdb::{AstDbReplica, RestoreOutcome};
 use crate::registrations::Registration;
 use crate::voicemail::import::Staging;
 use crate::voicemail::{export, refresh_all_mwi};
@@ -133,6 +133,7 @@ impl Backups {
     }
 
     async fn apply_keys(&self, mut keys: Vec<KeyLine>, replaces: bool, report: &mut RestoreReport) {
+        self.astdb.run(AstDbReplica::refresh).await;
         while !keys.is_empty() {
             if !self.is_active() {
                 report.keys.left += keys.len();

@@ -23,6 +23,7 @@ use super::format::{
     VOICEMAIL, page_path,
 };
 use super::{Backups, on_disk_thread};
+use crate::astdb::AstDbReplica;
 use crate::disk::RawPath;
 use crate::trash;
 use crate::voicemail::export;
@@ -99,21 +100,28 @@ impl Backups {
         let (sender, chunks) = ChunkSender::new();
         let (backups, runtime) = (self.clone(), Handle::current());
         tokio::spawn(on_disk_thread("backup", move || {
-            let _permit = permit;
+            // The client may ask for the next archive as soon as it has its answer, so the permit goes first.
             plan.folders = match backups.folders().select(&include) {
                 Ok(folders) => folders,
-                Err(name) => return drop(manifest_tx.send(Err(BackupError::NoFolder(name)))),
+                Err(name) => {
+                    drop(permit);
+                    return drop(manifest_tx.send(Err(BackupError::NoFolder(name))));
+                }
             };
             let manifest = backups.survey(&plan);
             if manifest_tx.send(Ok(manifest.clone())).is_ok() {
-                sender.write_archive(&manifest, |writer| backups.write(&runtime, &plan, writer));
+                let fill = |writer: &mut ArchiveWriter| backups.write(&runtime, &plan, writer);
+                sender.clone().write_archive(&manifest, fill);
             }
+            drop(permit);
+            drop(sender);
         }));
         let manifest = manifest_rx.await.map_err(|_| BackupError::ShuttingDown)??;
         Ok(Archive { manifest, chunks })
     }
 
     async fn plan(&self, outdated: Option<String>) -> Result<BackupPlan, BackupError> {
+        self.astdb.run(AstDbReplica::refresh).await;
         let loaded = timeout(ASTDB_LOAD_TIMEOUT, async {
             while self.astdb.run(|replica| replica.is_complete()).await == Some(false) {
                 sleep(POLL_INTERVAL).await;
