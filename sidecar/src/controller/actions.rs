@@ -30,6 +30,8 @@ pub struct Jobs {
     updates: broadcast::Sender<Arc<Job>>,
     next_id: Arc<AtomicU64>,
     running: Option<RunningJob>,
+    /// The changes of this turn of the controller's loop.
+    unsent: Vec<Arc<Job>>,
 }
 
 struct RunningJob {
@@ -57,6 +59,7 @@ impl Jobs {
             updates,
             next_id,
             running: None,
+            unsent: Vec::new(),
         }
     }
 
@@ -119,9 +122,15 @@ impl Jobs {
         self.publish(&job);
     }
 
-    /// Broadcasts the job; having no subscribers is fine.
-    fn publish(&self, job: &Job) {
-        let _ = self.updates.send(Arc::new(job.clone()));
+    fn publish(&mut self, job: &Job) {
+        self.unsent.push(Arc::new(job.clone()));
+    }
+
+    /// Follows the report, so that a client that sees a job's end finds its effect in the status. Having no subscribers is fine.
+    pub(super) fn broadcast(&mut self) {
+        for job in self.unsent.drain(..) {
+            let _ = self.updates.send(job);
+        }
     }
 }
 

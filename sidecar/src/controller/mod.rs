@@ -456,6 +456,7 @@ impl Controller {
             self.tick_vips();
             self.send_condition();
             self.publish();
+            self.jobs.broadcast();
         }
     }
 
