@@ -1,9 +1,11 @@
 //! `pbxctl`, which is `kubectl pbx` when its file is named `kubectl-pbx`: shows a cluster and acts on it.
 //!
 //! Reading order: [`options`] (the flags of all verbs), [`cluster`] (finds the cluster and reaches its nodes), [`sidecar`] (one node's HTTP), [`action`]
-//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions). The sidecars decide; nothing here is needed for a failover.
+//! (runs one and waits for it), [`verbs`] (one file each), [`terminal`] (tables, colours, questions), [`archive_file`].
+//! The sidecars decide; nothing here is needed for a failover.
 
 mod action;
+mod archive_file;
 mod cluster;
 mod options;
 mod sidecar;

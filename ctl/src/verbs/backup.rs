@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use ureq::http::Method;
 
 use crate::Outcome;
+use crate::archive_file::ArchiveFile;
 use crate::cluster::{Cluster, active_of};
 use crate::options::Options;
 use crate::sidecar::{in_verbs, with_query};
@@ -51,27 +52,15 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         !is_piped || !io::stdout().is_terminal(),
         "an archive is not written to a terminal: name a file"
     );
-    let path = destination(given, cluster.name())?;
+    let name = cluster.name();
     ensure!(
-        is_piped || !path.exists(),
-        "{} exists: name another file",
-        path.display()
+        given.as_os_str() != name || given.is_dir(),
+        "{name} would be the archive's name: choose the cluster with --pbx {name}"
     );
-    let folder = path
-        .parent()
-        .filter(|folder| !folder.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-    // Only its owner can read it, and it gets its name once it is known to be whole.
-    let file = (!is_piped)
-        .then(|| {
-            tempfile::Builder::new()
-                .prefix(".pbx-backup-")
-                .tempfile_in(folder)
-        })
-        .transpose();
-    let file = file
-        .map_err(|error| io::Error::from(error.kind()))
-        .with_context(|| format!("cannot write in {}", folder.display()))?;
+    let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ");
+    let saved = (!is_piped)
+        .then(|| ArchiveFile::create(given, &format!("{name}-{time}")))
+        .transpose()?;
 
     let node = arguments
         .node
@@ -85,19 +74,18 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         .into_body()
         .into_reader();
     let failed = || format!("the backup from {node} failed, and is unusable");
-    let Some(mut file) = file else {
+    let Some(mut saved) = saved else {
         io::copy(&mut archive, &mut io::stdout().lock()).with_context(failed)?;
         return Ok(Outcome::Done);
     };
     let spinner = terminal::spinner(&format!("saving from {node}"));
-    let bytes = io::copy(&mut archive, &mut file).with_context(failed)?;
-    file.as_file()
-        .sync_all()
+    let file = saved.file.as_file_mut();
+    let bytes = io::copy(&mut archive, file).with_context(failed)?;
+    file.sync_all()
         .and_then(|()| file.rewind())
         .with_context(failed)?;
-    let contents = read(&mut file).with_context(failed)?;
-    file.persist_noclobber(&path)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    let contents = read(file).with_context(failed)?;
+    let path = saved.persist()?;
     spinner.finish_and_clear();
 
     let result = json!({"file": path.to_string_lossy(), "bytes": bytes, "manifest": contents.manifest, "unreadable": contents.unreadable});
@@ -114,23 +102,6 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         Outcome::Problem
     })
-}
-
-fn destination(given: &Path, cluster: &str) -> Result<PathBuf> {
-    if given.as_os_str().is_empty() || given.is_dir() {
-        let time = jiff::Timestamp::now().strftime("%Y-%m-%dT%H-%M-%SZ");
-        return Ok(given.join(format!("{cluster}-{time}.tar.gz")));
-    }
-    let text = given.to_string_lossy();
-    ensure!(
-        !text.ends_with('/'),
-        "there is no folder {text}: make it first"
-    );
-    ensure!(
-        text != cluster,
-        "{text} would be the archive's name: choose the cluster with --pbx {text}"
-    );
-    Ok(given.to_owned())
 }
 
 /// What the archive's own list of omissions cannot know.

@@ -4,10 +4,9 @@ mod redact;
 mod secrets;
 
 use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -24,6 +23,7 @@ use super::logs::line::Line;
 use super::logs::source::{self, Source, Window};
 use super::why::flights;
 use super::{check, logs, why};
+use crate::archive_file::ArchiveFile;
 use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
 use crate::options::Options;
@@ -34,7 +34,7 @@ const PRIVACY: &str = "Keys, tokens, passwords, PINs, URLs, commands and the env
 
 #[derive(Args)]
 pub struct Arguments {
-    /// The archive, which must not exist [default: pbx-report-CLUSTER-TIME.tar.gz]
+    /// The archive to write, or a folder for it [default: pbx-report-CLUSTER-TIME.tar.gz]
     file: Option<PathBuf>,
     /// The logs from this time on, written as for `logs`
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = logs::parse_time)]
@@ -62,15 +62,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         cluster.name(),
         Timestamp::now().strftime("%Y%m%dT%H%M%SZ")
     );
-    let path = arguments
-        .file
-        .clone()
-        .unwrap_or_else(|| format!("{name}.tar.gz").into());
-    ensure!(
-        path.symlink_metadata().is_err(),
-        "{} exists: name another file",
-        path.display()
-    );
+    let given = arguments.file.as_deref().unwrap_or(Path::new(""));
+    let archive = ArchiveFile::create(given, &name)?;
     let spinner = terminal::spinner("gathering");
     let contents = Contents::gather(
         &cluster,
@@ -80,8 +73,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         },
     );
     spinner.finish_and_clear();
-    write(&path, &name, &contents.files)
-        .with_context(|| format!("cannot write {}", path.display()))?;
+    write(archive.file.as_file(), &name, &contents.files).context("cannot write the archive")?;
+    let path = archive.persist()?;
     for sentence in &contents.missing {
         terminal::warn(sentence);
     }
@@ -97,24 +90,18 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     Ok(Outcome::Done)
 }
 
-fn write(path: &Path, folder: &str, files: &[(String, Vec<u8>)]) -> std::io::Result<()> {
-    let file = File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
+fn write(file: &File, folder: &str, files: &[(String, Vec<u8>)]) -> std::io::Result<()> {
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
-    let appended = files.iter().try_for_each(|(name, bytes)| {
+    for (name, bytes) in files {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o600);
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(Timestamp::now().as_second().unsigned_abs());
-        archive.append_data(&mut header, format!("{folder}/{name}"), &bytes[..])
-    });
-    let finished = appended.and_then(|()| archive.into_inner()?.finish()?.sync_all());
-    finished.inspect_err(|_| drop(std::fs::remove_file(path)))
+        archive.append_data(&mut header, format!("{folder}/{name}"), &bytes[..])?;
+    }
+    archive.into_inner()?.finish()?.sync_all()
 }
 
 impl Contents {

@@ -24,7 +24,8 @@ fn a_deleted_key_returns_from_a_backup_and_from_the_trash() {
         .unwrap();
     };
 
-    change("database put CF 100 200", "Value: 200");
+    // Neither a backup nor a restore is behind Asterisk's last change.
+    hosts.console(active, "database put CF 100 200").unwrap();
     run(standby, &["backup", "a.tar.gz"])
         .assert(0, &[&format!("from pbx-{active}"), "1 AstDB key"]);
     let archive = hosts.folder(standby).join("a.tar.gz");
@@ -36,7 +37,14 @@ fn a_deleted_key_returns_from_a_backup_and_from_the_trash() {
     run(standby, &["backup", "b.tar.gz", "--include", "nothing"]).assert(1, &["nothing"]);
     assert!(!archive.with_file_name("b.tar.gz").exists());
 
-    change("database put CF 100 300", "Value: 300");
+    // Each follows the one before at once, most of them within its second.
+    let folder = tempfile::tempdir().unwrap();
+    for verb in ["backup", "backup", "backup", "report"] {
+        run(standby, &[verb, folder.path().to_str().unwrap()]).assert(0, &[]);
+    }
+    assert_eq!(fs::read_dir(&folder).unwrap().count(), 4);
+
+    hosts.console(active, "database put CF 100 300").unwrap();
     run(standby, &["restore", "a.tar.gz"]).assert(3, &["Not restored", "--replace"]);
     run(standby, &["restore", "a.tar.gz", "--replace"]).assert(1, &["--yes"]);
     assert!(forward(active).contains("Value: 300"));

@@ -36,14 +36,6 @@ fn the_plugin_finds_token_and_active_by_itself() {
     let archive = folder.path().join("a.tar.gz");
     run(&["console", "--", "database", "put", "plugin", "it's", "200"])
         .assert(0, &["successfully"]);
-    let is_saved = || {
-        Ok(
-            run(&["backup", "-o", "json", folder.path().to_str().unwrap()]).json()?["manifest"]["counts"]
-                ["keys"]
-                != 0,
-        )
-    };
-    wait_until("the key in a backup", TIMEOUT, is_saved).unwrap();
     run(&["backup", archive.to_str().unwrap()]).assert(0, &[]);
     run(&["console", "database deltree plugin"]).assert(0, &["1 database entries removed"]);
 
