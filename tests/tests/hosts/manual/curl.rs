@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::manual::commands_of;
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
+
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn the_curl_commands_of_the_manual_work() {
@@ -15,50 +18,21 @@ fn the_curl_commands_of_the_manual_work() {
         curl() { command curl --noproxy '*' --connect-to ::127.0.0.1: --dump-header head "$@" && grep -q '^HTTP/1.1 20' head; }
         echo '{"action": "Ping"}' > call.json
     "#;
-    const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
     packages::ensure(&[packages::MANUAL]).unwrap();
     let hosts = BareHosts::start("curl", 3).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let mut hash = None;
-    wait_until("a configuration to be listed", WAIT_TIMEOUT, || {
-        let listed = hosts.http_get(active, "/v1/configurations")?;
-        hash = listed
-            .split('"')
-            .skip_while(|word| *word != "hash")
-            .nth(2)
-            .map(str::to_owned);
-        Ok(hash.is_some())
-    })
-    .unwrap();
-    // The commands of the trash need a deletion, and are for a standby.
-    let standby = (active + 1) % 3;
-    for (command, metric) in [
-        ("put CF 100 200", "pbxha_astdb_keys"),
-        ("del CF 100", "pbxha_trash_keys"),
-    ] {
-        hosts
-            .console(active, &format!("database {command}"))
-            .unwrap();
-        wait_until("the standby to follow", WAIT_TIMEOUT, || {
-            Ok(hosts.metric(standby, metric)? > 0.0
-                && hosts.metric(standby, "pbxha_astdb_lag_seconds")? <= 0.0)
-        })
-        .unwrap();
-    }
+    let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let folder = tempfile::tempdir().unwrap();
     let mut transaction = 0;
     for line in commands_of("curl").unwrap() {
-        let line = line
-            .replace("HASH", hash.as_ref().unwrap())
+        let standby = (active + 1) % 3;
+        let mut line = line
             .replace("office-2026-12-01T08-00-00Z", "*")
             .replace("actions/7", &format!("actions/{transaction}"))
             .replace("office-1", &format!("pbx-{standby}"));
-        let asked = if line.contains("/v1/trash") {
-            standby
-        } else {
-            active
-        };
-        let mut shell = hosts.host(asked).command("bash");
+        if line.contains("HASH") {
+            line = line.replace("HASH", &configuration_hash(&hosts, active));
+        }
+        let mut shell = hosts.host(active).command("bash");
         let answer = output_of(
             shell
                 .args(["-c", &format!("{CURL}{line}")])
@@ -68,5 +42,23 @@ fn the_curl_commands_of_the_manual_work() {
         .unwrap();
         let answer: serde_json::Value = serde_json::from_str(&answer).unwrap_or_default();
         transaction = answer["id"].as_u64().unwrap_or(transaction);
+        // The answer comes before the move, and the next commands are for the new active.
+        if line.contains("/v1/actions/switchover") {
+            wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+            active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            assert_eq!(active, standby);
+        }
     }
+}
+
+fn configuration_hash(hosts: &BareHosts, index: usize) -> String {
+    let mut hash = None;
+    wait_until("a configuration to be listed", WAIT_TIMEOUT, || {
+        let listed = hosts.http_get(index, "/v1/configurations")?;
+        let mut words = listed.split('"').skip_while(|word| *word != "hash");
+        hash = words.nth(2).map(str::to_owned);
+        Ok(hash.is_some())
+    })
+    .unwrap();
+    hash.unwrap()
 }
