@@ -97,6 +97,7 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
 #[test]
 fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
     let (mut hosts, mut data, inodes) = upgrade_and_roll_back("rolling", StandbyMode::Hot);
+    data.wait_compared(&hosts, OLD);
     // The index of the downgraded node still has what is deleted now.
     for _ in 0..2 {
         data.change(&hosts, OLD);
@@ -153,6 +154,7 @@ fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, 
     data.wait_everywhere(&hosts, "changes of an old active");
     switch_over(&hosts, NEW);
     data.wait_everywhere(&hosts, "the move to a new active");
+    data.wait_compared(&hosts, NEW);
     data.change(&hosts, NEW);
     data.wait_everywhere(&hosts, "changes of a new active");
     hosts.upgrade(OLD).unwrap();
@@ -224,6 +226,26 @@ impl Data {
             console(format!("database put CF {key} {round}"));
             self.keys.insert(format!("/CF/{key}"), round.to_string());
         }
+    }
+
+    /// Adds a key, a recording and a greeting, and waits for them: the new active has then compared its data with the standbys'.
+    ///
+    /// After a move between the releases, nothing records that what is overwritten or deleted before then was the standbys' value, and they keep it
+    /// (docs/upgrade.md). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
+    fn wait_compared(&mut self, hosts: &BareHosts, active: usize) {
+        let (name, spool) = (
+            format!("from{active}"),
+            hosts.voicemail(active).with_file_name(""),
+        );
+        for folder in ["monitor", "voicemail/default/100"] {
+            let path = PathBuf::from(format!("{folder}/{name}.wav"));
+            fs::write(spool.join(&path), &name).unwrap();
+            self.files.insert(path, name.clone());
+        }
+        let command = format!("database put CF {name} 1");
+        hosts.console(active, &command).unwrap();
+        self.keys.insert(format!("/CF/{name}"), "1".into());
+        self.wait_everywhere(hosts, "the first additions of a new active");
     }
 
     fn of(hosts: &BareHosts, index: usize) -> Self {
