@@ -101,7 +101,7 @@ pub fn kubectl_pbx(cluster: &Cluster, namespace: &str, words: &[&str]) -> Result
     )
 }
 
-/// The first run of `status` that finds no problem, or the last one: on a busy machine a link is slow now and then.
+/// The first run of `status` or `check` that finds no problem, or the last one: on a busy machine a link is slow now and then.
 pub fn healthy(status: impl Fn() -> Ran) -> Ran {
     let mut ran = status();
     let is_healthy = || {

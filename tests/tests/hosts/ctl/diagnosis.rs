@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::ctl::{Ran, pbxctl, pbxctl_command};
+use pbx_tests::ctl::{Ran, healthy, pbxctl, pbxctl_command};
 use pbx_tests::images::Profile;
 use pbx_tests::maintenance::{DIALPLAN, begin_calls, settings, wait_for_other};
 use pbx_tests::programs;
@@ -135,7 +135,8 @@ fn restart_sidecar(hosts: &BareHosts, index: usize) {
 
 fn assert_logs_have_secrets_and_report_has_none(hosts: &BareHosts, old: usize, new: usize) {
     wait_until("the hooks to fail", TIMEOUT, || {
-        Ok(fs::read_to_string(hosts.folder(old).join("sidecar.log"))?.contains("hookoutput"))
+        let log = fs::read_to_string(hosts.folder(old).join("sidecar.log"))?;
+        Ok(log.contains("hookoutput") && log.contains("hookpassword"))
     })
     .unwrap();
     let journal = Journal::of(hosts, old);
@@ -255,14 +256,8 @@ fn a_cut_network_fails_the_check_and_differs_from_a_dead_machine() {
     let old = hosts.wait_healthy(TIMEOUT).unwrap();
     let other = (old + 1) % 3;
     let check = || pbxctl(&hosts, other, &["check"]).unwrap();
-    wait_until(
-        "a check without failures",
-        TIMEOUT,
-        || Ok(check().code == 0),
-    )
-    .ok();
     let stream = format!("a stream from pbx-{other} to pbx-{old}");
-    check().assert(
+    healthy(check).assert(
         0,
         &[
             &format!("{stream} works"),
