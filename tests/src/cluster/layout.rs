@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::netns::Host;
 
 /// The bridge that joins the nodes and the control plane.
-pub(super) const BRIDGE: &str = "pbxha";
+pub(crate) const BRIDGE: &str = "pbxha";
 /// The control plane's address on the bridge.
 pub const CONTROL_PLANE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// The API server's port on the control plane.

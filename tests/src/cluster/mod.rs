@@ -30,6 +30,7 @@ pub mod pods;
 mod process;
 mod runtime_images;
 
+pub(crate) use layout::BRIDGE;
 pub use layout::{
     API_SERVICE, CONTROL_PLANE, DNS_SERVICE, Layout, NodeId, PODS, REGISTRY, SERVICES,
 };

@@ -13,9 +13,11 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub mod balancer;
+pub mod metallb;
 
 mod daemon;
 mod internet;
+mod metallb_install;
 mod observers;
 mod phones;
 mod sites;

@@ -10,6 +10,7 @@ mod failover;
 mod install;
 mod interfaces;
 mod manual;
+mod networks;
 mod status;
 mod support;
 mod switchover;

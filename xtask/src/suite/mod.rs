@@ -223,6 +223,10 @@ impl Run<'_> {
         if self.nextest.count(&mixed)? > 0 {
             build_release(Release::Previous, Profile::Local)?;
         }
+        let metallb = self.end_to_end_tests("MetalLB", "test(/::metallb::/)");
+        if self.nextest.count(&metallb)? > 0 {
+            pbx_tests::networks::metallb::build()?;
+        }
         let data = self.end_to_end_tests("data", "test(/^data::/)");
         if self.arguments.all && self.nextest.count(&data)? > 0 {
             programs::build_dynamic_into(folder)?;

@@ -11,9 +11,10 @@ use super::measured::{Definition, Measured, Values, chosen, count};
 use super::output::Output;
 
 mod balancer;
+mod metallb;
 
 /// In the order of the table.
-const GROUPS: &[Group] = &[balancer::GROUP];
+const GROUPS: &[Group] = &[balancer::GROUP, metallb::GROUP];
 
 /// The options.
 #[derive(Args)]

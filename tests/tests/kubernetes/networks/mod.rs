@@ -1,0 +1,3 @@
+//! Phones outside the cluster through failovers.
+
+mod metallb;
