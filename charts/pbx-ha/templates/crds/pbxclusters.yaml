@@ -3316,6 +3316,11 @@ spec:
                     minLength: 1
                     nullable: true
                     type: string
+                  restartInPlace:
+                    description: |-
+                      Where moving the traffic is slow: an Asterisk that has died is started again on its node, and only a second death within five minutes moves
+                      the role. Default: false.
+                    type: boolean
                   switchover:
                     default:
                       strategy: Immediate
@@ -3569,6 +3574,280 @@ spec:
                     type: ClusterIP
                 description: How phones and trunks reach the active node.
                 properties:
+                  commands:
+                    description: |-
+                      Commands that keep an address at the active through a vendor's API, such as an Elastic IP. With them waitForTraffic is 60s unless it is
+                      set. Mode Host only. Default: none.
+                    nullable: true
+                    properties:
+                      check:
+                        description: |-
+                          Program and arguments that tell where the address is; every node runs them. Without expect, the exit code 0 means at this node, and 7
+                          elsewhere. Any other code is a failure.
+                        items:
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        type: array
+                      container:
+                        description: The container in which the commands run. It alone has their credentials.
+                        properties:
+                          env:
+                            description: Environment of the commands, such as a token from a Secret.
+                            items:
+                              description: EnvVar represents an environment variable present in a Container.
+                              properties:
+                                name:
+                                  description: Name of the environment variable.
+                                  type: string
+                                value:
+                                  description: Variable references $(VAR_NAME) are expanded using the previously defined environment variables in the container and any service environment variables.
+                                  type: string
+                                valueFrom:
+                                  description: Source for the environment variable's value.
+                                  properties:
+                                    configMapKeyRef:
+                                      description: Selects a key of a ConfigMap.
+                                      properties:
+                                        key:
+                                          description: The key to select.
+                                          type: string
+                                        name:
+                                          description: Name of the referent.
+                                          type: string
+                                        optional:
+                                          description: Specify whether the ConfigMap or its key must be defined
+                                          type: boolean
+                                      required:
+                                      - key
+                                      - name
+                                      type: object
+                                    fieldRef:
+                                      description: 'Selects a field of the pod: supports metadata.name, metadata.namespace, `metadata.labels[''<KEY>'']`, `metadata.annotations[''<KEY>'']`, spec.nodeName, spec.serviceAccountName, status.hostIP, status.podIP, status.podIPs.'
+                                      properties:
+                                        apiVersion:
+                                          description: Version of the schema the FieldPath is written in terms of, defaults to "v1".
+                                          type: string
+                                        fieldPath:
+                                          description: Path of the field to select in the specified API version.
+                                          type: string
+                                      required:
+                                      - fieldPath
+                                      type: object
+                                    fileKeyRef:
+                                      description: FileKeyRef selects a key of the env file.
+                                      properties:
+                                        key:
+                                          description: The key within the env file.
+                                          type: string
+                                        optional:
+                                          description: Specify whether the file or its key must be defined.
+                                          type: boolean
+                                        path:
+                                          description: The path within the volume from which to select the file.
+                                          type: string
+                                        volumeName:
+                                          description: The name of the volume mount containing the env file.
+                                          type: string
+                                      required:
+                                      - key
+                                      - path
+                                      - volumeName
+                                      type: object
+                                    resourceFieldRef:
+                                      description: 'Selects a resource of the container: only resources limits and requests (limits.cpu, limits.memory, limits.ephemeral-storage, requests.cpu, requests.memory and requests.ephemeral-storage) are currently supported.'
+                                      properties:
+                                        containerName:
+                                          description: 'Container name: required for volumes, optional for env vars'
+                                          type: string
+                                        divisor:
+                                          description: Specifies the output format of the exposed resources, defaults to "1"
+                                          nullable: true
+                                          x-kubernetes-int-or-string: true
+                                        resource:
+                                          description: 'Required: resource to select'
+                                          type: string
+                                      required:
+                                      - resource
+                                      type: object
+                                    secretKeyRef:
+                                      description: Selects a key of a secret in the pod's namespace
+                                      properties:
+                                        key:
+                                          description: The key of the secret to select from.  Must be a valid secret key.
+                                          type: string
+                                        name:
+                                          description: Name of the referent.
+                                          type: string
+                                        optional:
+                                          description: Specify whether the Secret or its key must be defined
+                                          type: boolean
+                                      required:
+                                      - key
+                                      - name
+                                      type: object
+                                  type: object
+                              required:
+                              - name
+                              type: object
+                            maxItems: 100
+                            type: array
+                          envFrom:
+                            description: Secrets and ConfigMaps whose entries all become environment variables.
+                            items:
+                              description: EnvFromSource represents the source of a set of ConfigMaps or Secrets
+                              properties:
+                                configMapRef:
+                                  description: The ConfigMap to select from
+                                  properties:
+                                    name:
+                                      description: Name of the referent.
+                                      type: string
+                                    optional:
+                                      description: Specify whether the ConfigMap must be defined
+                                      type: boolean
+                                  required:
+                                  - name
+                                  type: object
+                                prefix:
+                                  description: Optional text to prepend to the name of each environment variable.
+                                  type: string
+                                secretRef:
+                                  description: The Secret to select from
+                                  properties:
+                                    name:
+                                      description: Name of the referent.
+                                      type: string
+                                    optional:
+                                      description: Specify whether the Secret must be defined
+                                      type: boolean
+                                  required:
+                                  - name
+                                  type: object
+                              type: object
+                            maxItems: 16
+                            type: array
+                          image:
+                            description: An image with the programs, such as the vendor's CLI. It needs no shell, and its entrypoint is not used.
+                            maxLength: 500
+                            minLength: 1
+                            type: string
+                          imagePullPolicy:
+                            default: IfNotPresent
+                            description: 'When the image is pulled: Always, IfNotPresent or Never. Default: IfNotPresent.'
+                            enum:
+                            - Always
+                            - IfNotPresent
+                            - Never
+                            type: string
+                          resources:
+                            description: 'CPU and memory, over the defaults: an amount that is named here replaces the default, the others stay.'
+                            nullable: true
+                            properties:
+                              claims:
+                                description: |-
+                                  Claims lists the names of resources, defined in spec.resourceClaims, that are used by this container.
+
+                                  This field depends on the DynamicResourceAllocation feature gate.
+
+                                  This field is immutable.
+                                items:
+                                  description: ResourceClaim references one entry in PodSpec.ResourceClaims.
+                                  properties:
+                                    name:
+                                      description: Name must match the name of one entry in pod.spec.resourceClaims of the Pod where this field is used.
+                                      type: string
+                                    request:
+                                      description: Request is the name chosen for a request in the referenced claim.
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                type: array
+                              limits:
+                                additionalProperties:
+                                  description: Quantity is a fixed-point representation of a number.
+                                  x-kubernetes-int-or-string: true
+                                description: Limits describes the maximum amount of compute resources allowed.
+                                type: object
+                              requests:
+                                additionalProperties:
+                                  description: Quantity is a fixed-point representation of a number.
+                                  x-kubernetes-int-or-string: true
+                                description: Requests describes the minimum amount of compute resources required.
+                                type: object
+                            type: object
+                          volumeMounts:
+                            description: Where this container mounts volumes of spec.asterisk.volumes, such as a Secret with a key file.
+                            items:
+                              description: VolumeMount describes a mounting of a Volume within a container.
+                              properties:
+                                mountPath:
+                                  description: Path within the container at which the volume should be mounted.  Must not contain ':'.
+                                  type: string
+                                mountPropagation:
+                                  description: mountPropagation determines how mounts are propagated from the host to container and the other way around.
+                                  type: string
+                                name:
+                                  description: This must match the Name of a Volume.
+                                  type: string
+                                readOnly:
+                                  description: Mounted read-only if true, read-write otherwise (false or unspecified).
+                                  type: boolean
+                                recursiveReadOnly:
+                                  description: |-
+                                    RecursiveReadOnly specifies whether read-only mounts should be handled recursively.
+
+                                    If ReadOnly is false, this field has no meaning and must be unspecified.
+
+                                    If ReadOnly is true, and this field is set to Disabled, the mount is not made recursively read-only.  If this field is set to IfPossible, the mount is made recursively read-only, if it is supported by the container runtime.  If this field is set to Enabled, the mount is made recursively read-only if it is supported by the container runtime, otherwise the pod will not be started and an error will be generated to indicate the reason.
+
+                                    If this field is set to IfPossible or Enabled, MountPropagation must be set to None (or be unspecified, which defaults to None).
+
+                                    If this field is not specified, it is treated as an equivalent of Disabled.
+                                  type: string
+                                subPath:
+                                  description: Path within the volume from which the container's volume should be mounted.
+                                  type: string
+                                subPathExpr:
+                                  description: Expanded path within the volume from which the container's volume should be mounted.
+                                  type: string
+                              required:
+                              - mountPath
+                              - name
+                              type: object
+                            maxItems: 16
+                            type: array
+                        required:
+                        - image
+                        type: object
+                      expect:
+                        description: What check prints when the address is at this node. Other output means elsewhere, and any exit code but 0 is a failure.
+                        maxLength: 1000
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      take:
+                        description: Program and arguments that bring the address to this node, wherever it is; only the active runs them.
+                        items:
+                          type: string
+                        maxItems: 64
+                        minItems: 1
+                        type: array
+                      timeout:
+                        description: 'A command that runs longer (1s to 5m) is killed, and has failed. Default: 30s.'
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                        type: string
+                    required:
+                    - check
+                    - container
+                    - take
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'timeout is not between 1s and 5m: correct it, or leave it out'
+                      rule: '!has(self.timeout) || (duration(self.timeout) >= duration(''1s'') && duration(self.timeout) <= duration(''5m''))'
                   fence:
                     description: Ports that a standby's machine answers at none of its addresses. Mode Host only.
                     nullable: true
@@ -3606,11 +3885,34 @@ spec:
                             rule: '!has(self.endPort) || self.endPort >= self.port'
                         maxItems: 20
                         type: array
+                      reject:
+                        description: |-
+                          A standby refuses these ports (ICMP port unreachable, TCP reset) instead of dropping their packets, so that phones go on to the next SRV
+                          record at once. Default: false.
+                        type: boolean
                     type: object
+                  healthCheck:
+                    description: 'A health URL for load balancers and DNS services. Mode Host only. Default: none.'
+                    nullable: true
+                    properties:
+                      port:
+                        description: The TCP port at which every path answers 200 on the active and 503 elsewhere.
+                        format: uint16
+                        maximum: 65535.0
+                        minimum: 1.0
+                        type: integer
+                    required:
+                    - port
+                    type: object
+                  keepService:
+                    description: |-
+                      Makes the Service in mode Host too, with the active's machine as its endpoint. With vip, it has none of Asterisk's ports, and only makes a load
+                      balancer such as MetalLB announce the routed address from that machine. A change replaces the pods. Default: false.
+                    type: boolean
                   mode:
                     default: Pod
                     description: |-
-                      Pod: phones use the Service. Host: phones use floating addresses on the nodes' own network. It cannot be changed once the
+                      Pod: phones use the Service. Host: phones use the machines' own network. It cannot be changed once the
                       cluster is made.
                     enum:
                     - Pod
@@ -3713,6 +4015,10 @@ spec:
                         maxItems: 32
                         type: array
                     type: object
+                  route:
+                    description: 'A kernel route to each routed address on the active''s machine, for BIRD or FRR to export; `{}` turns it on. Mode Host only. Default: none.'
+                    nullable: true
+                    type: object
                   service:
                     default:
                       ports:
@@ -3723,7 +4029,7 @@ spec:
                         port: 5060
                         protocol: TCP
                       type: ClusterIP
-                    description: 'The Service, named like the cluster, whose one endpoint is the active node. Mode Pod only: with Host there is none.'
+                    description: The Service, named like the cluster, whose one endpoint is the active node. With mode Host there is none, unless keepService is set.
                     properties:
                       annotations:
                         additionalProperties:
@@ -3858,29 +4164,97 @@ spec:
                           minLength: 4
                           type: string
                         interface:
-                          description: Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0.
+                          description: |-
+                            Name of the network interface that it belongs to, the same on every Kubernetes node, such as eth0. Optional for a routed address, which
+                            is not put on it: the node is then ready only while this interface has a carrier.
                           maxLength: 15
                           minLength: 1
                           type: string
+                        routed:
+                          description: |-
+                            Routers or a load balancer bring the address to the active's machine. It may be outside the machine's subnet, and is neither announced nor
+                            answered for by ARP. Default: false.
+                          type: boolean
                       required:
                       - address
-                      - interface
                       type: object
                       x-kubernetes-validations:
                       - message: 'address is not an address with the length of its network''s prefix: write it as 192.0.2.50/24 or 2001:db8::50/64'
                         rule: self.address.matches('^[0-9a-fA-F:.]+/[0-9]+$')
+                      - message: 'interface is missing: name the interface of the address''s network, or set routed to true'
+                        rule: has(self.interface) || (has(self.routed) && self.routed)
                     maxItems: 8
                     type: array
+                  waitForTraffic:
+                    description: |-
+                      Where the address takes seconds to move: a new active recovers calls, registers trunks and renews subscriptions when the first traffic has
+                      arrived, or after this time (1s to 5m). Mode Host only. Default: at once.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: 'network.mode cannot be changed: make a new PbxCluster with the new mode and move the phones to it'
                   rule: self.mode == oldSelf.mode
-                - message: 'mode Host has no floating address: add vip with an address and an interface, or use mode Pod'
-                  rule: self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0)
+                - message: 'mode Host has no floating address and no fenced port: add vip with an address and an interface, or fence.ports for SIP and RTP, or use mode Pod'
+                  rule: self.mode != 'Host' || (has(self.vip) && self.vip.size() > 0) || (has(self.fence) && has(self.fence.ports) && self.fence.ports.size() > 0)
+                - message: 'waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out'
+                  rule: self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))
+                - message: 'route has no routed address: set routed to true in vip, or leave route out'
+                  rule: '!has(self.route) || (has(self.vip) && self.vip.exists(one, has(one.routed) && one.routed))'
+                - message: 'commands need mode Host: set mode to Host, or leave them out'
+                  rule: self.mode == 'Host' || !has(self.commands)
+                - message: 'waitForTraffic is not between 1s and 5m: correct it, or leave it out'
+                  rule: '!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration(''1s'') && duration(self.waitForTraffic) <= duration(''5m''))'
                 - message: 'vip and fence need mode Host: set mode to Host, or leave them out'
                   rule: self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))
+                - message: 'keepService needs mode Host: leave it out, since mode Pod always has the Service'
+                  rule: self.mode == 'Host' || !has(self.keepService) || !self.keepService
+                - message: 'with keepService and vip, the Service''s load balancer announces the floating address: set service.type to LoadBalancer, and routed to true for that address'
+                  rule: '!has(self.keepService) || !self.keepService || !has(self.vip) || self.vip.size() == 0 || (self.service.type == ''LoadBalancer'' && self.vip.exists(vip, has(vip.routed) && vip.routed))'
                 - message: 'a NetworkPolicy does not apply to pods on their machine''s network: leave policy out with mode Host, and use the machines'' firewall'
                   rule: self.mode != 'Host' || !has(self.policy)
+              nodeValues:
+                description: Values that differ from node to node, for Asterisk's files and network.commands. Of the entries that match a node, the last wins.
+                items:
+                  description: Values for the nodes that match. Without subnet and machine all nodes do.
+                  properties:
+                    machine:
+                      description: Matches the pod on the Kubernetes node of this name, or the server with this name in nodes.
+                      maxLength: 253
+                      minLength: 1
+                      nullable: true
+                      type: string
+                    subnet:
+                      description: Matches the nodes whose own address is in this network, such as 10.0.2.0/24.
+                      maxLength: 64
+                      minLength: 4
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: 'subnet is no network with the length of its prefix: write it as 10.0.2.0/24 or 2001:db8::/64'
+                        rule: self.matches('^[0-9a-fA-F:.]+/[0-9]+$')
+                    values:
+                      additionalProperties:
+                        maxLength: 255
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'the value has a line break or another control character: remove it'
+                          rule: '!self.matches(''[[:cntrl:]]'')'
+                      description: The values by name. TRUNK is written $(PBXHA_TRUNK). ADDRESS replaces the node's own address.
+                      maxProperties: 32
+                      type: object
+                      x-kubernetes-validations:
+                      - message: 'a name is not valid: write up to 63 capitals, digits and ''_'', beginning with a capital, and without PBXHA_'
+                        rule: self.all(name, name.matches('^[A-Z][A-Z0-9_]{0,62}$') && !name.startsWith('PBXHA_'))
+                      - message: 'NODE and MACHINE are built in: choose another name'
+                        rule: '!(''NODE'' in self) && !(''MACHINE'' in self)'
+                  required:
+                  - values
+                  type: object
+                maxItems: 64
+                type: array
               nodes:
                 default: 2
                 description: |-
@@ -4584,6 +4958,8 @@ spec:
         - message: 'the name begins with a digit, which Kubernetes refuses for the Service of the same name: begin it with a letter'
           optionalOldSelf: true
           rule: oldSelf.hasValue() || self.spec.network.mode == 'Host' || !self.metadata.name.matches('^[0-9]')
+        - message: 'the name begins with a digit, which Kubernetes refuses for the Service of keepService: make a cluster whose name begins with a letter'
+          rule: '!has(self.spec.network.keepService) || !self.spec.network.keepService || !self.metadata.name.matches(''^[0-9]'')'
         - message: 'with an even number of nodes deadtime must be at least 350ms above warntime, the time to take the witness: raise deadtime, lower warntime, or use 3 or 5 nodes'
           rule: self.spec.nodes % 2 != 0 || duration(self.spec.failover.deadtime) - duration(self.spec.failover.warntime) >= duration('350ms')
         - message: 'deadtime is below 80ms, which only the floating addresses of network.mode Host allow: raise deadtime'
