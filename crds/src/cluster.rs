@@ -131,6 +131,7 @@ fn default_nodes() -> u8 {
     validation = Rule::new("self.mode == 'Host' || !(has(self.waitForTraffic) || has(self.healthCheck) || has(self.route))").message("waitForTraffic, healthCheck and route need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("!has(self.route) || (has(self.vip) && self.vip.exists(one, has(one.routed) && one.routed))").message("route has no routed address: set routed to true in vip, or leave route out"),
     validation = Rule::new("self.mode == 'Host' || !has(self.commands)").message("commands need mode Host: set mode to Host, or leave them out"),
+    validation = Rule::new("!has(self.route) || !has(self.vip) || self.vip.all(one, has(one.interface) || !one.address.contains(':'))").message("the route to an IPv6 address needs an interface: name the one towards the router in vip"),
     validation = Rule::new("!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration('1s') && duration(self.waitForTraffic) <= duration('5m'))").message("waitForTraffic is not between 1s and 5m: correct it, or leave it out"),
     validation = Rule::new("self.mode == 'Host' || ((!has(self.vip) || self.vip.size() == 0) && !has(self.fence))").message("vip and fence need mode Host: set mode to Host, or leave them out"),
     validation = Rule::new("self.mode == 'Host' || !has(self.keepService) || !self.keepService").message("keepService needs mode Host: leave it out, since mode Pod always has the Service"),

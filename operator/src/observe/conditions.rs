@@ -6,8 +6,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
-    HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, SIDECAR_UNREACHABLE,
-    SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED, TRAFFIC_MISSING, TRAFFIC_PENDING,
+    HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, ROUTE_EXPIRES_LATE,
+    SIDECAR_UNREACHABLE, SIP_MISSING, TIMINGS_DIFFER, TRAFFIC_FAILED, TRAFFIC_MISSING,
+    TRAFFIC_PENDING,
 };
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
@@ -306,6 +307,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         ASTERISK_INCOMPLETE,
         COPY_BEHIND,
         CALL_RECORDS_FAILED,
+        ROUTE_EXPIRES_LATE,
     ];
     node_problem(observed, name)
         .filter(|problem| !harmless_reasons.contains(&problem.reason.as_str()))

@@ -86,7 +86,13 @@ fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Vip> {
     let mut addresses: Vec<Vip> = Vec::new();
     for (at, vip) in network.vip.iter().enumerate() {
         check_interface(at, vip, problems);
-        match parse_address(vip) {
+        let has_route = vip.routed && network.route.is_some();
+        if has_route && vip.address.contains(':') && ["", LOOPBACK].contains(&&*vip.interface) {
+            problems.push(format!(
+                "network.vip[{at}].interface: the route to an IPv6 address needs one: name the interface towards the router"
+            ));
+        }
+        match parse_address(vip, has_route) {
             Err(why) => problems.push(format!("network.vip[{at}].address: {why}")),
             Ok(address) if addresses.iter().any(|other| other.ip == address.ip) => {
                 problems.push(format!(
@@ -100,7 +106,7 @@ fn addresses(network: &NetworkConfig, problems: &mut Vec<String>) -> Vec<Vip> {
     addresses
 }
 
-fn parse_address(vip: &VipConfig) -> Result<Vip, String> {
+fn parse_address(vip: &VipConfig, has_route: bool) -> Result<Vip, String> {
     let text = &vip.address;
     let example = "write it as 192.0.2.50/24 or 2001:db8::50/64";
     let (ip, prefix) = text
@@ -130,6 +136,7 @@ fn parse_address(vip: &VipConfig) -> Result<Vip, String> {
         prefix: if vip.routed { max_prefix } else { prefix },
         interface: interface.into(),
         is_routed: vip.routed,
+        has_route,
     })
 }
 
@@ -269,7 +276,7 @@ network:
     #[test]
     fn routed_address_needs_no_interface_and_is_a_single_address() {
         let (plan, problems) = plan_of(
-            "  vip: [{address: 203.0.113.50/24, routed: true}, {address: '2001:db8::50/64', interface: tun0, routed: true}]\n  route: {}\n",
+            "  vip: [{address: 203.0.113.50/24, routed: true}, {address: '2001:db8::50/64', interface: tun0, routed: true}]\n",
         );
         assert_eq!(problems, [""; 0]);
         let plan = plan.unwrap();
@@ -286,6 +293,15 @@ network:
         let (_, problems) = plan_of("  vip: [{address: 192.0.2.50/24}]\n  route: {}\n");
         assert!(problems[0].starts_with("network.route: there is no routed address"));
         assert!(problems[1].starts_with("network.vip[0].interface: is missing"));
+    }
+
+    #[test]
+    fn only_the_route_to_an_ipv6_address_needs_an_interface() {
+        let (_, problems) = plan_of(
+            "  vip: [{address: 203.0.113.50/32, routed: true}, {address: '2001:db8::50/128', routed: true}]\n  route: {}\n",
+        );
+        assert_eq!(problems.len(), 1);
+        assert!(problems[0].starts_with("network.vip[1].interface: the route to an IPv6"));
     }
 
     #[test]

@@ -162,7 +162,8 @@ impl Controller {
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())
                 .or(of_data.as_ref())
-                .or(incomplete.as_ref()),
+                .or(incomplete.as_ref())
+                .or_else(|| self.vip.as_ref()?.warning()),
             health: &self.health.assessment.status,
             switchover: switchover.as_ref(),
             is_cold: self.config.file.asterisk.standby == StandbyMode::Cold,

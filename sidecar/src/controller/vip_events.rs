@@ -44,6 +44,8 @@ pub struct VipState {
     claimants: Claimants,
     /// The address conflict that `claimants` reports.
     conflict: Option<Problem>,
+    route_failure: Option<Problem>,
+    route_warning: Option<Problem>,
 }
 
 impl VipState {
@@ -60,12 +62,20 @@ impl VipState {
             problem: None,
             claimants: Claimants::default(),
             conflict: None,
+            route_failure: None,
+            route_warning: None,
         }
     }
 
     /// A network problem, or else an address conflict.
     pub fn problem(&self) -> Option<&Problem> {
-        self.problem.as_ref().or(self.conflict.as_ref())
+        let network = self.problem.as_ref().or(self.route_failure.as_ref());
+        network.or(self.conflict.as_ref())
+    }
+
+    /// A problem that does not affect the service.
+    pub fn warning(&self) -> Option<&Problem> {
+        self.route_warning.as_ref()
     }
 
     /// When another holder is forgotten.
@@ -111,6 +121,16 @@ impl Controller {
                     self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
                 }
             }
+            VipEvent::RouteReady(warning) => {
+                (vip.route_failure, vip.route_warning) = (None, warning)
+            }
+            VipEvent::RouteFailed(problem) => {
+                tracing::error!(message = problem.message, "the active has no route");
+                vip.route_failure = Some(problem);
+                if let Some(epoch) = self.active_epoch {
+                    self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
+                }
+            }
             VipEvent::Conflict(claim) => self.on_address_conflict(claim),
             VipEvent::AddressAdded => {
                 self.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
@@ -148,13 +168,22 @@ impl Controller {
         }
     }
 
+    /// Makes the routes follow the role and its epoch.
+    pub(super) fn update_routes(&self) {
+        if let Some(vip) = &self.vip {
+            vip.network.set_routes(self.active_epoch);
+        }
+    }
+
     pub(super) fn announce_vips(&mut self) {
+        self.update_routes();
         if let Some(vip) = &mut self.vip {
             vip.network.announce();
         }
     }
 
     pub(super) fn stop_announcing_vips(&mut self) {
+        self.update_routes();
         if let Some(vip) = &mut self.vip {
             vip.network.stop_announcing();
             vip.claimants = Claimants::default();

@@ -292,7 +292,8 @@ fn start_vips(
     let Some(plan) = config.vip_plan.clone() else {
         return Ok(None);
     };
-    let (network, events) = VipNetwork::start(plan, fence.state, announcers)
+    let deadtime = config.settings.timing.deadtime;
+    let (network, events) = VipNetwork::start(plan, fence.state, announcers, deadtime)
         .context("cannot open a netlink socket of the network")?;
     Ok(Some(VipState::new(network, events, fence.loads)))
 }

@@ -8,14 +8,15 @@ use std::fmt;
 use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt};
-use rtnetlink::Handle;
 use rtnetlink::packet_route::address::{
     AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
+use rtnetlink::{AddressAddRequest, Handle, LinkBridge, LinkUnspec};
 use thiserror::Error;
 
-use super::plan::Vip;
+use super::plan::{OWN_LINK, Vip};
+use super::route;
 
 const FOREVER: u32 = u32::MAX;
 
@@ -45,6 +46,12 @@ pub enum AddressError {
         prefix: u8,
         /// The link.
         interface: String,
+        /// The netlink error.
+        source: rtnetlink::Error,
+    },
+    /// The sidecar's own link cannot be made, set down or deleted.
+    #[error("cannot make or change the bridge {OWN_LINK}, which network.route needs: {source}")]
+    OwnLink {
         /// The netlink error.
         source: rtnetlink::Error,
     },
@@ -150,30 +157,83 @@ pub async fn read_link(handle: &Handle, interface: &str) -> Result<Link, Address
     })
 }
 
+/// Makes [`OWN_LINK`] if it is missing, and returns it, down.
+pub async fn ensure_own_link(handle: &Handle) -> Result<Link, AddressError> {
+    let changed = match read_link(handle, OWN_LINK).await {
+        Ok(link) if link.is_up => {
+            let down = LinkUnspec::new_with_index(link.index).down();
+            handle.link().set(down.build()).execute().await
+        }
+        // A bridge without ports: some kernels have no dummy links.
+        Err(AddressError::NoLink { .. }) => {
+            let bridge = LinkBridge::new(OWN_LINK).down();
+            handle.link().add(bridge.build()).execute().await
+        }
+        found => return found,
+    };
+    changed.map_err(|source| AddressError::OwnLink { source })?;
+    read_link(handle, OWN_LINK).await
+}
+
+/// Deletes [`OWN_LINK`], unless another cluster has an address on it.
+pub async fn remove_own_link(handle: &Handle) -> Result<(), AddressError> {
+    let link = read_link(handle, OWN_LINK).await?;
+    if link.addresses.iter().all(|(ip, _)| route::is_source(*ip)) {
+        let deleted = handle.link().del(link.index).execute().await;
+        deleted.map_err(|source| AddressError::OwnLink { source })?;
+    }
+    Ok(())
+}
+
 /// Puts the address on its link; one that is there already stays.
 pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), AddressError> {
-    let mut request = handle
-        .address()
-        .add(index, address.ip, address.prefix)
-        .replace();
-    if address.is_routed {
-        // With a wider scope, a link without an IPv4 address would borrow it as the source of the host's own traffic.
-        request.message_mut().header.scope = AddressScope::Host;
-    }
+    let request = handle.address().add(index, address.ip, address.prefix);
+    // With a wider scope, a link without an IPv4 address would borrow a routed one as the source of the host's own traffic.
+    let scope = if address.is_routed {
+        AddressScope::Host
+    } else {
+        AddressScope::Universe
+    };
+    let added = add_deprecated(request, scope, FOREVER).await;
+    added.map_err(|source| AddressError::Add {
+        ip: address.ip,
+        prefix: address.prefix,
+        interface: address.device().into(),
+        source,
+    })
+}
+
+/// Adds or renews an IPv4 address that the kernel deletes after `seconds`.
+pub(crate) async fn add_expiring(
+    handle: &Handle,
+    index: u32,
+    ip: IpAddr,
+    seconds: u32,
+) -> Result<(), rtnetlink::Error> {
+    add_deprecated(
+        handle.address().add(index, ip, 32),
+        AddressScope::Host,
+        seconds,
+    )
+    .await
+}
+
+async fn add_deprecated(
+    request: AddressAddRequest,
+    scope: AddressScope,
+    valid_seconds: u32,
+) -> Result<(), rtnetlink::Error> {
+    let mut request = request.replace();
+    request.message_mut().header.scope = scope;
     let attributes = &mut request.message_mut().attributes;
     attributes.retain(|attribute| !matches!(attribute, AddressAttribute::Flags(_)));
     attributes.push(AddressAttribute::Flags(
         AddressFlags::Nodad | AddressFlags::Noprefixroute,
     ));
     let mut lifetimes = CacheInfo::default();
-    (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, FOREVER);
+    (lifetimes.ifa_preferred, lifetimes.ifa_valid) = (0, valid_seconds);
     attributes.push(AddressAttribute::CacheInfo(lifetimes));
-    request.execute().await.map_err(|source| AddressError::Add {
-        ip: address.ip,
-        prefix: address.prefix,
-        interface: address.device().into(),
-        source,
-    })
+    request.execute().await
 }
 
 /// Takes the address off its link, if it is there.
@@ -205,7 +265,7 @@ async fn addresses_of(
     messages.into_iter().collect()
 }
 
-fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {
+pub(crate) fn parse_address(message: &AddressMessage) -> Option<(IpAddr, u8)> {
     let find = |wanted: fn(&AddressAttribute) -> Option<IpAddr>| {
         message.attributes.iter().find_map(wanted)
     };
@@ -286,6 +346,7 @@ mod tests {
             prefix: 24,
             interface: "eth0".into(),
             is_routed: false,
+            has_route: false,
         };
         let link = link(&[("192.0.2.50", 24)]);
         assert!(link.has_usable(&vip) && !link.is_on_link(ip, &[vip]));
@@ -299,6 +360,7 @@ mod tests {
             prefix: 64,
             interface: "eth0".into(),
             is_routed: false,
+            has_route: false,
         };
         let mut message = AddressMessage::default();
         message.header.prefix_len = 64;

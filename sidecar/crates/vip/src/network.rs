@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt};
+use pbx_core::Epoch;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
-use rtnetlink::packet_core::NetlinkMessage;
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::sys::SocketAddr;
 use rtnetlink::{Handle, MulticastGroup};
@@ -24,7 +25,8 @@ use super::address::{self, AddressError, Link};
 use super::announce::{Announcer, Announcers, REPEAT_DELAYS};
 use super::conflict::{Claim, ConflictWatch};
 use super::fence::FenceEvent;
-use super::plan::{Vip, VipPlan};
+use super::plan::{LOOPBACK, Vip, VipPlan};
+use super::route::{self, Routes};
 use super::sysctl;
 
 /// Fallback poll interval, in case a kernel notification of a removed link or address is missed.
@@ -49,6 +51,10 @@ pub enum VipEvent {
     AddressAdded,
     /// The rules of the fence were loaded.
     FenceReloaded,
+    /// The routes are as the role demands, perhaps with a warning.
+    RouteReady(Option<Problem>),
+    /// This node serves, and lacks a route.
+    RouteFailed(Problem),
 }
 
 /// The controller's handle to the floating addresses.
@@ -58,19 +64,22 @@ pub struct VipNetwork {
     announcers: Announcers,
     repeats: Option<AbortHandle>,
     reconciler: AbortHandle,
+    routes: Option<Routes>,
 }
 
 impl VipNetwork {
-    /// Starts the task. `fence` carries the fence's state; `announcers` are opened as the links come up.
+    /// Starts the task. `fence` carries the fence's state; `announcers` are opened as the links come up; routes outlast `deadtime`.
     pub fn start(
         plan: VipPlan,
         fence: watch::Receiver<Option<FenceEvent>>,
         announcers: Announcers,
+        deadtime: Duration,
     ) -> std::io::Result<(Self, mpsc::Receiver<VipEvent>)> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         spawn_local(connection);
         let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
+        let routes = Routes::start(&plan, deadtime, handle.clone(), events.clone());
         let reconciler = AddressReconciler {
             plan: plan.clone(),
             handle: handle.clone(),
@@ -88,6 +97,7 @@ impl VipNetwork {
             announcers,
             repeats: None,
             reconciler,
+            routes,
         };
         Ok((network, inbox))
     }
@@ -113,6 +123,13 @@ impl VipNetwork {
         }
     }
 
+    /// Keeps the routes of `network.route` for the epoch that this node serves under; deletes them without one.
+    pub fn set_routes(&self, epoch: Option<Epoch>) {
+        if let Some(routes) = &self.routes {
+            routes.set(epoch);
+        }
+    }
+
     /// Takes the addresses off their links: for a node that has left.
     pub async fn remove(&self) -> Result<(), AddressError> {
         // It would add them again.
@@ -120,6 +137,10 @@ impl VipNetwork {
         for address in &self.plan.addresses {
             let link = address::read_link(&self.handle, address.device()).await?;
             address::remove(&self.handle, link.index, address.ip).await?;
+        }
+        if let Some(routes) = &self.routes {
+            routes.remove().await;
+            address::remove_own_link(&self.handle).await?;
         }
         Ok(())
     }
@@ -210,8 +231,9 @@ impl AddressReconciler {
             ));
         }
         if address.is_routed {
-            let loopback = self.read_link(address.device()).await?;
-            return self.add_if_missing(address, loopback).await;
+            let device = self.prepare_device(address).await;
+            let device = device.map_err(|error| address_problem(&error))?;
+            return self.add_if_missing(address, device).await;
         }
         if !link.is_on_link(address.ip, &self.plan.addresses) {
             return Err(problem(
@@ -223,6 +245,22 @@ impl AddressReconciler {
             ));
         }
         self.add_if_missing(address, link).await
+    }
+
+    /// The link that has a routed address.
+    async fn prepare_device(&self, address: &Vip) -> Result<Link, AddressError> {
+        let loopback = address::read_link(&self.handle, LOOPBACK).await?;
+        if !address.has_route {
+            return Ok(loopback);
+        }
+        let mut own = address::ensure_own_link(&self.handle).await?;
+        // It stays from a time without `network.route`. A socket that is bound to it must find it on one of the two.
+        if loopback.has_usable(address) {
+            address::add(&self.handle, own.index, address).await?;
+            address::remove(&self.handle, loopback.index, address.ip).await?;
+            own = address::ensure_own_link(&self.handle).await?;
+        }
+        Ok(own)
     }
 
     async fn read_link(&self, interface: &str) -> Result<Link, Problem> {
@@ -320,16 +358,17 @@ fn log(event: &VipEvent) {
                 "this host cannot serve"
             );
         }
-        VipEvent::Conflict(_) | VipEvent::AddressAdded | VipEvent::FenceReloaded => {}
+        _ => {}
     }
 }
 
 fn address_problem(error: &AddressError) -> Problem {
     let reason = match error {
         AddressError::NoLink { .. } => "LinkMissing",
-        AddressError::Read { .. } | AddressError::Add { .. } | AddressError::Remove { .. } => {
-            "AddressNotAdded"
-        }
+        AddressError::Read { .. }
+        | AddressError::OwnLink { .. }
+        | AddressError::Add { .. }
+        | AddressError::Remove { .. } => "AddressNotAdded",
     };
     problem(reason, error.to_string())
 }
@@ -358,13 +397,29 @@ async fn next_change(changes: &mut Option<Changes>) {
     let Some(notifications) = changes else {
         return std::future::pending().await;
     };
-    if notifications.next().await.is_none() {
+    let is_change = |(message, _): &(_, _)| std::future::ready(!is_renewal(message));
+    if notifications
+        .by_ref()
+        .filter(is_change)
+        .next()
+        .await
+        .is_none()
+    {
         tracing::warn!("netlink notifications ended: polling the links instead");
         *changes = None;
         return;
     }
     sleep(DEBOUNCE).await;
     while let Some(Some(_)) = notifications.next().now_or_never() {}
+}
+
+/// The source address of a route is renewed every second, which changes nothing.
+fn is_renewal(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
+    let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewAddress(added)) = &message.payload
+    else {
+        return false;
+    };
+    address::parse_address(added).is_some_and(|(ip, _)| route::is_source(ip))
 }
 
 /// The capability that this process needs and does not have.

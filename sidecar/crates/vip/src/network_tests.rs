@@ -38,6 +38,7 @@ fn plan(ip: IpAddr, prefix: u8) -> VipPlan {
             prefix,
             interface: "eth0".into(),
             is_routed: false,
+            has_route: false,
         }],
         ports: Vec::new(),
         ..VipPlan::default()
@@ -52,7 +53,7 @@ fn once_ready(host: &Host, plan: VipPlan, work: impl AsyncFnOnce() + Send) {
         runtime.unwrap().block_on(async {
             let (_fence, healthy) = watch::channel(Some(FenceEvent::Healthy));
             let (_network, mut events) =
-                VipNetwork::start(plan, healthy, Announcers::default()).unwrap();
+                VipNetwork::start(plan, healthy, Announcers::default(), Duration::ZERO).unwrap();
             while events.recv().await != Some(VipEvent::Ready) {}
             // The events of the setup have passed.
             sleep(DEBOUNCE * 6).await;
@@ -107,5 +108,98 @@ fn dadfailed_address_is_added_again_as_root() {
         let shown = ip(host, "addr show");
         let line = shown.lines().find(|line| line.contains(address)).unwrap();
         assert!(!line.contains("tentative"), "{line}");
+    });
+}
+
+/// Starts the network of a host with a route in each family, and does `work`.
+fn with_routes(host: &Host, work: impl AsyncFnOnce(VipNetwork, mpsc::Receiver<VipEvent>) + Send) {
+    let mut plan = plan([203, 0, 113, 50].into(), 32);
+    plan.addresses
+        .extend(self::plan("2001:db8::50".parse().unwrap(), 128).addresses);
+    for address in &mut plan.addresses {
+        (address.is_routed, address.has_route) = (true, true);
+    }
+    run_in(&host.path(), || {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build_local(LocalOptions::default());
+        runtime.unwrap().block_on(async {
+            let (_fence, healthy) = watch::channel(Some(FenceEvent::Healthy));
+            let (network, events) =
+                VipNetwork::start(plan, healthy, Announcers::default(), Duration::ZERO).unwrap();
+            work(network, events).await;
+        });
+    })
+    .unwrap();
+}
+
+async fn wait_event(events: &mut mpsc::Receiver<VipEvent>, is_wanted: impl Fn(&VipEvent) -> bool) {
+    let wanted = async { while !is_wanted(&events.recv().await.unwrap()) {} };
+    tokio::time::timeout(TIMEOUT, wanted).await.unwrap();
+}
+
+/// The metrics of the IPv4 routes, then those of the IPv6 routes.
+fn metrics(host: &Host) -> Vec<u32> {
+    let routes = ip(host, "-4 route show proto 94") + " " + &ip(host, "-6 route show proto 94");
+    let after_keyword = routes.split("metric ").skip(1);
+    after_keyword
+        .map(|rest| rest.split_whitespace().next().unwrap().parse().unwrap())
+        .collect()
+}
+
+async fn wait_metrics(host: &Host, expected: &[u32]) {
+    let started_at = Instant::now();
+    while metrics(host) != expected {
+        assert!(started_at.elapsed() < 2 * TIMEOUT, "{:?}", metrics(host));
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn routes_follow_the_epoch_are_repaired_and_expire_without_the_sidecar_as_root() {
+    let lan = lan("ntroute", 79);
+    let host = &lan.hosts()[0];
+    with_routes(host, async |network, mut events| {
+        wait_event(&mut events, |event| {
+            matches!(event, VipEvent::RouteReady(Some(_)))
+        })
+        .await;
+        std::fs::write("/proc/sys/net/ipv6/route/gc_interval", "1").unwrap();
+        network.set_routes(Some(Epoch(1)));
+        wait_event(&mut events, |event| *event == VipEvent::RouteReady(None)).await;
+        wait_metrics(host, &[15_999_999; 2]).await;
+        network.set_routes(Some(Epoch(3)));
+        wait_metrics(host, &[15_999_997; 2]).await;
+        network.set_routes(None);
+        // Sooner than they would expire.
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(metrics(host), [0; 0]);
+        network.set_routes(Some(Epoch(4)));
+        wait_metrics(host, &[15_999_996; 2]).await;
+        ip(host, "-6 route flush proto 94");
+        ip(host, "link del pbxha0");
+        wait_metrics(host, &[15_999_996; 2]).await;
+    });
+    let ended_at = Instant::now();
+    assert_eq!(metrics(host).len(), 2);
+    while !metrics(host).is_empty() {
+        assert!(ended_at.elapsed() < 2 * TIMEOUT, "{:?}", metrics(host));
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn route_that_the_kernel_refuses_is_reported_as_root() {
+    let lan = lan("ntfail", 80);
+    let host = &lan.hosts()[0];
+    with_routes(host, async |network, mut events| {
+        wait_event(&mut events, |event| *event == VipEvent::Ready).await;
+        std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1").unwrap();
+        network.set_routes(Some(Epoch(1)));
+        wait_event(&mut events, |event| {
+            matches!(event, VipEvent::RouteFailed(problem) if problem.message.contains("2001:db8::50"))
+        })
+        .await;
     });
 }

@@ -33,15 +33,23 @@ pub struct Vip {
     pub interface: String,
     /// Routers bring its traffic, and neighbours are told nothing of it.
     pub is_routed: bool,
+    /// It is routed, and the active has a kernel route to it for a routing daemon.
+    pub has_route: bool,
 }
 
 /// The name of the loopback device.
 pub const LOOPBACK: &str = "lo";
 
+/// A link that the sidecar makes and keeps down. Its addresses are local, but routing daemons ignore them. On a link that is up, a standby's daemon
+/// might export the address, and FRR would prefer it to the route.
+pub const OWN_LINK: &str = "pbxha0";
+
 impl Vip {
-    /// The link that has the address. A routed one is on the loopback device, where neighbour discovery neither answers for it nor sends from it.
+    /// The link that has the address. A routed one is on no link with neighbours, so neighbour discovery neither answers for it nor sends from it.
     pub fn device(&self) -> &str {
-        if self.is_routed {
+        if self.has_route {
+            OWN_LINK
+        } else if self.is_routed {
             LOOPBACK
         } else {
             &self.interface

@@ -39,6 +39,7 @@ mod tests {
             prefix: 24,
             interface: interface.into(),
             is_routed: false,
+            has_route: false,
         };
         let plan = VipPlan {
             table: "pbxha_office".into(),

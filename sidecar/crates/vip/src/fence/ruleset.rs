@@ -389,6 +389,7 @@ mod tests {
             prefix: 24,
             interface: interface.into(),
             is_routed: false,
+            has_route: false,
         };
         VipPlan {
             table: "pbxha_office".into(),

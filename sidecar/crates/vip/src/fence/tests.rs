@@ -77,6 +77,7 @@ impl Fixture {
             prefix: 24,
             interface: "eth0".into(),
             is_routed: false,
+            has_route: false,
         };
         let plan = VipPlan {
             table: "pbxha_test".into(),
