@@ -11,6 +11,7 @@ pub fn install() -> Result<()> {
         packages::ARPING,
         packages::ASTERISK_CHROOT,
         packages::BALANCER,
+        packages::BGP,
         packages::BROWSER,
         packages::CLUSTER,
         packages::COMPILER,

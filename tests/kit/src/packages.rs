@@ -106,6 +106,12 @@ pub const BALANCER: PackageSet = PackageSet {
     packages: &["curl", "keepalived"],
 };
 
+/// A routing daemon.
+pub const BGP: PackageSet = PackageSet {
+    purpose: "a routed network",
+    packages: &["bird2"],
+};
+
 /// A DNS server for SRV records.
 pub const NAME_SERVER: PackageSet = PackageSet {
     purpose: "a DNS server",

@@ -13,6 +13,7 @@
 use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub mod balancer;
+pub mod bgp;
 pub mod metallb;
 
 mod daemon;

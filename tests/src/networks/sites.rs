@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::calls::CallsSpec;
+use rustix::process::Signal;
 
 use super::observers::Observers;
 use super::{CallOutcome, DIALPLAN, Internet, Phones, SIP_PORT, endpoints};
@@ -100,6 +101,8 @@ impl SitesSettings {
 pub enum Fault {
     /// `kill -9` of its Asterisk.
     Kill,
+    /// `kill -9` of its sidecar, its Asterisk and their guards at once. A scenario's daemons go on, until the repair restarts the machine.
+    PodKilled,
     /// Its machine loses its power, which also ends a scenario's daemons there. The router's link stays up.
     MachineOff,
     /// Its site loses its way to the router, and goes on running. All links stay up.
@@ -183,6 +186,7 @@ impl Sites {
     pub fn inflict(&mut self, fault: Fault, node: usize) -> Result<()> {
         match fault {
             Fault::Kill => self.hosts.kill_asterisk(node),
+            Fault::PodKilled => self.kill_pod(node),
             Fault::MachineOff => self.hosts.crash(node),
             Fault::SiteCutOff => self.uplinks[node].silence(),
         }
@@ -192,6 +196,7 @@ impl Sites {
     pub fn repair(&mut self, fault: Fault, node: usize) -> Result<()> {
         match fault {
             Fault::Kill => Ok(()),
+            Fault::PodKilled => self.hosts.crash(node).and_then(|()| self.hosts.boot(node)),
             Fault::MachineOff => self.hosts.boot(node),
             Fault::SiteCutOff => self.uplinks[node].unsilence(),
         }
@@ -255,6 +260,18 @@ impl Sites {
         let answers = observers.finish()?;
         let has_answered = |node: &usize| answers.iter().any(|(_, by)| by == node);
         Ok((0..NODES.len()).filter(has_answered).collect())
+    }
+
+    fn kill_pod(&self, node: usize) -> Result<()> {
+        let mut pod = self.hosts.all_processes(node)?;
+        pod.retain(|process| matches!(process.program(), "pbx-guard" | "pbx-sidecar" | "asterisk"));
+        // All are stopped first, so that none acts on the death of another. One may end with its guard.
+        for signal in [Signal::STOP, Signal::KILL] {
+            for process in &pod {
+                process.signal(signal).ok();
+            }
+        }
+        Ok(())
     }
 
     fn observe(&self, nodes: &[usize]) -> Result<Observers> {

@@ -11,10 +11,11 @@ use super::measured::{Definition, Measured, Values, chosen, count};
 use super::output::Output;
 
 mod balancer;
+mod bgp;
 mod metallb;
 
 /// In the order of the table.
-const GROUPS: &[Group] = &[balancer::GROUP, metallb::GROUP];
+const GROUPS: &[Group] = &[bgp::GROUP, balancer::GROUP, metallb::GROUP];
 
 /// The options.
 #[derive(Args)]

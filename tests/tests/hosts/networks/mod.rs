@@ -1,6 +1,7 @@
 //! Phones on the internet through failovers: load balancers, routed networks, clouds and two sites.
 
 mod balancer;
+mod bgp;
 
 use pbx_tests::networks::Outcome;
 
