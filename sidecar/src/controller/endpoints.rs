@@ -77,7 +77,6 @@ impl Controller {
 
     pub(super) fn on_epoch_raised(&mut self, epoch: Epoch) {
         self.active_epoch = self.active_epoch.map(|_| epoch);
-        self.update_routes();
         self.history.on_epoch_raised(epoch.0.cast_signed());
         if let Some(endpoints) = &mut self.endpoints {
             endpoints.reconciler.on_epoch_raised(epoch);

@@ -168,22 +168,13 @@ impl Controller {
         }
     }
 
-    /// Makes the routes follow the role and its epoch.
-    pub(super) fn update_routes(&self) {
-        if let Some(vip) = &self.vip {
-            vip.network.set_routes(self.active_epoch);
-        }
-    }
-
     pub(super) fn announce_vips(&mut self) {
-        self.update_routes();
         if let Some(vip) = &mut self.vip {
             vip.network.announce();
         }
     }
 
     pub(super) fn stop_announcing_vips(&mut self) {
-        self.update_routes();
         if let Some(vip) = &mut self.vip {
             vip.network.stop_announcing();
             vip.claimants = Claimants::default();

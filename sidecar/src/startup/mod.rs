@@ -15,6 +15,7 @@ use pbx_vip::announce::Announcers;
 use pbx_vip::fence::{Fence, FenceCallbacks, FenceEvent};
 use pbx_vip::gate::FenceGate;
 use pbx_vip::network::VipNetwork;
+use pbx_vip::route::RouteInputs;
 use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{broadcast, mpsc, watch};
@@ -61,6 +62,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     };
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
+    let serving = gate.serving();
     spawn_core(
         config.clone(),
         Box::new(timings),
@@ -142,7 +144,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         tokio::task::spawn_local(flight_writer.run(snapshots));
         let objects = objects(&config).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
-        let vip = start_vips(&config, fence_watch, announcers)?;
+        let vip = start_vips(&config, fence_watch, announcers, serving)?;
         let (controller, task_events) =
             Controller::start(config, objects, vip, channels, jobs, metrics, history);
         Box::pin(controller.run(task_events, terminate)).await;
@@ -288,12 +290,16 @@ fn start_vips(
     config: &ValidatedConfig,
     fence: FenceWatch,
     announcers: Announcers,
+    serving: watch::Receiver<Option<pbx_core::Epoch>>,
 ) -> anyhow::Result<Option<VipState>> {
     let Some(plan) = config.vip_plan.clone() else {
         return Ok(None);
     };
-    let deadtime = config.settings.timing.deadtime;
-    let (network, events) = VipNetwork::start(plan, fence.state, announcers, deadtime)
+    let routes = RouteInputs {
+        serving,
+        deadtime: config.settings.timing.deadtime,
+    };
+    let (network, events) = VipNetwork::start(plan, fence.state, announcers, routes)
         .context("cannot open a netlink socket of the network")?;
     Ok(Some(VipState::new(network, events, fence.loads)))
 }

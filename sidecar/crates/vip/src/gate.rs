@@ -1,7 +1,8 @@
 //! Joins leash and fence for the core: a deadline is confirmed only when the leash is armed and the fence is open. Also announces the
-//! addresses at a promotion, and again when neighbours may have learned a wrong mapping.
+//! addresses at a promotion, and again when neighbours may have learned a wrong mapping, and tells the routes the role.
 
-use pbx_core::{BootTime, Effect, GuardEvent, Holder, Notice, Role, View};
+use pbx_core::{BootTime, Effect, Epoch, GuardEvent, Holder, Notice, Role, View};
+use tokio::sync::watch;
 
 use super::announce::Announcers;
 use super::defence::{Defence, DefenceStep, QuorumEvidence, ReannounceReason};
@@ -12,6 +13,8 @@ use super::fence::{Fence, FenceEvent};
 pub struct FenceGate {
     fence: Option<Fence>,
     announcers: Announcers,
+    /// The epoch that this node serves under.
+    serving: watch::Sender<Option<Epoch>>,
     /// The latest deadline that the core ordered for the current run.
     requested_deadline: Option<BootTime>,
     confirmations: Confirmations,
@@ -30,6 +33,11 @@ impl FenceGate {
         }
     }
 
+    /// The epoch that this node serves under, for the [routes](super::route).
+    pub fn serving(&self) -> watch::Receiver<Option<Epoch>> {
+        self.serving.subscribe()
+    }
+
     /// Call before carrying out the effect. Returns a confirmation for the core once both fence and guard have confirmed a later deadline.
     pub fn on_effect(&mut self, effect: &Effect) -> Option<GuardEvent> {
         match effect {
@@ -39,7 +47,20 @@ impl FenceGate {
             }
             Effect::Stop => self.close(),
             // Announce at once. The controller sends the repeats, but may be delayed on a busy host.
-            Effect::Notice(Notice::Promoted { .. }) => self.announcers.announce(),
+            Effect::Notice(Notice::Promoted { epoch, .. }) => {
+                self.announcers.announce();
+                self.serving.send_replace(Some(*epoch));
+            }
+            Effect::Notice(Notice::Resumed { epoch }) => {
+                self.serving.send_replace(Some(*epoch));
+            }
+            Effect::Notice(Notice::EpochRaised { epoch }) => {
+                self.serving
+                    .send_modify(|serving| *serving = serving.and(Some(*epoch)));
+            }
+            Effect::Notice(Notice::Demoted { .. }) => {
+                self.serving.send_replace(None);
+            }
             _ => {}
         }
         None
@@ -195,6 +216,19 @@ mod tests {
         assert_eq!(confirmations.on_leash(BootTime(200)), Some(armed(100)));
         assert_eq!(confirmations.on_leash(BootTime(300)), None);
         assert_eq!(confirmations.on_fence(BootTime(250)), Some(armed(250)));
+    }
+
+    #[test]
+    fn raised_epoch_reaches_the_routes_only_while_serving() {
+        let mut gate = FenceGate::default();
+        let serving = gate.serving();
+        let mut after = |notice| {
+            gate.on_effect(&Effect::Notice(notice));
+            serving.borrow().map(|epoch| epoch.0)
+        };
+        assert_eq!(after(Notice::EpochRaised { epoch: Epoch(2) }), None);
+        assert_eq!(after(Notice::Resumed { epoch: Epoch(2) }), Some(2));
+        assert_eq!(after(Notice::EpochRaised { epoch: Epoch(5) }), Some(5));
     }
 
     #[test]

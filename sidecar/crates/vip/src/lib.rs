@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`plan`] (the configuration), [`fence`] (nothing passes unless authority lasts), [`gate`] (a promotion waits for it),
 //! [`defence`] (when the addresses are announced again), [`network`] (addresses, announcements, other holders) over [`address`], [`announce`],
-//! [`conflict`] and `sysctl.rs`; `route.rs` (routes for BGP); [`claimants`] (conflicts in the status), [`metrics`].
+//! [`conflict`] and `sysctl.rs`; [`route`] (routes for BGP); [`claimants`] (conflicts in the status), [`metrics`].
 //!
 //! ```text
 //!   core ── deadline ──► guard: leash ──┐
@@ -20,5 +20,5 @@ pub mod gate;
 pub mod metrics;
 pub mod network;
 pub mod plan;
-mod route;
+pub mod route;
 mod sysctl;

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt};
-use pbx_core::Epoch;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
@@ -26,7 +25,7 @@ use super::announce::{Announcer, Announcers, REPEAT_DELAYS};
 use super::conflict::{Claim, ConflictWatch};
 use super::fence::FenceEvent;
 use super::plan::{LOOPBACK, Vip, VipPlan};
-use super::route::{self, Routes};
+use super::route::{self, RouteInputs, Routes};
 use super::sysctl;
 
 /// Fallback poll interval, in case a kernel notification of a removed link or address is missed.
@@ -68,18 +67,18 @@ pub struct VipNetwork {
 }
 
 impl VipNetwork {
-    /// Starts the task. `fence` carries the fence's state; `announcers` are opened as the links come up; routes outlast `deadtime`.
+    /// Starts the task. `fence` carries the fence's state; `announcers` are opened as the links come up.
     pub fn start(
         plan: VipPlan,
         fence: watch::Receiver<Option<FenceEvent>>,
         announcers: Announcers,
-        deadtime: Duration,
+        route_inputs: RouteInputs,
     ) -> std::io::Result<(Self, mpsc::Receiver<VipEvent>)> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         spawn_local(connection);
         let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
-        let routes = Routes::start(&plan, deadtime, handle.clone(), events.clone());
+        let routes = Routes::start(&plan, route_inputs, events.clone())?;
         let reconciler = AddressReconciler {
             plan: plan.clone(),
             handle: handle.clone(),
@@ -120,13 +119,6 @@ impl VipNetwork {
     pub fn stop_announcing(&mut self) {
         if let Some(repeats) = self.repeats.take() {
             repeats.abort();
-        }
-    }
-
-    /// Keeps the routes of `network.route` for the epoch that this node serves under; deletes them without one.
-    pub fn set_routes(&self, epoch: Option<Epoch>) {
-        if let Some(routes) = &self.routes {
-            routes.set(epoch);
         }
     }
 

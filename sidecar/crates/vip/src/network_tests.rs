@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use pbx_core::Epoch;
 use pbx_testkit::netns::{Host, Lan, run_in};
 use pbx_testkit::progress::output_of;
 use tokio::runtime::LocalOptions;
@@ -45,22 +46,40 @@ fn plan(ip: IpAddr, prefix: u8) -> VipPlan {
     }
 }
 
-/// Starts the network of a host behind a healthy fence, waits until it is ready, and does `work`.
-fn once_ready(host: &Host, plan: VipPlan, work: impl AsyncFnOnce() + Send) {
+type Serving = watch::Sender<Option<Epoch>>;
+
+/// Starts the network of a host behind a healthy fence, and does `work`.
+fn with_network(
+    host: &Host,
+    plan: VipPlan,
+    work: impl AsyncFnOnce(Serving, mpsc::Receiver<VipEvent>) + Send,
+) {
     run_in(&host.path(), || {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build_local(LocalOptions::default());
         runtime.unwrap().block_on(async {
             let (_fence, healthy) = watch::channel(Some(FenceEvent::Healthy));
-            let (_network, mut events) =
-                VipNetwork::start(plan, healthy, Announcers::default(), Duration::ZERO).unwrap();
-            while events.recv().await != Some(VipEvent::Ready) {}
-            // The events of the setup have passed.
-            sleep(DEBOUNCE * 6).await;
-            work().await;
+            let serving = Serving::default();
+            let routes = RouteInputs {
+                serving: serving.subscribe(),
+                deadtime: Duration::ZERO,
+            };
+            let (_network, events) =
+                VipNetwork::start(plan, healthy, Announcers::default(), routes).unwrap();
+            work(serving, events).await;
         });
     })
     .unwrap();
+}
+
+/// Like `with_network`, when it is ready.
+fn once_ready(host: &Host, plan: VipPlan, work: impl AsyncFnOnce() + Send) {
+    with_network(host, plan, async move |_, mut events| {
+        while events.recv().await != Some(VipEvent::Ready) {}
+        // The events of the setup have passed.
+        sleep(DEBOUNCE * 6).await;
+        work().await;
+    });
 }
 
 #[test]
@@ -111,25 +130,15 @@ fn dadfailed_address_is_added_again_as_root() {
     });
 }
 
-/// Starts the network of a host with a route in each family, and does `work`.
-fn with_routes(host: &Host, work: impl AsyncFnOnce(VipNetwork, mpsc::Receiver<VipEvent>) + Send) {
-    let mut plan = plan([203, 0, 113, 50].into(), 32);
-    plan.addresses
-        .extend(self::plan("2001:db8::50".parse().unwrap(), 128).addresses);
-    for address in &mut plan.addresses {
+/// A route in each family.
+fn plan_with_routes() -> VipPlan {
+    let mut both = plan([203, 0, 113, 50].into(), 32);
+    both.addresses
+        .extend(plan("2001:db8::50".parse().unwrap(), 128).addresses);
+    for address in &mut both.addresses {
         (address.is_routed, address.has_route) = (true, true);
     }
-    run_in(&host.path(), || {
-        let mut builder = tokio::runtime::Builder::new_current_thread();
-        let runtime = builder.enable_all().build_local(LocalOptions::default());
-        runtime.unwrap().block_on(async {
-            let (_fence, healthy) = watch::channel(Some(FenceEvent::Healthy));
-            let (network, events) =
-                VipNetwork::start(plan, healthy, Announcers::default(), Duration::ZERO).unwrap();
-            work(network, events).await;
-        });
-    })
-    .unwrap();
+    both
 }
 
 async fn wait_event(events: &mut mpsc::Receiver<VipEvent>, is_wanted: impl Fn(&VipEvent) -> bool) {
@@ -159,22 +168,22 @@ async fn wait_metrics(host: &Host, expected: &[u32]) {
 fn routes_follow_the_epoch_are_repaired_and_expire_without_the_sidecar_as_root() {
     let lan = lan("ntroute", 79);
     let host = &lan.hosts()[0];
-    with_routes(host, async |network, mut events| {
+    with_network(host, plan_with_routes(), async |serving, mut events| {
         wait_event(&mut events, |event| {
             matches!(event, VipEvent::RouteReady(Some(_)))
         })
         .await;
         std::fs::write("/proc/sys/net/ipv6/route/gc_interval", "1").unwrap();
-        network.set_routes(Some(Epoch(1)));
+        serving.send_replace(Some(Epoch(1)));
         wait_event(&mut events, |event| *event == VipEvent::RouteReady(None)).await;
         wait_metrics(host, &[15_999_999; 2]).await;
-        network.set_routes(Some(Epoch(3)));
+        serving.send_replace(Some(Epoch(3)));
         wait_metrics(host, &[15_999_997; 2]).await;
-        network.set_routes(None);
+        serving.send_replace(None);
         // Sooner than they would expire.
         sleep(Duration::from_secs(1)).await;
         assert_eq!(metrics(host), [0; 0]);
-        network.set_routes(Some(Epoch(4)));
+        serving.send_replace(Some(Epoch(4)));
         wait_metrics(host, &[15_999_996; 2]).await;
         ip(host, "-6 route flush proto 94");
         ip(host, "link del pbxha0");
@@ -193,10 +202,10 @@ fn routes_follow_the_epoch_are_repaired_and_expire_without_the_sidecar_as_root()
 fn route_that_the_kernel_refuses_is_reported_as_root() {
     let lan = lan("ntfail", 80);
     let host = &lan.hosts()[0];
-    with_routes(host, async |network, mut events| {
+    with_network(host, plan_with_routes(), async |serving, mut events| {
         wait_event(&mut events, |event| *event == VipEvent::Ready).await;
         std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", "1").unwrap();
-        network.set_routes(Some(Epoch(1)));
+        serving.send_replace(Some(Epoch(1)));
         wait_event(&mut events, |event| {
             matches!(event, VipEvent::RouteFailed(problem) if problem.message.contains("2001:db8::50"))
         })

@@ -6,17 +6,18 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use std::{fs, io};
+use std::{fs, io, thread};
 
 use nix::net::if_::if_nametoindex;
 use pbx_core::Epoch;
 use pbx_crds::report::{Problem, ROUTE_EXPIRES_LATE};
-use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use rtnetlink::packet_route::route::{RouteProtocol, RouteType};
 use rtnetlink::{Handle, RouteMessageBuilder};
 use rustix::io::Errno;
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
 
 use super::address;
 use super::network::VipEvent;
@@ -37,48 +38,58 @@ const MAX_GC_INTERVAL_SECONDS: u32 = 5;
 /// Each unclean restart may leave one route more, for a few seconds.
 const MAX_ROUTES_PER_ADDRESS: usize = 8;
 
+/// The role that the routes follow.
+pub struct RouteInputs {
+    /// The epoch that this node serves under, from the core's thread.
+    pub serving: watch::Receiver<Option<Epoch>>,
+    /// A route outlasts it.
+    pub deadtime: Duration,
+}
+
 /// The controller's handle to the routes.
-pub struct Routes {
+pub(crate) struct Routes {
     table: RouteTable,
-    /// The epoch that this node serves under.
-    serving: watch::Sender<Option<Epoch>>,
     task: AbortHandle,
 }
 
 impl Routes {
-    /// Starts the task, if the plan has routes. It leaves those of an earlier process alone, since this one may resume its role.
-    pub fn start(
+    /// Starts the thread, if the plan has routes. It leaves those of an earlier process alone, since this one may resume its role.
+    ///
+    /// The controller is busy after a promotion, and the answers to recovered calls need the route. The core's thread must not wait for the kernel's
+    /// lock on routes.
+    pub(crate) fn start(
         plan: &VipPlan,
-        deadtime: Duration,
-        handle: Handle,
+        inputs: RouteInputs,
         events: mpsc::Sender<VipEvent>,
-    ) -> Option<Self> {
+    ) -> io::Result<Option<Self>> {
         let addresses = plan.addresses.iter().filter(|address| address.has_route);
-        let deadtime_seconds = u32::try_from(deadtime.as_secs()).unwrap_or(u32::MAX);
+        let addresses: Vec<Vip> = addresses.cloned().collect();
+        if addresses.is_empty() {
+            return Ok(None);
+        }
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (connection, handle, _) = {
+            let _context = runtime.enter();
+            rtnetlink::new_connection()?
+        };
+        let deadtime_seconds = u32::try_from(inputs.deadtime.as_secs()).unwrap_or(u32::MAX);
         let table = RouteTable {
             handle,
-            addresses: addresses.cloned().collect(),
+            addresses,
             lifetime_seconds: deadtime_seconds.saturating_add(SPARE_SECONDS),
         };
-        if table.addresses.is_empty() {
-            return None;
-        }
-        let (serving, changes) = watch::channel(None);
-        let task = spawn_local(maintain(table.clone(), changes, events)).abort_handle();
-        Some(Self {
-            table,
-            serving,
-            task,
-        })
-    }
-
-    /// This node serves under `epoch`, or not at all.
-    pub fn set(&self, epoch: Option<Epoch>) {
-        self.serving.send_replace(epoch);
+        let task = runtime.spawn(maintain(table.clone(), inputs.serving, events));
+        let task = task.abort_handle();
+        thread::Builder::new().name("route".into()).spawn(move || {
+            pbx_guard::schedule::raise_priority();
+            // It ends with the last handle.
+            runtime.block_on(connection);
+        })?;
+        Ok(Some(Self { table, task }))
     }
 
     /// Deletes the routes for good: for a node that has left.
-    pub async fn remove(&self) {
+    pub(crate) async fn remove(&self) {
         self.task.abort();
         self.table.withdraw().await;
     }
@@ -112,7 +123,7 @@ async fn maintain(
             last_reported = event;
         }
         tokio::select! {
-            () = sleep_coalesced(metric.map_or(IDLE_INTERVAL, |_| RENEWAL_INTERVAL)) => {}
+            () = sleep(metric.map_or(IDLE_INTERVAL, |_| RENEWAL_INTERVAL)) => {}
             changed = serving.changed() => if changed.is_err() { return },
         }
     }
