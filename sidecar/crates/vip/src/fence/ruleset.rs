@@ -38,6 +38,8 @@ use crate::plan::{PortRange, Vip, VipPlan};
 const PRIORITY: i32 = -310;
 /// The link's hooks have no other users that matter; the earliest usual place.
 const LINK_PRIORITY: i32 = -500;
+/// Before iptables' source NAT, which is at 100.
+const SOURCE_PRIORITY: i32 = 90;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
@@ -126,6 +128,26 @@ fn write_address_table(
         );
     }
     write_port_rules(text, &table, plan);
+    write_source_rules(text, &table, plan);
+}
+
+/// Keeps a routed address as the source of what Asterisk sends first, such as a re-INVITE. The ip-masq-agent of Kubernetes, like the rules of GKE's nodes,
+/// would put the machine's own there, and a phone's NAT would drop the packet. The first rule that translates a connection is the only one.
+fn write_source_rules(text: &mut String, table: &str, plan: &VipPlan) {
+    let is_routed = |address: &&Vip| address.is_routed;
+    let mut routed = plan.addresses.iter().filter(is_routed).peekable();
+    // Without one, the fence needs no NAT in the kernel.
+    if routed.peek().is_some() {
+        let hook = format!(" {{ type nat hook postrouting priority {SOURCE_PRIORITY}; }}");
+        add_chain(text, &format!("{table} source"), &hook);
+    }
+    for Vip { ip, .. } in routed {
+        let family = family_of(*ip);
+        // Connections to a Service are left to kube-proxy.
+        let own = format!("{family} saddr {ip} ct status & dnat == 0");
+        let rule = format!("add rule {table} source {own} snat {family} to {ip}");
+        line(text, &rule);
+    }
 }
 
 /// Fences ports at all addresses of the host. Incoming packets are judged after routing, so that those forwarded to pods pass.
