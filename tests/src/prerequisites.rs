@@ -19,6 +19,7 @@ pub fn install() -> Result<()> {
         packages::FENCE,
         packages::LINPHONE,
         packages::MANUAL,
+        packages::NAME_SERVER,
         packages::NETWORK_FAULTS,
         packages::PUSH,
         packages::SIP_LOAD,

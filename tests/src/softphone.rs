@@ -202,6 +202,17 @@ impl Softphone {
         Ok(output.get(mark..).unwrap_or_default().matches(text).count())
     }
 
+    /// Whether a 200 to a REGISTER has come from `server` after `mark`.
+    pub fn is_registered_by(&self, server: Ipv4Addr, mark: usize) -> Result<bool> {
+        let output = self.output()?;
+        let sender = format!(" {server}:5060 -> ");
+        let messages = output.get(mark..).unwrap_or_default().split(&sender);
+        let mut heads = messages
+            .skip(1)
+            .filter_map(|text| text.split("\n\n").next());
+        Ok(heads.any(|head| head.contains("\nSIP/2.0 200 ") && head.contains(" REGISTER\n")))
+    }
+
     /// The dialog of the phone's latest answered outgoing call.
     pub fn last_placed(&self) -> Result<DialogId> {
         let output = self.output()?;

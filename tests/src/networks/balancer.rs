@@ -1,4 +1,4 @@
-//! A passthrough load balancer, as Google's: packets for all ports arrive unchanged at a routed address, health checks go to that same address, and any
+//! The example of `docs/networks/google.md` behind a passthrough load balancer: packets for all ports arrive unchanged at a routed address, health checks go to that same address, and any
 //! backend may send from it. keepalived on the router checks each node's health URL, and keeps a route to those that pass.
 
 use std::fmt::Write as _;
@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use super::{
     Daemon, Fault, NODES, Outcome, PUBLIC, PUBLIC_SIP, Phones, Sites, SitesSettings, link,
 };
+use crate::netns::Host;
 use crate::packages;
 
 const HEALTH_PORT: u16 = 8082;
@@ -28,21 +29,30 @@ pub struct Balanced {
 #[derive(Debug)]
 pub struct Balancer(Daemon);
 
-/// The nodes' configuration.
-pub fn settings(name: &str) -> SitesSettings {
-    let sections = format!(
-        "network:\n  vip: [{{address: {PUBLIC}/32, routed: true}}]\n  healthCheck: {{port: {HEALTH_PORT}}}\n  waitForTraffic: 60s\n"
-    );
-    let transport = format!("[udp]\ntype=transport\nbind={PUBLIC_SIP}\n");
-    SitesSettings::new(name, &sections, &transport)
+/// The recipe's configuration, with `restartInPlace` or without.
+pub fn settings(name: &str, restarts_in_place: bool) -> Result<SitesSettings> {
+    let mut settings = SitesSettings::of_recipe(name, "google.md")?;
+    let chosen = format!("restartInPlace: {restarts_in_place}");
+    settings.sections = settings.sections.replace("restartInPlace: true", &chosen);
+    Ok(settings)
+}
+
+/// As the ip-masq-agent of Kubernetes, and every node of GKE: all that leaves for a public address gets the machine's own as its source.
+fn masquerade(node: &Host) -> Result<()> {
+    node.nft(
+        "add table ip agent; \
+         add chain ip agent out { type nat hook postrouting priority srcnat; }; \
+         add rule ip agent out fib daddr type != local ip daddr != 10.0.0.0/8 masquerade",
+    )
 }
 
 impl Balanced {
-    /// A node is healthy after one check, and unhealthy after two; they are `interval_seconds` apart.
-    pub fn start(settings: &SitesSettings, interval_seconds: u8) -> Result<Self> {
+    /// Returns when the phones are registered.
+    pub fn start(settings: &SitesSettings) -> Result<Self> {
         packages::ensure(&[packages::BALANCER])?;
         let sites = Sites::start(settings)?;
-        let balancer = Balancer::start(&sites, &settings.name, interval_seconds)?;
+        (0..NODES.len()).try_for_each(|node| masquerade(sites.hosts.host(node)))?;
+        let balancer = Balancer::start(&sites, &settings.name)?;
         sites.wait_healthy()?;
         Ok(Self {
             phones: Phones::register(&sites.internet, PUBLIC_SIP)?,
@@ -55,12 +65,13 @@ impl Balanced {
     pub fn call_through(&mut self, fault: Fault) -> Result<Outcome> {
         let outcome = self.sites.call_through(&self.phones, fault)?;
         self.sites.repair(fault, outcome.from)?;
+        masquerade(self.sites.hosts.host(outcome.from))?;
         Ok(outcome)
     }
 }
 
 impl Balancer {
-    fn start(sites: &Sites, name: &str, interval_seconds: u8) -> Result<Self> {
+    fn start(sites: &Sites, name: &str) -> Result<Self> {
         let (router, internet) = (sites.router(), &sites.internet);
         let mut config = "global_defs {\n vrrp_version 3\n script_user root\n}\n".to_owned();
         for (node, address) in NODES.into_iter().enumerate() {
@@ -74,7 +85,7 @@ impl Balancer {
                 config,
                 "vrrp_script check{node} {{\n\
                    script \"/usr/bin/curl -sf --noproxy * -m 0.9 --interface {link} http://{PUBLIC}:{HEALTH_PORT}/\"\n\
-                   interval {interval_seconds}\n rise 1\n fall 2\n init_fail\n\
+                   interval 1\n rise 2\n fall 2\n init_fail\n\
                  }}\n\
                  vrrp_instance backend{node} {{\n\
                    interface {link}\n virtual_router_id {number}\n advert_int 0.05\n\

@@ -15,6 +15,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 pub mod balancer;
 pub mod bgp;
 pub mod metallb;
+pub mod srv;
 
 mod daemon;
 mod internet;

@@ -72,14 +72,31 @@ struct Receiver {
 impl Phones {
     /// Waits until `server` answers, and registers both phones there.
     pub fn register(internet: &Internet, server: SocketAddrV4) -> Result<Self> {
+        Self::register_at(internet, internet.behind_nat(), server)
+    }
+
+    /// Like `register`, with phone 101 on the second server, where no NAT protects it.
+    pub fn register_without_nat(internet: &Internet, server: SocketAddrV4) -> Result<Self> {
+        Self::register_at(internet, internet.servers()[1], server)
+    }
+
+    fn register_at(internet: &Internet, first: &Host, server: SocketAddrV4) -> Result<Self> {
         internet.wait_answer(server, FIRST_ANSWER_TIMEOUT)?;
         let accounts = NUMBERS.map(|number| format!("<sip:{number}@{server}>"));
-        Self::register_as(internet, &accounts, "")
+        Self::start([first, internet.without_nat()], &accounts, "")
     }
 
     /// Registers the phones with a line each of baresip's file `accounts`, and further lines of its file `config`.
     pub fn register_as(internet: &Internet, accounts: &[String; 2], config: &str) -> Result<Self> {
-        let hosts = [internet.behind_nat(), internet.without_nat()].map(Host::clone);
+        Self::start(
+            [internet.behind_nat(), internet.without_nat()],
+            accounts,
+            config,
+        )
+    }
+
+    fn start(hosts: [&Host; 2], accounts: &[String; 2], config: &str) -> Result<Self> {
+        let hosts = hosts.map(Host::clone);
         let start = |index: usize| {
             let (host, hertz) = (&hosts[index], TONES_HERTZ[index]);
             Softphone::start_configured(
@@ -103,11 +120,11 @@ impl Phones {
 
     /// Phone 101 calls phone 102. Returns when each hears the other.
     pub fn call(&self) -> Result<PhoneCall<'_>> {
-        self.call_from(0)
+        self.dial(0, NUMBERS[1], WAIT_TIMEOUT)
     }
 
-    /// Like `call`, from the phone with this index.
-    pub fn call_from(&self, caller: usize) -> Result<PhoneCall<'_>> {
+    /// Like `call`, from the phone with this index to the other's number or URI.
+    pub fn dial(&self, caller: usize, target: &str, limit: Duration) -> Result<PhoneCall<'_>> {
         let receiver = |index: usize| -> Result<Receiver> {
             Ok(Receiver {
                 capture: CallCapture::open(&self.hosts[index])?,
@@ -120,8 +137,8 @@ impl Phones {
             phones: self,
             receivers: [receiver(0)?, receiver(1)?],
         };
-        self.softphones[caller].ask(&format!("dial {}", NUMBERS[1 - caller]))?;
-        call.wait_sound(WAIT_TIMEOUT)?;
+        self.softphones[caller].ask(&format!("dial {target}"))?;
+        call.wait_sound(limit)?;
         Ok(call)
     }
 

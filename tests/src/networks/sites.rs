@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use pbx_crds::calls::CallsSpec;
 use rustix::process::Signal;
+use serde_yaml::Value;
 
 use super::observers::Observers;
 use super::{CallOutcome, DIALPLAN, Internet, Phones, SIP_PORT, endpoints};
@@ -67,6 +68,25 @@ impl SitesSettings {
             has_voter: false,
             profile: Profile::Local,
         }
+    }
+
+    /// The first example of a page in `docs/networks`: its `ConfigMap`'s pjsip.conf, and the sections of its `PbxCluster` that servers have too.
+    pub fn of_recipe(name: &str, page: &str) -> Result<Self> {
+        let path = pbx_testkit::repository().join("docs/networks").join(page);
+        let text = std::fs::read_to_string(path).with_context(|| format!("read {page}"))?;
+        let example = text.split("```yaml\n").nth(1);
+        let example = example.and_then(|rest| rest.split("```").next()?.split_once("---\n"));
+        let (files, cluster) = example.with_context(|| format!("{page} has no whole example"))?;
+        let files: Value = serde_yaml::from_str(files)?;
+        let mut cluster: Value = serde_yaml::from_str(cluster)?;
+        if let Some(network) = cluster["spec"]["network"].as_mapping_mut() {
+            network.remove("mode");
+        }
+        let sections = cluster["spec"].as_mapping_mut().context("no spec")?;
+        sections.retain(|name, _| name != "asterisk" && name != "nodes");
+        let pjsip = files["data"]["pjsip.conf"].as_str();
+        let sections = serde_yaml::to_string(sections)?;
+        Ok(Self::new(name, &sections, pjsip.context("no pjsip.conf")?))
     }
 
     fn for_hosts(&self) -> BareSettings {
@@ -147,7 +167,7 @@ pub struct Sites {
 impl Sites {
     /// Makes the networks and starts the nodes; returns at once.
     pub fn start(settings: &SitesSettings) -> Result<Self> {
-        let sections: serde_yaml::Value =
+        let sections: Value =
             serde_yaml::from_str(&settings.sections).context("read the sections")?;
         let network = &sections["network"];
         let vip = network["vip"][0]["address"].as_str();

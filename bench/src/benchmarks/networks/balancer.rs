@@ -14,8 +14,6 @@ pub(super) const GROUP: Group = Group {
     measure,
 };
 
-/// As in the health checks that Google Kubernetes Engine makes.
-const INTERVAL_SECONDS: u8 = 3;
 const KILL: &str = "networks.balancer.kill_ms";
 const IN_PLACE: &str = "networks.balancer.in_place_ms";
 const OFF: &str = "networks.balancer.off_ms";
@@ -24,7 +22,7 @@ const DUAL: &str = "networks.balancer.dual";
 const FIGURES: [Definition; 5] = [
     figure(
         KILL,
-        "a balancer that checks every 3 s and gives a node up after two failures; `kill -9` of Asterisk: longest pause in either direction",
+        "a balancer that checks every second and follows after two checks; `kill -9` of Asterisk: longest pause in either direction",
         "ms",
         Goal::None,
     ),
@@ -45,9 +43,12 @@ const FIGURES: [Definition; 5] = [
 ];
 
 fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
-    let mut settings = settings("balBen");
-    settings.profile = arguments.profile();
-    let mut network = Balanced::start(&settings, INTERVAL_SECONDS)?;
+    let start = |restarts_in_place| {
+        let mut settings = settings("balBen", restarts_in_place)?;
+        settings.profile = arguments.profile();
+        Balanced::start(&settings)
+    };
+    let mut network = start(false)?;
     for (row, fault) in [(KILL, Fault::Kill), (OFF, Fault::MachineOff)] {
         measured.repeat(&FIGURES, row, arguments.runs, || {
             let outcome = network.call_through(fault)?;
@@ -55,10 +56,9 @@ fn measure(arguments: &Arguments, measured: &mut Measured) -> Result<()> {
         });
     }
     drop(network);
-    settings.sections += "failover: {restartInPlace: true}\n";
     // New nodes for each run, since a second death within five minutes moves the role.
     measured.repeat(&FIGURES, IN_PLACE, arguments.runs, || {
-        let outcome = Balanced::start(&settings, INTERVAL_SECONDS)?.call_through(Fault::Kill)?;
+        let outcome = start(true)?.call_through(Fault::Kill)?;
         Ok(call_values([IN_PLACE, LOST, DUAL], &outcome))
     });
     Ok(())

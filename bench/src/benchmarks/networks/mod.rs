@@ -13,9 +13,10 @@ use super::output::Output;
 mod balancer;
 mod bgp;
 mod metallb;
+mod srv;
 
 /// In the order of the table.
-const GROUPS: &[Group] = &[bgp::GROUP, balancer::GROUP, metallb::GROUP];
+const GROUPS: &[Group] = &[bgp::GROUP, balancer::GROUP, metallb::GROUP, srv::GROUP];
 
 /// The options.
 #[derive(Args)]

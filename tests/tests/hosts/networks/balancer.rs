@@ -23,7 +23,7 @@ const TRUNK: &str = "[trunk]\ntype=auth\nusername=office\npassword=secret\n\
 const DELAY: Duration = Duration::from_secs(2);
 
 fn with_trunk_and_blf(name: &str) -> SitesSettings {
-    let mut settings = settings(name);
+    let mut settings = settings(name, true).unwrap();
     settings.pjsip += &(phone_section("100", "") + TRUNK);
     let dialplan = format!("{DIALPLAN}exten => door,hint,Custom:door\n");
     settings.files.push(("extensions.conf".into(), dialplan));
@@ -37,9 +37,7 @@ fn is_pending(sites: &Sites, node: usize) -> anyhow::Result<bool> {
 
 #[test]
 fn first_kill_restarts_in_place_and_after_the_second_all_waits_for_the_balancer() {
-    let mut settings = with_trunk_and_blf("balance");
-    settings.sections += "failover: {restartInPlace: true}\n";
-    let mut network = Balanced::start(&settings, 1).unwrap();
+    let mut network = Balanced::start(&with_trunk_and_blf("balance")).unwrap();
     let [provider, desk] = network.sites.internet.servers().map(Clone::clone);
     let provider = Provider::start(&provider).unwrap();
 
@@ -95,7 +93,7 @@ mod extended {
 
     #[test]
     fn call_goes_on_when_a_machine_is_off_or_a_site_is_cut_off() {
-        let mut network = Balanced::start(&settings("balOff"), 1).unwrap();
+        let mut network = Balanced::start(&settings("balOff", true).unwrap()).unwrap();
         for fault in [Fault::MachineOff, Fault::SiteCutOff] {
             assert_moved(&network.call_through(fault).unwrap());
         }
