@@ -61,7 +61,7 @@ impl Snapshot {
         (!missing.is_empty()).then(|| Problem {
             reason: PORTS_NOT_FENCED.into(),
             message: format!(
-                "a standby is not kept from answering at all of Asterisk's ports: add to network.fence.ports {}",
+                "Asterisk uses ports that are not fenced, so a standby may answer there: add to network.fence.ports {}",
                 summarize(&missing)
             ),
         })

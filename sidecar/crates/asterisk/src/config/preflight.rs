@@ -226,9 +226,10 @@ mod tests {
     #[test]
     fn an_assumed_value_causes_no_error() {
         let pjsip = "[a]\ntype=registration\nserver_uri=$(PBXHA_URI)\nclient_uri=$(PBXHA_URI)\nexpiration=$(PBXHA_TIME)\n\
-                     #include $(PBXHA_SITE).conf\n[b]\ntype=endpoint\ncontext=$(PBXHA_lower)\n";
-        let found = preflight_of(&[("pjsip.conf", pjsip)]);
-        assert_eq!(places(&found.errors), ["pjsip.conf:9"], "{found:?}");
+                     #include $(PBXHA_SITE).conf\n";
+        assert_eq!(preflight_of(&[("pjsip.conf", pjsip)]).errors, [""; 0]);
+        let found = preflight_of(&[("pjsip.conf", "[a]\ncontext=$(PBXHA_lower)\n")]);
+        assert_eq!(places(&found.errors), ["pjsip.conf:2"], "{found:?}");
     }
 
     #[test]
