@@ -2,10 +2,12 @@
 //!
 //! Reading order: [`config`] (the file), [`startup`] (the threads, and how the libraries are connected), [`daemon`] (the loop around the core),
 //! [`controller`] (all that may wait), [`listeners`] (what clients see). They use [`switchover`] (planned moves), [`kubernetes`] (API objects),
-//! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`metrics`] and [`tcp_listener`].
+//! [`peer_streams`] (TCP between sidecars), [`state_store`] (what survives a restart), [`address_commands`] (the user's `check` and `take`),
+//! [`metrics`] and [`tcp_listener`].
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 
+mod address_commands;
 mod config;
 mod controller;
 mod daemon;
@@ -27,6 +29,7 @@ use std::sync::Arc;
 use clap::{Parser, Subcommand};
 use pbx_recorder::replay;
 
+use crate::address_commands::executor;
 use crate::config::{Environment, ValidatedConfig};
 
 #[derive(Parser)]
@@ -52,6 +55,16 @@ enum CliCommand {
     },
     /// Run the core again on what a flight recorder kept, and tell step by step why.
     Replay(replay::ReplayArgs),
+    /// In a pod: run `network.commands` for the sidecar, in the container that has their credentials.
+    #[command(hide = true)]
+    Commands {
+        /// The sidecar's YAML file.
+        #[arg(long)]
+        config: PathBuf,
+    },
+    /// In a pod: copy this program and the guard to where that container finds them.
+    #[command(hide = true)]
+    Install { directory: PathBuf },
 }
 
 fn main() -> ExitCode {
@@ -60,6 +73,8 @@ fn main() -> ExitCode {
         CliCommand::Run { config } => (config, false),
         CliCommand::Check { config } => (config, true),
         CliCommand::Replay(request) => return replay::run(&request),
+        CliCommand::Commands { config } => return run_executor(&config),
+        CliCommand::Install { directory } => return exit_code(executor::install(&directory)),
     };
     match config::load(&path, &Environment::read()) {
         Err(error) => {
@@ -68,6 +83,16 @@ fn main() -> ExitCode {
         }
         Ok(validated) if is_check => print_check_result(&path, &validated),
         Ok(checked) => exit_code(startup::run(Arc::new(checked))),
+    }
+}
+
+fn run_executor(path: &Path) -> ExitCode {
+    match config::load_commands(path, &Environment::read()) {
+        Ok(commands) => exit_code(executor::run(&commands)),
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(2)
+        }
     }
 }
 

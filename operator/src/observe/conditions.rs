@@ -3,6 +3,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
@@ -17,7 +18,7 @@ use super::facts::Observed;
 use super::key_rotation::{self, Rotation};
 use super::network_paths;
 use super::placement;
-use super::readiness::{node_problem, ready_standbys};
+use super::readiness::{failing_commands, node_problem, ready_standbys};
 use super::rollout::Rollout;
 use super::seats;
 
@@ -112,6 +113,13 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
         let problem = traffic_problem.unwrap_or_else(|| no_traffic(observed, active));
         return verdict("Available", false, &problem.reason, problem.message);
     }
+    // Not `node_problem`, in which a fault of the container `commands` would hide it.
+    let reported = observed
+        .connected(active)
+        .and_then(|report| report.problem.as_ref());
+    if let Some(problem) = reported.filter(|problem| problem.reason == ADDRESS_ELSEWHERE) {
+        return verdict("Available", false, &problem.reason, problem.message.clone());
+    }
     let own_problem =
         serious_problem(observed, active).filter(|_| !observed.is_unreachable(active));
     if let Some(problem) = own_problem {
@@ -170,6 +178,12 @@ fn redundant(observed: &Observed, status: &PbxClusterStatus) -> Verdict {
         let successors = standbys
             .iter()
             .filter_map(|node| observed.connected(&node.name));
+        let failing = successors.clone().filter(|report| report.ready);
+        let failing = failing.filter_map(failing_commands);
+        let failing: Vec<&str> = failing.map(|problem| &*problem.message).collect();
+        if failing.len() >= ready {
+            return verdict("Redundant", false, COMMAND_FAILED, failing.join("; "));
+        }
         let outdated: Vec<String> = successors
             .filter(|report| report.ready)
             .filter_map(|report| why_behind(&report.node, &report.copies))
@@ -308,6 +322,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         COPY_BEHIND,
         CALL_RECORDS_FAILED,
         ROUTE_EXPIRES_LATE,
+        COMMAND_FAILED,
     ];
     node_problem(observed, name)
         .filter(|problem| !harmless_reasons.contains(&problem.reason.as_str()))

@@ -147,6 +147,25 @@ fn unreachable_active_is_available_while_a_peer_confirms_it() {
 }
 
 #[test]
+fn failing_commands_cost_redundancy_and_an_address_elsewhere_availability() {
+    for (node, reason, expected) in [
+        ("office-0", ADDRESS_ELSEWHERE, ["False", "True"]),
+        ("office-0", COMMAND_FAILED, ["True", "True"]),
+        ("office-1", COMMAND_FAILED, ["True", "False"]),
+    ] {
+        let mut observed = observed();
+        report_mut(&mut observed, node).report.problem = Some(Problem {
+            reason: reason.into(),
+            message: "refused".into(),
+        });
+        let (status, _) = status_of(&observed, now());
+        let states = ["Available", "Redundant"].map(|type_| condition_state(&status, type_).0);
+        assert_eq!(states, expected, "{node} {reason}");
+        assert_eq!(summary::problem(&observed, &status).unwrap(), reason);
+    }
+}
+
+#[test]
 fn an_active_without_traffic_is_not_available() {
     let mut observed = observed();
     observed.traffic = Some(TrafficFacts::default());

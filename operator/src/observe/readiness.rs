@@ -1,5 +1,6 @@
 //! Which nodes could take over, and what is wrong with one that could not. Pure.
 
+use pbx_crds::address_commands::COMMAND_FAILED;
 use pbx_crds::copies::DATA_REASONS;
 use pbx_crds::report::{Problem, Report, ReportedRole};
 
@@ -45,6 +46,13 @@ fn is_ready_to_peers(observed: &Observed, name: &str) -> bool {
         .all_connected()
         .flat_map(|(_, report)| report.peers.iter().flatten());
     reported.any(|peer| peer.name == name && peer.ready)
+}
+
+/// The problem of a standby that could take the role, but probably not the address.
+pub(super) fn failing_commands(report: &Report) -> Option<&Problem> {
+    let problem = report.problem.as_ref();
+    problem
+        .filter(|problem| report.role == ReportedRole::Standby && problem.reason == COMMAND_FAILED)
 }
 
 pub(super) fn is_successor(report: &Report) -> bool {

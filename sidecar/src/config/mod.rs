@@ -3,6 +3,7 @@
 //!
 //! In a pod the environment adds what only the pod knows: `POD_NAME`, `POD_UID`, `POD_IP`, `NODE_NAME`.
 
+mod address_commands;
 mod interfaces;
 mod links;
 mod network;
@@ -25,6 +26,7 @@ use pbx_vip::plan::VipPlan;
 use sha2::{Digest, Sha256};
 use thiserror::Error;
 
+use crate::address_commands::AddressCommands;
 use crate::kubernetes::endpoint_slice::OwnEndpoint;
 use crate::kubernetes::parse_uid;
 use crate::kubernetes::ports::{self, SlicePort};
@@ -95,6 +97,8 @@ pub struct ValidatedConfig {
     pub vip_plan: Option<VipPlan>,
     /// This node's values, by their names without `PBXHA_`.
     pub values: BTreeMap<String, String>,
+    /// `network.commands`, unless this node only votes.
+    pub commands: Option<AddressCommands>,
     /// This node as an endpoint, if traffic is moved by an EndpointSlice.
     pub endpoint: Option<OwnEndpoint>,
     /// The links to the peers.
@@ -132,7 +136,9 @@ impl ValidatedConfig {
 
     /// The longest that a new active waits for its traffic, if it does.
     pub fn traffic_timeout(&self) -> Option<Duration> {
-        self.file.network.as_ref()?.wait_for_traffic.map(Into::into)
+        let network = self.file.network.as_ref()?;
+        let of_commands = network.commands.as_ref().map(|_| Duration::from_mins(1));
+        network.wait_for_traffic.map(Into::into).or(of_commands)
     }
 
     /// The seats that other nodes have or may get. On Kubernetes nodes are added while this one runs, and its file does not name them.
@@ -156,14 +162,7 @@ impl ValidatedConfig {
 
 /// Reads and checks the file at `path`.
 pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, ConfigError> {
-    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
-        path: path.into(),
-        source,
-    })?;
-    let file: SidecarConfig = serde_yaml::from_str(&text).map_err(|source| ConfigError::Parse {
-        path: path.into(),
-        source,
-    })?;
+    let (text, file) = read(path)?;
     let keys = key_files::read(&file.heartbeat.key_file);
     let config = check(file, environment, keys).map_err(|problems| ConfigError::Invalid {
         path: path.into(),
@@ -173,6 +172,38 @@ pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, C
         previous_timings: Timings::previous_in(&text).map(core_timing).collect(),
         ..config
     })
+}
+
+/// Reads only what the executor of `network.commands` needs: it has no heartbeat key.
+pub fn load_commands(
+    path: &Path,
+    environment: &Environment,
+) -> Result<AddressCommands, ConfigError> {
+    let (_, file) = read(path)?;
+    let mut problems = Vec::new();
+    let node = own_name(&file, environment, &mut problems);
+    let values = node_values::resolve(&file, environment, &node, &mut problems);
+    let commands = address_commands::of_node(&file, &values, &mut problems);
+    if commands.is_none() {
+        problems.push("network.commands: missing: this node has none to run".into());
+    }
+    let commands = commands.filter(|_| problems.is_empty());
+    commands.ok_or_else(|| ConfigError::Invalid {
+        path: path.into(),
+        problems,
+    })
+}
+
+fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
+    let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        path: path.into(),
+        source,
+    })?;
+    let file: SidecarConfig = serde_yaml::from_str(&text).map_err(|source| ConfigError::Parse {
+        path: path.into(),
+        source,
+    })?;
+    Ok((text, file))
 }
 
 /// The core's durations that follow from these.
@@ -213,6 +244,7 @@ fn check(
             "calls.recover: needs floating addresses or fenced ports: add network.vip or network.fence.ports, or leave it out".into(),
         );
     }
+    let commands = address_commands::of_node(&file, &values, &mut problems);
     check_strategies(&file, &mut problems);
     check_call_contexts(&file, &mut problems);
     let links = links::plan(&file, usize::from(seat.0), &mut problems);
@@ -251,6 +283,7 @@ fn check(
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
         values,
+        commands,
         endpoint,
         links,
         names,

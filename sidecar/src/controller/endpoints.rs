@@ -68,6 +68,9 @@ impl Controller {
     /// This node serves: the traffic is to come here.
     pub(super) fn acquire_traffic(&mut self, epoch: Epoch, resumes: bool) {
         self.announce_vips();
+        if let Some(calls) = &mut self.address_calls {
+            calls.on_serving(resumes);
+        }
         if let Some(endpoints) = &mut self.endpoints {
             endpoints.abort_task();
             endpoints.reconciler.on_serving(now(), epoch, resumes);
@@ -85,6 +88,9 @@ impl Controller {
 
     pub(super) fn release_traffic(&mut self) {
         self.stop_announcing_vips();
+        if let Some(calls) = &mut self.address_calls {
+            calls.on_demoted();
+        }
         if let Some(endpoints) = &mut self.endpoints {
             endpoints.abort_task();
             endpoints.reconciler.on_demoted();

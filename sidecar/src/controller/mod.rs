@@ -6,6 +6,7 @@
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses), [`traffic_wait`];
+//! - a cloud's address: [`address_calls`] and [`address_reconciler`] (the commands `check` and `take`);
 //! - the API server: [`api_watch`], [`settings`], [`detour`];
 //! - requests: [`actions`] and [`job_completion`] (from clients), [`manual_requests`], [`switchover_steps`];
 //! - reporting: [`publish`], [`report`], [`quorum_diagnosis`], [`redundancy`], [`hooks`].
@@ -13,6 +14,8 @@
 //! One owner of all state: events come in through one bounded queue, what takes time is a task that ends in an event.
 
 mod actions;
+mod address_calls;
+mod address_reconciler;
 mod api_watch;
 mod asterisk_diagnosis;
 mod asterisk_lifecycle;
@@ -78,6 +81,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, spawn_local};
 
 pub use self::actions::Jobs;
+use self::address_calls::AddressCalls;
 use self::asterisk_diagnosis::AsteriskDiagnosis;
 use self::asterisk_lifecycle::AsteriskLifecycle;
 use self::asterisk_writes::AsteriskWrites;
@@ -97,6 +101,7 @@ use self::shutdown::Shutdown;
 use self::switchover_steps::ConfigSwitchover;
 use self::traffic_wait::TrafficWait;
 pub use self::vip_events::VipState;
+use crate::address_commands::{Answer, Verb};
 use crate::config::ValidatedConfig;
 use crate::controller::hooks::Hooks;
 use crate::controller::quorum_diagnosis::{QuorumDiagnosis, peer_seats};
@@ -135,6 +140,8 @@ pub enum TaskEvent {
     TrafficMoved(Epoch, MoveOutcome, Duration),
     /// The traffic could not be moved.
     TrafficFailed(Epoch, KubeError),
+    /// The command of `network.commands` with this number has ended.
+    AddressAnswer(u64, Verb, Answer),
     /// Asterisk is fully booted.
     Booted(BootedAsterisk),
     /// Asterisk's transports and modules after a reload.
@@ -247,6 +254,8 @@ pub struct Controller {
     endpoints: Option<EndpointState>,
     traffic_wait: TrafficWait,
     restart_in_place: RestartInPlace,
+    /// With `network.commands`.
+    address_calls: Option<AddressCalls>,
     is_api_reachable: bool,
     /// The condition last sent to the core, which forgets readiness whenever Asterisk exits.
     sent_condition: Option<Condition>,
@@ -325,6 +334,7 @@ impl Controller {
             asterisk: AsteriskLifecycle::default(),
             diagnosis: AsteriskDiagnosis::default(),
             asterisk_writes: AsteriskWrites::default(),
+            address_calls: config.commands.clone().map(AddressCalls::new),
             detour: detour::open(objects.as_ref(), &config, &channels),
             config,
             objects,
@@ -451,6 +461,7 @@ impl Controller {
             self.tick_shutdown();
             self.tick_job();
             self.tick_traffic();
+            self.tick_address();
             self.tick_traffic_wait();
             self.tick_redundancy();
             self.tick_vips();
@@ -533,6 +544,9 @@ impl Controller {
                 self.on_traffic_moved(epoch, moved, took);
             }
             TaskEvent::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
+            TaskEvent::AddressAnswer(call, verb, answer) => {
+                self.on_address_answer(call, verb, answer)
+            }
             TaskEvent::Booted(booted) => {
                 self.record_boot();
                 self.restart_in_place.on_booted();
@@ -592,6 +606,7 @@ impl Controller {
             self.asterisk_config.next_deadline(),
             self.last_good_writer.next_deadline(),
             self.traffic_deadline(),
+            self.address_deadline(),
             self.traffic_wait.next_deadline(),
             self.restart_in_place.next_deadline(now()),
             self.redundancy.next_deadline(),

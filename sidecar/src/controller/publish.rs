@@ -97,6 +97,7 @@ impl Controller {
         let switchover = self.switchover_status();
         let has_asterisk = !self.config.file.vote_only;
         let serving = self.serving_problem().filter(|_| has_asterisk);
+        let [elsewhere, check_failed] = self.address_problems();
         let ignored = self.ignored_problem();
         let unfenced = self.unfenced_problem();
         let not_saved = self.last_good_problem();
@@ -127,7 +128,7 @@ impl Controller {
             data_problems: &data_problems,
             is_catching_up: self.channels.replication.borrow().is_catching_up(now()),
             phase: self.supervisor.phase(),
-            is_ready: self.is_ready(),
+            is_ready: self.is_ready() && !self.awaits_first_check(),
             sip_readiness: self.serving.sip_readiness(),
             refuses_calls: self.graceful_stop.refuses_calls(),
             can_win_election,
@@ -147,12 +148,14 @@ impl Controller {
                 .or(self.lockout.problem())
                 .or(serving.as_ref())
                 .or_else(|| self.vip.as_ref()?.problem())
+                .or(elsewhere.as_ref())
                 .or(no_quorum.as_ref())
                 .or(traffic.as_ref())
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(self.asterisk_config.problem())
                 .or(unfenced.as_ref())
+                .or(check_failed.as_ref())
                 .or(self.drills.problem())
                 .or(behind.as_ref())
                 .or(call_records.as_ref())

@@ -47,6 +47,12 @@ pub struct Metrics {
     pub fence: FenceMetrics,
     /// Times that another machine claimed a floating address of this active node.
     pub address_conflicts: Counter,
+    /// Runs of `check` and `take`, by outcome.
+    pub address_commands: Family<Reason, Counter>,
+    /// 1 while this node is active and does not have the address of those commands.
+    pub address_elsewhere: Gauge,
+    /// 1 while `check` fails.
+    pub address_check_failing: Gauge,
     /// Actions that were asked for by HTTP, by outcome.
     pub actions: Family<Reason, Counter>,
     /// Clients that were dropped, by reason.
@@ -118,6 +124,17 @@ impl Metrics {
                 metrics_registry,
                 "address_conflicts",
                 "Times that another machine claimed a floating address of this active node",
+            ),
+            address_commands: register(
+                metrics_registry,
+                "address_commands",
+                "Commands, by outcome",
+            ),
+            address_elsewhere: register(metrics_registry, "address_elsewhere", "1 while not taken"),
+            address_check_failing: register(
+                metrics_registry,
+                "address_check_failing",
+                "1 while check fails",
             ),
             actions: register(
                 metrics_registry,

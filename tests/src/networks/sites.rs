@@ -188,7 +188,8 @@ impl Sites {
             internet,
             uplinks,
             vip,
-            waits_for_traffic: !network["waitForTraffic"].is_null(),
+            waits_for_traffic: !network["waitForTraffic"].is_null()
+                || !network["commands"].is_null(),
         })
     }
 

@@ -14,11 +14,13 @@ use crate::verbs::logs::line::{GUARD, Line};
 
 const MASK: &str = "***";
 /// The fields of the resource, a pod or the sidecar's file that hold the user's free text: environment, headers, hooks, sensors, storage drivers.
-const PRIVATE_FIELDS: [&str; 7] = [
+const PRIVATE_FIELDS: [&str; 9] = [
     "args",
+    "check",
     "command",
     "options",
     "repository",
+    "take",
     "url",
     "value",
     "volumeAttributes",
@@ -106,7 +108,7 @@ impl Redactor {
                     // A program's name is no secret, and may be a usual word.
                     let arguments = field
                         .as_array()
-                        .filter(|_| name == "command")
+                        .filter(|_| ["command", "check", "take"].contains(&&**name))
                         .and_then(|words| words.get(1..));
                     for part in arguments.unwrap_or(std::slice::from_ref(field)) {
                         self.learn_fields(part, is_private || PRIVATE_FIELDS.contains(&&**name));

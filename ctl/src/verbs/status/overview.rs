@@ -3,6 +3,7 @@
 use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
+use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::copies::{COPY_BEHIND, CopyStatus, why_behind};
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
@@ -178,6 +179,10 @@ impl Facts<'_> {
 
     /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
     fn is_unavailable(&self) -> bool {
+        let mut problems = self.reports().filter_map(|report| report.problem.as_ref());
+        if problems.any(|problem| problem.reason == ADDRESS_ELSEWHERE) {
+            return true;
+        }
         self.resource.is_some_and(|(_, status)| {
             let is_current = self.reports().all(|report| report.active == status.active);
             is_current

@@ -12,6 +12,7 @@ use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::Cause;
+use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::Report;
 use pbx_crds::status::FailoverRecord;
@@ -321,7 +322,14 @@ fn restarts(report: &Report, ledger: &Ledger) -> Option<String> {
 
 fn present(statuses: &Statuses) -> String {
     let states = statuses.iter().map(|(node, status)| {
+        let problem = status
+            .as_ref()
+            .ok()
+            .and_then(|it| it.report.problem.as_ref());
         match status.as_ref().map(|status| &*status.report.detail) {
+            Ok("Serving") if problem.is_some_and(|it| it.reason == ADDRESS_ELSEWHERE) => {
+                format!("{node} is active but does not have the address ({ADDRESS_ELSEWHERE})")
+            }
             Ok("Serving") => format!("{node} is active"),
             Ok("Ready" | "Cold") => format!("{node} stands by"),
             Ok(detail @ ("Restarting" | "NoSip")) => {

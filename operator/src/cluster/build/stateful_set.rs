@@ -16,9 +16,12 @@ pub fn build(cluster: &ValidatedCluster, config_hash: &str) -> StatefulSet {
         names::CONFIG_HASH_ANNOTATION.to_owned(),
         config_hash.to_owned(),
     )];
+    let annotations = annotations
+        .into_iter()
+        .chain(pod::address_commands::annotation(cluster));
     let pod_metadata = ObjectMeta {
         labels: Some(names::labels(&cluster.name)),
-        annotations: Some(annotations.into()),
+        annotations: Some(annotations.collect()),
         ..ObjectMeta::default()
     };
     StatefulSet {

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
+use pbx_crds::address_commands::CommandsContainerSpec;
 use pbx_crds::calls::CallsSpec;
 use pbx_crds::cluster::{
     AsteriskSpec, FailoverSpec, NetworkSpec, PbxClusterSpec, PullPolicy, ServiceSpec, StandbyMode,
@@ -31,6 +32,7 @@ use pbx_crds::{PbxCluster, names, timing};
 use super::dereference::{ConfigFound, Dereferenced, Missing};
 use crate::settings::Settings;
 
+mod address_commands;
 mod service;
 mod volume_mounts;
 
@@ -110,6 +112,8 @@ pub struct ValidatedCluster {
     /// Floating addresses, in Host mode.
     pub vip_config: Option<NetworkConfig>,
     pub node_values: Vec<NodeValuesSpec>,
+    /// The container of `network.commands`.
+    pub commands_container: Option<CommandsContainerSpec>,
     /// Timings.
     pub failover: FailoverSpec,
     /// The handling of calls whose Asterisk has died.
@@ -168,6 +172,8 @@ pub enum ValidateError {
         "spec.asterisk.zones and an entry of topologySpreadConstraints both spread the pods by {ZONE_LABEL}: remove one of them"
     )]
     Zones,
+    #[error("spec.asterisk.{0} has the name \"{1}\", which network.commands needs: choose another")]
+    NameOfCommands(&'static str, String),
     #[error("spec.network.vip: {0}")]
     Vip(String),
     #[error("spec.{0}")]
@@ -197,6 +203,7 @@ impl ValidateError {
             | Self::KeepService(_)
             | Self::PodParts(_)
             | Self::Zones
+            | Self::NameOfCommands(..)
             | Self::Vip(_)
             | Self::NodeValues(_)
             | Self::PreferredNode { .. } => "InvalidSpec",
@@ -218,6 +225,7 @@ pub fn validate(
     check_timing(spec)?;
     check_ports(&spec.network.service)?;
     volume_mounts::check(&spec.asterisk)?;
+    let commands_container = address_commands::container(spec)?;
     check_zones(&spec.asterisk)?;
     check_node_values(&spec.node_values)?;
     check_preferred(&name, spec.nodes, &spec.failover)?;
@@ -279,6 +287,7 @@ pub fn validate(
         announced_address,
         vip_config,
         node_values: spec.node_values.clone(),
+        commands_container,
         failover: spec.failover.clone(),
         calls: spec.calls.clone(),
         doors: spec.doors.clone(),
@@ -379,6 +388,7 @@ fn vip_config(network: &NetworkSpec) -> Result<Option<NetworkConfig>, ValidateEr
         wait_for_traffic: network.wait_for_traffic,
         health_check: network.health_check,
         route: network.route,
+        commands: network.commands.as_ref().map(address_commands::config),
         ..sidecar_network(&network.vip, &fence)
     }))
 }

@@ -41,7 +41,7 @@ pub fn check(asterisk: &AsteriskSpec) -> Result<(), VolumeMountError> {
     Ok(())
 }
 
-fn check_mounts(
+pub fn check_mounts(
     asterisk: &AsteriskSpec,
     place: &str,
     mounts: &[VolumeMount],

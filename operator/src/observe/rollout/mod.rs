@@ -16,7 +16,7 @@ use pbx_crds::rollout::Approval;
 use pbx_crds::{PbxCluster, names};
 
 use super::facts::{Observed, PodFacts};
-use super::readiness::node_problem;
+use super::readiness::{failing_commands, node_problem};
 
 /// A pod that is not ready after this long stops the roll.
 pub const STUCK_AFTER: SignedDuration = SignedDuration::from_mins(2);
@@ -157,6 +157,11 @@ fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollo
     }
     if let Some(pod) = new.iter().find(|pod| !is_ready_or_active(observed, pod)) {
         return wait_for_pod(observed, pod, now);
+    }
+    let mut reports = new.iter().filter_map(|pod| observed.connected(&pod.name));
+    if let Some(problem) = reports.find_map(failing_commands) {
+        let message = problem.message.clone();
+        return Rollout::Stuck { message };
     }
     if let Some(pod) = new.iter().find(|pod| now < pod.created_at + MIN_POD_AGE) {
         let seconds = MIN_POD_AGE.as_secs();

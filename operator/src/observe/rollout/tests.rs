@@ -41,6 +41,18 @@ fn the_active_goes_last() {
 }
 
 #[test]
+fn the_active_stays_while_the_commands_of_a_new_standby_fail() {
+    let mut observed = outdated();
+    report_mut(&mut observed, "office-1").report.problem = Some(Problem {
+        reason: pbx_crds::address_commands::COMMAND_FAILED.into(),
+        message: "check failed".into(),
+    });
+    assert_eq!(replaced(&step(&observed)), Some("office-1"));
+    pod_mut(&mut observed, "office-1").revision = Some("r2".into());
+    assert!(matches!(step(&observed), Rollout::Stuck { .. }));
+}
+
+#[test]
 fn the_active_stays_until_its_voicemail_is_copied() {
     let mut observed = outdated();
     set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::CatchingUp);

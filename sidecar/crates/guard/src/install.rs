@@ -14,8 +14,8 @@ pub const INSTALLED_NAME: &str = "pbx-guard";
 /// Why the binary was not installed.
 #[derive(Debug, Error)]
 pub enum InstallError {
-    /// The running binary could not be read.
-    #[error("failed to open the running binary; is /proc mounted?")]
+    /// The binary could not be read.
+    #[error("failed to open the binary to copy; is /proc mounted?")]
     OpenSelf(#[source] io::Error),
     /// The copy could not be written.
     #[error("failed to write {}: the directory must exist and be writable", path.display())]
@@ -48,9 +48,14 @@ impl InstallError {
 
 /// Installs this binary in `directory`: atomically, also over an older or a running one.
 pub fn run(directory: &Path) -> Result<(), InstallError> {
-    let binary = File::open("/proc/self/exe").map_err(InstallError::OpenSelf)?;
-    let temporary = directory.join(format!(".{INSTALLED_NAME}.{}", std::process::id()));
-    let path = directory.join(INSTALLED_NAME);
+    copy(Path::new("/proc/self/exe"), directory, INSTALLED_NAME)
+}
+
+/// Installs `program` in `directory` as `name`, in the same way.
+pub fn copy(program: &Path, directory: &Path, name: &str) -> Result<(), InstallError> {
+    let binary = File::open(program).map_err(InstallError::OpenSelf)?;
+    let temporary = directory.join(format!(".{name}.{}", std::process::id()));
+    let path = directory.join(name);
     write_copy(binary, &temporary).map_err(|source| {
         // Remove the partial copy. If that fails too, its name marks it as temporary.
         let _ = fs::remove_file(&temporary);

@@ -11,7 +11,7 @@ use pbx_crds::names;
 use super::{ValidatedCluster, grace_seconds, non_empty, resources, volumes};
 use crate::cluster::build::interfaces;
 
-const GUARD: &str = "/pbx-ha/bin/pbx-guard";
+pub const GUARD: &str = "/pbx-ha/bin/pbx-guard";
 /// An environment variable of the guard; see its `seed/`.
 const SEED_ALL_VARIABLE: &str = "PBXHA_SEED_ALL";
 
@@ -59,7 +59,7 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
         ])),
         env: Some(downward_env()),
         ports: Some(ports(cluster)),
-        lifecycle: Some(install_guard()),
+        lifecycle: Some(install("/usr/bin/pbx-guard")),
         readiness_probe: Some(probe("/readyz", 10, 1)),
         liveness_probe: Some(liveness_probe()),
         resources: Some(resources::sidecar(cluster)),
@@ -73,17 +73,13 @@ pub fn sidecar(cluster: &ValidatedCluster) -> Container {
     }
 }
 
-/// Puts the guard where the PBX container finds it, so that any Asterisk image will do. Kubelet starts no further container
+/// Puts `program` and the guard where the containers of other images find them, so that any image will do. Kubelet starts no further container
 /// before this is done.
-fn install_guard() -> Lifecycle {
+pub fn install(program: &str) -> Lifecycle {
     Lifecycle {
         post_start: Some(LifecycleHandler {
             exec: Some(ExecAction {
-                command: Some(to_strings(&[
-                    "/usr/bin/pbx-guard",
-                    "install",
-                    "/pbx-ha/bin",
-                ])),
+                command: Some(to_strings(&[program, "install", "/pbx-ha/bin"])),
             }),
             ..LifecycleHandler::default()
         }),
@@ -160,7 +156,7 @@ fn asterisk_image(cluster: &ValidatedCluster) -> Container {
     }
 }
 
-fn restricted() -> SecurityContext {
+pub fn restricted() -> SecurityContext {
     SecurityContext {
         read_only_root_filesystem: Some(true),
         ..unprivileged()
@@ -193,7 +189,7 @@ fn with_network_capabilities() -> SecurityContext {
     }
 }
 
-fn downward_env() -> Vec<EnvVar> {
+pub fn downward_env() -> Vec<EnvVar> {
     [
         ("POD_NAME", "metadata.name"),
         ("POD_UID", "metadata.uid"),
@@ -258,6 +254,6 @@ fn ports(cluster: &ValidatedCluster) -> Vec<ContainerPort> {
     ports
 }
 
-fn to_strings(command: &[&str]) -> Vec<String> {
+pub fn to_strings(command: &[&str]) -> Vec<String> {
     command.iter().map(|word| (*word).to_owned()).collect()
 }

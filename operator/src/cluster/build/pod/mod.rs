@@ -2,6 +2,7 @@
 //!
 //! No liveness probe and no preStop hook for Asterisk: the sidecar knows better than kubelet when to stop or restart it.
 
+pub mod address_commands;
 mod affinity;
 mod containers;
 mod resources;
@@ -22,7 +23,7 @@ const GRACE_SECONDS: i64 = 30;
 const MAX_GRACE_SECONDS: i64 = 86_400;
 
 pub fn build(cluster: &ValidatedCluster) -> PodSpec {
-    PodSpec {
+    let pod = PodSpec {
         init_containers: Some(
             [containers::sidecar(cluster), containers::seed(cluster)]
                 .into_iter()
@@ -53,7 +54,8 @@ pub fn build(cluster: &ValidatedCluster) -> PodSpec {
         priority_class_name: cluster.priority_class_name.clone(),
         topology_spread_constraints: non_empty(&affinity::spread_constraints(cluster)),
         ..PodSpec::default()
-    }
+    };
+    address_commands::add(cluster, pod)
 }
 
 /// Adds the switchover timeout if the strategy waits for calls to end.

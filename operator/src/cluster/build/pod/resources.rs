@@ -33,6 +33,11 @@ pub fn seed(cluster: &ValidatedCluster) -> ResourceRequirements {
     with_overrides(defaults("50m", "128Mi"), cluster.seed_resources.as_ref())
 }
 
+/// Resources of the container `commands`. A CLI in Python takes a second of a processor to start, which a failover waits for.
+pub fn commands(overrides: Option<&ResourceRequirements>) -> ResourceRequirements {
+    with_overrides(defaults("100m", "512Mi"), overrides)
+}
+
 fn defaults(cpu: &str, memory_limit: &str) -> ResourceRequirements {
     let amounts = |list: &[(&str, &str)]| -> Amounts {
         list.iter()

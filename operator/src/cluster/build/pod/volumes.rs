@@ -164,7 +164,7 @@ fn user_mounts_of_own_logs(cluster: &ValidatedCluster) -> impl Iterator<Item = V
     cluster.volume_mounts.iter().filter(is_own_log).cloned()
 }
 
-fn mount(name: &str, path: &str) -> VolumeMount {
+pub fn mount(name: &str, path: &str) -> VolumeMount {
     VolumeMount {
         name: name.into(),
         mount_path: path.into(),
@@ -172,14 +172,14 @@ fn mount(name: &str, path: &str) -> VolumeMount {
     }
 }
 
-fn read_only(name: &str, path: &str) -> VolumeMount {
+pub fn read_only(name: &str, path: &str) -> VolumeMount {
     VolumeMount {
         read_only: Some(true),
         ..mount(name, path)
     }
 }
 
-fn empty_dir(name: &str) -> Volume {
+pub fn empty_dir(name: &str) -> Volume {
     Volume {
         name: name.into(),
         empty_dir: Some(EmptyDirVolumeSource::default()),
@@ -188,7 +188,7 @@ fn empty_dir(name: &str) -> Volume {
 }
 
 /// In memory: the record must be gone after a power loss, no disk may delay a vote, and Secrets are among the snapshots.
-fn in_memory(name: &str, mib: u32) -> Volume {
+pub fn in_memory(name: &str, mib: u32) -> Volume {
     Volume {
         name: name.into(),
         empty_dir: Some(EmptyDirVolumeSource {
