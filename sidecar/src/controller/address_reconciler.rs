@@ -16,7 +16,7 @@ use pbx_crds::report::Problem;
 
 use crate::address_commands::{Answer, Verb};
 
-/// Hetzner Cloud allows a project one request a second on average, and its CLI makes up to three for a check.
+/// Hetzner Cloud allows a project one request a second on average, which its other users need too.
 const OFTEN: Duration = Duration::from_secs(5);
 const SELDOM: Duration = Duration::from_mins(1);
 /// How long checks are frequent after a move.

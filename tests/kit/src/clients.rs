@@ -22,6 +22,7 @@ const PYTHON_PACKAGES: [&str; 7] = [
     "asterisk-ami",
     "pystrix",
 ];
+const MOTO_PACKAGES: [&str; 3] = ["moto[ec2]~=5.2", "flask", "flask-cors"];
 const NPM_PACKAGES: [&str; 3] = [
     "@fluent-org/logger@1",
     "asterisk-manager",
@@ -30,21 +31,31 @@ const NPM_PACKAGES: [&str; 3] = [
 
 /// A Python program of `assets/clients`, to be run in a host's namespace: interpreter and script.
 pub fn python(script: &str) -> Result<[PathBuf; 2]> {
+    let folder = virtual_environment("python", "Python clients", &PYTHON_PACKAGES)?;
+    Ok([folder.join("bin/python3"), asset(script)])
+}
+
+/// The server of moto, which imitates the API of AWS.
+pub fn moto() -> Result<PathBuf> {
+    Ok(virtual_environment("moto", "moto", &MOTO_PACKAGES)?.join("bin/moto_server"))
+}
+
+fn virtual_environment(name: &str, title: &str, packages: &[&str]) -> Result<PathBuf> {
     // A virtual environment embeds its path, so it is built in place and the cache holds only a completion marker.
-    let folder = crate::tools::cache_dir()?.join(format!("clients-python-{VERSION}.venv"));
-    cached(&format!("clients-python-{VERSION}"), |scratch| {
-        let step = Step::begin("Python clients: installing from PyPI", "20 s");
-        let log = log_path("clients-python")?;
+    let folder = crate::tools::cache_dir()?.join(format!("clients-{name}-{VERSION}.venv"));
+    cached(&format!("clients-{name}-{VERSION}"), |scratch| {
+        let step = Step::begin(format!("{title}: installing from PyPI"), "20 s");
+        let log = log_path(&format!("clients-{name}"))?;
         step.run(
             Command::new("python3").args(["-m", "venv"]).arg(&folder),
             &log,
         )?;
         let mut pip = Command::new(folder.join("bin/pip"));
-        step.run(pip.args(["install", "--quiet"]).args(PYTHON_PACKAGES), &log)?;
+        step.run(pip.args(["install", "--quiet"]).args(packages), &log)?;
         step.done();
         write_marker(scratch)
     })?;
-    Ok([folder.join("bin/python3"), asset(script)])
+    Ok(folder)
 }
 
 /// A program of `assets/clients` for node, and the folder of its packages (for `NODE_PATH`).

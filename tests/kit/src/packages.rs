@@ -100,6 +100,12 @@ pub const KEEPALIVED: PackageSet = PackageSet {
     packages: &["keepalived"],
 };
 
+/// The CLI that moves an Elastic IP.
+pub const AWS_CLI: PackageSet = PackageSet {
+    purpose: "the AWS CLI",
+    packages: &["awscli"],
+};
+
 /// A load balancer's health checks.
 pub const BALANCER: PackageSet = PackageSet {
     purpose: "a load balancer",

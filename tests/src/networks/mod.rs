@@ -14,12 +14,16 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 pub mod balancer;
 pub mod bgp;
+pub mod cloud;
+pub mod elastic_ip;
+pub mod late_call;
 pub mod metallb;
 pub mod srv;
 
 mod daemon;
 mod internet;
 mod metallb_install;
+mod moto;
 mod observers;
 mod phones;
 mod sites;

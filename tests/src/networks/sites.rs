@@ -167,11 +167,14 @@ pub struct Sites {
 impl Sites {
     /// Makes the networks and starts the nodes; returns at once.
     pub fn start(settings: &SitesSettings) -> Result<Self> {
-        let sections: Value =
-            serde_yaml::from_str(&settings.sections).context("read the sections")?;
-        let network = &sections["network"];
-        let vip = network["vip"][0]["address"].as_str();
-        let vip: Option<Ipv4Addr> = vip.and_then(|vip| vip.split('/').next()?.parse().ok());
+        Self::start_after(settings, |_| Ok(settings.sections.clone()))
+    }
+
+    /// Like `start`. Before the nodes start, `prepare` gets the router, and returns their sections.
+    pub fn start_after(
+        settings: &SitesSettings,
+        prepare: impl FnOnce(&Host) -> Result<String>,
+    ) -> Result<Self> {
         let internet = Internet::create(&settings.name)?;
         let lan = Lan::create_at(&settings.name, &[NODES, OBSERVERS].concat())?;
         let mut uplinks = Vec::new();
@@ -179,7 +182,18 @@ impl Sites {
             let switch = lan.switch_of(address).context("no switch")?;
             uplinks.push(internet.router().plug(&link(node), switch, gateway(node))?);
             lan.hosts()[node].ip(&format!("route add default via {}", gateway(node)))?;
-            if let Some(vip) = vip {
+        }
+        let settings = SitesSettings {
+            sections: prepare(internet.router())?,
+            ..settings.clone()
+        };
+        let sections: Value =
+            serde_yaml::from_str(&settings.sections).context("read the sections")?;
+        let network = &sections["network"];
+        let vip = network["vip"][0]["address"].as_str();
+        let vip: Option<Ipv4Addr> = vip.and_then(|vip| vip.split('/').next()?.parse().ok());
+        if let Some(vip) = vip {
+            for (node, address) in NODES.into_iter().enumerate() {
                 lan.hosts()[NODES.len() + node].ip(&format!("route add {vip} via {address}"))?;
             }
         }

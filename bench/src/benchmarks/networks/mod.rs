@@ -12,11 +12,20 @@ use super::output::Output;
 
 mod balancer;
 mod bgp;
+mod elastic_ip;
+mod late_call;
 mod metallb;
 mod srv;
 
 /// In the order of the table.
-const GROUPS: &[Group] = &[bgp::GROUP, balancer::GROUP, metallb::GROUP, srv::GROUP];
+const GROUPS: &[Group] = &[
+    bgp::GROUP,
+    metallb::GROUP,
+    elastic_ip::GROUP,
+    late_call::GROUP,
+    balancer::GROUP,
+    srv::GROUP,
+];
 
 /// The options.
 #[derive(Args)]

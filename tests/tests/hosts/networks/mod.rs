@@ -2,6 +2,7 @@
 
 mod balancer;
 mod bgp;
+mod elastic_ip;
 mod srv;
 
 use pbx_tests::networks::Outcome;
