@@ -59,6 +59,22 @@ groups:
       summary: "Another machine claims a floating address of {{ $labels.node }}."
       description: "Phones may reach that machine instead. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
       runbook: docs/floating_address.md#another-machine-claims-the-address
+  - alert: PbxAddressElsewhere
+    expr: pbxha_address_elsewhere == 1
+    for: 30s
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.node }} is active and cannot take the address."
+      description: "Phones do not reach it. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/networks/commands.md#when-they-fail
+  - alert: PbxAddressCheckFails
+    expr: pbxha_address_check_failing == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The command check fails on {{ $labels.node }}."
+      description: "The address may not follow a failover. Run: {{ if $labels.namespace }}kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}{{ else }}pbxctl status{{ end }}"
+      runbook: docs/networks/commands.md#when-they-fail
   - alert: PbxPhonesBehind
     expr: pbxha_phones_lag_seconds > 30
     for: 1m
