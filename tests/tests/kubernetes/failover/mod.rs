@@ -1,6 +1,5 @@
 //! The role moves when its node fails, and two nodes never serve.
 
-mod address_commands;
 mod causes;
 mod forged_heartbeats;
 mod freezes;

@@ -1,3 +1,4 @@
 //! Phones outside the cluster through failovers.
 
+mod address_commands;
 mod metallb;
