@@ -96,6 +96,7 @@ impl<'a> Announced<'a> {
             Fault::Kill => pod.processes_of("asterisk")?[0].signal(Signal::KILL)?,
             Fault::MachineOff => cluster.crash(pod.node)?,
             Fault::SiteCutOff => bail!("the local Kubernetes has one site"),
+            Fault::PodKilled => bail!("a killed pod is a fault of the scenario with BGP"),
         }
         let outcome = call.judge(fault_at, LOST_AFTER)?;
         // From the slice, since the operator may have been on that machine.
