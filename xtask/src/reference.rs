@@ -15,7 +15,7 @@ empty, the description says what holds without the field.
 const TABLE_HEAD: &str = "| field | type | default | limits | description |\n|---|---|---|---|---|";
 const DURATION_PATTERN: &str = "^([0-9]{1,6}(ms|s|m|h))+$";
 /// The fields whose type is Kubernetes' own. The schema has no names of types.
-const KUBERNETES_TYPES: [(&str, &str); 13] = [
+const KUBERNETES_TYPES: [(&str, &str); 17] = [
     ("asterisk.affinity", "Affinity"),
     ("asterisk.containers", "Container"),
     ("asterisk.env", "EnvVar"),
@@ -31,6 +31,13 @@ const KUBERNETES_TYPES: [(&str, &str); 13] = [
     ),
     ("asterisk.volumeMounts", "VolumeMount"),
     ("asterisk.volumes", "Volume"),
+    ("network.commands.container.env", "EnvVar"),
+    ("network.commands.container.envFrom", "EnvFromSource"),
+    (
+        "network.commands.container.resources",
+        "ResourceRequirements",
+    ),
+    ("network.commands.container.volumeMounts", "VolumeMount"),
     ("network.policy.clients", "NetworkPolicyPeer"),
 ];
 /// The schema's lower and upper bound, and their unit.

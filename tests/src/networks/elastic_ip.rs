@@ -1,10 +1,8 @@
 //! The first example of docs/networks/aws.md on three servers behind the [`Cloud`]: no floating address, and commands that move the public one.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -13,7 +11,6 @@ use super::moto::Moto;
 use super::{Fault, Outcome, PUBLIC_SIP, Phones, Sites, SitesSettings};
 use crate::images::Profile;
 use crate::packages;
-use crate::test_cluster::repository;
 
 const PAGE_ALLOCATION: &str = "eipalloc-0123456789abcdef0";
 
@@ -50,14 +47,13 @@ pub struct Move {
 impl ElasticIp {
     /// `name` (at most 7 bytes) must be unique to the test. Unlike the recipe, a dead Asterisk moves the role.
     pub fn start(name: &str, cli: Cli, profile: Profile) -> Result<Self> {
-        let [config_map, resource] = recipe()?;
-        let pjsip = config_map["data"]["pjsip.conf"].as_str();
-        let mut settings = SitesSettings::new(name, "", pjsip.context("no pjsip.conf")?);
+        let mut settings = SitesSettings::of_recipe(name, "aws.md")?;
+        let recipe: Value = serde_yaml::from_str(&settings.sections)?;
         settings.profile = profile;
         let home = TempDir::new().context("create a folder")?;
         let mut cloud = None;
         let sites = Sites::start_after(&settings, |router| {
-            let network = &resource["spec"]["network"];
+            let network = &recipe["network"];
             let (commands, node_values, moto) = match cli {
                 Cli::Aws => {
                     packages::ensure(&[packages::AWS_CLI])?;
@@ -103,21 +99,6 @@ impl ElasticIp {
             outcome,
         })
     }
-}
-
-/// The page's ConfigMap and resource.
-fn recipe() -> Result<[Value; 2]> {
-    let page = fs::read_to_string(repository().join("docs/networks/aws.md"));
-    let page = page.context("read the recipe")?;
-    let block = page.split("```yaml\n").nth(1);
-    let block = block.and_then(|rest| rest.split("```").next());
-    let mut objects = serde_yaml::Deserializer::from_str(block.context("no example")?);
-    let mut next = || -> Result<Value> {
-        Ok(Value::deserialize(
-            objects.next().context("too few objects")?,
-        )?)
-    };
-    Ok([next()?, next()?])
 }
 
 /// The recipe's commands and variables, with nothing of this machine's environment: made-up credentials, our endpoint, and no metadata lookup.
