@@ -17,7 +17,7 @@ mod extended {
 
     const NAMESPACE: &str = "pbx-commands";
     const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
-    /// Each node's "cloud" is a file in its HOME.
+    /// Each node's "cloud" is a file in its HOME. RTP is not fenced, and that warning must not hide the commands' problems.
     const MANIFEST: &str = r#"
 apiVersion: v1
 kind: ConfigMap
