@@ -20,7 +20,9 @@ use base64::Engine as _;
 use clap::Args;
 use pbx_asterisk::config::{self, BuildInputs, Takeover, Trunks};
 use pbx_crds::names::HEARTBEAT_PORT;
+use pbx_crds::node_values::ADDRESS;
 use pbx_crds::node_values::Values;
+use pbx_crds::sidecar_config::FencedPorts;
 use ring::rand::SystemRandom;
 
 use self::install::ASTERISK_FILES;
@@ -46,8 +48,14 @@ pub struct Arguments {
     #[arg(long, value_name = "NAME=ADDRESS")]
     voter: Vec<Node>,
     /// The floating address for phones: a free one of the servers' network. May be repeated
-    #[arg(long, value_name = "ADDRESS", required = true)]
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "no_vip")]
     vip: Vec<Vip>,
+    /// Routers or a cloud bring the floating address, which may be outside the servers' networks
+    #[arg(long, requires = "vip")]
+    routed: bool,
+    /// No address floats: each server listens at its own, as behind a cloud's NAT, and a standby's ports are fenced
+    #[arg(long, conflicts_with = "vip")]
+    no_vip: bool,
     /// The folder with Asterisk's files, which are copied
     #[arg(long, value_name = "FOLDER", default_value = "/etc/asterisk")]
     from: PathBuf,
@@ -60,16 +68,22 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     install::check_server(options)?;
     install::refuse_configured()?;
     let interfaces = network::interfaces()?;
-    let plan = Plan::new(
+    let mut plan = Plan::new(
         options.pbx.as_deref().unwrap_or("office"),
         (&arguments.servers, &arguments.voter),
         &arguments.vip,
         !arguments.no_call_recovery,
     )?;
+    plan.is_routed = arguments.routed;
     let own = plan.own_node(&interfaces)?.clone();
     install::check_programs(&own)?;
+    // A wrong address is refused before anything is said of the files.
+    plan.sidecar_file(&own, &interfaces)?;
+    let (takeover, ports) = take_over(&arguments.from, &plan, &own, &interfaces)?;
+    if arguments.no_vip {
+        plan.fenced_ports = ports;
+    }
     let sidecar_file = plan.sidecar_file(&own, &interfaces)?;
-    let takeover = take_over(&arguments.from, &plan, &interfaces)?;
     let outside = outside_files::find(&takeover)?;
     let contents = Contents {
         manifest: Manifest {
@@ -83,7 +97,11 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         },
         asterisk_files: takeover.files,
     };
-    for vip in plan.vips.iter().filter(|vip| network::is_in_use(vip.ip)) {
+    for vip in plan
+        .vips
+        .iter()
+        .filter(|vip| plan.is_on_link() && network::is_in_use(vip.ip))
+    {
         let consequence = format!(
             "Another machine seems to have {}, and would be cut off: --vip needs a free address",
             vip.ip
@@ -120,23 +138,36 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     } else {
         ""
     };
+    let phones = match plan.vips.first() {
+        Some(vip) if plan.is_on_link() => format!("Point phones and trunks at {}", vip.ip),
+        _ => "Nothing leads phones to the active yet: on each server with an Asterisk, complete `network` in /etc/pbx-ha/sidecar.yaml by networks.md of the manual".into(),
+    };
     terminal::print(&format!(
         "{} is set up, and serves once a majority of the servers has joined. Copy each file from this folder to its server, and run{steps}\n\
          Delete the files afterwards: they hold the cluster's key and Asterisk's passwords.\n\
-         Point phones and trunks at {}. From now on edit Asterisk's files in {ASTERISK_FILES}, on every server.{recovery}",
-        own.name, plan.vips[0].ip
+         {phones}. From now on edit Asterisk's files in {ASTERISK_FILES}, on every server.{recovery}",
+        own.name
     ));
     Ok(Outcome::Done)
 }
 
-/// Reads Asterisk's files, tells what becomes of them, and fails if the sidecar would refuse them.
-fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Takeover> {
+/// Reads Asterisk's files, tells what becomes of them, and fails if the sidecar would refuse them. Also returns their ports.
+fn take_over(
+    folder: &Path,
+    plan: &Plan,
+    own: &Node,
+    interfaces: &[Interface],
+) -> Result<(Takeover, Vec<FencedPorts>)> {
     let shown = folder.display();
     ensure!(
         folder.join("asterisk.conf").exists(),
         "there is no {shown}/asterisk.conf: install Asterisk's files (from its source: make samples), or name their folder with --from"
     );
-    let replacements = network::replacements(&plan.vips, interfaces);
+    let replacements = if plan.is_on_link() {
+        network::replacements(&plan.vips, interfaces)
+    } else {
+        network::replacements_beyond_the_link(&plan.vips, own.address, interfaces)
+    };
     let refusal = || format!("cannot take over {shown}, and nothing was changed");
     let takeover = config::take_over(folder, &replacements).with_context(refusal)?;
     ensure!(
@@ -159,7 +190,7 @@ fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Tak
         recovers_calls: plan.recovers_calls,
         has_voicemail_folder: true,
         vips: plan.vips.iter().map(|vip| vip.ip).collect(),
-        values: Values::new(),
+        values: Values::from([(ADDRESS.into(), own.address.to_string())]),
         own_address: None,
     };
     let snapshot = config::build(&inputs).with_context(refusal)?;
@@ -180,7 +211,10 @@ fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Tak
             .iter()
             .any(|vip| vip.ip.is_ipv4() == own.ip.is_ipv4())
     };
-    for own in interfaces.iter().filter(|own| is_family(own)) {
+    for own in interfaces
+        .iter()
+        .filter(|own| plan.is_on_link() && is_family(own))
+    {
         if replacements[&own.ip].is_none() {
             terminal::warn(&format!(
                 "Asterisk will not listen in the network of {} on {}. For phones or trunks there, add a --vip and a transport that is bound to it",
@@ -188,7 +222,7 @@ fn take_over(folder: &Path, plan: &Plan, interfaces: &[Interface]) -> Result<Tak
             ));
         }
     }
-    Ok(takeover)
+    Ok((takeover, snapshot.ports_to_fence()))
 }
 
 /// 32 random bytes.

@@ -119,7 +119,7 @@ impl Vip {
         let interface = of_network.max_by_key(|one| (one.prefix, one.ip == own));
         let interface = interface.with_context(|| {
             format!(
-                "the floating address {ip} is in none of this server's networks ({}): choose a free address of a network that all servers with an Asterisk are in",
+                "the floating address {ip} is in none of this server's networks ({}): choose a free address of a network that all servers with an Asterisk are in, or add --routed if routers bring it",
                 Interface::list(interfaces)
             )
         })?;
@@ -148,6 +148,28 @@ pub fn replacements(vips: &[Vip], interfaces: &[Interface]) -> Replacements {
     for own in interfaces {
         let mut ips = vips.iter().map(|vip| vip.ip);
         replacements.insert(own.ip, ips.find(|ip| own.is_in_network(*ip)));
+    }
+    replacements
+}
+
+/// Where the traffic is routed or translated to `own`, that address and "all addresses" become the first routed address of their family, or else each
+/// server's own.
+pub fn replacements_beyond_the_link(
+    vips: &[Vip],
+    own: IpAddr,
+    interfaces: &[Interface],
+) -> Replacements {
+    let any: IpAddr = match own {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let mut replacements = replacements(vips, &[]);
+    if vips.is_empty() {
+        replacements.insert(any, Some(any));
+    }
+    let of_own = replacements.get(&any).copied().flatten();
+    for interface in interfaces {
+        replacements.insert(interface.ip, of_own.filter(|_| interface.ip == own));
     }
     replacements
 }

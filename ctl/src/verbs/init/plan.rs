@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 use pbx_crds::names::HEARTBEAT_PORT;
+use pbx_crds::sidecar_config::FencedPorts;
 use serde::{Deserialize, Serialize};
 
 use super::install::{ASTERISK_FILES, DEFAULTS, KEY, TOKEN};
@@ -27,6 +28,12 @@ pub struct Plan {
     pub cluster: String,
     pub nodes: Vec<Node>,
     pub vips: Vec<Vip>,
+    /// Routers bring `vips` to the active.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_routed: bool,
+    /// Without `vips`, what a standby does not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fenced_ports: Vec<FencedPorts>,
     pub recovers_calls: bool,
 }
 
@@ -113,6 +120,8 @@ impl Plan {
             cluster: cluster.to_owned(),
             nodes,
             vips: vips.to_vec(),
+            is_routed: false,
+            fenced_ports: Vec::new(),
             recovers_calls,
         })
     }
@@ -158,21 +167,52 @@ impl Plan {
         if node.vote_only {
             return Ok(text + "asterisk:\n  userDirs: []\nvoteOnly: true\n");
         }
-        text += "network:\n  vip:\n";
-        for vip in &self.vips {
-            let (interface, prefix) = vip.place(node.address, interfaces)?;
-            writeln!(
-                text,
-                "    - {{address: \"{}/{prefix}\", interface: {interface:?}}}",
-                vip.ip
-            )?;
-        }
+        text += &self.network_section(node, interfaces)?;
         writeln!(
             text,
             "calls:\n  # Answered calls go on through the next active. The same on all servers.\n  recover: {}\n\
              asterisk:\n  # Empty, so that all servers run the same files.\n  defaultsDir: {DEFAULTS}\n  userDirs: [{ASTERISK_FILES}]",
             self.recovers_calls
         )?;
+        Ok(text)
+    }
+
+    /// Whether the addresses move by ARP. Otherwise the user adds what moves them.
+    pub fn is_on_link(&self) -> bool {
+        !self.vips.is_empty() && !self.is_routed
+    }
+
+    fn network_section(&self, node: &Node, interfaces: &[Interface]) -> Result<String> {
+        let mut text = String::from("network:\n");
+        if !self.is_on_link() {
+            text += "  # Add how your network finds the active: see networks.md of the manual.\n";
+        }
+        text += if self.vips.is_empty() {
+            "  fence:\n    ports:\n"
+        } else {
+            "  vip:\n"
+        };
+        for ports in &self.fenced_ports {
+            let end = ports.end_port.map(|end| format!(", endPort: {end}"));
+            let (protocol, port) = (ports.protocol.as_str(), ports.port);
+            writeln!(
+                text,
+                "      - {{protocol: {protocol}, port: {port}{}}}",
+                end.unwrap_or_default()
+            )?;
+        }
+        for vip in &self.vips {
+            let (place, prefix) = if self.is_routed {
+                (
+                    "routed: true".to_owned(),
+                    if vip.ip.is_ipv4() { 32 } else { 128 },
+                )
+            } else {
+                let (interface, prefix) = vip.place(node.address, interfaces)?;
+                (format!("interface: {interface:?}"), prefix)
+            };
+            writeln!(text, "    - {{address: \"{}/{prefix}\", {place}}}", vip.ip)?;
+        }
         Ok(text)
     }
 }
@@ -217,6 +257,36 @@ mod tests {
             assert_eq!(file.node.unwrap(), "true");
             assert!(file.heartbeat.listen().is_ipv6());
         }
+    }
+
+    #[test]
+    fn routed_address_needs_no_network_and_without_any_the_ports_are_fenced() {
+        let nodes =
+            ["a=10.0.1.1", "b=10.0.2.1", "c=10.0.3.1"].map(|it| it.parse::<Node>().unwrap());
+        let network_of = |plan: Plan| {
+            let file = plan.sidecar_file(&nodes[0], &[]).unwrap();
+            serde_yaml::from_str::<SidecarConfig>(&file)
+                .unwrap()
+                .network
+                .unwrap()
+        };
+        let plan = |vips: &[Vip]| Plan::new("office", (&nodes, &[]), vips, true).unwrap();
+        let routed = network_of(Plan {
+            is_routed: true,
+            ..plan(&["203.0.113.7".parse().unwrap()])
+        });
+        assert_eq!(
+            (&*routed.vip[0].address, routed.vip[0].routed),
+            ("203.0.113.7/32", true)
+        );
+        let ports: Vec<FencedPorts> =
+            serde_yaml::from_str("[{protocol: TCP, port: 5061}, {port: 10000, endPort: 20001}]")
+                .unwrap();
+        let fenced = network_of(Plan {
+            fenced_ports: ports.clone(),
+            ..plan(&[])
+        });
+        assert_eq!((fenced.vip.len(), fenced.fence.ports), (0, ports));
     }
 
     #[test]

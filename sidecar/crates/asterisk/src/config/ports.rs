@@ -55,6 +55,28 @@ fn leading_port(text: &str) -> u16 {
 }
 
 impl Snapshot {
+    /// The entries of `network.fence.ports` that cover SIP and RTP.
+    pub fn ports_to_fence(&self) -> Vec<FencedPorts> {
+        let sip = self
+            .transports
+            .iter()
+            .filter_map(|transport| transport.port);
+        let sip = sip.map(|(protocol, port)| (protocol, port, None));
+        let rtp = (
+            Protocol::Udp,
+            *self.rtp_ports.start(),
+            Some(*self.rtp_ports.end()),
+        );
+        let entries = sip
+            .chain([rtp])
+            .map(|(protocol, port, end_port)| FencedPorts {
+                protocol,
+                port,
+                end_port,
+            });
+        entries.collect()
+    }
+
     /// The problem of ports that Asterisk uses and `fenced` lacks.
     pub fn unfenced_ports(&self, fenced: &[FencedPorts]) -> Option<Problem> {
         let missing = missing_entries(&self.transports, &self.rtp_ports, fenced);

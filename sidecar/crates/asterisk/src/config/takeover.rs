@@ -39,7 +39,8 @@ const KEY_OPTIONS: [&str; 5] = ["cert", "key", "ca_list_file", "ca_file", "cafil
 /// The directories of asterisk.conf that hold the office's data.
 const DATA_DIRECTORIES: [&str; 3] = ["astvarlibdir", "astdbdir", "astspooldir"];
 
-/// For each address that a file may name, the floating address that takes its place; `None` for one of this server's that has none.
+/// For each address that a file may name, the floating address that takes its place; `None` for one of this server's that has none. An unspecified
+/// replacement stands for each server's own address.
 pub type Replacements = BTreeMap<IpAddr, Option<IpAddr>>;
 
 /// The files of a cluster, and what their owner has to know.
@@ -86,7 +87,7 @@ pub fn take_over(folder: &Path, replacements: &Replacements) -> Result<Takeover,
     }
     let any = replacements.get(&Ipv4Addr::UNSPECIFIED.into());
     if let Some(Some(vip)) = any {
-        takeover.bind_unbound(*vip)?;
+        takeover.bind_unbound(&host_text(*vip))?;
     }
     takeover.check_directories()?;
     takeover.check_interfaces()?;
@@ -189,7 +190,7 @@ impl Takeover {
     }
 
     /// Without an address Asterisk listens on all of them, and answers from the server's own.
-    fn bind_unbound(&mut self, vip: IpAddr) -> Result<(), ConfigError> {
+    fn bind_unbound(&mut self, vip: &str) -> Result<(), ConfigError> {
         let lacks = |section: &Section, option| section.values(option).next().is_none();
         let pjsip = load(&self.files, PJSIP)?;
         let mut addition = String::new();
@@ -306,10 +307,20 @@ impl Takeover {
 
 /// `address` with another host, and its port if it has one.
 fn with_host(address: &str, host: IpAddr) -> String {
+    let text = host_text(host);
     match (address.parse::<SocketAddr>(), host) {
-        (Ok(old), _) => SocketAddr::new(host, old.port()).to_string(),
-        (Err(_), IpAddr::V6(_)) if address.starts_with('[') => format!("[{host}]"),
-        (Err(_), _) => host.to_string(),
+        (Ok(old), IpAddr::V4(_)) => format!("{text}:{}", old.port()),
+        (Ok(old), IpAddr::V6(_)) => format!("[{text}]:{}", old.port()),
+        (Err(_), IpAddr::V6(_)) if address.starts_with('[') => format!("[{text}]"),
+        (Err(_), _) => text,
+    }
+}
+
+fn host_text(replacement: IpAddr) -> String {
+    if replacement.is_unspecified() {
+        "$(PBXHA_ADDRESS)".into()
+    } else {
+        replacement.to_string()
     }
 }
 
@@ -346,6 +357,20 @@ mod tests {
             takeover.changes[0],
             "transports.conf:3: Bind = 192.0.2.50:5070 (was 0.0.0.0:5070)"
         );
+    }
+
+    #[test]
+    fn without_a_floating_address_each_server_binds_its_own() {
+        let folder = tempfile::tempdir().unwrap();
+        let pjsip =
+            "[udp]\ntype=transport\nbind=192.0.2.11:5070\n[tcp]\ntype=transport\nprotocol=tcp\n";
+        std::fs::write(folder.path().join(PJSIP), pjsip).unwrap();
+        let any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
+        let replacements = [any, [192, 0, 2, 11].into()].map(|old| (old, Some(any)));
+        let takeover = take_over(folder.path(), &replacements.into()).unwrap();
+        let tree = load(&takeover.files, PJSIP).unwrap();
+        let binds = [0, 1].map(|at| tree.sections[at].values("bind").last().unwrap());
+        assert_eq!(binds, ["$(PBXHA_ADDRESS):5070", "$(PBXHA_ADDRESS)"]);
     }
 
     #[test]
