@@ -102,7 +102,7 @@ impl Controller {
         count_reason(&self.metrics.address_commands, outcome);
         match &answer {
             Answer::Failed(error) => {
-                tracing::warn!(?verb, %error, "a command of the address failed")
+                tracing::warn!(?verb, %error, "a command of the address failed");
             }
             Answer::Elsewhere(why) if self.active_epoch.is_some() => {
                 tracing::warn!(%why, "check finds the address elsewhere");

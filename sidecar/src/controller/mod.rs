@@ -545,7 +545,7 @@ impl Controller {
             }
             TaskEvent::TrafficFailed(epoch, error) => self.on_traffic_failed(epoch, &error),
             TaskEvent::AddressAnswer(call, verb, answer) => {
-                self.on_address_answer(call, verb, answer)
+                self.on_address_answer(call, verb, answer);
             }
             TaskEvent::Booted(booted) => {
                 self.record_boot();

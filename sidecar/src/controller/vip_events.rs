@@ -122,7 +122,7 @@ impl Controller {
                 }
             }
             VipEvent::RouteReady(warning) => {
-                (vip.route_failure, vip.route_warning) = (None, warning)
+                (vip.route_failure, vip.route_warning) = (None, warning);
             }
             VipEvent::RouteFailed(problem) => {
                 tracing::error!(message = problem.message, "the active has no route");
