@@ -213,7 +213,11 @@ impl Placeholder<'_> {
         let value = values.get(self.name).map(String::as_str);
         value.ok_or_else(|| PlaceholderError::Unknown {
             name: self.name.to_owned(),
-            known: Vec::from_iter(values.keys().map(String::as_str)).join(", "),
+            known: values
+                .keys()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(", "),
         })
     }
 }

@@ -159,8 +159,8 @@ fn failing_commands_cost_redundancy_and_an_address_elsewhere_availability() {
             message: "refused".into(),
         });
         let (status, _) = status_of(&observed, now());
-        let states = ["Available", "Redundant"].map(|type_| condition_state(&status, type_).0);
-        assert_eq!(states, expected, "{node} {reason}");
+        let found = ["Available", "Redundant"].map(|type_| condition_state(&status, type_).0);
+        assert_eq!(found, expected, "{node} {reason}");
         assert_eq!(summary::problem(&observed, &status).unwrap(), reason);
     }
 }

@@ -82,7 +82,7 @@ fn promotion_takes_at_once_reads_back_and_checks_often_and_then_seldom() {
     let [checks, takes] = node.run(250);
     assert_eq!(takes, [0]);
     let often = (1..=121).step_by(5);
-    assert_eq!(checks, Vec::from_iter(often.chain([181, 241])));
+    assert_eq!(checks, often.chain([181, 241]).collect::<Vec<_>>());
     assert_eq!((node.problem(), node.events), (None, Vec::new()));
 }
 

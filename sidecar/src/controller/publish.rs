@@ -72,6 +72,17 @@ impl Controller {
         }
     }
 
+    fn call_records_problem(&self) -> Option<Problem> {
+        let replication = self.channels.replication.borrow();
+        replication
+            .call_records_error
+            .as_ref()
+            .map(|error| Problem {
+                reason: CALL_RECORDS_FAILED.into(),
+                message: format!("new call records stay on this node: {error}"),
+            })
+    }
+
     pub(super) fn publish(&mut self) {
         let view = *self.channels.view.borrow_and_update();
         if !view.has_started {
@@ -107,16 +118,7 @@ impl Controller {
             reason: COPY_BEHIND.into(),
             message,
         });
-        let call_records = self
-            .channels
-            .replication
-            .borrow()
-            .call_records_error
-            .clone();
-        let call_records = call_records.map(|error| Problem {
-            reason: CALL_RECORDS_FAILED.into(),
-            message: format!("new call records stay on this node: {error}"),
-        });
+        let call_records = self.call_records_problem();
         let data_problems = self.data_problems();
         let of_data = data_problems.first();
         let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));

@@ -10,7 +10,6 @@ use pbx_calls::Traffic;
 use pbx_core::TimingChange;
 use pbx_peer::heartbeat::network::stream_keys;
 use pbx_recorder::writer::{FlightWriter, NodeIdentity, RecorderHandle};
-use pbx_support::role::RoleState;
 use pbx_vip::announce::Announcers;
 use pbx_vip::fence::{Fence, FenceCallbacks, FenceEvent};
 use pbx_vip::gate::FenceGate;
@@ -26,10 +25,11 @@ use crate::daemon::{Daemon, ToCore};
 use crate::kubernetes::endpoint_slice::SliceClient;
 use crate::kubernetes::witness::{Voter, WitnessLease};
 use crate::metrics::Metrics;
+use crate::peer_streams::configuration::ConfigChannels;
 use crate::state_store::history::History;
 use crate::state_store::record;
 use crate::state_store::record::RecordStore;
-use crate::{controller, daemon, kubernetes, listeners, peer_streams};
+use crate::{controller, daemon, kubernetes, listeners};
 
 /// Flight recorder snapshots queued for writing; further ones are dropped and counted.
 const FLIGHT_SNAPSHOT_QUEUE: usize = 2;
@@ -47,38 +47,32 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (to_core, inbox) = mpsc::channel(QUEUE);
     let (outbox, from_core) = mpsc::channel(QUEUE);
     let (snapshots_tx, snapshots) = mpsc::channel(FLIGHT_SNAPSHOT_QUEUE);
-    let (view_tx, view) = watch::channel(daemon::view_before_start());
-    let (role_tx, role) = watch::channel(RoleState::default());
-    let (is_writing_tx, is_writing) = watch::channel(false);
-    let (keys, stream_keys_rx) = watch::channel(stream_keys(&config.keys));
     let core_channels = daemon::Channels {
         inbox,
         outbox,
-        view: view_tx,
-        role: role_tx,
-        is_writing: is_writing_tx,
+        view: watch::Sender::new(daemon::view_before_start()),
+        role: watch::Sender::default(),
+        is_writing: watch::Sender::new(false),
         snapshots: snapshots_tx,
-        keys,
+        keys: watch::Sender::new(stream_keys(&config.keys)),
     };
+    let (view, role) = (
+        core_channels.view.subscribe(),
+        core_channels.role.subscribe(),
+    );
+    let is_writing = core_channels.is_writing.subscribe();
+    let keys = core_channels.keys.subscribe();
     let announcers = Announcers::default();
     let (gate, fence_watch) = fence(&config, &timings, &metrics, &to_core, announcers.clone())?;
     let serving = gate.serving();
-    spawn_core(
-        config.clone(),
-        Box::new(timings),
-        records.clone(),
-        metrics.clone(),
-        core_channels,
-        gate,
-    )?;
+    spawn_core(&config, &timings, &records, &metrics, core_channels, gate)?;
     let history = History::open(records, config.node.clone());
     let (report, report_rx) =
         watch::channel(Arc::new(controller::initial_report(&config, &history)));
     let recorder = flight_recorder(&config, to_core.clone());
-    let flight_writer = FlightWriter::new(recorder.clone());
+    let flight_writer = FlightWriter::new(recorder.clone()).run(snapshots);
     let (in_use_tx, in_use) = watch::channel(None);
-    let (fetch_tx, fetch_rx) = mpsc::channel(1);
-    let (asterisk, asterisk_rx) = watch::channel(None);
+    let (fetch_tx, fetch_requests) = mpsc::channel(1);
     let (losses, losses_rx) = watch::channel(None);
     let (handover_tx, handover_rx) = mpsc::channel(1);
     let (count_tx, call_count_requests) = mpsc::channel(1);
@@ -86,11 +80,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     let (sync_tx, sync_requests) = mpsc::channel(pbx_replication::sync::QUEUE_CAPACITY);
     let (arrivals_tx, traffic_arrivals) = mpsc::channel(1);
     let channels = controller::Channels {
-        traffic: watch::Sender::new(
-            config
-                .traffic_timeout()
-                .map_or(Traffic::Here, |_| Traffic::Awaited),
-        ),
+        traffic: watch::Sender::new(traffic_at_start(&config)),
         traffic_arrivals,
         replication: watch::Sender::default(),
         peer_states: watch::Sender::default(),
@@ -104,7 +94,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         from_core,
         view,
         report,
-        asterisk,
+        asterisk: watch::Sender::new(None),
     };
     let (controller_tx, requests) = mpsc::channel(REQUESTS);
     let (job_updates, _) = broadcast::channel(pbx_api::JOB_UPDATES_CAPACITY);
@@ -125,11 +115,11 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         role,
         is_writing,
         sync_requests,
-        asterisk: asterisk_rx,
-        keys: stream_keys_rx,
-        configurations: peer_streams::configuration::ConfigChannels {
+        asterisk: channels.asterisk.subscribe(),
+        keys,
+        configurations: ConfigChannels {
             in_use,
-            fetch_requests: fetch_rx,
+            fetch_requests,
         },
         replication: channels.replication.clone(),
         peer_states: channels.peer_states.clone(),
@@ -141,7 +131,7 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
     })?;
     let jobs = Jobs::new(requests, job_updates, next_job_id);
     controller_runtime()?.block_on(async move {
-        tokio::task::spawn_local(flight_writer.run(snapshots));
+        tokio::task::spawn_local(flight_writer);
         let objects = objects(&config).await?;
         let terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         let vip = start_vips(&config, fence_watch, announcers, serving)?;
@@ -150,6 +140,12 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         Box::pin(controller.run(task_events, terminate)).await;
         anyhow::Ok(())
     })
+}
+
+fn traffic_at_start(config: &ValidatedConfig) -> Traffic {
+    config
+        .traffic_timeout()
+        .map_or(Traffic::Here, |_| Traffic::Awaited)
 }
 
 fn install_tls_provider() -> anyhow::Result<()> {
@@ -210,13 +206,15 @@ fn metrics(config: &ValidatedConfig) -> Metrics {
 
 /// The core's thread: a panic ends the process, and the guard starts it again within 50 ms.
 fn spawn_core(
-    config: Arc<ValidatedConfig>,
-    timings: Box<TimingChange>,
-    records: RecordStore,
-    metrics: Metrics,
+    config: &Arc<ValidatedConfig>,
+    timings: &TimingChange,
+    records: &RecordStore,
+    metrics: &Metrics,
     channels: daemon::Channels,
     gate: FenceGate,
 ) -> anyhow::Result<()> {
+    let (config, timings) = (config.clone(), Box::new(*timings));
+    let (records, metrics) = (records.clone(), metrics.clone());
     let core = move || {
         let is_ahead = pbx_guard::schedule::raise_priority();
         tracing::info!(is_ahead, "the core's thread has started");

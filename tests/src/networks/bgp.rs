@@ -16,7 +16,7 @@ const PAGE: &str = include_str!("../../../docs/networks/bgp.md");
 /// The nodes that can serve.
 const SERVERS: usize = 2;
 const ROUTER: &str = "router";
-const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
+const SESSION_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The sites with their routing daemons, and two registered phones.
 #[derive(Debug)]

@@ -177,7 +177,28 @@ fn log_start_error(error: &std::io::Error) {
     tracing::error!(%error, "calls are not tracked: raise the sidecar's limits on threads and open files, and restart it");
 }
 
+/// The tracker, and the addresses of its relay.
+fn tracker(inputs: &Inputs) -> (Tracker, Vec<IpAddr>) {
+    let addresses = inputs
+        .vips
+        .iter()
+        .chain(&inputs.pod)
+        .filter(|_| inputs.settings.recover);
+    let addresses: Vec<IpAddr> = addresses.copied().collect();
+    let mut tracker = match inputs.pod {
+        Some(pod_ip) if inputs.settings.recover => Tracker::at_pod_address(pod_ip),
+        _ => Tracker::new(addresses.clone()),
+    };
+    if inputs.settings.fallback_context.is_some() {
+        tracker.enable_fallback();
+    }
+    // Websockets come through the sidecar's proxy.
+    tracker.add_port(HTTP_PORT);
+    (tracker, addresses)
+}
+
 async fn run(mut inputs: Inputs, batching: Batching) {
+    let (tracker, addresses) = tracker(&inputs);
     let (events, mut event_rx) = mpsc::channel(EVENT_QUEUE_CAPACITY);
     let (is_active, active_rx) = watch::channel(false);
     tokio::spawn(replication_stream::run_receiver(
@@ -199,21 +220,6 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         ));
         batch_senders.push((seat, batch_tx));
     }
-    let addresses = inputs
-        .vips
-        .iter()
-        .chain(&inputs.pod)
-        .filter(|_| inputs.settings.recover);
-    let addresses: Vec<IpAddr> = addresses.copied().collect();
-    let mut tracker = match inputs.pod {
-        Some(pod_ip) if inputs.settings.recover => Tracker::at_pod_address(pod_ip),
-        _ => Tracker::new(addresses.clone()),
-    };
-    if inputs.settings.fallback_context.is_some() {
-        tracker.enable_fallback();
-    }
-    // Websockets come through the sidecar's proxy.
-    tracker.add_port(HTTP_PORT);
     let mut call_task = CallTask {
         tracker,
         relay_socket: RelaySocket::open(&addresses),
@@ -243,7 +249,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
     };
     inputs.asterisk.mark_changed();
     inputs.role.mark_changed();
-    call_task.on_traffic(*inputs.traffic.borrow());
+    call_task.on_traffic(&inputs.traffic);
     loop {
         if call_task.batching.take_paused() {
             // The peers get all changes of the pause at once, in one batch. First the other tasks pass on what Asterisk has sent.
@@ -263,10 +269,10 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             changed = inputs.role.changed() => {
                 let active_rx = *inputs.role.borrow_and_update();
                 call_task.on_role_change(active_rx);
-                call_task.on_traffic(*inputs.traffic.borrow());
+                call_task.on_traffic(&inputs.traffic);
                 if changed.is_err() { return }
             }
-            Ok(()) = inputs.traffic.changed() => call_task.on_traffic(*inputs.traffic.borrow_and_update()),
+            Ok(()) = inputs.traffic.changed() => call_task.on_traffic(&inputs.traffic),
             () = call_task.traffic_watch.wait() => if call_task.traffic_watch.read(&call_task.tracker) {
                 // One signal in the queue is enough.
                 let _ = inputs.traffic_arrivals.try_send(());
@@ -374,7 +380,8 @@ impl CallTask {
         }
     }
 
-    fn on_traffic(&mut self, traffic: Traffic) {
+    fn on_traffic(&mut self, traffic: &watch::Receiver<Traffic>) {
+        let traffic = *traffic.borrow();
         let is_active = *self.is_active.borrow();
         self.traffic_watch
             .set_watching(is_active && traffic != Traffic::Here);

@@ -114,8 +114,8 @@ async fn maintain(
         }
         previous = metric;
         // One failure may be a link that is just being made again.
-        let had_failed = std::mem::replace(&mut has_failed, failure.is_some());
-        let event = match failure.filter(|_| had_failed) {
+        let is_repeated = std::mem::replace(&mut has_failed, failure.is_some());
+        let event = match failure.filter(|_| is_repeated) {
             Some(problem) => VipEvent::RouteFailed(problem),
             None => VipEvent::RouteReady(table.late_expiry()),
         };

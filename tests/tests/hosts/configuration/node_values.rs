@@ -13,7 +13,7 @@ use pbx_tests::packages;
 use pbx_tests::progress::output_of;
 use rustix::process::Signal;
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const HOSTS: u8 = 3;
 const TRANSPORT: &str = "[udp]\ntype=transport\nbind=$(PBXHA_ADDRESS):5060 ; was $(PBXHA_OLD)\n";
 const DIALPLAN: &str =

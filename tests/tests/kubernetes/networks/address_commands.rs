@@ -68,8 +68,8 @@ spec:
                 && view.status.nodes.iter().any(|it| it.detail == "Serving")
         });
         let first = without_secret.unwrap().status.active.unwrap();
-        let token = "--from-literal=TOKEN=made-up";
-        kubectl(&["create", "secret", "generic", "cloud", token]).unwrap();
+        let entry = "--from-literal=TOKEN=made-up";
+        kubectl(&["create", "secret", "generic", "cloud", entry]).unwrap();
         let healthy = watcher.wait_until("a healthy PBX", WAIT_TIMEOUT, is_healthy_and_current);
         assert_eq!(healthy.unwrap().status.active.as_ref(), Some(&first));
 

@@ -46,8 +46,12 @@ pub fn annotation(cluster: &ValidatedCluster) -> Option<(String, String)> {
     let users = cluster.containers.iter().map(|one| one.name.as_str());
     let others = pbx_crds::pod_parts::CONTAINERS.into_iter().chain(users);
     let annotations = &cluster.pod_metadata.annotations;
-    (!annotations.contains_key(EKS_SKIP_CONTAINERS))
-        .then(|| (EKS_SKIP_CONTAINERS.into(), Vec::from_iter(others).join(",")))
+    (!annotations.contains_key(EKS_SKIP_CONTAINERS)).then(|| {
+        (
+            EKS_SKIP_CONTAINERS.into(),
+            others.collect::<Vec<_>>().join(","),
+        )
+    })
 }
 
 fn container(spec: &CommandsContainerSpec) -> Container {

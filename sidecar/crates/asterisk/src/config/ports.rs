@@ -27,9 +27,9 @@ pub(super) fn rtp_ports(files: &Files) -> RangeInclusive<u16> {
     let tree = Tree::load(files, "rtp.conf", OnUnresolved::Ignore).unwrap_or_default();
     let port = |name, default| {
         let sections = tree.sections.iter();
-        let general =
+        let mut general =
             sections.filter(|it| !it.is_template && it.name.eq_ignore_ascii_case("general"));
-        let text = general.filter_map(|it| it.values(name).last()).next();
+        let text = general.find_map(|it| it.values(name).last());
         text.map_or(default, leading_port)
     };
     let start = port("rtpstart", DEFAULT_RTP.0);

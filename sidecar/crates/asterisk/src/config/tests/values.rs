@@ -85,9 +85,9 @@ fn a_receiver_puts_in_its_own_values() {
     let ((_one, sender), (_two, mut receiver)) = (node(1), node(2));
     let sent = build(&sender).unwrap();
     let packed = pack(&sent).unwrap();
-    let received = unpack(&packed, &receiver).unwrap();
-    assert_eq!(received.hash, sent.hash);
-    assert_has_values_of(&received, 2);
+    let copy = unpack(&packed, &receiver).unwrap();
+    assert_eq!(copy.hash, sent.hash);
+    assert_has_values_of(&copy, 2);
 
     let of_older_sidecar = bundle::unpack_snapshot(&packed, &receiver.out_dir);
     assert_eq!(of_older_sidecar.unwrap_err().reason(), "ConfigNotReceived");
