@@ -4205,6 +4205,8 @@ spec:
                   rule: '!has(self.route) || (has(self.vip) && self.vip.exists(one, has(one.routed) && one.routed))'
                 - message: 'commands need mode Host: set mode to Host, or leave them out'
                   rule: self.mode == 'Host' || !has(self.commands)
+                - message: 'the route to an IPv6 address needs an interface: name the one towards the router in vip'
+                  rule: '!has(self.route) || !has(self.vip) || self.vip.all(one, has(one.interface) || !one.address.contains('':''))'
                 - message: 'waitForTraffic is not between 1s and 5m: correct it, or leave it out'
                   rule: '!has(self.waitForTraffic) || (duration(self.waitForTraffic) >= duration(''1s'') && duration(self.waitForTraffic) <= duration(''5m''))'
                 - message: 'vip and fence need mode Host: set mode to Host, or leave them out'
