@@ -176,6 +176,12 @@ impl Sites {
         prepare: impl FnOnce(&Host) -> Result<String>,
     ) -> Result<Self> {
         let internet = Internet::create(&settings.name)?;
+        // Or a phone that is told a private address would have sound all the same. The rule comes before a scenario's NAT.
+        internet.router().nft(
+            "add table ip private; \
+             add chain ip private in { type filter hook prerouting priority -400; }; \
+             add rule ip private in iifname eth0 ip daddr 10.0.0.0/8 drop",
+        )?;
         let lan = Lan::create_at(&settings.name, &[NODES, OBSERVERS].concat())?;
         let mut uplinks = Vec::new();
         for (node, address) in NODES.into_iter().enumerate() {
