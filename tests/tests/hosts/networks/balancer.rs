@@ -35,57 +35,62 @@ fn is_pending(sites: &Sites, node: usize) -> anyhow::Result<bool> {
     Ok(problem.is_some_and(|problem| problem.reason == TRAFFIC_PENDING))
 }
 
-#[test]
-fn first_kill_restarts_in_place_and_after_the_second_all_waits_for_the_balancer() {
-    let mut network = Balanced::start(&with_trunk_and_blf("balance")).unwrap();
-    let [provider, desk] = network.sites.internet.servers().map(Clone::clone);
-    let provider = Provider::start(&provider).unwrap();
+/// Alone, since the role stays only if Asterisk has booted again within 10 s.
+mod timing {
+    use super::*;
 
-    let first = network.call_through(Fault::Kill).unwrap();
-    assert_eq!((&first.call.lost, first.dual), (&None, 0));
-    assert_eq!(first.to, first.from);
+    #[test]
+    fn first_kill_restarts_in_place_and_after_the_second_all_waits_for_the_balancer() {
+        let mut network = Balanced::start(&with_trunk_and_blf("balance")).unwrap();
+        let [provider, desk] = network.sites.internet.servers().map(Clone::clone);
+        let provider = Provider::start(&provider).unwrap();
 
-    let Balanced {
-        sites,
-        balancer,
-        phones,
-    } = &mut network;
-    let desk = Phone::start(&desk.path(), desk.address, "100").unwrap();
-    desk.subscribe(PUBLIC_SIP, "door").unwrap();
-    wait_until("a NOTIFY and a registration", SHORT_TIMEOUT, || {
-        let trunks = sites.hosts.console(first.to, "pjsip show registrations")?;
-        Ok(desk.notify_count("") > 0 && trunks.contains(" Registered"))
-    })
-    .unwrap();
-    let replicated = ["pbxha_subscriptions 1"];
-    sites
-        .hosts
-        .wait_metrics(&replicated, SHORT_TIMEOUT)
+        let first = network.call_through(Fault::Kill).unwrap();
+        assert_eq!((&first.call.lost, first.dual), (&None, 0));
+        assert_eq!(first.to, first.from);
+
+        let Balanced {
+            sites,
+            balancer,
+            phones,
+        } = &mut network;
+        let desk = Phone::start(&desk.path(), desk.address, "100").unwrap();
+        desk.subscribe(PUBLIC_SIP, "door").unwrap();
+        wait_until("a NOTIFY and a registration", SHORT_TIMEOUT, || {
+            let trunks = sites.hosts.console(first.to, "pjsip show registrations")?;
+            Ok(desk.notify_count("") > 0 && trunks.contains(" Registered"))
+        })
         .unwrap();
-    let requests = || [provider.requests(), desk.notify_count("")];
-    let before = requests();
-    balancer.pause().unwrap();
-    let second = sites.call_through_with(phones, Fault::Kill, |sites, old| {
-        let successor = wait_for_other(&sites.hosts, old, SHORT_TIMEOUT)?;
-        wait_until(TRAFFIC_PENDING, SHORT_TIMEOUT, || {
-            is_pending(sites, successor)
-        })?;
-        thread::sleep(DELAY);
-        assert!(is_pending(sites, successor)?);
-        assert_eq!(requests(), before, "REGISTER and NOTIFY");
-        balancer.resume()
-    });
-    let second = second.unwrap();
-    assert_moved(&second);
-    wait_until("the trunk and the subscription", SHORT_TIMEOUT, || {
-        let trunks = sites.hosts.console(second.to, "pjsip show registrations")?;
-        Ok(desk.notify_count("") > before[1] && trunks.contains(" Registered"))
-    })
-    .unwrap();
-    assert!(!is_pending(sites, second.to).unwrap());
-    let history = sites.hosts.report(second.to).unwrap().ledger.history();
-    let traffic_ms = history[0].traffic_ms.unwrap();
-    assert!(traffic_ms >= i64::try_from(DELAY.as_millis()).unwrap());
+        let replicated = ["pbxha_subscriptions 1"];
+        sites
+            .hosts
+            .wait_metrics(&replicated, SHORT_TIMEOUT)
+            .unwrap();
+        let requests = || [provider.requests(), desk.notify_count("")];
+        let before = requests();
+        balancer.pause().unwrap();
+        let second = sites.call_through_with(phones, Fault::Kill, |sites, old| {
+            let successor = wait_for_other(&sites.hosts, old, SHORT_TIMEOUT)?;
+            wait_until(TRAFFIC_PENDING, SHORT_TIMEOUT, || {
+                is_pending(sites, successor)
+            })?;
+            thread::sleep(DELAY);
+            assert!(is_pending(sites, successor)?);
+            assert_eq!(requests(), before, "REGISTER and NOTIFY");
+            balancer.resume()
+        });
+        let second = second.unwrap();
+        assert_moved(&second);
+        wait_until("the trunk and the subscription", SHORT_TIMEOUT, || {
+            let trunks = sites.hosts.console(second.to, "pjsip show registrations")?;
+            Ok(desk.notify_count("") > before[1] && trunks.contains(" Registered"))
+        })
+        .unwrap();
+        assert!(!is_pending(sites, second.to).unwrap());
+        let history = sites.hosts.report(second.to).unwrap().ledger.history();
+        let traffic_ms = history[0].traffic_ms.unwrap();
+        assert!(traffic_ms >= i64::try_from(DELAY.as_millis()).unwrap());
+    }
 }
 
 mod extended {
