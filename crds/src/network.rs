@@ -47,8 +47,8 @@ pub struct VipSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthCheckSpec {
-    /// The TCP port at which every path answers 200 on the active and 503 elsewhere.
-    #[schemars(range(min = 1, max = 65535))]
+    /// The TCP port at which every path answers 200 on the active and 503 elsewhere: 1024 or above, since the sidecar may not bind lower ones.
+    #[schemars(range(min = 1024, max = 65535))]
     pub port: u16,
 }
 

@@ -1,6 +1,6 @@
 //! The section `network` of a sidecar's file: floating addresses, fenced ports, and ways to tell the network where the active is.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::address_commands::CommandsConfig;
 use crate::duration::ShortDuration;
@@ -24,7 +24,11 @@ pub struct NetworkConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health_check: Option<HealthCheckSpec>,
     /// A kernel route to each routed address while the node serves.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "present"
+    )]
     pub route: Option<RouteSpec>,
     /// Commands that keep an address at the active through a vendor's API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -69,4 +73,9 @@ pub struct FencedPorts {
     /// The last. Default: the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_port: Option<u16>,
+}
+
+/// A bare `route:` is null in YAML, and means what `route: {}` means.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<RouteSpec>, D::Error> {
+    Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }

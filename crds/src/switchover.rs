@@ -130,7 +130,7 @@ pub enum HookEvent {
     HealthChange,
     /// A drill moved the role to this node, or was skipped here.
     Drill,
-    /// Asterisk of this node, the active, was started again in place: its calls have ended.
+    /// Asterisk of this node, the active, was started again in place: without calls.recover its calls have ended.
     AsteriskRestart,
     /// This node is active, and for 10 s no other could have taken over.
     RedundancyLost,

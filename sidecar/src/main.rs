@@ -101,6 +101,9 @@ fn print_check_result(path: &Path, config: &ValidatedConfig) -> ExitCode {
         eprintln!("heartbeat.keyFile: the key beside it: {problem}");
         return ExitCode::from(2);
     }
+    if let Some(unknown) = &config.unknown_fields {
+        eprintln!("warning: {unknown}");
+    }
     println!("{}: ok", path.display());
     ExitCode::SUCCESS
 }

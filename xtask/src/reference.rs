@@ -57,7 +57,7 @@ pub(crate) fn page(spec: &Value) -> String {
         add_rows(name, schema, &mut rows);
         let mut label = format!("`{name}`");
         if !rows.is_empty() {
-            label = format!("[{label}](#{name})");
+            label = format!("[{label}](#{})", name.to_lowercase());
             sections.push(format!("\n## {name}\n\n{TABLE_HEAD}\n{}", rows.join("\n")));
         }
         lines.push(row(&label, name, schema, is_required(spec, name)));

@@ -31,7 +31,7 @@ groups:
     expr: (pbxha_cluster_asterisk_restarts_total unless pbxha_cluster_asterisk_restarts_total offset 10m) or increase(pbxha_cluster_asterisk_restarts_total[10m]) > 0
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.node }}: Asterisk was started again in place, and its calls have ended."
+      summary: "{{ $labels.node }}: Asterisk was started again in place. Without calls.recover its calls have ended."
       description: "No standby could take over, or moves were held back. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/health.md#moves-that-are-not-made
   - alert: PbxOperatorAway

@@ -112,7 +112,7 @@ fn restart_event(node: &str, epoch: Option<i64>) -> ClusterEvent {
         type_: EventType::Warning,
         reason: "AsteriskRestarted".into(),
         message: format!(
-            "Asterisk of the active {node} was started again in place, since no standby could do better: its calls have ended"
+            "Asterisk of the active {node} was started again in place, by failover.restartInPlace or since no standby could do better: without calls.recover its calls have ended"
         ),
         action: format!("Epoch{}", epoch.unwrap_or(0)),
     }

@@ -93,6 +93,8 @@ pub struct ValidatedConfig {
     pub keys: Vec<ClusterKey>,
     /// Why the second key's file is unusable.
     pub next_key_problem: Option<String>,
+    /// A message on fields that mean nothing.
+    pub unknown_fields: Option<String>,
     /// The floating addresses and their fence, if addresses float.
     pub vip_plan: Option<VipPlan>,
     /// This node's values, by their names without `PBXHA_`.
@@ -170,7 +172,22 @@ pub fn load(path: &Path, environment: &Environment) -> Result<ValidatedConfig, C
     })?;
     Ok(ValidatedConfig {
         previous_timings: Timings::previous_in(&text).map(core_timing).collect(),
+        unknown_fields: unknown_fields(&text),
         ..config
+    })
+}
+
+/// The sections that the file shares with the resource take any field, and released sidecars have run with such files. So these are reported, not refused.
+fn unknown_fields(text: &str) -> Option<String> {
+    let mut paths = Vec::new();
+    let note = |path: serde_ignored::Path<'_>| paths.push(path.to_string().replace(".?", ""));
+    let _: Result<SidecarConfig, _> =
+        serde_ignored::deserialize(serde_yaml::Deserializer::from_str(text), note);
+    (!paths.is_empty()).then(|| {
+        format!(
+            "{}: unknown in the sidecar's file, and without effect: correct the name, or remove it",
+            paths.join(", ")
+        )
     })
 }
 
@@ -279,6 +296,7 @@ fn check(
         uid,
         settings,
         previous_timings: Vec::new(),
+        unknown_fields: None,
         keys: keys.keys,
         next_key_problem: keys.next_problem.map(|problem| problem.to_string()),
         vip_plan,
@@ -505,6 +523,16 @@ kubernetes: {namespace: default, lease: office-witness, endpointSlice: {name: of
         assert!(config.endpoint.is_some() && config.vip_plan.is_some());
         assert!(config.settings.traffic_needs_api);
         assert!(config.pod_endpoint().is_none());
+    }
+
+    #[test]
+    fn misspelt_field_in_a_section_of_the_resource_is_named() {
+        assert_eq!(unknown_fields(POD), None);
+        let found = unknown_fields(&format!("{POD}failover: {{restartInplace: true}}")).unwrap();
+        assert!(
+            found.starts_with("failover.restartInplace: unknown"),
+            "{found}"
+        );
     }
 
     #[test]

@@ -53,13 +53,13 @@ fn check_traffic(file: &SidecarConfig, network: &NetworkConfig, problems: &mut V
             "network.waitForTraffic: {wait} is not between 1s and 5m: correct it, or leave it out"
         ));
     }
-    let taken = [0, file.http.port(), file.heartbeat.peer_port()];
+    let taken = [file.http.port(), file.heartbeat.peer_port()];
     if let Some(check) = network
         .health_check
-        .filter(|check| taken.contains(&check.port))
+        .filter(|check| check.port < 1024 || taken.contains(&check.port))
     {
         problems.push(format!(
-            "network.healthCheck.port: {} is not a port of its own: choose another, such as 8082",
+            "network.healthCheck.port: {} is below 1024, or the sidecar uses it otherwise: choose another, such as 8082",
             check.port
         ));
     }

@@ -71,6 +71,11 @@ impl Controller {
                 calls.reconciler.on_peer_returned(now());
             }
         }
+        let states = *self.channels.peer_states.borrow();
+        let peer = view.active.and_then(|seat| states[usize::from(seat.0)]);
+        calls.reconciler.on_active_peer(
+            peer.is_some_and(|peer| !peer.lacks_address && !peer.has_failing_commands),
+        );
         if !is_role_settled {
             return;
         }
@@ -121,6 +126,16 @@ impl Controller {
     pub(super) fn awaits_first_check(&self) -> bool {
         let calls = self.address_calls.as_ref();
         calls.is_some_and(|calls| calls.reconciler.awaits_first_check())
+    }
+
+    /// Whether this active knows that the address is elsewhere.
+    pub(super) fn lacks_address(&self) -> bool {
+        self.address_problems()[0].is_some()
+    }
+
+    /// Whether this standby may be unable to take the address.
+    pub(super) fn has_failing_commands(&self) -> bool {
+        self.active_epoch.is_none() && self.address_problems()[1].is_some()
     }
 
     /// The problems of the address and of failing checks; sets their gauges.

@@ -23,6 +23,8 @@ const SELDOM: Duration = Duration::from_mins(1);
 const SETTLE_TIME: Duration = Duration::from_mins(2);
 /// Before a take is read back, and before the first retry of a failed command.
 const SOON: Duration = Duration::from_secs(1);
+/// For this long a standby may still find the address at itself while the active has not noticed: a take may last 30 s.
+const DISPUTE_TIME: Duration = Duration::from_secs(45);
 const MAX_TAKE_BACKOFF: Duration = Duration::from_secs(30);
 
 /// What an answer means for a node that waits for its traffic.
@@ -51,6 +53,10 @@ pub struct AddressReconciler {
     elsewhere: Option<String>,
     /// How many checks in a row have failed, and why the last did.
     check_failures: Option<(u32, String)>,
+    /// Another node is active, and reports no problem with the address.
+    is_claimed_by_peer: bool,
+    /// The first and the last check that found the address at this standby all the same.
+    dispute: Option<(BootTime, BootTime)>,
     /// Takes since the address last stayed here for [`SETTLE_TIME`].
     takes: u32,
     next_take_at: BootTime,
@@ -70,6 +76,8 @@ impl AddressReconciler {
             has_checked: false,
             elsewhere: None,
             check_failures: None,
+            is_claimed_by_peer: false,
+            dispute: None,
             takes: 0,
             next_take_at: now,
             often_until: now,
@@ -104,6 +112,12 @@ impl AddressReconciler {
             self.often_until = now.after(SETTLE_TIME);
             self.next.1 = self.next.1.min(now.after(OFTEN));
         }
+    }
+
+    /// Sets whether another node is active, and reports no problem with the address.
+    pub fn on_active_peer(&mut self, claims_address: bool) {
+        self.is_claimed_by_peer = claims_address;
+        self.dispute = self.dispute.filter(|_| claims_address);
     }
 
     /// Returns the command that is due, which the caller must start at once.
@@ -149,6 +163,17 @@ impl AddressReconciler {
 
     /// The problem of failing checks. A single failure of a check that has worked is none.
     pub fn check_problem(&self, node: &str) -> Option<Problem> {
+        if self
+            .dispute
+            .is_some_and(|(first, last)| last.since(first) >= DISPUTE_TIME)
+        {
+            return Some(Problem {
+                reason: COMMAND_FAILED.into(),
+                message: format!(
+                    "{node} and the active both find the address at themselves, so one of them would never take it: correct check or expect (network.commands)"
+                ),
+            });
+        }
         let (count, why) = self.check_failures.as_ref()?;
         let effect = if self.is_serving {
             "does not know where the address is"
@@ -215,6 +240,8 @@ impl AddressReconciler {
                 (self.is_here, self.needs_take) = (true, false);
             }
         }
+        let is_disputed = self.is_here && self.is_claimed_by_peer && !self.is_serving;
+        self.dispute = is_disputed.then(|| (self.dispute.map_or(now, |(first, _)| first), now));
         self.has_checked |= self.check_failures.is_none();
         self.next = self.step_after_check(now);
     }

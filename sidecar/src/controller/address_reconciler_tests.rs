@@ -168,3 +168,18 @@ fn standby_never_takes_and_reports_its_second_failed_check() {
     node.run(60);
     assert_eq!(node.problem(), None);
 }
+
+#[test]
+fn standby_reports_that_it_and_the_active_both_find_the_address() {
+    let mut node = Node::standby(true);
+    node.run(100);
+    assert_eq!(node.problem(), None, "the active knows that it lacks it");
+    node.reconciler.on_active_peer(true);
+    node.run(15);
+    assert_eq!(node.problem(), None);
+    node.run(120);
+    assert!(node.problem().unwrap().contains("both find the address"));
+    node.has_address = false;
+    node.run(60);
+    assert_eq!(node.problem(), None);
+}

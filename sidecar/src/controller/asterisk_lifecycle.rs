@@ -339,7 +339,10 @@ impl Controller {
     /// Unregisters the trunks, if this node serves.
     pub(super) fn unregister_trunks(&mut self) -> impl Future<Output = ()> + use<> {
         self.abort_trunks_task();
-        let asterisk = self.serving_asterisk();
+        // The successor registers only with its first packet, which the provider can send while this registration lasts. A draining Asterisk would
+        // go on refreshing it.
+        let keeps_registrations = self.traffic_wait.is_enabled() && self.drain_blocker().is_some();
+        let asterisk = self.serving_asterisk().filter(|_| !keeps_registrations);
         async move {
             if let Some((built_config, booted)) = asterisk {
                 built_config.unregister_trunks(&booted).await;
@@ -375,7 +378,7 @@ impl Controller {
 
     /// Once, after this process took over an Asterisk that serves.
     pub(super) fn register_lost_trunks(&mut self) {
-        if !self.asterisk.may_lack_trunks {
+        if !self.asterisk.may_lack_trunks || self.traffic_wait.holds_trunks() {
             return;
         }
         if let Some((built_config, booted)) = self.serving_asterisk() {

@@ -210,10 +210,19 @@ impl Controller {
 
     /// The parts of the current configuration that have no effect.
     pub(super) fn ignored_problem(&self) -> Option<Problem> {
-        match self.current_load() {
+        let of_asterisk = match self.current_load() {
             Some(load) => load.problem.clone(),
-            None => self.asterisk_config.current()?.snapshot.problem(),
-        }
+            None => self
+                .asterisk_config
+                .current()
+                .and_then(|built| built.snapshot.problem()),
+        };
+        of_asterisk.or_else(|| {
+            Some(Problem {
+                reason: pbx_crds::report::CONFIG_IGNORED.into(),
+                message: self.config.unknown_fields.clone()?,
+            })
+        })
     }
 
     fn current_load(&self) -> Option<&Load> {

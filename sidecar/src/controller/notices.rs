@@ -84,7 +84,7 @@ impl Controller {
         self.active_epoch = Some(epoch);
         self.manual_requests.on_active();
         self.supervisor.on_role(true);
-        self.traffic_wait.on_active(now(), resumes);
+        self.begin_traffic_wait(epoch, resumes);
         self.acquire_traffic(epoch, resumes);
         self.update_sensor_role();
         self.enable_trunks();
@@ -97,9 +97,7 @@ impl Controller {
         self.history
             .on_calls(loss.epoch.cast_signed(), CallCounts { before, recovered });
         self.update_ledger_metrics();
-        if recovered == 0 {
-            self.traffic_wait.on_all_calls_lost();
-        }
+        self.traffic_wait.on_calls(recovered > 0);
         if before > recovered {
             let count = format!("{} of {before} calls", before - recovered);
             self.notify_hooks(HookEvent::CallsLost, Some(count), None);

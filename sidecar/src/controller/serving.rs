@@ -251,7 +251,10 @@ impl Controller {
             _ if self.serving.is_overdue() => Condition::LAST_RESORT,
             SipReadiness::NoSip => Condition::LAST_RESORT,
             SipReadiness::Partial => PARTIAL_RANK,
-            SipReadiness::Complete if self.channels.replication.borrow().is_outdated(now()) => {
+            SipReadiness::Complete
+                if self.channels.replication.borrow().is_outdated(now())
+                    || self.has_failing_commands() =>
+            {
                 self.health
                     .assessment
                     .status

@@ -512,6 +512,7 @@ impl Controller {
                 && !self.shutdown.is_started(),
             is_paused: self.live_settings.paused,
             has_successor: self.has_successor(to),
+            can_take_address: self.can_successor_take_address(to),
             drain_blocker: self.drain_blocker(),
             recovers_calls: self.config.file.calls.recover,
         }
@@ -520,6 +521,16 @@ impl Controller {
     /// Whether the node of this seat, or any other, could take over.
     pub(super) fn has_successor(&self, to: Option<Seat>) -> bool {
         self.has_ready_peer(|seat, _| to.is_none_or(|to| seat == usize::from(to.0)))
+    }
+
+    /// An active that lacks the address has nothing to lose.
+    fn can_successor_take_address(&self, to: Option<Seat>) -> bool {
+        let states = *self.channels.peer_states.borrow();
+        self.lacks_address()
+            || self.has_ready_peer(|seat, _| {
+                to.is_none_or(|to| seat == usize::from(to.0))
+                    && states[seat].is_none_or(|peer| !peer.has_failing_commands)
+            })
     }
 
     /// Whether a ready peer has a better rank than `rank`, as the core requires of a move for health.

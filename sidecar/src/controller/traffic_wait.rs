@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use pbx_calls::Traffic;
-use pbx_core::BootTime;
+use pbx_core::{BootTime, Epoch};
 use pbx_crds::report::{Problem, TRAFFIC_MISSING, TRAFFIC_PENDING};
 
 use super::{Controller, now};
@@ -14,6 +15,11 @@ use super::{Controller, now};
 pub(super) struct TrafficWait {
     timeout: Option<Duration>,
     state: State,
+    /// The address is known to be later than the limit, so the next packet still dates its arrival.
+    is_late: bool,
+    promoted_at: BootTime,
+    /// When the trunks are registered again, the next last. Without calls the first packet may have been a scanner's, to the node's own public address.
+    repeats: Vec<BootTime>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +41,9 @@ impl TrafficWait {
         Self {
             timeout,
             state: State::Standby,
+            is_late: false,
+            promoted_at: BootTime(0),
+            repeats: Vec::new(),
         }
     }
 
@@ -47,27 +56,46 @@ impl TrafficWait {
         matches!(self.state, State::First(_))
     }
 
-    /// `resumes`: a restarted sidecar has found its Asterisk serving.
-    pub(super) fn on_active(&mut self, now: BootTime, resumes: bool) {
-        self.state = if self.is_enabled() && !resumes {
-            State::First(now)
-        } else {
-            State::Here
-        };
+    /// `promoted_at` is none if a restarted sidecar finds that the traffic has come, or that the limit is over.
+    pub(super) fn on_active(&mut self, promoted_at: Option<BootTime>) {
+        *self = Self::new(self.timeout);
+        self.promoted_at = promoted_at.unwrap_or_default();
+        self.state = promoted_at
+            .filter(|_| self.is_enabled())
+            .map_or(State::Here, State::First);
     }
 
     pub(super) fn on_demoted(&mut self) {
-        self.state = State::Standby;
+        *self = Self::new(self.timeout);
     }
 
-    /// None of the previous active's calls has answered its recovery.
-    pub(super) fn on_all_calls_lost(&mut self) {
-        if let State::Overdue { has_lost_calls } = &mut self.state {
-            *has_lost_calls = true;
+    /// The previous active's calls are settled. One that went on proves the traffic.
+    pub(super) fn on_calls(&mut self, is_any_recovered: bool) {
+        if is_any_recovered {
+            self.repeats.clear();
+        } else if let State::Overdue { has_lost_calls } = &mut self.state {
+            (*has_lost_calls, self.is_late) = (true, true);
         }
     }
 
+    /// Returns the time since the promotion if this is its first packet.
+    fn on_packet(&mut self, now: BootTime) -> Option<Duration> {
+        if let State::First(since) | State::Again(since) = self.state {
+            let times = [self.timeout?, self.timeout? / 3].map(|time| since.after(time));
+            self.repeats = times.into_iter().filter(|at| *at > now).collect();
+        }
+        let is_first = std::mem::take(&mut self.is_late) || self.holds_trunks();
+        is_first.then(|| now.since(self.promoted_at))
+    }
+
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
+        self.limit()
+            .into_iter()
+            .chain(self.repeats.last().copied())
+            .min()
+    }
+
+    fn limit(&self) -> Option<BootTime> {
         let (State::First(since) | State::Again(since)) = self.state else {
             return None;
         };
@@ -113,10 +141,27 @@ impl TrafficWait {
 }
 
 impl Controller {
+    /// This node serves. A restarted sidecar `resumes` the wait of its predecessor.
+    pub(super) fn begin_traffic_wait(&mut self, epoch: Epoch, resumes: bool) {
+        let waited = || {
+            let record = self.history.promotion_of(epoch.0.cast_signed())?;
+            let waited = Timestamp::now()
+                .duration_since(record.time.0)
+                .unsigned_abs();
+            (record.traffic_ms.is_none() && waited < self.traffic_wait.timeout?).then_some(waited)
+        };
+        let waited = if resumes {
+            waited()
+        } else {
+            Some(Duration::ZERO)
+        };
+        self.traffic_wait
+            .on_active(waited.map(|waited| now().before(waited)));
+    }
+
     /// The first packet has come.
     pub(super) fn on_traffic_arrived(&mut self) {
-        if let (State::First(since), Some(epoch)) = (self.traffic_wait.state, self.active_epoch) {
-            let took = now().since(since);
+        if let (Some(took), Some(epoch)) = (self.traffic_wait.on_packet(now()), self.active_epoch) {
             tracing::info!(?took, "the traffic has arrived");
             self.history.on_traffic_moved(epoch.0.cast_signed(), took);
             self.update_ledger_metrics();
@@ -141,9 +186,14 @@ impl Controller {
     pub(super) fn tick_traffic_wait(&mut self) {
         if self
             .traffic_wait
-            .next_deadline()
-            .is_some_and(|at| at <= now())
+            .repeats
+            .pop_if(|at| *at <= now())
+            .is_some()
         {
+            self.refresh_trunks();
+        }
+        if self.traffic_wait.limit().is_some_and(|at| at <= now()) {
+            self.traffic_wait.is_late |= self.traffic_wait.holds_trunks() && self.lacks_address();
             tracing::info!("no traffic has come within network.waitForTraffic: going on");
             self.leave_traffic_wait(State::Overdue {
                 has_lost_calls: false,
@@ -163,9 +213,14 @@ impl Controller {
         self.traffic_wait.state = next;
         match before {
             State::First(_) => self.enable_trunks(),
-            // A planned move may have unregistered them.
-            _ if self.switchover.is_moving() || self.shutdown.is_started() => {}
-            _ => self.reregister_trunks(),
+            _ => self.refresh_trunks(),
+        }
+    }
+
+    /// A planned move may have unregistered them.
+    fn refresh_trunks(&mut self) {
+        if !self.switchover.is_moving() && !self.shutdown.is_started() {
+            self.reregister_trunks();
         }
     }
 }
@@ -185,12 +240,24 @@ mod tests {
             (None, false, Traffic::Here),
         ] {
             let mut wait = TrafficWait::new(timeout);
-            wait.on_active(NOW, resumes);
+            wait.on_active((!resumes).then_some(NOW));
             let waits = traffic == Traffic::Awaited;
             assert_eq!(wait.traffic(), traffic);
             assert_eq!(wait.next_deadline(), waits.then(|| NOW.after(TIMEOUT)));
             assert_eq!(wait.problem("a").is_some(), waits);
         }
+    }
+
+    #[test]
+    fn trunks_register_again_after_a_packet_unless_a_call_has_proved_it() {
+        let mut wait = TrafficWait::new(Some(TIMEOUT));
+        wait.on_active(Some(NOW));
+        let early = Duration::from_secs(3);
+        assert_eq!(wait.on_packet(NOW.after(early)), Some(early));
+        assert_eq!(wait.repeats, [NOW.after(TIMEOUT), NOW.after(TIMEOUT / 3)]);
+        wait.state = State::Here;
+        wait.on_calls(true);
+        assert_eq!(wait.next_deadline(), None);
     }
 
     #[test]
@@ -200,7 +267,7 @@ mod tests {
             has_lost_calls: false,
         };
         assert_eq!(wait.problem("a"), None);
-        wait.on_all_calls_lost();
+        wait.on_calls(false);
         assert_eq!(wait.problem("a").unwrap().reason, TRAFFIC_MISSING);
         wait.on_demoted();
         assert_eq!(wait.problem("a"), None);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_core::{MAX_NODES, Seat};
+use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, VOTER};
 use pbx_peer::stream::message::{read_message, write_message};
@@ -20,10 +21,15 @@ pub type SeatReport = (usize, Arc<Report>);
 
 /// What the controller needs of a peer's report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct PeerState {
     /// It has no Asterisk.
     pub is_voter: bool,
     pub is_paused: bool,
+    /// Its `network.commands` fail.
+    pub has_failing_commands: bool,
+    /// It is active, and knows that the address is elsewhere.
+    pub lacks_address: bool,
 }
 
 /// By seat; none until the peer's first report.
@@ -115,9 +121,12 @@ async fn receive_stream(
                     let timings = ToCore::PeerTimings(Seat(seat as u8), report.timings);
                     let _ = to_core.send(timings).await;
                 }
+                let reason = report.problem.as_ref().map(|problem| &*problem.reason);
                 let state = PeerState {
                     is_voter: report.detail == VOTER,
                     is_paused: report.paused,
+                    has_failing_commands: reason == Some(COMMAND_FAILED),
+                    lacks_address: reason == Some(ADDRESS_ELSEWHERE),
                 };
                 states.send_if_modified(|states| {
                     states

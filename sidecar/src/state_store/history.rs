@@ -125,7 +125,7 @@ impl History {
     }
 
     /// The record of the promotion to which an epoch belongs, also if the epoch was raised since.
-    fn promotion_of(&self, epoch: i64) -> Option<FailoverRecord> {
+    pub fn promotion_of(&self, epoch: i64) -> Option<FailoverRecord> {
         let own = self.own_epochs;
         let own = own.filter(|(promoted, current)| (promoted..=current).contains(&&epoch));
         let promoted = own.map_or(epoch, |(promoted, _)| promoted);

@@ -57,6 +57,8 @@ pub struct Preconditions {
     pub is_paused: bool,
     /// The successor, or some standby, could take over.
     pub has_successor: bool,
+    /// As far as is known, it could also take the address (`network.commands`).
+    pub can_take_address: bool,
     /// Why Drain would lose the calls: floating addresses take their traffic to the successor.
     pub drain_blocker: Option<String>,
     /// A successor takes over the calls of a dead Asterisk.
@@ -75,6 +77,11 @@ pub enum SwitchoverError {
     /// No standby could take over.
     #[error("no standby is ready to take over: see the state of the nodes")]
     NoSuccessor,
+    /// The move would leave the address behind.
+    #[error(
+        "the successor's network.commands fail (CommandFailed), so it might not get the address: mend them first"
+    )]
+    CannotTakeAddress,
     /// Another move is under way.
     #[error("a switchover is under way: wait for its end or cancel it")]
     Busy,
@@ -103,7 +110,7 @@ impl SwitchoverError {
         match self {
             Self::NotActive => "NotActive",
             Self::Paused => "Paused",
-            Self::NoSuccessor => "NoHeir",
+            Self::NoSuccessor | Self::CannotTakeAddress => "NoHeir",
             Self::Busy => "Busy",
             Self::CannotDrain(_) => "CannotDrain",
             Self::CannotMoveCalls => "CannotTakeCalls",
@@ -506,6 +513,10 @@ fn check_preconditions(
     }
     if !preconditions.has_successor {
         return Err(SwitchoverError::NoSuccessor);
+    }
+    // A node that ends hands over in any case.
+    if !preconditions.can_take_address && request.cause != Cause::PodDeleted {
+        return Err(SwitchoverError::CannotTakeAddress);
     }
     match &preconditions.drain_blocker {
         Some(why) if request.strategy == SwitchoverStrategy::Drain => {

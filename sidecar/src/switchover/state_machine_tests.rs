@@ -7,6 +7,7 @@ const READY: Preconditions = Preconditions {
     is_serving: true,
     is_paused: false,
     has_successor: true,
+    can_take_address: true,
     drain_blocker: None,
     recovers_calls: true,
 };
@@ -259,6 +260,13 @@ fn each_failed_precondition_has_its_error() {
                 ..READY
             },
             SwitchoverError::NoSuccessor,
+        ),
+        (
+            Preconditions {
+                can_take_address: false,
+                ..READY
+            },
+            SwitchoverError::CannotTakeAddress,
         ),
         (
             Preconditions {

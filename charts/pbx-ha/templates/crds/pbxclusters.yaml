@@ -3896,10 +3896,10 @@ spec:
                     nullable: true
                     properties:
                       port:
-                        description: The TCP port at which every path answers 200 on the active and 503 elsewhere.
+                        description: 'The TCP port at which every path answers 200 on the active and 503 elsewhere: 1024 or above, since the sidecar may not bind lower ones.'
                         format: uint16
                         maximum: 65535.0
-                        minimum: 1.0
+                        minimum: 1024.0
                         type: integer
                     required:
                     - port

@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use self::nodes::Probe;
 use super::history::{self, Statuses};
+use super::status::overview::is_without_traffic;
 use super::why::flights;
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -147,7 +148,11 @@ fn is_serving(cluster: &Cluster, statuses: &Statuses) -> bool {
         Cluster::Kubernetes(resource) if history::reached(statuses).next().is_none() => {
             resource.status.active.is_some()
         }
-        _ => history::reached(statuses).any(|status| status.report.active.is_some()),
+        _ => {
+            let reports = || history::reached(statuses).map(|status| &status.report);
+            let mut problems = reports().filter_map(|report| report.problem.as_ref());
+            reports().any(|report| report.active.is_some()) && !problems.any(is_without_traffic)
+        }
     }
 }
 

@@ -54,7 +54,7 @@ pub struct Arguments {
     #[arg(long, requires = "vip")]
     routed: bool,
     /// No address floats: each server listens at its own, as behind a cloud's NAT, and a standby's ports are fenced
-    #[arg(long, conflicts_with = "vip")]
+    #[arg(long, conflicts_with_all = ["vip", "routed"])]
     no_vip: bool,
     /// The folder with Asterisk's files, which are copied
     #[arg(long, value_name = "FOLDER", default_value = "/etc/asterisk")]
@@ -97,11 +97,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         },
         asterisk_files: takeover.files,
     };
-    for vip in plan
-        .vips
-        .iter()
-        .filter(|vip| plan.is_on_link() && network::is_in_use(vip.ip))
-    {
+    for vip in plan.vips.iter().filter(|vip| network::is_in_use(vip.ip)) {
         let consequence = format!(
             "Another machine seems to have {}, and would be cut off: --vip needs a free address",
             vip.ip

@@ -1,6 +1,6 @@
 //! `status`: the cluster on one screen. [`overview`] decides what is true and what is a problem; [`text`] lays it out.
 
-mod overview;
+pub mod overview;
 mod text;
 
 use std::thread::sleep;

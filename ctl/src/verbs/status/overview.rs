@@ -180,7 +180,7 @@ impl Facts<'_> {
     /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
     fn is_unavailable(&self) -> bool {
         let mut problems = self.reports().filter_map(|report| report.problem.as_ref());
-        if problems.any(|problem| problem.reason == ADDRESS_ELSEWHERE) {
+        if problems.any(is_without_traffic) {
             return true;
         }
         self.resource.is_some_and(|(_, status)| {
@@ -476,6 +476,11 @@ fn problem(reason: &str, message: String) -> Problem {
         reason: reason.into(),
         message,
     }
+}
+
+/// Whether the active that has this problem is known to get no traffic.
+pub fn is_without_traffic(problem: &Problem) -> bool {
+    [ADDRESS_ELSEWHERE, pbx_crds::report::TRAFFIC_MISSING].contains(&&*problem.reason)
 }
 
 #[cfg(test)]

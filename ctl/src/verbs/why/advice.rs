@@ -25,7 +25,7 @@ pub fn advice(evidence: &Evidence) -> Vec<String> {
         lines.push(if record.planned {
             "To keep calls in a planned move, choose the strategy Drain, WhenIdle or Move.".into()
         } else {
-            "Answered calls can go on after a failover if calls.recover is set.".into()
+            "Answered calls go on only with calls.recover. If that is set, the log of the new active says why these did not.".into()
         });
     }
     if !record.planned {

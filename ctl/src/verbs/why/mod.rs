@@ -154,6 +154,7 @@ fn gather(
         program: program(cluster),
         is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),
         has_kube_proxy: matches!(cluster, Cluster::Kubernetes(resource) if resource.object["spec"]["network"]["mode"] != "Host"),
+        waits_for_traffic: waits_for_traffic(cluster),
         outage: history::ends_outage(ledger, record).then(|| {
             outage(
                 cluster,
@@ -288,6 +289,18 @@ fn no_move(cluster: &Cluster, ledger: &Ledger) -> String {
     )
 }
 
+fn waits_for_traffic(cluster: &Cluster) -> bool {
+    let network = match cluster {
+        Cluster::Kubernetes(resource) => resource.object["spec"]["network"].clone(),
+        Cluster::Servers(server) => {
+            serde_json::to_value(&server.config.network).unwrap_or_default()
+        }
+    };
+    ["waitForTraffic", "commands"]
+        .iter()
+        .any(|field| !network[field].is_null())
+}
+
 fn last_failover(cluster: &Cluster, ledger: &Ledger) -> Option<String> {
     let record = ledger.entries.values().rfind(|record| !record.planned)?;
     Some(format!(
@@ -312,7 +325,7 @@ fn restarts(report: &Report, ledger: &Ledger) -> Option<String> {
     });
     (count > 0).then(|| {
         format!(
-            "Asterisk on {} was also started again in place, since no standby could take over ({}).{}",
+            "Asterisk on {} was also started again in place ({}): no standby could take over, or failover.restartInPlace is set.{}",
             report.node,
             terminal::counted(count, "time"),
             last.unwrap_or_default()

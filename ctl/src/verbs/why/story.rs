@@ -27,6 +27,8 @@ pub struct Evidence {
     pub is_kubernetes: bool,
     /// Phones use the Service: mode Pod.
     pub has_kube_proxy: bool,
+    /// The address is slow to move, and only a packet dates its arrival.
+    pub waits_for_traffic: bool,
     pub record: FailoverRecord,
     /// If the move is a start after a node had been active.
     pub outage: Option<Outage>,
@@ -441,6 +443,9 @@ fn phones(evidence: &Evidence) -> String {
         .as_ref()
         .is_some_and(|it| it.had_to_boot && it.booted_at.is_none());
     let more = match record.cause {
+        _ if evidence.waits_for_traffic && record.traffic_ms.is_none() => {
+            ", and then until the address had moved, which no packet has dated"
+        }
         _ if is_booting => ", and then until Asterisk had booted",
         Cause::AsteriskHung => ", and before that for as long as Asterisk hung",
         Cause::TrafficFailed => ", and before that for 2 s",
@@ -550,6 +555,7 @@ mod tests {
             program: "pbxctl".into(),
             is_kubernetes: false,
             has_kube_proxy: false,
+            waits_for_traffic: false,
             record: record(more),
             outage: None,
             promotion: None,

@@ -351,7 +351,7 @@ fn on_in_dialog(
             return store.end(&name);
         }
     }
-    if known.is_lost {
+    if known.is_lost || known.is_postponed {
         return None;
     }
     let mut leg = known.clone();

@@ -25,6 +25,7 @@ pub const MAX_TEXT_BYTES: usize = 4000;
 /// One phone's or trunk's dialog with the PBX. Texts have a character for each byte.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Leg {
     /// The dialog's Call-ID.
     pub call_id: Box<str>,
@@ -112,6 +113,9 @@ pub struct Leg {
     /// The leg's PBX is dead, and the phone is being notified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lost: bool,
+    /// The leg's PBX is dead, and its successor waits for the traffic.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_postponed: bool,
 }
 
 impl Leg {
@@ -147,6 +151,7 @@ impl Leg {
             relay_dialog: None,
             ringing: None,
             is_lost: false,
+            is_postponed: false,
         }
     }
 

@@ -436,6 +436,7 @@ impl LegStore {
     pub fn mark_lost(&mut self) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
         let (mut lost, mut known) = (Vec::new(), Vec::new());
         for (name, entry) in self.entries.iter_mut().filter(|(_, one)| !one.is_local) {
+            entry.leg.is_postponed = false;
             let was_lost = std::mem::replace(&mut entry.leg.is_lost, true);
             if !was_lost {
                 entry.leg.skip_missed_epochs(self.epoch);
@@ -447,6 +448,21 @@ impl LegStore {
             self.enqueue(name);
         }
         (lost, known)
+    }
+
+    /// Marks all legs of a dead PBX, so that a restarted sidecar does not take them for its own PBX's.
+    pub fn mark_postponed(&mut self) {
+        let dead = self
+            .entries
+            .iter_mut()
+            .filter(|(_, one)| !one.is_local && !one.leg.is_postponed);
+        let marked = dead.map(|(name, entry)| {
+            entry.leg.is_postponed = true;
+            name.clone()
+        });
+        for name in marked.collect::<Vec<_>>() {
+            self.enqueue(&name);
+        }
     }
 
     /// The calls with a leg that goes through the relay, by name.

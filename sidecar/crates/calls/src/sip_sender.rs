@@ -117,10 +117,11 @@ impl SipSender {
     }
 
     /// A phone does not notice that its PBX's machine is gone until it sends something. It answers a segment with a wrong number by an ACK (RFC 9293,
-    /// 3.10.7.4), and this machine, which does not know the connection, answers that by a reset.
+    /// 3.10.7.4), and this machine, which does not know the connection, answers that by a reset. Linux's NAT drops most such segments, but lets a
+    /// SYN-ACK pass, so each is sent in both forms.
     pub fn reset_connection(&self, leg: &Leg) -> io::Result<()> {
-        /// Sequence and acknowledgement numbers, header length, the flag ACK, window, checksum and urgent pointer.
-        const TCP_HEADER_TAIL: [u8; 16] = [0, 0, 0, 0, 0, 0, 0, 0, 0x50, 0x10, 4, 0, 0, 0, 0, 0];
+        const ACK: u8 = 0x10;
+        const SYN: u8 = 0x02;
         // A websocket's other end is the sidecar's proxy.
         let is_outside = |connection: &Connection| {
             !self.vips.is_empty() && !connection.remote.ip().is_loopback()
@@ -129,16 +130,24 @@ impl SipSender {
             return Ok(());
         };
         let (from, to) = (self.source(leg)?, remote.ip());
-        let mut segment = [
-            &port.to_be_bytes()[..],
-            &remote.port().to_be_bytes(),
-            &TCP_HEADER_TAIL,
-        ]
-        .concat();
-        let sum = checksum_between(from, to, TCP, &segment);
-        segment[16..18].copy_from_slice(&sum);
+        let segments = [ACK, SYN | ACK].map(|flags| {
+            // Sequence and acknowledgement numbers, header length, flags, window, checksum and urgent pointer.
+            let tail = [0, 0, 0, 0, 0, 0, 0, 0, 0x50, flags, 4, 0, 0, 0, 0, 0];
+            let mut segment =
+                [&port.to_be_bytes()[..], &remote.port().to_be_bytes(), &tail].concat();
+            let sum = checksum_between(from, to, TCP, &segment);
+            segment[16..18].copy_from_slice(&sum);
+            segment
+        });
         let send = move || {
-            open_raw(from, Protocol::TCP)?.send_to(&segment, &SocketAddr::new(to, 0).into())
+            let (socket, to) = (
+                open_raw(from, Protocol::TCP)?,
+                SocketAddr::new(to, 0).into(),
+            );
+            let sent = segments
+                .each_ref()
+                .map(|segment| socket.send_to(segment, &to));
+            sent.into_iter().try_for_each(|result| result.map(drop))
         };
         send()?;
         tokio::spawn(async move {

@@ -8,8 +8,9 @@ use std::fmt;
 use std::net::IpAddr;
 
 use futures::{StreamExt, TryStreamExt};
+use nix::net::if_::if_nametoindex;
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressMessage, AddressScope, CacheInfo,
+    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
 };
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags};
 use rtnetlink::{AddressAddRequest, Handle, LinkBridge, LinkUnspec};
@@ -18,6 +19,8 @@ use thiserror::Error;
 use super::plan::{OWN_LINK, Vip};
 use super::route;
 
+/// Marks floating addresses as this program's (`IFA_PROTO`, which kernels before 5.18 ignore).
+const PROTOCOL: AddressAttribute = AddressAttribute::Protocol(AddressProtocol::Other(94));
 const FOREVER: u32 = u32::MAX;
 
 /// Why a link or address operation failed.
@@ -187,7 +190,8 @@ pub async fn remove_own_link(handle: &Handle) -> Result<(), AddressError> {
 
 /// Puts the address on its link; one that is there already stays.
 pub async fn add(handle: &Handle, index: u32, address: &Vip) -> Result<(), AddressError> {
-    let request = handle.address().add(index, address.ip, address.prefix);
+    let mut request = handle.address().add(index, address.ip, address.prefix);
+    request.message_mut().attributes.push(PROTOCOL);
     // With a wider scope, a link without an IPv4 address would borrow a routed one as the source of the host's own traffic.
     let scope = if address.is_routed {
         AddressScope::Host
@@ -247,6 +251,27 @@ pub async fn remove(handle: &Handle, index: u32, ip: IpAddr) -> Result<(), Addre
                 .execute()
                 .await
                 .map_err(failed)?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the floating addresses that an earlier sidecar has added, and that are not among `vips` with their present links. The fence no longer covers them.
+pub(crate) async fn remove_stale(handle: &Handle, vips: &[Vip]) -> Result<(), AddressError> {
+    let all: Result<Vec<_>, _> = handle.address().get().execute().try_collect().await;
+    let all = all.map_err(|source| AddressError::Read {
+        interface: "this host".into(),
+        source,
+    })?;
+    for message in all.iter().filter(|it| it.attributes.contains(&PROTOCOL)) {
+        let index = message.header.index;
+        let is_wanted = |ip| {
+            let mut same = vips.iter().filter(|vip| vip.ip == ip);
+            same.any(|vip| if_nametoindex(vip.device()) == Ok(index))
+        };
+        if let Some((ip, _)) = parse_address(message).filter(|(ip, _)| !is_wanted(*ip)) {
+            tracing::info!(%ip, "removing a floating address that network.vip no longer has");
+            remove(handle, index, ip).await?;
         }
     }
     Ok(())

@@ -189,6 +189,13 @@ impl AddressReconciler {
         if let Some(sysctl_problem) = &self.sysctl_problem {
             return Err(problem("KernelSetting", sysctl_problem.clone()));
         }
+        let ensured = self.ensure_addresses(fence).await;
+        // Afterwards, so that an address that changes its link is never missing.
+        let removed = address::remove_stale(&self.handle, &self.plan.addresses).await;
+        ensured.and(removed.map_err(|error| address_problem(&error)))
+    }
+
+    async fn ensure_addresses(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
         let mut links = BTreeMap::new();
         for address in &self.plan.addresses {
             let link = self.ensure_address(address, fence).await?;

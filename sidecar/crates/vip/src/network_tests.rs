@@ -106,6 +106,20 @@ fn deleted_address_is_restored_at_once_as_root() {
 
 #[test]
 #[ignore = "needs root"]
+fn address_that_left_the_file_is_removed_and_others_stay_as_root() {
+    let lan = lan("ntold", 93);
+    let host = &lan.hosts()[0];
+    ip(host, "addr add 198.18.93.40/24 dev eth0");
+    for last in [50, 60] {
+        once_ready(host, plan([198, 18, 93, last].into(), 24), async || {});
+    }
+    let shown = ip(host, "addr show");
+    let found = [40, 50, 60].map(|last| shown.contains(&format!("198.18.93.{last}/")));
+    assert_eq!(found, [true, false, true], "{shown}");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn dadfailed_address_is_added_again_as_root() {
     let lan = lan("ntdad", 78);
     let [host, other] = lan.hosts() else {

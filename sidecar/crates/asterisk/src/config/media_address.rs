@@ -72,6 +72,16 @@ fn bind_to(files: &mut Files, vips: &[IpAddr], is_own: bool) -> Vec<String> {
     let pjsip = load(files, "pjsip.conf").unwrap_or_default();
     let transports = Transports::read(&pjsip, vips, is_own);
     if transports.vips.is_empty() {
+        if !is_own
+            && transports.warnings.is_empty()
+            && transports.has_own_address
+            && !transports.has_host_name
+        {
+            return vec![format!(
+                "no transport of pjsip.conf is bound to a floating address, so no phone is answered there: set bind to {}",
+                vips[0]
+            )];
+        }
         return transports.warnings;
     }
     let wizard = load(files, "pjsip_wizard.conf").unwrap_or_default();
@@ -101,6 +111,8 @@ struct Transports {
     vips: BTreeSet<IpAddr>,
     /// Whether any transport uses another address.
     has_own_address: bool,
+    /// Whether one is bound by a name, which may be a floating address's.
+    has_host_name: bool,
     warnings: Vec<String>,
 }
 
@@ -120,6 +132,7 @@ impl Transports {
                 }
                 host => {
                     found.has_own_address = true;
+                    found.has_host_name |= host.is_none();
                     let any = host.filter(IpAddr::is_unspecified);
                     let warning = any.and_then(|any| wildcard_warning(section, any, vips, is_own));
                     found.warnings.extend(warning);

@@ -517,6 +517,9 @@ impl Tracker {
             {
                 self.restore_leg(now, leg);
             }
+            if self.store.iter().any(|leg| leg.is_postponed) {
+                self.on_pbx_lost(now, true);
+            }
         }
         self.store.on_opened(seat);
         self.schedule_replication(now);
@@ -528,6 +531,9 @@ impl Tracker {
         // A ringing leg may have been answered while the sidecar was away.
         if leg.ringing.is_some() || self.store.get(&name).is_some() {
             return;
+        }
+        if leg.is_postponed {
+            return self.store.upsert(leg, false);
         }
         let is_lost = leg.is_lost;
         self.recovery.restore_leg(&leg);
@@ -668,6 +674,8 @@ impl Tracker {
 
     fn on_pbx_lost(&mut self, now: BootTime, is_promotion: bool) {
         if self.traffic_wait.postpone(is_promotion) {
+            self.store.mark_postponed();
+            self.schedule_replication(now);
             return;
         }
         let (orphaned, known) = self.store.mark_lost();

@@ -118,7 +118,7 @@ impl Tracker {
             .filter(|leg| !leg.is_lost)?;
         let (name, has_relay_dialog) = (leg.name(), leg.relay_dialog.is_some());
         let is_awaited = self.recovery.is_pending(&name)
-            || (self.recovery.is_enabled() && self.is_postponed(leg));
+            || (self.recovery.is_enabled() && leg.is_postponed && leg.is_answered());
         (is_awaited || has_relay_dialog).then_some(())?;
         match (&captured.message.start, captured.message.cseq()?.1) {
             (StartLine::Request(_), "REFER") if !self.may_transfer(now) => {

@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use pbx_core::BootTime;
 
 use super::Tracker;
-use crate::leg::Leg;
 
 /// The first two bits of RTP and RTCP (RFC 3550, 5.1 and 6.4.1). No SIP message begins with them.
 const RTP_VERSION: u8 = 2;
@@ -50,17 +49,10 @@ impl Tracker {
         let mut waiting = self
             .store
             .iter()
-            .filter(|leg| self.is_postponed(leg))
+            .filter(|leg| leg.is_postponed && leg.is_answered())
             .peekable();
         payload.first().is_some_and(|byte| byte >> 6 == RTP_VERSION)
             || waiting.peek().is_none()
             || waiting.any(|leg| leg.next_hop.ip() == from)
-    }
-
-    /// Whether the leg is a dead PBX's answered call that waits for the traffic.
-    pub(super) fn is_postponed(&self, leg: &Leg) -> bool {
-        self.traffic_wait.postponed.is_some()
-            && leg.is_answered()
-            && !self.store.is_local(&leg.name())
     }
 }

@@ -46,6 +46,21 @@ fn call_is_recovered_when_the_traffic_arrives_and_481s_are_held_until_then() {
 }
 
 #[test]
+fn restarted_sidecar_gets_the_waiting_calls_from_a_peer() {
+    let (mut successor, mut peer) = (
+        waiting_with(legs_of_call(), vec![ip(PBX)]),
+        tracker(RoleState::default()),
+    );
+    successor.on_opened(at(10), 2, Vec::new());
+    replicate(&mut successor, &mut peer, at(20));
+    let mut restarted = waiting_with(Vec::new(), vec![ip(PBX)]);
+    restarted.on_opened(at(30), 2, peer.greeting());
+    restarted.set_waiting_for_traffic(at(9000), false);
+    let [alice, _] = dial_strings(&steps(&mut restarted, at(9000)));
+    assert!(alice.contains("alice"), "{alice}");
+}
+
+#[test]
 fn byes_wait_too_and_a_demoted_node_sends_none() {
     let mut successor = waiting_with(legs_of_call(), Vec::new());
     assert_eq!(steps(&mut successor, at(20_000)), []);
