@@ -170,7 +170,7 @@ impl AddressReconciler {
             return Some(Problem {
                 reason: COMMAND_FAILED.into(),
                 message: format!(
-                    "{node} and the active both find the address at themselves, so one of them would never take it: correct check or expect (network.commands)"
+                    "{node} or the active would never take the address (network.commands): both find the address at themselves: correct check or expect"
                 ),
             });
         }
