@@ -54,6 +54,8 @@ impl BareHosts {
             mount_memory(&disk)?;
         }
         mount_root(&home, &disk, &self.rootfs)?;
+        // Behind a test's router the machine's name server is silent, and Asterisk would wait 5 s for it at each start.
+        write(&home.join("root/etc/resolv.conf"), b"")?;
         if !self.settings.clocks_ahead.is_empty() {
             let inside = home.join("root").join(&FAKETIME[1..]);
             make_folder(inside.parent().unwrap_or(&home))?;
