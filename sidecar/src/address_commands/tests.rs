@@ -26,7 +26,7 @@ fn request(verb: Verb) -> Request {
 }
 
 #[tokio::test]
-async fn exit_code_and_output_tell_where_the_address_is() {
+async fn exit_code_and_output_are_read_as_here_elsewhere_or_failed() {
     let failed = |text: &str| Answer::Failed(format!("sh ended {text}"));
     let elsewhere = |text: &str| Answer::Elsewhere(text.into());
     let own = Some("$(PBXHA_NODE) $(PBXHA_EPOCH)");

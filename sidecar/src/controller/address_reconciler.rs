@@ -90,6 +90,8 @@ impl AddressReconciler {
     pub fn on_serving(&mut self, now: BootTime, resumes: bool) {
         self.change_role(now, true);
         self.is_here |= resumes;
+        // The previous sidecar's take may have changed the API's answer before the traffic.
+        self.is_first_call = !resumes;
         let verb = if self.is_here {
             Verb::Check
         } else {

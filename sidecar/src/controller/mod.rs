@@ -313,7 +313,7 @@ impl Controller {
             lockout,
             health: HealthState::start(&live_settings.health, &config, &metrics, &task_events),
             hooks: Hooks::start(live_settings.hooks.clone(), metrics.clone()),
-            serving: ServingState::new(config.settings.timing.deadtime, is_cold, now()),
+            serving: ServingState::new(&config, is_cold, now()),
             graceful_stop: GracefulStop::default(),
             traffic_wait: TrafficWait::new(config.traffic_timeout()),
             restart_in_place: RestartInPlace::default(),

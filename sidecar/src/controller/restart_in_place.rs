@@ -10,7 +10,7 @@ use super::{Controller, now};
 /// A second death within this time moves the role.
 const WINDOW: Duration = Duration::from_mins(5);
 /// How long the restarted Asterisk may take to boot. Without the flag the core allows a second.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const BOOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// This node's last restart in place. Pure.
 #[derive(Debug, Default)]

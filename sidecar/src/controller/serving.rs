@@ -17,7 +17,8 @@ use pbx_support::clock::coalescing_timer::sleep;
 use serde::{Deserialize, Serialize};
 use tokio::task::{spawn_blocking, spawn_local};
 
-use super::{Controller, TaskEvent, now};
+use super::{Controller, TaskEvent, now, restart_in_place};
+use crate::config::ValidatedConfig;
 use crate::daemon::ToCore;
 
 /// Worse than any health level, but better than a node that answers no SIP.
@@ -79,13 +80,17 @@ enum TrialResult {
 
 impl ServingState {
     /// Starts without known faults. `is_cold`: Asterisk runs only on the active.
-    pub(super) fn new(deadtime: Duration, is_cold: bool, now: BootTime) -> Self {
+    pub(super) fn new(config: &ValidatedConfig, is_cold: bool, now: BootTime) -> Self {
+        let mut watchdog = ServingWatchdog::new(config.settings.timing.deadtime, is_cold);
+        if config.file.failover.restart_in_place {
+            watchdog.allow_boot_time(restart_in_place::BOOT_TIMEOUT);
+        }
         Self {
             readiness: ReadinessCheck::default(),
             inventory: None,
             trial: Trial::default(),
             last_complete: None,
-            watchdog: ServingWatchdog::new(deadtime, is_cold),
+            watchdog,
             faults: Faults::default(),
             has_served: false,
             pending_fault: None,

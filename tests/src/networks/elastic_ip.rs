@@ -86,6 +86,32 @@ impl ElasticIp {
         self.moved(outcome)
     }
 
+    /// A call through `kill -9` of Asterisk, in which the successor's sidecar is killed too while the address is on its way.
+    pub fn call_through_restart_of_sidecar(&mut self) -> Result<Move> {
+        self.cloud.set_delay(Duration::from_secs(12));
+        let outcome = self
+            .sites
+            .call_through_with(&self.phones, Fault::Kill, |sites, from| {
+                let successor = || sites.hosts.actives().into_iter().find(|node| *node != from);
+                let has_read_back = || {
+                    let metrics = successor()
+                        .map(|node| sites.hosts.metrics(node))
+                        .transpose()?;
+                    Ok(metrics.is_some_and(|text| {
+                        text.contains("pbxha_address_commands_total{reason=\"Here\"}")
+                    }))
+                };
+                crate::cluster::wait_until(
+                    "the take to be read back",
+                    Duration::from_secs(10),
+                    has_read_back,
+                )?;
+                let sidecar = sites.hosts.sidecar(successor().context("no successor")?)?;
+                sidecar.signal(rustix::process::Signal::KILL)
+            })?;
+        self.moved(outcome)
+    }
+
     /// Fails unless the address has followed the role.
     pub(super) fn moved(&self, outcome: Outcome) -> Result<Move> {
         let (holder, arrived_at) = self.cloud.holder().context("no node has the address")?;

@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use pbx_crds::Cause;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::ledger::Ledger;
-use pbx_crds::report::Report;
+use pbx_crds::report::{Report, TRAFFIC_PENDING};
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::FailoverMode;
 use serde::Serialize;
@@ -23,6 +23,7 @@ use serde_json::Value;
 use self::story::{Evidence, Outage, Story};
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
+use super::status::overview::is_without_traffic;
 use crate::cluster::{Cluster, active_of};
 use crate::options::{Options, Program};
 use crate::{Outcome, terminal};
@@ -154,7 +155,7 @@ fn gather(
         program: program(cluster),
         is_kubernetes: matches!(cluster, Cluster::Kubernetes(_)),
         has_kube_proxy: matches!(cluster, Cluster::Kubernetes(resource) if resource.object["spec"]["network"]["mode"] != "Host"),
-        waits_for_traffic: waits_for_traffic(cluster),
+        waits_for_traffic: waits_for_traffic(cluster, statuses),
         outage: history::ends_outage(ledger, record).then(|| {
             outage(
                 cluster,
@@ -289,7 +290,13 @@ fn no_move(cluster: &Cluster, ledger: &Ledger) -> String {
     )
 }
 
-fn waits_for_traffic(cluster: &Cluster) -> bool {
+/// A voter's file has no `network`, so the nodes' problems count too.
+fn waits_for_traffic(cluster: &Cluster, statuses: &Statuses) -> bool {
+    let mut problems =
+        history::reached(statuses).filter_map(|status| status.report.problem.as_ref());
+    if problems.any(|problem| problem.reason == TRAFFIC_PENDING || is_without_traffic(problem)) {
+        return true;
+    }
     let network = match cluster {
         Cluster::Kubernetes(resource) => resource.object["spec"]["network"].clone(),
         Cluster::Servers(server) => {

@@ -51,6 +51,12 @@ impl ServingWatchdog {
         }
     }
 
+    /// Allows a boot at least this long.
+    pub fn allow_boot_time(&mut self, time: Duration) {
+        self.min_boot_time = self.min_boot_time.max(time);
+        self.allowed_boot_time = self.allowed_boot_time.max(time);
+    }
+
     /// Asterisk was started.
     pub fn on_started(&mut self, now: BootTime) {
         self.started_at = Some(now);
@@ -95,6 +101,19 @@ impl ServingWatchdog {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chosen_boot_time_outlasts_a_quick_boot() {
+        let (mut watchdog, start) = (ServingWatchdog::new(Duration::ZERO, false), BootTime(0));
+        watchdog.allow_boot_time(Duration::from_secs(10));
+        watchdog.on_started(start);
+        watchdog.on_booted(start);
+        watchdog.on_phase(start, ServingPhase::Booting);
+        assert_eq!(
+            watchdog.next_deadline(start),
+            Some(start.after(Duration::from_secs(10)))
+        );
+    }
 
     const DEADTIME: Duration = Duration::from_millis(800);
 

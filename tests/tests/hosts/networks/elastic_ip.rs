@@ -45,6 +45,12 @@ mod extended {
     }
 
     #[test]
+    fn restarted_sidecar_goes_on_waiting_for_the_address() {
+        let mut network = ElasticIp::start("eipWait", Cli::Curl, Profile::Local).unwrap();
+        assert_moved(&network.call_through_restart_of_sidecar().unwrap().outcome);
+    }
+
+    #[test]
     fn late_refused_throttled_and_ignored_calls_of_the_aws_cli_are_shown_and_repaired() {
         let mut network = ElasticIp::start("eipLate", Cli::Aws, Profile::Local).unwrap();
         assert_late_call_is_repaired(&network);

@@ -423,7 +423,7 @@ mod tests {
     use crate::hub::{Completion, Outcome};
 
     #[test]
-    fn an_end_that_arrives_with_a_request_is_told_only_once_it_is_on_disk() {
+    fn lookup_is_answered_only_after_the_result_is_committed() {
         let folder = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(&folder.path().join("queue")).unwrap());
         let (submissions, _hub) = mpsc::channel(1);
