@@ -143,6 +143,9 @@ impl TrafficWait {
 impl Controller {
     /// This node serves. A restarted sidecar `resumes` the wait of its predecessor.
     pub(super) fn begin_traffic_wait(&mut self, epoch: Epoch, resumes: bool) {
+        if resumes && self.traffic_wait.is_enabled() {
+            self.history.on_resumed(epoch.0.cast_signed());
+        }
         let waited = || {
             let record = self.history.promotion_of(epoch.0.cast_signed())?;
             let waited = Timestamp::now()

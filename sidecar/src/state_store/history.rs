@@ -110,6 +110,13 @@ impl History {
         self.apply_pending_calls();
     }
 
+    /// A restarted sidecar serves on under `epoch`, which may be above that of its node's promotion.
+    pub fn on_resumed(&mut self, epoch: i64) {
+        let last = self.ledger.entries.values().next_back();
+        let own = last.filter(|record| record.to == self.node);
+        self.own_epochs = own.map(|record| (record.epoch, epoch));
+    }
+
     /// This node goes on under a higher epoch, which is no promotion.
     pub fn on_epoch_raised(&mut self, epoch: i64) {
         if let Some((_, current)) = &mut self.own_epochs {
