@@ -65,6 +65,8 @@ pub(crate) enum Command {
         #[arg(long, value_enum, default_value_t = BuildProfile::Local)]
         profile: BuildProfile,
     },
+    /// Start the cluster, and install this project's images, the chart and the example PBX
+    Install,
 }
 
 /// How the programs in the images are compiled.
@@ -105,6 +107,7 @@ pub(crate) fn run(command: Command) -> Result<()> {
             Ok(())
         }
         Command::Images { profile } => images(profile),
+        Command::Install => pbx_tests::test_cluster::ready().map(drop),
     }
 }
 

@@ -112,11 +112,15 @@ pub fn build_project_images(profile: Profile) -> Result<ProjectImages> {
 }
 
 /// Compiles operator, sidecar and guard, and returns the folder that holds them: static programs, which run on the machine as well.
+/// Programs that the environment names replace those of [`Profile::Local`].
 pub fn build_programs(profile: Profile) -> Result<PathBuf> {
     if uses_first_release() {
         return build_release(Release::First, profile);
     }
-    build_programs_for(Architecture::Amd64, profile)
+    match std::env::var_os(crate::programs::VARIABLE) {
+        Some(folder) if profile == Profile::Local => Ok(folder.into()),
+        _ => build_programs_for(Architecture::Amd64, profile),
+    }
 }
 
 /// Like `build_programs`, for any architecture whose toolchain is installed.
