@@ -169,6 +169,19 @@ fn foreign_rootfs(native: &Path, architecture: Architecture, scratch: &Path) -> 
     Ok(root)
 }
 
+/// Gives a copy of [`rootfs`] the image's documentation, with which Asterisk starts in a third of the time.
+pub(crate) fn shorten_documentation(copy: &Path) -> Result<()> {
+    let root = rootfs()?;
+    let inputs = Sha256::digest(format!("{}{DOCUMENTATION_LEFT}", root.display()));
+    let short = cached(&format!("documentation-{inputs:.8x}.xml"), |scratch| {
+        let file = scratch.join("short.xml");
+        fs::write(&file, short_documentation(&root, scratch)?)?;
+        Ok(file)
+    })?;
+    fs::copy(short, copy.join(DOCUMENTATION)).context("copy Asterisk's documentation")?;
+    Ok(())
+}
+
 /// Trims the documentation with the stylesheet that the Dockerfile uses.
 fn short_documentation(root: &Path, scratch: &Path) -> Result<Vec<u8>> {
     packages::ensure(&[ASTERISK_CHROOT])?;

@@ -30,9 +30,14 @@ pub fn build_on_demand() {
     BUILDS_ON_DEMAND.store(true, Ordering::Relaxed);
 }
 
+/// Whether [`build_on_demand`] was called.
+pub(crate) fn is_benchmark() -> bool {
+    BUILDS_ON_DEMAND.load(Ordering::Relaxed)
+}
+
 /// The folder with the static programs. Only benchmarks can choose the profile.
 pub fn folder(profile: Profile) -> Result<PathBuf> {
-    if BUILDS_ON_DEMAND.load(Ordering::Relaxed) {
+    if is_benchmark() {
         return build_programs(profile);
     }
     prebuilt("")

@@ -351,7 +351,12 @@ pub(crate) fn mount_overlay(root: &Path, disk: &Path, rootfs: &Path) -> Result<(
     );
     let mut overlay = Command::new("mount");
     overlay.args(["-t", "overlay", "overlay", "-o", &layers]);
-    output_of(overlay.arg(root)).map(drop)
+    output_of(overlay.arg(root))?;
+    // Benchmarks measure Asterisk's start as it is on a server.
+    if !crate::programs::is_benchmark() {
+        crate::asterisk_chroot::shorten_documentation(root)?;
+    }
+    Ok(())
 }
 
 /// A root file system of the host's own, so that three Asterisks do not share a database; the configuration is at the same path in it.
