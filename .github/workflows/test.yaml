@@ -4,12 +4,16 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run the tests with --all.
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -25,7 +29,7 @@ jobs:
 
   end-to-end:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 180
     # The tests need root on Debian 12. They make network namespaces, and run containers in /tmp, which must not be an overlay.
     container:
       image: rust:bookworm
@@ -34,6 +38,8 @@ jobs:
       fail-fast: false
       matrix:
         stage: [hosts, kubernetes]
+    env:
+      IS_NIGHTLY: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
       - uses: actions/checkout@v5
         # The tests of upgrades compile earlier releases.
@@ -45,7 +51,11 @@ jobs:
           mount --make-rshared /
           apt-get update
           apt-get install --yes --no-install-recommends default-jdk-headless maven npm python3-pip python3-venv
+      - uses: Swatinem/rust-cache@v2
       - run: cargo xtask test --only ${{ matrix.stage }}
+        if: env.IS_NIGHTLY != 'true'
+      - run: cargo xtask test --all --only ${{ matrix.stage == 'hosts' && 'unit,hosts,fuzz' || matrix.stage }}
+        if: env.IS_NIGHTLY == 'true'
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

@@ -159,12 +159,29 @@ impl BareHosts {
 
     /// Starts hosts; returns at once.
     pub fn start_with(settings: BareSettings) -> Result<Self> {
+        Self::prepare_with(settings)?.start_all()
+    }
+
+    /// Sets up hosts that are off until [`boot`](Self::boot).
+    pub fn prepare_with(settings: BareSettings) -> Result<Self> {
         let lan = Lan::create(&settings.name, NETWORK, settings.hosts + settings.clients)?;
-        Self::start_on(lan, settings)
+        Self::prepare_on(lan, settings)
     }
 
     /// Like `start_with`, on the first hosts of `lan`.
     pub fn start_on(lan: Lan, settings: BareSettings) -> Result<Self> {
+        Self::prepare_on(lan, settings)?.start_all()
+    }
+
+    fn start_all(mut self) -> Result<Self> {
+        for index in 0..self.count() {
+            self.start_host(index)
+                .with_context(|| format!("start host {index}"))?;
+        }
+        Ok(self)
+    }
+
+    fn prepare_on(lan: Lan, settings: BareSettings) -> Result<Self> {
         if settings.has_vip {
             packages::ensure(&[packages::FENCE])?;
         }
@@ -209,9 +226,6 @@ impl BareHosts {
             hosts
                 .prepare(index)
                 .with_context(|| format!("prepare host {index}"))?;
-            hosts
-                .start_host(index)
-                .with_context(|| format!("start host {index}"))?;
         }
         Ok(hosts)
     }
@@ -347,9 +361,9 @@ impl BareHosts {
         self.restart_with(index, programs::folder(self.settings.profile)?)
     }
 
-    /// The same, back to the previous release.
+    /// The same, back to the release that the hosts started with.
     pub fn downgrade(&mut self, index: usize) -> Result<()> {
-        let programs = build_release(Release::Previous, self.settings.profile)?;
+        let programs = build_release(self.settings.release, self.settings.profile)?;
         self.restart_with(index, programs)
     }
 

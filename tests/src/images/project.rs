@@ -36,7 +36,7 @@ static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
 /// How the programs are compiled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
-    /// For development: optimised, and built in a third of the time.
+    /// For development: less optimised, and built much sooner.
     Local,
     /// The release build.
     Release,

@@ -19,8 +19,10 @@ const TARGET: &str = Architecture::Amd64.target();
 pub enum Release {
     /// The working tree.
     Present,
-    /// Version 0.1.0, which runs beside the working tree during an upgrade.
-    Previous,
+    /// Version 0.2.0.
+    V0_2,
+    /// Version 0.1.0.
+    V0_1,
     /// The earliest build that users installed, for the benchmarks.
     First,
 }
@@ -29,7 +31,8 @@ impl Release {
     fn commit(self) -> Option<&'static str> {
         match self {
             Self::Present => None,
-            Self::Previous => Some("2d0b66a"),
+            Self::V0_2 => Some("02ed2841"),
+            Self::V0_1 => Some("2d0b66a"),
             Self::First => Some("8d6c154"),
         }
     }
@@ -37,7 +40,7 @@ impl Release {
     /// The programs of this release that tests or benchmarks run.
     fn programs(self) -> &'static [&'static str] {
         match self {
-            Self::Previous => &["pbx-sidecar", "pbx-guard"],
+            Self::V0_2 | Self::V0_1 => &["pbx-sidecar", "pbx-guard"],
             Self::Present | Self::First => &PACKAGES,
         }
     }
@@ -77,7 +80,8 @@ pub fn build_release(release: Release, profile: Profile) -> Result<PathBuf> {
         cargo
             .current_dir(release.sources()?)
             .env("CARGO_INCREMENTAL", "0")
-            .arg("--locked");
+            .args(["--locked", "--config"])
+            .arg(repository().join(".cargo/config.toml"));
         for program in release.programs() {
             cargo.args(["--bin", program]);
         }

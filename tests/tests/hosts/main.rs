@@ -15,6 +15,7 @@ mod networks;
 mod status;
 mod switchover;
 mod tools;
+mod upgrade;
 
 /// The timeout for what takes a second or less on an idle machine. Several tests run at a time, so it is no limit of the product:
 /// those are in the modules `timing`, whose tests run alone.

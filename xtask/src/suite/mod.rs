@@ -39,6 +39,11 @@ const AS_ROOT: &str = "test(as_root)";
 const WITH_ASTERISK: &str = "test(/(^|::)with_asterisk::/)";
 /// Tests of programs that no package source has: the module, and the variable that names the installed program.
 const INSTALLED: [(&str, &str); 1] = [("fluentd", "FLUENTD")];
+/// The earlier releases, and the tests that run their programs.
+const RELEASES: [(Release, &str); 2] = [
+    (Release::V0_1, "test(release_0_1)"),
+    (Release::V0_2, "test(release_0_2)"),
+];
 
 /// What to test.
 #[derive(Args, Default)]
@@ -219,9 +224,14 @@ impl Run<'_> {
         programs::build_into(folder)?;
         // Not by its path: Cargo may have replaced the file since this process began.
         fs::copy("/proc/self/exe", folder.join(programs::XTASK)).context("copy xtask")?;
-        let mixed = self.end_to_end_tests("mixed versions", "test(/::mixed_versions::/)");
-        if self.nextest.count(&mixed)? > 0 {
-            build_release(Release::Previous, Profile::Local)?;
+        for (release, tests) in RELEASES {
+            if self
+                .nextest
+                .count(&self.end_to_end_tests("mixed versions", tests))?
+                > 0
+            {
+                build_release(release, Profile::Local)?;
+            }
         }
         let metallb = self.end_to_end_tests("MetalLB", "test(/::metallb::/)");
         if self.nextest.count(&metallb)? > 0 {

@@ -177,7 +177,7 @@ pub(crate) struct Arguments {
 /// Measures, prints the table, and fails when a goal is missed.
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if arguments.previous_release {
-        hosts::RELEASE.get_or_init(|| Release::Previous);
+        hosts::RELEASE.get_or_init(|| Release::V0_1);
     }
     let mut measured = Measured::default();
     for (name, measure) in chosen(&GROUPS, &arguments.only, |group| group.0)? {

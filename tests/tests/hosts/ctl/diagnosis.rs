@@ -503,9 +503,9 @@ mod extended {
     }
 
     #[test]
-    fn the_previous_release_is_explained_as_far_as_it_tells() {
+    fn release_0_1_is_explained_as_far_as_it_tells() {
         let settings = BareSettings {
-            release: Release::Previous,
+            release: Release::V0_1,
             ..settings("whyold")
         };
         let (hosts, old) = assert_explained(

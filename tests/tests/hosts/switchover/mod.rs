@@ -2,6 +2,5 @@
 
 mod failback;
 mod graceful_stop;
-mod mixed_versions;
 mod new_configuration;
 mod strategies;

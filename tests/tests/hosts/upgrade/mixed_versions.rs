@@ -1,4 +1,4 @@
-//! The previous release and the working tree in one cluster, as during a rolling upgrade and its rollback.
+//! An earlier release and the working tree in one cluster, as during a rolling upgrade and its rollback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,11 +34,52 @@ exten => _70X,1,Answer()
  same => n,VoiceMail(100@default,s)
 ";
 
-#[test]
-fn data_and_a_call_move_from_the_previous_release_and_back() {
+mod extended {
+    use super::*;
+
+    mod release_0_1 {
+        use super::*;
+
+        #[test]
+        fn data_and_a_call_move_from_it_and_back() {
+            move_data_and_a_call("mixed1", Release::V0_1);
+        }
+
+        #[test]
+        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+            upgrade_twice("rolling1", Release::V0_1);
+        }
+
+        #[test]
+        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
+            upgrade_and_roll_back("rollcol1", Release::V0_1, StandbyMode::Cold);
+        }
+    }
+
+    mod release_0_2 {
+        use super::*;
+
+        #[test]
+        fn data_and_a_call_move_from_it_and_back() {
+            move_data_and_a_call("mixed2", Release::V0_2);
+        }
+
+        #[test]
+        fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
+            upgrade_twice("rolling2", Release::V0_2);
+        }
+
+        #[test]
+        fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
+            upgrade_and_roll_back("rollcol2", Release::V0_2, StandbyMode::Cold);
+        }
+    }
+}
+
+fn move_data_and_a_call(name: &str, release: Release) {
     let phones = phone_section("100", "") + &phone_section("101", "");
     let hosts = BareHosts::start_with(BareSettings {
-        release: Release::Previous,
+        release,
         upgraded: vec![NEW],
         calls: CallsSpec {
             recover: true,
@@ -52,7 +93,7 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
             ("modules.conf".into(), ONE_VOICEMAIL.into()),
             ("phones.conf".into(), phones),
         ],
-        ..BareSettings::plain("mixed", 3)
+        ..BareSettings::plain(name, 3)
     })
     .unwrap();
     if hosts.wait_healthy(TIMEOUT).unwrap() != OLD {
@@ -94,9 +135,8 @@ fn data_and_a_call_move_from_the_previous_release_and_back() {
     }
 }
 
-#[test]
-fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_back() {
-    let (mut hosts, mut data, inodes) = upgrade_and_roll_back("rolling", StandbyMode::Hot);
+fn upgrade_twice(name: &str, release: Release) {
+    let (mut hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
     data.wait_compared(&hosts, OLD);
     // The index of the downgraded node still has what is deleted now.
     for _ in 0..2 {
@@ -117,16 +157,15 @@ fn rolling_upgrade_rollback_and_second_upgrade_lose_nothing_and_bring_nothing_ba
     assert_eq!(Data::inodes(&hosts), inodes, "a content was sent again");
 }
 
-#[test]
-fn cold_standbys_of_either_release_have_the_keys_when_they_are_promoted() {
-    upgrade_and_roll_back("rollcold", StandbyMode::Cold);
-}
-
-/// Ends with the active on the previous release again. Also returns [`Data::inodes`] from before the upgrade.
-fn upgrade_and_roll_back(name: &str, standby: StandbyMode) -> (BareHosts, Data, Vec<(u64, i64)>) {
+/// Ends with the active on `release` again. Also returns [`Data::inodes`] from before the upgrade.
+fn upgrade_and_roll_back(
+    name: &str,
+    release: Release,
+    standby: StandbyMode,
+) -> (BareHosts, Data, Vec<(u64, i64)>) {
     let mut hosts = BareHosts::start_with(BareSettings {
         standby,
-        release: Release::Previous,
+        release,
         upgraded: vec![2],
         calls: CallsSpec {
             recover: true,
