@@ -1,5 +1,5 @@
 //! Measurements, not tests: `cargo test -p pbx-guard --test measurements -- --ignored --nocapture --test-threads 1`
-//! (with `--profile local` for the binary as it ships).
+//! (with `--release` for the binary as it ships).
 
 #![allow(clippy::unwrap_used, reason = "a failed helper is a failed test")]
 #![allow(clippy::cast_precision_loss, reason = "percentages for people")]
