@@ -27,6 +27,7 @@ pub fn install() -> Result<()> {
         linux_ha::CLIENTS,
     ])?;
     asterisk_chroot::rootfs()?;
+    crate::images::nft::files(crate::images::Architecture::NATIVE)?;
     crate::systemd_server::layer()?;
     linux_ha::compile_c_client()?;
     clients::python("")?;

@@ -351,6 +351,7 @@ impl Controller {
     }
 
     pub(super) fn tick_asterisk(&mut self) {
+        self.tick_unfenced_standby();
         match self.supervisor.on_tick(now()) {
             Some(SupervisorAction::ReadTraffic) => self.read_traffic(),
             Some(SupervisorAction::StartStandby) if !self.bind_addresses.allow_start(now()) => {

@@ -635,7 +635,7 @@ impl Controller {
     fn is_ready(&self) -> bool {
         self.supervisor.is_ready()
             && !self.graceful_stop.refuses_calls()
-            && self.is_network_ready()
+            && (self.is_network_ready() || self.serves_unfenced())
             && !self.asterisk_config.is_on_trial()
             && !self.load_checks.is_asking_peers()
     }

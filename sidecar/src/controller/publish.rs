@@ -148,6 +148,7 @@ impl Controller {
                 .or(self.asterisk_config.fatal_problem())
                 .or_else(|| self.endpoints.as_ref()?.problem())
                 .or(self.lockout.problem())
+                .or_else(|| self.vip.as_ref()?.fence_problem())
                 .or(serving.as_ref())
                 .or_else(|| self.vip.as_ref()?.problem())
                 .or(elsewhere.as_ref())

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pbx_asterisk::supervisor::Phase;
 use pbx_core::{ApiAnswer, ApiCall, BootTime, Command, Input};
 use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
@@ -26,7 +27,10 @@ const SEND_DELAYS: [Duration; 3] = [
     Duration::from_secs(4),
 ];
 
-/// Notifies the peers that this node's fence was reloaded. While the fence was missing, the node may have answered for a floating address.
+/// How often an active that phones cannot reach asks for a handover, while a standby is ready.
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Notifies the peers that this node's fence was reloaded, or its addresses removed. While the fence was missing, the node may have answered for a floating address.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct FenceReloaded {
@@ -41,6 +45,8 @@ pub struct VipState {
     fence_loads: watch::Receiver<u32>,
     is_ready: bool,
     problem: Option<Problem>,
+    /// Set while phones could not reach this node: when it may next ask for a handover.
+    hand_over_at: Option<BootTime>,
     claimants: Claimants,
     /// The address conflict that `claimants` reports.
     conflict: Option<Problem>,
@@ -60,6 +66,7 @@ impl VipState {
             fence_loads,
             is_ready: false,
             problem: None,
+            hand_over_at: None,
             claimants: Claimants::default(),
             conflict: None,
             route_failure: None,
@@ -73,14 +80,24 @@ impl VipState {
         network.or(self.conflict.as_ref())
     }
 
+    /// Why this standby has no fence. What its Asterisk lacks meanwhile follows from that.
+    pub fn fence_problem(&self) -> Option<&Problem> {
+        let problem = self.problem.as_ref();
+        problem.filter(|_| self.network.is_unfenced_standby())
+    }
+
     /// A problem that does not affect the service.
     pub fn warning(&self) -> Option<&Problem> {
         self.route_warning.as_ref()
     }
 
-    /// When another holder is forgotten.
+    /// When another holder is forgotten, or a handover is asked for again.
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.claimants.next_deadline()
+        let handover = self.hand_over_at.filter(|at| *at > now());
+        handover
+            .into_iter()
+            .chain(self.claimants.next_deadline())
+            .min()
     }
 }
 
@@ -102,12 +119,18 @@ impl Controller {
         self.vip.as_ref().is_none_or(|vip| vip.is_ready)
     }
 
+    /// Whether this node is active, and the network's last word was [`VipEvent::Unfenced`].
+    pub(super) fn serves_unfenced(&self) -> bool {
+        let is_unfenced = |vip: &VipState| vip.problem.is_some() && vip.hand_over_at.is_none();
+        self.active_epoch.is_some() && self.vip.as_ref().is_some_and(is_unfenced)
+    }
+
     pub(super) fn on_vip_event(&mut self, event: VipEvent) {
         let Some(vip) = &mut self.vip else { return };
         match event {
             VipEvent::Ready => {
                 vip.is_ready = true;
-                vip.problem = None;
+                (vip.problem, vip.hand_over_at) = (None, None);
                 // If this node is still active after a moment of not being ready, the neighbours must learn again that the addresses are here.
                 self.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
                 // Asterisk may bind the addresses, so it starts only once they are set up.
@@ -116,10 +139,12 @@ impl Controller {
             VipEvent::NotReady(problem) => {
                 vip.is_ready = false;
                 vip.problem = Some(problem);
-                if let Some(epoch) = self.active_epoch {
-                    self.send_condition();
-                    self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
-                }
+                self.hand_over_unreachable();
+            }
+            // The role stays: a move would cut calls that work, and what took this fence often takes the successor's next.
+            VipEvent::Unfenced(problem) => {
+                vip.is_ready = false;
+                (vip.problem, vip.hand_over_at) = (Some(problem), None);
             }
             VipEvent::RouteReady(warning) => {
                 (vip.route_failure, vip.route_warning) = (None, warning);
@@ -135,7 +160,31 @@ impl Controller {
             VipEvent::AddressAdded => {
                 self.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
             }
-            VipEvent::FenceReloaded => self.broadcast_fence_reloaded(),
+            VipEvent::FenceReloaded | VipEvent::AddressRemoved => self.broadcast_fence_reloaded(),
+        }
+    }
+
+    /// Phones cannot reach this node: if it is active, it asks for a handover.
+    fn hand_over_unreachable(&mut self) {
+        let Some(vip) = &mut self.vip else { return };
+        vip.hand_over_at = Some(now());
+        if let Some(epoch) = self.active_epoch {
+            vip.hand_over_at = Some(now().after(HANDOVER_INTERVAL));
+            self.send_condition();
+            self.send_input(&Input::Command(Command::TrafficFailed { epoch }));
+        }
+    }
+
+    /// A standby without a fence starts no Asterisk. With fenced ports, which no removed address closes, it also stops the one that runs.
+    pub(super) fn tick_unfenced_standby(&mut self) {
+        let Some((vip, plan)) = self.vip.as_ref().zip(self.config.vip_plan.as_ref()) else {
+            return;
+        };
+        let is_unfenced = vip.network.is_unfenced_standby();
+        self.supervisor.set_unfenced(is_unfenced);
+        let is_running = matches!(self.supervisor.phase(), Phase::Starting | Phase::Booted);
+        if is_unfenced && is_running && !plan.ports.is_empty() {
+            self.send(ToCore::StopStandby);
         }
     }
 
@@ -160,11 +209,15 @@ impl Controller {
         });
     }
 
-    /// Forgets machines that have not claimed an address for a while.
+    /// Forgets machines that have not claimed an address for a while, and repeats a handover that was refused.
     pub(super) fn tick_vips(&mut self) {
-        if let Some(vip) = &mut self.vip {
-            vip.claimants.expire(now());
-            vip.conflict = vip.claimants.problem();
+        let Some(vip) = &mut self.vip else { return };
+        vip.claimants.expire(now());
+        vip.conflict = vip.claimants.problem();
+        let is_due = vip.hand_over_at.is_some_and(|at| at <= now());
+        if is_due && self.has_successor(None) && !self.is_held_back() && !self.fault_follows_role()
+        {
+            self.hand_over_unreachable();
         }
     }
 

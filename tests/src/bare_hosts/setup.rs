@@ -138,7 +138,10 @@ impl BareHosts {
         let output = output.with_context(|| format!("create {}", log.display()))?;
         let errors = output.try_clone().context("share the log")?;
         let mut command = self.lan.hosts()[index].command(&guard);
+        // A test may give a host programs of its own.
+        let path = std::env::var("PATH").context("read PATH")?;
         command
+            .env("PATH", format!("{}/bin:{path}", text(&self.home(index))))
             .args(arguments)
             .stdin(Stdio::null())
             .stdout(output)

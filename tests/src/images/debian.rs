@@ -37,19 +37,25 @@ impl Package {
         Ok(Self::all_in(&text))
     }
 
-    /// The packages of this machine that own these files.
-    pub(super) fn owning(paths: &[String]) -> Result<Vec<Self>> {
-        // dpkg knows some libraries below /lib, and others below /usr/lib.
-        let patterns = paths.iter().map(|path| format!("*{path}"));
-        let owners = output_of(Command::new("dpkg-query").arg("--search").args(patterns))?;
-        let names: BTreeSet<&str> = owners
-            .lines()
-            .filter(|line| !line.starts_with("diversion by "))
-            .filter_map(|line| Some(line.split_once(": ")?.0))
-            .flat_map(|names| names.split(", "))
-            .collect();
-        let status = output_of(Command::new("dpkg-query").arg("--status").args(names))?;
-        Ok(Self::all_in(&status))
+    /// The packages that own these paths, in a `root` that [`unpack`] has filled.
+    pub(super) fn owning(root: &Path, paths: &[String]) -> Result<Vec<Self>> {
+        let mut owners = Vec::new();
+        for package in Self::all_of(root)? {
+            let files = fs::read_to_string(package.file_list(root))
+                .context("read a package's list of files")?;
+            if files
+                .lines()
+                .any(|file| paths.iter().any(|path| file.ends_with(path)))
+            {
+                owners.push(package);
+            }
+        }
+        Ok(owners)
+    }
+
+    fn file_list(&self, root: &Path) -> PathBuf {
+        root.join(STATUS)
+            .with_file_name(format!("{}.list", self.name()))
     }
 
     /// The first line of a field; empty if there is none.
@@ -133,14 +139,16 @@ pub(crate) fn unpack(
     fs::create_dir_all(list.parent().expect("it is below the root")).context("make a root")?;
     let mut status = Vec::new();
     for deb in debs_in(&scratch.join("archives"))? {
-        let script = r#"set -o pipefail; dpkg-deb --fsys-tarfile "$0" | tar --extract --skip-old-files --directory "$1""#;
-        output_of(
+        let script = r#"set -o pipefail; dpkg-deb --fsys-tarfile "$0" | tar --extract --verbose --skip-old-files --directory "$1""#;
+        let files = output_of(
             Command::new("bash")
                 .args(["-c", script])
                 .arg(&deb)
                 .arg(root),
         )?;
         let control = output_of(Command::new("dpkg-deb").arg("--field").arg(&deb))?;
+        fs::write(Package(control.clone()).file_list(root), files)
+            .context("write a package's list of files")?;
         status.push(control + "Status: install ok installed\n");
     }
     fs::write(&list, status.join("\n")).with_context(|| format!("write {}", list.display()))?;

@@ -16,6 +16,7 @@ mod archive;
 mod contents;
 pub mod debian;
 mod layer;
+pub mod nft;
 mod project;
 mod release;
 

@@ -8,13 +8,10 @@ use std::thread;
 
 use anyhow::{Context, Result, anyhow};
 
-use super::debian::{self, Package};
 use super::{
-    Architecture, Contents, FileContent, Image, ImageFile, ImageSpec, Release, build_image,
-    build_release,
+    Architecture, Contents, Image, ImageFile, ImageSpec, Release, build_image, build_release, nft,
 };
 use crate::asterisk_chroot;
-use crate::packages::{self, FENCE};
 use crate::progress::{Step, output_of};
 use crate::tools::cargo;
 
@@ -28,7 +25,6 @@ const NSSWITCH: &[u8] = b"passwd: files\ngroup: files\nhosts: files dns\n";
 const PASSWD: &[u8] =
     b"root:x:0:0:root:/:/sbin/nologin\npbx:x:65532:65532:pbx-ha:/:/sbin/nologin\n";
 
-const NFT: &str = "/usr/sbin/nft";
 const LICENCES: &str = "usr/share/doc/pbx-ha/copyright";
 
 static USES_FIRST_RELEASE: AtomicBool = AtomicBool::new(false);
@@ -173,8 +169,7 @@ pub fn images_for(
         spec.files.extend(files);
         build_image(&spec, &archives.join(format!("{name}.tar")))
     };
-    let scratch = tempfile::tempdir().context("make a folder for nft")?;
-    let nft = nft_files(architecture, scratch.path())?;
+    let nft = nft::files(architecture)?;
     Ok(ProjectImages {
         operator: image("operator", &["pbx-operator"], Vec::new())?,
         sidecar: image("sidecar", &["pbx-sidecar", "pbx-guard"], nft)?,
@@ -197,47 +192,6 @@ fn small_image(name: &str, folder: &Path, programs: &[&str]) -> ImageSpec {
     programs.iter().fold(spec, |spec, program| {
         spec.with_program(&format!("usr/bin/{program}"), &folder.join(program))
     })
-}
-
-/// This machine's nft, which loads the fence of floating addresses, with its libraries and their licences, as in `docker/sidecar.Dockerfile`.
-/// For another architecture, the same files of the same packages are unpacked into `scratch`.
-fn nft_files(architecture: Architecture, scratch: &Path) -> Result<Vec<ImageFile>> {
-    packages::ensure(&[FENCE])?;
-    let libraries = output_of(Command::new("ldd").arg(NFT)).context("list the libraries of nft")?;
-    let paths = libraries
-        .split_whitespace()
-        .filter(|word| word.starts_with('/'));
-    let paths: Vec<String> = paths.chain([NFT]).map(str::to_owned).collect();
-    let mut owners = Package::owning(&paths)?;
-    let native = Architecture::NATIVE;
-    let mut root = Path::new("/");
-    if architecture != native {
-        let names: Vec<&str> = owners.iter().map(Package::name).collect();
-        // base-files has the texts that the copyright files refer to.
-        debian::unpack(
-            architecture,
-            root,
-            &[&names[..], &["base-files"]].concat(),
-            scratch,
-        )?;
-        let mut unpacked = Package::all_of(scratch)?;
-        unpacked.retain(|package| names.contains(&package.name()));
-        (owners, root) = (unpacked, scratch);
-    }
-    let file = |path: &String| {
-        let path = path.replace(native.loader(), architecture.loader());
-        let path = path.replace(native.triplet(), architecture.triplet());
-        let path = path.trim_start_matches('/').to_owned();
-        // Only on an installed system is /lib the same folder as /usr/lib.
-        let merged = Some(root.join("usr").join(&path)).filter(|file| file.exists());
-        ImageFile {
-            content: FileContent::Host(merged.unwrap_or_else(|| root.join(&path))),
-            path,
-            mode: 0o755,
-        }
-    };
-    let notices = debian::notices(root, &owners)?;
-    Ok(paths.iter().map(file).chain(notices).collect())
 }
 
 pub(super) fn static_build(architecture: Architecture, profile: Profile, target: &Path) -> Command {

@@ -63,6 +63,8 @@ pub struct Supervisor {
     is_cold: bool,
     /// An administrator wants Asterisk stopped.
     is_halted: bool,
+    /// The fence is missing, so a standby's Asterisk would answer phones, or lack the addresses that it binds.
+    is_unfenced: bool,
     has_config: bool,
     is_active: bool,
     is_leaving: bool,
@@ -87,6 +89,7 @@ impl Supervisor {
         Self {
             is_cold,
             is_halted: false,
+            is_unfenced: false,
             phase: Phase::Stopped,
             has_guard: false,
             needs_traffic_read,
@@ -126,6 +129,11 @@ impl Supervisor {
     /// Sets whether an administrator wants the standby's Asterisk to stay stopped.
     pub fn set_halted(&mut self, is_halted: bool) {
         self.is_halted = is_halted;
+    }
+
+    /// Sets whether the fence is missing. No standby's Asterisk is started meanwhile.
+    pub fn set_unfenced(&mut self, is_unfenced: bool) {
+        self.is_unfenced = is_unfenced;
     }
 
     /// Whether the guard is connected.
@@ -253,6 +261,7 @@ impl Supervisor {
             && self.has_config
             && !self.is_cold
             && !self.is_halted
+            && !self.is_unfenced
             && !self.is_active
             && !self.is_leaving
             && !is_reading

@@ -1,6 +1,6 @@
 //! Links and addresses of the host, by rtnetlink: what is there, and putting a floating address on its link.
 //!
-//! A floating address is always configured on every node, behind the fence, so Asterisk can bind to it early and a takeover is one
+//! A floating address is configured on every node, behind the fence, so Asterisk can bind to it early and a takeover is one
 //! announcement. The address is deprecated and has no prefix route, so the host never picks it as a source. IPv6 duplicate address
 //! detection is off, since the other nodes have the address too.
 

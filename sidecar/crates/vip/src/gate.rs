@@ -1,4 +1,4 @@
-//! Joins leash and fence for the core: a deadline is confirmed only when the leash is armed and the fence is open. Also announces the
+//! Joins leash and fence for the core: a deadline is confirmed only when the leash is armed and the fence is open, or known to be broken. Also announces the
 //! addresses at a promotion, and again when neighbours may have learned a wrong mapping, and tells the routes the role.
 
 use pbx_core::{BootTime, Effect, Epoch, GuardEvent, Holder, Notice, Role, View};
@@ -140,7 +140,9 @@ impl FenceGate {
     fn open(&mut self) -> Option<GuardEvent> {
         let (fence, requested_deadline) = (self.fence.as_mut()?, self.requested_deadline?);
         let is_open = fence.open(requested_deadline, self.confirmations.fence.is_none());
-        is_open.then(|| self.confirmations.on_fence(requested_deadline))?
+        // A node with a broken fence does not bid, but it may have won just before. Unconfirmed, it would keep the votes for ever, and neither
+        // serve nor hand over. The leash alone ends its service in time.
+        (is_open || fence.is_broken()).then(|| self.confirmations.on_fence(requested_deadline))?
     }
 
     fn close(&mut self) {

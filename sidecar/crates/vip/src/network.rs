@@ -1,7 +1,7 @@
 //! The floating addresses of this node: kept on their links behind the fence, announced at a promotion, watched for another holder.
 //!
-//! One task maintains the addresses and sends events to the controller, which owns all state. It acts only once the fence is loaded, so it
-//! never exposes an address: neither at the first start nor when it finds a stale one.
+//! One task maintains the addresses and sends events to the controller, which owns all state. Without a fence only a node that
+//! already serves has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::channel::mpsc::UnboundedReceiver;
 use futures::{FutureExt, StreamExt};
+use pbx_core::Epoch;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
@@ -44,10 +45,14 @@ pub enum VipEvent {
     Ready,
     /// Fence or addresses are not in place: this node must not serve.
     NotReady(Problem),
+    /// The fence is missing, and nothing blocks the traffic. An active goes on serving; no other node may begin to.
+    Unfenced(Problem),
     /// Another machine claims a floating address.
     Conflict(Claim),
     /// An address was put on its link.
     AddressAdded,
+    /// An address was taken off its link, since no fence covered it.
+    AddressRemoved,
     /// The rules of the fence were loaded.
     FenceReloaded,
     /// The routes are as the role demands, perhaps with a warning.
@@ -64,6 +69,14 @@ pub struct VipNetwork {
     repeats: Option<AbortHandle>,
     reconciler: AbortHandle,
     routes: Option<Routes>,
+    inputs: Inputs,
+}
+
+/// What the core's thread tells.
+#[derive(Clone)]
+struct Inputs {
+    fence: watch::Receiver<Option<FenceEvent>>,
+    serving: watch::Receiver<Option<Epoch>>,
 }
 
 impl VipNetwork {
@@ -78,6 +91,8 @@ impl VipNetwork {
         spawn_local(connection);
         let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
+        let serving = route_inputs.serving.clone();
+        let inputs = Inputs { fence, serving };
         let routes = Routes::start(&plan, route_inputs, events.clone())?;
         let reconciler = AddressReconciler {
             plan: plan.clone(),
@@ -89,7 +104,7 @@ impl VipNetwork {
             sysctl_problem: settings.into_iter().next(),
             changes: Some(subscribe_to_changes()?),
         };
-        let reconciler = spawn_local(reconciler.run(fence)).abort_handle();
+        let reconciler = spawn_local(reconciler.run(inputs.clone())).abort_handle();
         let network = Self {
             plan,
             handle,
@@ -97,8 +112,17 @@ impl VipNetwork {
             repeats: None,
             reconciler,
             routes,
+            inputs,
         };
         Ok((network, inbox))
+    }
+
+    /// Whether this node does not serve, and has no fence to keep it from answering.
+    pub fn is_unfenced_standby(&self) -> bool {
+        let Inputs { fence, serving } = &self.inputs;
+        // In this order: a restarted sidecar tells its role before the state of its fence.
+        let is_broken = matches!(*fence.borrow(), Some(FenceEvent::Broken { .. }));
+        is_broken && serving.borrow().is_none()
     }
 
     /// Announces the addresses at once, and repeats that a few times at growing intervals.
@@ -126,10 +150,7 @@ impl VipNetwork {
     pub async fn remove(&self) -> Result<(), AddressError> {
         // It would add them again.
         self.reconciler.abort();
-        for address in &self.plan.addresses {
-            let link = address::read_link(&self.handle, address.device()).await?;
-            address::remove(&self.handle, link.index, address.ip).await?;
-        }
+        remove_addresses(&self.handle, &self.plan).await?;
         if let Some(routes) = &self.routes {
             routes.remove().await;
             address::remove_own_link(&self.handle).await?;
@@ -156,15 +177,15 @@ struct AddressReconciler {
 type Changes = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>;
 
 impl AddressReconciler {
-    async fn run(mut self, mut fence: watch::Receiver<Option<FenceEvent>>) {
+    async fn run(mut self, mut inputs: Inputs) {
         let mut last_reported = None;
         loop {
-            let fence_state = fence.borrow_and_update().clone();
-            if let Some(fence_state) = fence_state {
-                let event = match self.reconcile(&fence_state).await {
-                    Ok(()) => VipEvent::Ready,
-                    Err(problem) => VipEvent::NotReady(problem),
-                };
+            let fence = inputs.fence.borrow_and_update().clone();
+            let is_serving = inputs.serving.borrow_and_update().is_some();
+            let is_broken = matches!(fence, Some(FenceEvent::Broken { .. }));
+            if let Some(fence) = fence {
+                let event = self.reconcile(fence, is_serving).await;
+                let event = event.unwrap_or_else(VipEvent::NotReady);
                 if last_reported.as_ref() != Some(&event) {
                     log(&event);
                     last_reported = Some(event.clone());
@@ -176,35 +197,71 @@ impl AddressReconciler {
             tokio::select! {
                 () = sleep_coalesced(if self.changes.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_NETLINK }) => {}
                 () = next_change(&mut self.changes) => {}
-                changed = fence.changed() => if changed.is_err() { return },
+                changed = inputs.fence.changed() => if changed.is_err() { return },
+                Ok(()) = inputs.serving.changed(), if is_broken => {}
             }
         }
     }
 
-    /// Ensures that the addresses are configured and can be announced.
-    async fn reconcile(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
-        if let Some(missing) = missing_capability() {
-            return Err(problem("NotAllowed", missing.into()));
+    /// Puts the addresses on their links or takes them off, and tells whether this node could serve.
+    async fn reconcile(
+        &mut self,
+        fence: FenceEvent,
+        is_serving: bool,
+    ) -> Result<VipEvent, Problem> {
+        let FenceEvent::Broken {
+            reason,
+            message,
+            is_shut,
+        } = fence
+        else {
+            return self.configure().await.map(|()| VipEvent::Ready);
+        };
+        if !is_serving {
+            let withdrawn = self.withdraw().await;
+            check_capabilities()?;
+            let outcome = withdrawn.map_or_else(
+                |error| format!("this standby may answer phones: {error}"),
+                |()| "until the fence works, this node only votes".to_owned(),
+            );
+            return Err(problem(reason, format!("{message}; {outcome}")));
         }
+        self.configure().await?;
+        if is_shut {
+            return Err(problem(reason, message));
+        }
+        let message = format!("{message}; this node goes on serving without a fence");
+        Ok(VipEvent::Unfenced(problem(reason, message)))
+    }
+
+    /// Takes all floating addresses off this host.
+    async fn withdraw(&self) -> Result<(), AddressError> {
+        if remove_addresses(&self.handle, &self.plan).await? {
+            tracing::warn!("removed the floating addresses, since this standby has no fence");
+            let _ = self.events.send(VipEvent::AddressRemoved).await;
+        }
+        address::remove_stale(&self.handle, &[]).await
+    }
+
+    /// Ensures that the addresses are configured and can be announced.
+    async fn configure(&mut self) -> Result<(), Problem> {
+        check_capabilities()?;
         if let Some(sysctl_problem) = &self.sysctl_problem {
             return Err(problem("KernelSetting", sysctl_problem.clone()));
         }
-        let ensured = self.ensure_addresses(fence).await;
+        let ensured = self.ensure_addresses().await;
         // Afterwards, so that an address that changes its link is never missing.
         let removed = address::remove_stale(&self.handle, &self.plan.addresses).await;
         ensured.and(removed.map_err(|error| address_problem(&error)))
     }
 
-    async fn ensure_addresses(&mut self, fence: &FenceEvent) -> Result<(), Problem> {
+    async fn ensure_addresses(&mut self) -> Result<(), Problem> {
         let mut links = BTreeMap::new();
         for address in &self.plan.addresses {
-            let link = self.ensure_address(address, fence).await?;
+            let link = self.ensure_address(address).await?;
             if !address.is_routed {
                 links.insert(address.interface.clone(), link);
             }
-        }
-        if let FenceEvent::Broken { reason, message } = fence {
-            return Err(problem(reason, message.clone()));
         }
         if links != self.links {
             self.reopen(&links)?;
@@ -213,13 +270,10 @@ impl AddressReconciler {
         Ok(())
     }
 
-    /// Ensures that the address is on its link, provided that the fence is healthy. Returns the link.
-    async fn ensure_address(&self, address: &Vip, fence: &FenceEvent) -> Result<Link, Problem> {
+    /// Ensures that the address is on its link. Returns the link.
+    async fn ensure_address(&self, address: &Vip) -> Result<Link, Problem> {
         let interface = &address.interface;
         let link = self.read_link(interface).await?;
-        if let FenceEvent::Broken { reason, message } = fence {
-            return Err(problem(reason, message.clone()));
-        }
         if !link.is_up {
             return Err(problem(
                 "LinkDown",
@@ -320,6 +374,20 @@ impl AddressReconciler {
     }
 }
 
+/// Takes the addresses off their links, and returns whether there was any.
+async fn remove_addresses(handle: &Handle, plan: &VipPlan) -> Result<bool, AddressError> {
+    let mut was_any = false;
+    for address in &plan.addresses {
+        let link = match address::read_link(handle, address.device()).await {
+            Err(AddressError::NoLink { .. }) => continue,
+            link => link?,
+        };
+        was_any |= link.addresses.iter().any(|(ip, _)| *ip == address.ip);
+        address::remove(handle, link.index, address.ip).await?;
+    }
+    Ok(was_any)
+}
+
 /// Forwards other machines' claims to the floating addresses.
 async fn watch_conflicts(
     watch: ConflictWatch,
@@ -356,6 +424,9 @@ fn log(event: &VipEvent) {
                 message = problem.message,
                 "this host cannot serve"
             );
+        }
+        VipEvent::Unfenced(Problem { reason, message }) => {
+            tracing::error!(reason, why = message, "the active has no fence");
         }
         _ => {}
     }
@@ -421,9 +492,13 @@ fn is_renewal(message: &NetlinkMessage<RouteNetlinkMessage>) -> bool {
     address::parse_address(added).is_some_and(|(ip, _)| route::is_source(ip))
 }
 
-/// The capability that this process needs and does not have.
-fn missing_capability() -> Option<&'static str> {
-    missing_capability_in(capabilities(None).ok()?.effective)
+/// Fails if this process lacks a capability that it needs.
+fn check_capabilities() -> Result<(), Problem> {
+    let own = capabilities(None).ok();
+    match own.and_then(|own| missing_capability_in(own.effective)) {
+        Some(missing) => Err(problem("NotAllowed", format!("{missing}, and restart it"))),
+        None => Ok(()),
+    }
 }
 
 fn missing_capability_in(effective: CapabilitySet) -> Option<&'static str> {

@@ -52,6 +52,8 @@ pub enum FenceEvent {
         reason: &'static str,
         /// A sentence.
         message: String,
+        /// Rules are left that cannot be opened, so even an active would answer nobody.
+        is_shut: bool,
     },
 }
 
@@ -64,6 +66,7 @@ impl FenceEvent {
         Self::Broken {
             reason: error.reason(),
             message,
+            is_shut: true,
         }
     }
 }
@@ -104,10 +107,14 @@ pub struct Fence {
 /// Takes the rules away: for a node that has left, and whose addresses are gone.
 pub fn remove(plan: &VipPlan) -> Result<(), FenceError> {
     monitor::stop();
-    // Fails harmlessly on a kernel without ARP tables.
-    let _ = nftables::load(&ruleset::removal(plan, "arp"));
-    let rest = ["inet", "netdev"].map(|family| ruleset::removal(plan, family));
-    nftables::load(&rest.concat())
+    let remove_by = |verb| {
+        // Fails harmlessly on a kernel without ARP tables.
+        let _ = nftables::run(&ruleset::removal(plan, verb, "arp"));
+        let rest = ["inet", "netdev"].map(|family| ruleset::removal(plan, verb, family));
+        nftables::run(&rest.concat())
+    };
+    // An nft that crashes on others' sets can still empty a table, for which it reads none.
+    remove_by("delete").or_else(|_| remove_by("flush"))
 }
 
 impl Fence {
@@ -165,6 +172,11 @@ impl Fence {
         let _ = self.send_request(Request::Close);
     }
 
+    /// Whether the state that was last reported is [`FenceEvent::Broken`].
+    pub fn is_broken(&self) -> bool {
+        matches!(self.last_reported, Some(FenceEvent::Broken { .. }))
+    }
+
     /// Handles the monitor's report.
     pub fn on_rules(&mut self, rules: FenceEvent) {
         self.rules = Some(rules);
@@ -218,7 +230,7 @@ impl Fence {
         let applied = self.send_request(Request::Freshen);
         let since = self.refused_since.unwrap_or(now);
         self.refused_since = (!matches!(applied, Ok(true))).then_some(since);
-        let state = match (&self.rules, applied) {
+        let mut state = match (&self.rules, applied) {
             (Some(FenceEvent::Healthy), Ok(true)) => FenceEvent::Healthy,
             // No report from the monitor yet, or the failure may be transient.
             (None, _) => return,
@@ -231,6 +243,12 @@ impl Fence {
             }
             (Some(broken), _) => broken.clone(),
         };
+        if let FenceEvent::Broken { is_shut, .. } = &mut state {
+            // The monitor may have just loaded the rules again, and its report be on the way.
+            *is_shut = self.refused_since.is_some()
+                && !self.nftables.is_empty()
+                && !matches!(self.send_request(Request::Freshen), Ok(true));
+        }
         if self.last_reported.as_ref() != Some(&state) {
             self.last_reported = Some(state.clone());
             (self.on_state_change)(state);

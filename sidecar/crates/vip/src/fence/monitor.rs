@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, RwLock};
+use std::time::{Duration, Instant};
 
 use pbx_support::metrics::count_reason;
 
@@ -10,6 +11,10 @@ use super::nftables::{self, FenceError, NftablesReader};
 use super::wakeup::{self, CheckRequests, WakeReason, Wakeups};
 use super::{FenceEvent, StartError};
 use crate::metrics::FenceMetrics;
+
+/// A failed load is repeated at once, and then after pauses that double between these two. A change of any rule ends the pause.
+const MIN_RETRY_PAUSE: Duration = Duration::from_millis(250);
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Whether the process is leaving. A monitor holds the lock during each check.
 static IS_STOPPED: RwLock<bool> = RwLock::new(false);
@@ -75,19 +80,24 @@ impl FenceMonitor {
     fn run(self, mut wakeups: Wakeups, verified_generation: &AtomicU32) {
         let mut loaded = None;
         let mut reason = WakeReason::Requested;
+        let mut retry_pause = Duration::ZERO;
         loop {
             let checked = match IS_STOPPED.read() {
                 Ok(is_stopped) if !*is_stopped => self.check(&mut loaded),
                 _ => return,
             };
+            let mut retry_at = Instant::now();
             let (event, has_changed) = match checked {
                 Ok(result) => {
                     verified_generation.store(result.generation, Ordering::Release);
+                    retry_pause = Duration::ZERO;
                     (FenceEvent::Healthy, result.was_loaded)
                 }
                 Err(error) => {
                     verified_generation.store(0, Ordering::Release);
                     loaded = None;
+                    retry_at += retry_pause;
+                    retry_pause = (retry_pause * 2).clamp(MIN_RETRY_PAUSE, MAX_RETRY_PAUSE);
                     count_reason(&self.metrics.events, "Broken");
                     (FenceEvent::broken(&error), true)
                 }
@@ -99,10 +109,14 @@ impl FenceMonitor {
             if has_changed {
                 wakeups.discard_changes();
             }
-            match wakeups.wait() {
-                Some(next) => reason = next,
-                None => return,
-            }
+            reason = loop {
+                match wakeups.wait() {
+                    // The fence answers each failure with a request, and asks again within a second.
+                    Some(WakeReason::Requested) if Instant::now() < retry_at => {}
+                    Some(next) => break next,
+                    None => return,
+                }
+            };
         }
     }
 
@@ -122,7 +136,7 @@ impl FenceMonitor {
             },
         };
         self.load_arp_rules()?;
-        nftables::load(&self.rules)?;
+        nftables::load(&self.rules, "inet", &self.table)?;
         let (fresh, generation) = LoadedRules::read(&self.table)?;
         *loaded = Some(fresh);
         (self.on_loaded)();
@@ -141,7 +155,7 @@ impl FenceMonitor {
 
     /// These rules are optional: without them, ARP on other links depends on the kernel's settings.
     fn load_arp_rules(&self) -> Result<(), FenceError> {
-        match nftables::load(&self.arp_rules) {
+        match nftables::load(&self.arp_rules, "arp", &self.table) {
             // The kernel's error for an unsupported table family.
             Err(FenceError::Load { stderr: output }) if output.contains("not supported") => {
                 tracing::warn!(

@@ -2,7 +2,8 @@
 //! waits for the nftables lock. A renewal changes no rule: see `renewal.rs`.
 
 use std::io::{Read, Write};
-use std::process::{Command, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::fd::OwnedFd;
@@ -50,6 +51,11 @@ pub enum FenceError {
         /// Its first lines.
         stderr: String,
     },
+    /// `nft` crashed, or was killed.
+    #[error(
+        "nft ended with {0}: an old nft crashes beside the sets of a newer one, so upgrade the package nftables"
+    )]
+    Signal(ExitStatus),
     /// `nft` did not end.
     #[error("nft did not end within {LOAD_TIMEOUT:?}")]
     LoadTimedOut,
@@ -63,7 +69,9 @@ impl FenceError {
             Self::Netlink(_) => "FenceUnreachable",
             Self::Refused(_) => "FenceChanged",
             Self::Renew(_) | Self::RulesIneffective => "FenceNotRenewed",
-            Self::Start(_) | Self::Load { .. } | Self::LoadTimedOut => "FenceNotLoaded",
+            Self::Start(_) | Self::Load { .. } | Self::Signal(_) | Self::LoadTimedOut => {
+                "FenceNotLoaded"
+            }
         }
     }
 }
@@ -112,6 +120,14 @@ impl NftablesReader {
         Ok((number, self.fingerprint()?))
     }
 
+    /// Whether the tables that can drop the active's packets certainly have no rules.
+    pub fn is_empty(&mut self) -> bool {
+        [Family::Inet, Family::Netdev].into_iter().all(|family| {
+            let rules = self.query(&netlink::read_rules(family, &self.table, self.sequence));
+            rules.is_ok_and(|rules| rules.is_empty())
+        })
+    }
+
     /// The current tables and rules, for comparison with those loaded. Sets and their elements are left out.
     fn fingerprint(&mut self) -> Result<Vec<u8>, FenceError> {
         let mut bytes = Vec::new();
@@ -152,8 +168,25 @@ impl NftablesReader {
     }
 }
 
+/// Loads `rules`, which make `table` of `family` and name nothing that they do not declare.
+///
+/// nft first reads the sets of all tables, and 1.0.6 (Debian 12) crashes on those of 1.1.3 or later. If the last command lists a table, it reads only that
+/// table. No manual promises this, so it is only the second attempt.
+pub fn load(rules: &str, family: &str, table: &str) -> Result<(), FenceError> {
+    match run(rules) {
+        Err(crash @ FenceError::Signal(_)) => {
+            if run(&format!("{rules}list table {family} {table}\n")).is_err() {
+                return Err(crash);
+            }
+            tracing::warn!(error = %crash, "the fence's rules were loaded at the second attempt");
+            Ok(())
+        }
+        ended => ended,
+    }
+}
+
 /// Gives these commands to `nft`: all of them or none take effect.
-pub fn load(commands: &str) -> Result<(), FenceError> {
+pub fn run(commands: &str) -> Result<(), FenceError> {
     let mut nft = Command::new("nft")
         .args(["-f", "-"])
         .stdin(Stdio::piped())
@@ -179,6 +212,9 @@ pub fn load(commands: &str) -> Result<(), FenceError> {
     };
     if status.success() {
         return Ok(());
+    }
+    if status.signal().is_some() {
+        return Err(FenceError::Signal(status));
     }
     let mut stderr = String::new();
     if let Some(errors) = nft.stderr.take() {

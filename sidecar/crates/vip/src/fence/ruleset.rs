@@ -43,6 +43,9 @@ const SOURCE_PRIORITY: i32 = 90;
 
 /// A key for sets of one element. A rule cannot name a constant; this one is the same for every packet.
 const KEY: &str = "meta mark & 0x0";
+/// Declares such a set. One that nft 1.1.3 or later makes of `type mark` crashes every nft 1.0.6 on the host, such as that of an older kube-proxy
+/// (kubernetes/kubernetes#136786). The kernel takes both for the same set.
+const SET: &str = "{ typeof meta mark; flags dynamic, timeout; }";
 
 /// The whole rule set, as a transaction that replaces existing rules and keeps set elements. A sender that knows `secrets` can open the
 /// fence for the given timeout steps.
@@ -79,10 +82,10 @@ pub fn arp_rules(plan: &VipPlan) -> String {
     text
 }
 
-/// Takes the tables of a family away, if they exist.
-pub fn removal(plan: &VipPlan, family: &str) -> String {
+/// Applies `verb`, which is `delete` or `flush`, to the table of a family, whether it exists or not.
+pub fn removal(plan: &VipPlan, verb: &str, family: &str) -> String {
     let table = &plan.table;
-    format!("add table {family} {table}\ndelete table {family} {table}\n")
+    format!("add table {family} {table}\n{verb} table {family} {table}\n")
 }
 
 fn write_address_table(
@@ -187,10 +190,7 @@ fn write_port_rules(text: &mut String, table: &str, plan: &VipPlan) {
 /// hang up. Every request to a shut fence renews the set `gap`, and the last of these is the request that opens the fence. Later the tracker of calls
 /// renews it, and sends the 481s that other dialogs deserve. These rules let nothing pass.
 fn write_481_filter(text: &mut String, table: &str, plan: &VipPlan, secrets: Secrets) {
-    line(
-        text,
-        &format!("add set {table} gap {{ type mark; flags dynamic, timeout; }}"),
-    );
+    line(text, &format!("add set {table} gap {SET}"));
     let is_closed = format!(
         "oifname \"lo\" @th,64,64 {:#x} {KEY} != @lease",
         secrets.request
@@ -333,10 +333,7 @@ fn write_neighbour_rules(text: &mut String, table: &str, at: usize, ip: IpAddr) 
 fn write_gate(text: &mut String, table: &str) {
     line(text, &format!("add table {table}"));
     line(text, &format!("add counter {table} dropped"));
-    line(
-        text,
-        &format!("add set {table} lease {{ type mark; flags dynamic, timeout; }}"),
-    );
+    line(text, &format!("add set {table} lease {SET}"));
     add_chain(text, &format!("{table} fresh"), "");
     add_chain(text, &format!("{table} gate"), "");
     line(text, &format!("add rule {table} gate {KEY} @lease accept"));

@@ -312,6 +312,36 @@ fn fence_reopens_for_the_same_deadline_after_flush_as_root() {
 
 #[test]
 #[ignore = "needs root"]
+fn fence_that_cannot_be_loaded_is_retried_with_pauses_and_blocks_no_promotion_as_root() {
+    let mut fixture = Fixture::new("fenceI", 94);
+    let other_set =
+        "add table netdev pbxha_test; add set netdev pbxha_test lease { type ipv6_addr; }";
+    for (removal, expected) in [
+        ("delete table netdev pbxha_test", true),
+        ("flush ruleset", false),
+    ] {
+        fixture.nft(&[&format!("{removal}; {other_set}")]);
+        fixture.run_until(|fixture| {
+            let state = fixture.states.try_recv();
+            matches!(state, Ok(FenceEvent::Broken { is_shut, .. }) if is_shut == expected)
+        });
+        assert_eq!(fixture.are_open(), !expected);
+    }
+    let mut gate = FenceGate::new(fixture.fence, Announcers::default());
+    let mut loads = 0;
+    while let Ok(failure) = fixture.rules.recv_timeout(Duration::from_millis(500)) {
+        gate.on_rules(failure);
+        loads += 1;
+        assert!(loads < 10, "nft is started without a pause");
+    }
+    let deadline = now().after(MAX_OPEN_TIME);
+    gate.on_effect(&Effect::Arm { deadline });
+    let armed = GuardEvent::Armed { deadline };
+    assert_eq!(gate.on_guard(armed), Some(armed));
+}
+
+#[test]
+#[ignore = "needs root"]
 fn modified_fence_is_not_opened_until_repaired_as_root() {
     let mut fixture = Fixture::new("fenceE", 70);
     for times in 1..=5 {
