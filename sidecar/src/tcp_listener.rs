@@ -2,11 +2,37 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 
 const BACKLOG: i32 = 256;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Spawns `serve` with a listener on `address`. An error is that of the first attempt: the task goes on trying until the port is free.
+pub fn serve_when_free<F: Future<Output = ()> + Send>(
+    address: SocketAddr,
+    freebind: bool,
+    serve: impl FnOnce(TcpListener) -> F + Send + 'static,
+) -> io::Result<()> {
+    let (mut bound, first_attempt) = match bind(address, freebind) {
+        Ok(listener) => (Some(listener), Ok(())),
+        Err(error) => (None, Err(error)),
+    };
+    tokio::spawn(async move {
+        loop {
+            if let Some(listener) = bound {
+                return serve(listener).await;
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            bound = bind(address, freebind)
+                .ok()
+                .inspect(|_| tracing::info!(%address, "the port is free now: listening"));
+        }
+    });
+    first_attempt
+}
 
 /// Listens on `address`. With `freebind`, the address need not be assigned to this host yet.
 pub fn bind(address: SocketAddr, freebind: bool) -> io::Result<TcpListener> {
@@ -29,4 +55,23 @@ pub fn bind(address: SocketAddr, freebind: bool) -> io::Result<TcpListener> {
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_that_was_taken_is_served_once_it_is_free() {
+        let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = other.local_addr().unwrap();
+        let (sender, served) = tokio::sync::oneshot::channel();
+        let first_attempt = serve_when_free(address, false, |listener| async move {
+            sender.send(listener).unwrap();
+        });
+        assert_eq!(first_attempt.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        drop(other);
+        let listener = tokio::time::timeout(RETRY_INTERVAL * 10, served).await;
+        assert_eq!(listener.unwrap().unwrap().local_addr().unwrap(), address);
+    }
 }

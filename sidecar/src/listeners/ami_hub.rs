@@ -57,7 +57,7 @@ pub fn open(inputs: &ListenerInputs, api: &ApiContext, routes: &mut Routes) -> O
         .inspect_err(|error| {
             tracing::error!(
                 error = format!("{error:#}"),
-                "the AMI hub cannot be opened: the node works, and clients of AMI do not reach it"
+                "the AMI hub cannot be opened: the node works, and clients of AMI do not reach it; mend the cause, and restart the sidecar"
             );
         })
         .ok()

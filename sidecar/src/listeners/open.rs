@@ -97,9 +97,10 @@ fn open_haast(inputs: &ListenerInputs, api: &ApiContext, token: &Token, interfac
     };
     match Tls::read(&files, &[]) {
         Ok(tls) => {
-            if let Some(listener) = bind("HAAst over TLS", address) {
-                tokio::spawn(haast::serve_remote(listener, tls, token.clone(), haast));
-            }
+            let token = token.clone();
+            listen_on("HAAst over TLS", address, |listener| {
+                haast::serve_remote(listener, tls, token, haast)
+            });
         }
         Err(error) => log_open_error("HAAst over TLS", &error),
     }
@@ -147,7 +148,7 @@ fn log_open_error(settings: &'static str, error: &(dyn std::error::Error + 'stat
     tracing::error!(
         door = settings,
         error = %chain(error),
-        "cannot open a listener: the node runs without it"
+        "cannot open a listener: the node runs without it; mend the cause, and restart the sidecar"
     );
 }
 
@@ -185,13 +186,10 @@ fn open_droonga(inputs: &ListenerInputs, api: &ApiContext, interface: &DroongaDo
         tag: interface.tag.clone(),
     };
     let droonga = Droonga::new(api.view.clone(), naming);
-    if let Some(listener) = bind("Droonga", interface.listen) {
-        let dropped = inputs.metrics.clients_dropped.clone();
-        let serving = droonga
-            .clone()
-            .serve(listener, move |reason| count_reason(&dropped, reason));
-        tokio::spawn(serving);
-    }
+    let (server, dropped) = (droonga.clone(), inputs.metrics.clients_dropped.clone());
+    listen_on("Droonga", interface.listen, |listener| {
+        server.serve(listener, move |reason| count_reason(&dropped, reason))
+    });
     droonga
 }
 
@@ -244,29 +242,30 @@ fn serve_http(
     (listen, tls_listen): (Option<SocketAddr>, Option<SocketAddr>),
     router: &axum::Router,
 ) {
-    if let Some(listener) = listen.and_then(|address| bind(plain_name, address)) {
-        let serving = http::serve(listener, None, router.clone(), on_dropped(inputs));
-        tokio::spawn(serving);
+    let serve = |name, address, tls| {
+        let (router, on_dropped) = (router.clone(), on_dropped(inputs));
+        listen_on(name, address, move |listener| {
+            http::serve(listener, tls, router, on_dropped)
+        });
+    };
+    if let Some(address) = listen {
+        serve(plain_name, address, None);
     }
     let Some((address, files)) = tls_listen.zip(inputs.config.file.doors.tls.clone()) else {
         return;
     };
     match Tls::read(&files, &[b"http/1.1"]) {
-        Ok(tls) => {
-            if let Some(listener) = bind(tls_name, address) {
-                let serving = http::serve(listener, Some(tls), router.clone(), on_dropped(inputs));
-                tokio::spawn(serving);
-            }
-        }
+        Ok(tls) => serve(tls_name, address, Some(tls)),
         Err(error) => log_open_error(tls_name, &error),
     }
 }
 
-fn bind(settings: &'static str, address: SocketAddr) -> Option<TcpListener> {
-    let bound = tcp_listener::bind(address, false);
-    bound
-        .inspect_err(|error| {
-            tracing::error!(door = settings, %address, %error, "cannot open a listener: free its port; the node runs without it");
-        })
-        .ok()
+fn listen_on<F: Future<Output = ()> + Send>(
+    settings: &'static str,
+    address: SocketAddr,
+    serve: impl FnOnce(TcpListener) -> F + Send + 'static,
+) {
+    if let Err(error) = tcp_listener::serve_when_free(address, false, serve) {
+        tracing::error!(door = settings, %address, %error, "cannot open a listener: free its port; the node runs without it until then");
+    }
 }

@@ -95,16 +95,16 @@ impl PeerStreams {
             count_reason(&refused, reason);
         });
         for link in &self.config.links {
-            match tcp_listener::bind(link.listen, link.name.is_some()) {
-                Ok(listener) => {
-                    let listeners = listeners.clone();
-                    tokio::spawn(async move { listeners.serve(listener).await });
-                }
-                Err(error) => tracing::error!(
+            let listeners = listeners.clone();
+            let serve = |listener| async move { listeners.serve(listener).await };
+            if let Err(error) =
+                tcp_listener::serve_when_free(link.listen, link.name.is_some(), serve)
+            {
+                tracing::error!(
                     address = %link.listen,
                     error = %chain(&error),
                     "cannot accept streams from peers: free this TCP port; until then nothing is replicated to this node"
-                ),
+                );
             }
         }
     }

@@ -89,7 +89,6 @@ impl VipNetwork {
     ) -> std::io::Result<(Self, mpsc::Receiver<VipEvent>)> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         spawn_local(connection);
-        let settings = sysctl::check(&plan, Path::new("/proc/sys/net"));
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let serving = route_inputs.serving.clone();
         let inputs = Inputs { fence, serving };
@@ -101,7 +100,6 @@ impl VipNetwork {
             links: BTreeMap::new(),
             watches: Vec::new(),
             events,
-            sysctl_problem: settings.into_iter().next(),
             changes: Some(subscribe_to_changes()?),
         };
         let reconciler = spawn_local(reconciler.run(inputs.clone())).abort_handle();
@@ -168,8 +166,6 @@ struct AddressReconciler {
     links: BTreeMap<String, Link>,
     watches: Vec<AbortHandle>,
     events: mpsc::Sender<VipEvent>,
-    /// A setting of the kernel that makes service impossible.
-    sysctl_problem: Option<String>,
     /// The kernel's link and address notifications; none after the subscription has ended.
     changes: Option<Changes>,
 }
@@ -246,12 +242,13 @@ impl AddressReconciler {
     /// Ensures that the addresses are configured and can be announced.
     async fn configure(&mut self) -> Result<(), Problem> {
         check_capabilities()?;
-        if let Some(sysctl_problem) = &self.sysctl_problem {
-            return Err(problem("KernelSetting", sysctl_problem.clone()));
-        }
         let ensured = self.ensure_addresses().await;
         // Afterwards, so that an address that changes its link is never missing.
         let removed = address::remove_stale(&self.handle, &self.plan.addresses).await;
+        let settings = sysctl::check(&self.plan, Path::new("/proc/sys/net"));
+        if let Some(wrong) = settings.into_iter().next() {
+            return Err(problem("KernelSetting", wrong));
+        }
         ensured.and(removed.map_err(|error| address_problem(&error)))
     }
 

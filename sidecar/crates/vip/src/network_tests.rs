@@ -144,6 +144,30 @@ fn dadfailed_address_is_added_again_as_root() {
     });
 }
 
+#[test]
+#[ignore = "needs root"]
+fn kernel_setting_is_reported_for_as_long_as_it_is_wrong_as_root() {
+    let lan = lan("ntctl", 95);
+    let host = &lan.hosts()[0];
+    let disable_ipv6 =
+        |value| std::fs::write("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", value).unwrap();
+    let is_reported =
+        |event: &VipEvent| matches!(event, VipEvent::NotReady(it) if it.reason == "KernelSetting");
+    run_in(&host.path(), || disable_ipv6("1")).unwrap();
+    with_network(
+        host,
+        plan("fd00:95::50".parse().unwrap(), 64),
+        async |_, mut events| {
+            wait_event(&mut events, is_reported).await;
+            disable_ipv6("0");
+            ip(host, "addr add fd00:95::1/64 dev eth0 nodad");
+            wait_event(&mut events, |event| *event == VipEvent::Ready).await;
+            disable_ipv6("1");
+            wait_event(&mut events, is_reported).await;
+        },
+    );
+}
+
 /// A route in each family.
 fn plan_with_routes() -> VipPlan {
     let mut both = plan([203, 0, 113, 50].into(), 32);

@@ -1,4 +1,4 @@
-//! Checks at startup the sysctls that floating addresses need; returns one message per wrong setting.
+//! Checks the sysctls that floating addresses need; returns one message per wrong setting.
 
 use std::collections::BTreeSet;
 use std::fs;
