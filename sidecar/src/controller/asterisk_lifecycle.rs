@@ -5,6 +5,7 @@ use std::time::Duration;
 use pbx_asterisk::bind_addresses::ADDRESS_POLL_INTERVAL;
 use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::faults::Fault;
+use pbx_asterisk::rollout::RunEnd;
 use pbx_asterisk::supervisor::SupervisorAction;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
 use pbx_core::BootTime;
@@ -215,12 +216,16 @@ impl Controller {
                 self.clear_boot();
                 self.supervisor.on_exited(now(), quick_exits);
                 self.sent_condition = None;
-                self.asterisk_config.on_exited(now());
                 self.expect_start();
                 self.switchover.on_exited();
                 let exit = self.diagnosis.last_exit.as_ref();
                 self.asterisk
                     .on_exited(&self.config.node, quick_exits, exit);
+                self.on_run_ended(match (asked, is_own_fault(status)) {
+                    (true, _) => RunEnd::Stopped,
+                    (false, true) => RunEnd::Failed,
+                    (false, false) => RunEnd::Killed,
+                });
             }
             GuardNote::Idle => {
                 self.expect_start();
@@ -239,6 +244,7 @@ impl Controller {
         self.clear_boot();
         self.serving.on_guard(false);
         self.supervisor.on_guard(false);
+        self.on_run_ended(RunEnd::Killed);
         self.sent_condition = None;
     }
 

@@ -6,7 +6,8 @@
 use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::config::{ConfigError, RestartReason, needs_restart};
 use pbx_asterisk::rollout::{
-    ANNOUNCE_INTERVAL, ReloadOutcome, ReloadVerdict, Rollout, RolloutAction, RolloutInputs,
+    ANNOUNCE_INTERVAL, MAX_KILLED_TRIALS, ReloadOutcome, ReloadVerdict, Rollout, RolloutAction,
+    RolloutInputs, RunEnd,
 };
 use pbx_core::{BootTime, Seat};
 use pbx_crds::report::Problem;
@@ -54,6 +55,8 @@ pub(super) enum ConfigAction {
     Accept,
     /// The trial or reload failed, and the previous configuration is current again.
     RollBack,
+    /// The trial was interrupted, and the previous configuration is current until the next one.
+    Interrupt,
     /// The active's Asterisk reads its files again.
     Reload,
     /// Use the configuration at Asterisk's next start; the running process answers no SIP.
@@ -231,8 +234,13 @@ impl<C: ConfigVersion> ConfigState<C> {
     }
 
     /// Asterisk has ended.
-    pub(super) fn on_exited(&mut self, now: BootTime) {
-        self.rollout.on_exited(now);
+    pub(super) fn on_exited(&mut self, end: RunEnd) {
+        self.rollout.on_exited(end);
+    }
+
+    /// The Asterisk on trial, if any, cannot finish it.
+    pub(super) fn end_trial(&mut self, end: RunEnd) {
+        self.rollout.end_trial(end);
     }
 
     /// A reload has started.
@@ -305,6 +313,19 @@ impl<C: ConfigVersion> ConfigState<C> {
                 self.commit();
                 self.last_announced = None;
                 Some(ConfigAction::Accept)
+            }
+            Some(RolloutAction::Interrupt) => {
+                tracing::info!(
+                    "the trial of the new configuration was interrupted: it will be repeated"
+                );
+                self.current = self.previous.take().or(self.current.take());
+                Some(ConfigAction::Interrupt)
+            }
+            Some(RolloutAction::RollBack) if self.rollout.is_killed_too_often() => {
+                let why = format!(
+                    "its Asterisk was killed or told to stop in {MAX_KILLED_TRIALS} trials, perhaps for lack of memory"
+                );
+                self.roll_back(&why).then_some(ConfigAction::RollBack)
             }
             Some(RolloutAction::RollBack) => self
                 .roll_back(fault.unwrap_or("its Asterisk did not live with it"))
@@ -613,7 +634,7 @@ mod tests {
             configs.on_trial(),
             Some((&FakeConfig("old"), &FakeConfig("new")))
         );
-        configs.on_exited(NOW);
+        configs.on_exited(RunEnd::Stopped);
         assert_eq!(configs.on_tick(at(1), ACTIVE, None), None);
         assert_eq!(configs.effective(true), Some(&FakeConfig("new")));
         let unhealthy = RolloutInputs {

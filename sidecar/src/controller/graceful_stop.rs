@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use pbx_asterisk::drain::{self, ShutdownEvent};
+use pbx_asterisk::rollout::RunEnd;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{BootTime, Cause};
 use pbx_crds::report::Problem;
@@ -84,6 +85,7 @@ impl Controller {
             ShutdownEvent::TakesCalls => {}
             ShutdownEvent::Restarted => {
                 tracing::warn!("Asterisk has restarted itself");
+                self.asterisk_config.end_trial(RunEnd::Killed);
                 self.clear_boot();
                 self.boot();
             }

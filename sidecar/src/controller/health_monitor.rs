@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::faults::Fault;
+use pbx_asterisk::rollout::RunEnd;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Command, Input};
 use pbx_crds::health::HealthSpec;
@@ -210,6 +211,7 @@ impl Controller {
                 tracing::error!(
                     "the standby's Asterisk is unresponsive or has lost a transport or module: restarting it"
                 );
+                self.asterisk_config.end_trial(RunEnd::Failed);
                 self.send(ToCore::StopStandby);
             }
             Decision::Suppress(reason) => {

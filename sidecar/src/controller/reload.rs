@@ -3,7 +3,7 @@
 
 use pbx_asterisk::bind_addresses::BindAddresses;
 use pbx_asterisk::config::{ConfigError, only_fenced_ports};
-use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs};
+use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs, RunEnd};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT, trial};
@@ -63,6 +63,14 @@ impl Controller {
             .asterisk_config
             .on_tick(now(), state, self.serving.trial_fault());
         self.apply_config_action(action);
+    }
+
+    /// Asterisk has ended. A trial that ends with it puts the previous files back at once, before the next Asterisk is started.
+    pub(super) fn on_run_ended(&mut self, end: RunEnd) {
+        self.asterisk_config.on_exited(end);
+        if self.asterisk_config.is_on_trial() {
+            self.tick_rollout();
+        }
     }
 
     /// Asterisk has read its files again, or could not.
@@ -153,6 +161,8 @@ impl Controller {
                 && !self.load_checks.is_pending(),
             is_stopped: phase == Phase::Stopped
                 && (self.supervisor.is_cold() || !self.asterisk.is_viable()),
+            is_blocked: !is_active && (self.supervisor.is_blocked() || !self.is_network_ready()),
+            is_start_pending: !is_cold && matches!(phase, Phase::Stopped | Phase::StartRequested),
             is_unhealthy: self.health.assessment.status.level
                 == pbx_crds::health::HealthLevel::Failure
                 || self.serving.trial_fault().is_some(),
@@ -197,12 +207,10 @@ impl Controller {
                 self.announce_config();
                 self.stop_cold_standby();
             }
-            Some(ConfigAction::RollBack) => {
-                let is_active = self.active_epoch.is_some();
-                self.link_config(is_active);
-                if !is_active {
-                    self.restart_standby();
-                }
+            Some(ConfigAction::RollBack) => self.return_to_previous_config(),
+            Some(ConfigAction::Interrupt) => {
+                self.serving.forget_trial();
+                self.return_to_previous_config();
             }
             Some(ConfigAction::Reload) => {
                 self.link_config(true);
@@ -218,6 +226,15 @@ impl Controller {
                 });
                 self.switch_over_for_config(hash, strategy);
             }
+        }
+    }
+
+    /// Ends the Asterisk on trial. The supervisor starts the next one, unless this standby is cold or must stay stopped.
+    fn return_to_previous_config(&mut self) {
+        let is_active = self.active_epoch.is_some();
+        self.link_config(is_active);
+        if !is_active && self.supervisor.phase() != Phase::Stopped {
+            self.send(ToCore::StopStandby);
         }
     }
 

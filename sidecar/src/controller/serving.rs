@@ -62,7 +62,7 @@ pub(super) struct ServingState {
 #[derive(Default)]
 struct Trial {
     /// The readiness with the previous files, so that a transport that was already missing does not block other changes.
-    readiness_before: SipReadiness,
+    readiness_before: ReadinessCheck,
     inventory_before: Option<Inventory>,
     result: TrialResult,
 }
@@ -143,10 +143,16 @@ impl ServingState {
     /// This standby's Asterisk reads other files from now on.
     pub(super) fn begin_trial(&mut self) {
         self.trial = Trial {
-            readiness_before: self.sip_readiness(),
+            readiness_before: self.readiness.clone(),
             inventory_before: self.inventory.clone(),
             result: TrialResult::Pending,
         };
+    }
+
+    /// The trial was interrupted. The next one must compare with the previous files too, not with what this one has found.
+    pub(super) fn forget_trial(&mut self) {
+        self.readiness.clone_from(&self.trial.readiness_before);
+        self.inventory.clone_from(&self.trial.inventory_before);
     }
 
     /// Records the result of checking the files on trial.
@@ -163,7 +169,7 @@ impl ServingState {
     pub(super) fn trial_fault(&self) -> Option<&str> {
         match &self.trial.result {
             TrialResult::Failed(fault) => Some(fault),
-            _ => (self.sip_readiness() > self.trial.readiness_before)
+            _ => (self.sip_readiness() > self.trial.readiness_before.level())
                 .then_some("its Asterisk answers less than before"),
         }
     }

@@ -12,6 +12,8 @@
 //! A trial compares Asterisk's errors with those of a start with the current files, the *baseline*. A standby that has seen no such start (it is
 //! cold, or its sidecar has restarted) makes one first.
 //!
+//! An interrupted trial says nothing about the files: the standby returns to the previous ones, and tries again.
+//!
 //! So a configuration reaches a working active only after a standby has run it successfully. Standbys try it in seat order, so that one remains able
 //! to take over: the next starts when another has succeeded or used up its turn.
 
@@ -26,6 +28,8 @@ use super::ami_client::AmiError;
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Asterisk must stay fully booted and healthy. Modules fail immediately if at all, and the sensors have run by then.
 const TRIAL_STABLE_TIME: Duration = Duration::from_secs(3);
+/// Files are refused once this many of their trials have ended in [`RunEnd::Killed`].
+pub const MAX_KILLED_TRIALS: u32 = 3;
 /// How long a peer's announcement is valid. Peers repeat it every few seconds.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// How often a standby announces the configuration that it runs.
@@ -47,6 +51,10 @@ pub struct RolloutInputs {
     pub is_booted: bool,
     /// Asterisk is not running, because the standby is cold or Asterisk fails to start, so a trial costs nothing.
     pub is_stopped: bool,
+    /// Whatever the files say, this standby's Asterisk may not run, or its network is not ready.
+    pub is_blocked: bool,
+    /// Asterisk's start waits, for the API server or after a crash.
+    pub is_start_pending: bool,
     /// Its health is at level Failure.
     pub is_unhealthy: bool,
     /// Asterisk answers no SIP, so a new configuration risks nothing.
@@ -66,6 +74,8 @@ impl RolloutInputs {
         is_active: false,
         is_booted: true,
         is_stopped: false,
+        is_blocked: false,
+        is_start_pending: false,
         is_unhealthy: false,
         has_no_sip: false,
         is_busy: false,
@@ -77,6 +87,17 @@ impl RolloutInputs {
         is_active: true,
         ..Self::STANDBY
     };
+}
+
+/// What ended a run of Asterisk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunEnd {
+    /// It crashed, exited with an error, or became unhealthy.
+    Failed,
+    /// The sidecar stopped it.
+    Stopped,
+    /// A signal, a command at its console, or the end of its guard. That is usually a person, but files that use up the memory end alike.
+    Killed,
 }
 
 /// The next action.
@@ -92,6 +113,8 @@ pub enum RolloutAction {
     Accept,
     /// Restart the standby's Asterisk with the previous configuration.
     RollBack,
+    /// The same, without a verdict: the trial will be repeated.
+    Interrupt,
     /// Give the candidate to the active: by a reload, or by a switchover where that is not enough.
     Apply,
     /// Use the candidate at the next start of this active's Asterisk, which answers no SIP.
@@ -163,6 +186,7 @@ pub struct Rollout {
     trial: Option<Trial>,
     /// A start for the baseline is made once for each candidate, since it may fail.
     has_tried_baseline: bool,
+    killed_trials: u32,
     waiting_since: Option<BootTime>,
     applied_at: Option<BootTime>,
     verified_by: BTreeMap<String, (String, BootTime)>,
@@ -175,6 +199,8 @@ struct Trial {
     /// The previous Asterisk has exited, so a running one uses the candidate.
     has_restarted: bool,
     booted_at: Option<BootTime>,
+    /// What ended the Asterisk on trial.
+    end: Option<RunEnd>,
 }
 
 impl Rollout {
@@ -188,6 +214,7 @@ impl Rollout {
             self.waiting_since = is_new.then_some(now);
             self.applied_at = None;
             self.has_tried_baseline = false;
+            self.killed_trials = 0;
         }
         self.candidate = is_new.then(|| hash.to_owned());
     }
@@ -228,13 +255,30 @@ impl Rollout {
         self.waiting_since = None;
     }
 
-    /// Asterisk exited. A trial expects the previous process to exit; an exit of the new process fails it.
-    pub fn on_exited(&mut self, now: BootTime) {
-        let Some(trial) = &mut self.trial else { return };
-        if std::mem::replace(&mut trial.has_restarted, true) {
-            trial.booted_at = None;
-            trial.until = now;
+    /// Asterisk exited. A trial expects the previous process to exit; an exit of the new process ends it.
+    pub fn on_exited(&mut self, end: RunEnd) {
+        self.end_trial(end);
+        if let Some(trial) = &mut self.trial {
+            trial.has_restarted = true;
         }
+    }
+
+    /// Ends the trial at the next tick, if its Asterisk has been started. The first cause counts.
+    pub fn end_trial(&mut self, end: RunEnd) {
+        let is_running = |trial: &&mut Trial| trial.has_restarted && trial.end.is_none();
+        let Some(trial) = self.trial.as_mut().filter(is_running) else {
+            return;
+        };
+        self.killed_trials += u32::from(end == RunEnd::Killed);
+        trial.end = Some(match end {
+            RunEnd::Killed if self.killed_trials >= MAX_KILLED_TRIALS => RunEnd::Failed,
+            end => end,
+        });
+    }
+
+    /// Whether [`MAX_KILLED_TRIALS`] is reached.
+    pub fn is_killed_too_often(&self) -> bool {
+        self.killed_trials >= MAX_KILLED_TRIALS
     }
 
     /// This standby is not to take over: its Asterisk is on trial.
@@ -252,13 +296,21 @@ impl Rollout {
     pub fn on_tick(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
         if let Some(trial) = &mut self.trial {
             let verdict = trial.evaluate(now, state);
+            match verdict {
+                Some(RolloutAction::Interrupt) if trial.is_baseline => {
+                    self.has_tried_baseline = false;
+                }
+                // Those were no runs with the candidate.
+                Some(RolloutAction::EndBaseline) => self.killed_trials = 0,
+                _ => {}
+            }
             if verdict.is_some() {
                 self.trial = None;
             }
             return verdict;
         }
         let candidate = self.candidate.as_deref()?;
-        if state.is_busy || self.is_rejected(candidate) {
+        if state.is_busy || state.is_blocked || self.is_rejected(candidate) {
             return None;
         }
         if !state.is_active {
@@ -273,6 +325,7 @@ impl Rollout {
                 until: now.after(TRIAL_TIMEOUT),
                 has_restarted: state.is_stopped,
                 booted_at: None,
+                end: None,
             });
             return Some(if is_baseline {
                 RolloutAction::StartBaseline
@@ -317,6 +370,15 @@ impl Rollout {
 
 impl Trial {
     fn evaluate(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
+        match self.end {
+            Some(RunEnd::Failed) if self.is_baseline => return Some(RolloutAction::EndBaseline),
+            Some(RunEnd::Failed) => return Some(RolloutAction::RollBack),
+            None if !state.is_blocked => {}
+            _ => return Some(RolloutAction::Interrupt),
+        }
+        if state.is_start_pending {
+            self.until = now.after(TRIAL_TIMEOUT);
+        }
         let is_new_process = state.is_booted && self.has_restarted;
         if self.is_baseline {
             return (is_new_process || now >= self.until).then_some(RolloutAction::EndBaseline);
@@ -373,7 +435,7 @@ mod tests {
             None,
             "that is the old process"
         );
-        rollout.on_exited(NOW);
+        rollout.on_exited(RunEnd::Stopped);
         assert_eq!(rollout.on_tick(NOW, DOWN), None);
         assert_eq!(rollout.on_tick(at(1), STANDBY), None, "booted a moment ago");
         assert_eq!(rollout.next_deadline(), Some(at(4)));
@@ -395,7 +457,7 @@ mod tests {
             Some(RolloutAction::StartBaseline)
         );
         assert!(rollout.is_on_trial());
-        rollout.on_exited(at(1));
+        rollout.on_exited(RunEnd::Failed);
         assert_eq!(
             rollout.on_tick(at(1), cold),
             Some(RolloutAction::EndBaseline)
@@ -502,14 +564,14 @@ mod tests {
 
         let mut dies = with_new();
         dies.on_tick(NOW, STANDBY);
-        dies.on_exited(NOW);
+        dies.on_exited(RunEnd::Stopped);
         dies.on_tick(at(1), STANDBY);
-        dies.on_exited(at(2));
+        dies.on_exited(RunEnd::Failed);
         assert_eq!(dies.on_tick(at(2), DOWN), Some(RolloutAction::RollBack));
 
         let mut unhealthy = with_new();
         unhealthy.on_tick(NOW, STANDBY);
-        unhealthy.on_exited(NOW);
+        unhealthy.on_exited(RunEnd::Stopped);
         unhealthy.on_tick(at(1), STANDBY);
         let is_unhealthy = RolloutInputs {
             is_unhealthy: true,
@@ -538,6 +600,70 @@ mod tests {
         assert_eq!(rollout.on_tick(at(32), ACTIVE), None, "it is asked once");
         assert_eq!(rollout.overdue(at(100)), None);
         assert_eq!(rollout.overdue(at(120)), Some("new"));
+    }
+
+    /// Begins a trial, whose Asterisk ends by `end`.
+    fn trial_ended_by(rollout: &mut Rollout, end: RunEnd) -> Option<RolloutAction> {
+        assert_eq!(
+            rollout.on_tick(NOW, STANDBY),
+            Some(RolloutAction::StartTrial)
+        );
+        rollout.on_exited(RunEnd::Stopped);
+        rollout.end_trial(end);
+        rollout.on_exited(RunEnd::Stopped);
+        rollout.on_tick(NOW, DOWN)
+    }
+
+    #[test]
+    fn a_stopped_trial_is_always_repeated_a_killed_one_twice_and_a_failed_one_never() {
+        let (repeated, refused) = (
+            Some(RolloutAction::Interrupt),
+            Some(RolloutAction::RollBack),
+        );
+        let mut rollout = with_new();
+        for end in [RunEnd::Killed; 2].into_iter().chain([RunEnd::Stopped; 5]) {
+            assert_eq!(trial_ended_by(&mut rollout, end), repeated);
+        }
+        assert_eq!(trial_ended_by(&mut rollout, RunEnd::Killed), refused);
+        rollout.on_failed();
+        rollout.on_files(NOW, "newer", "old");
+        assert_eq!(trial_ended_by(&mut rollout, RunEnd::Killed), repeated);
+        assert_eq!(trial_ended_by(&mut rollout, RunEnd::Failed), refused);
+    }
+
+    #[test]
+    fn a_blocked_standby_tries_nothing_and_repeats_its_baseline_afterwards() {
+        let mut rollout = with_new();
+        for (is_blocked, expected) in [
+            (true, None),
+            (false, Some(RolloutAction::StartBaseline)),
+            (true, Some(RolloutAction::Interrupt)),
+            (false, Some(RolloutAction::StartBaseline)),
+        ] {
+            let state = RolloutInputs {
+                is_blocked,
+                lacks_baseline: true,
+                ..STANDBY
+            };
+            assert_eq!(rollout.on_tick(NOW, state), expected);
+        }
+    }
+
+    #[test]
+    fn the_time_of_a_trial_counts_from_the_start_of_its_asterisk() {
+        let mut rollout = with_new();
+        rollout.on_tick(NOW, STANDBY);
+        rollout.on_exited(RunEnd::Stopped);
+        let waiting = RolloutInputs {
+            is_start_pending: true,
+            ..DOWN
+        };
+        assert_eq!(rollout.on_tick(at(100), waiting), None);
+        assert_eq!(rollout.on_tick(at(129), DOWN), None);
+        assert_eq!(
+            rollout.on_tick(at(130), DOWN),
+            Some(RolloutAction::RollBack)
+        );
     }
 
     #[test]

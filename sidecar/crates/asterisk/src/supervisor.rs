@@ -121,6 +121,12 @@ impl Supervisor {
         may_serve && (self.phase == Phase::Booted || is_cold_ready)
     }
 
+    /// Whether a standby's Asterisk is not started, for a reason that does not pass by itself.
+    pub fn is_blocked(&self) -> bool {
+        let has_traffic = self.phase == Phase::Stopped && self.traffic == TrafficTarget::Here;
+        !self.may_start() || has_traffic
+    }
+
     /// A standby's Asterisk does not run.
     pub fn is_cold(&self) -> bool {
         self.is_cold
@@ -257,14 +263,18 @@ impl Supervisor {
     fn wants_start(&self) -> bool {
         let is_reading = self.traffic == TrafficTarget::Reading;
         self.phase == Phase::Stopped
-            && self.has_guard
-            && self.has_config
+            && self.may_start()
             && !self.is_cold
+            && !self.is_active
+            && !is_reading
+    }
+
+    fn may_start(&self) -> bool {
+        self.has_guard
+            && self.has_config
             && !self.is_halted
             && !self.is_unfenced
-            && !self.is_active
             && !self.is_leaving
-            && !is_reading
     }
 }
 

@@ -3,6 +3,7 @@
 mod declined_modules;
 mod file_actions;
 mod image_modules;
+mod interrupted_trials;
 mod load_errors;
 mod node_values;
 mod overwritten;

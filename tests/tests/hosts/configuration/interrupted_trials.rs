@@ -1,0 +1,155 @@
+//! A trial of changed files that is interrupted is repeated, and gives the verdict that it would have given.
+
+use std::time::Duration;
+
+use pbx_crds::cluster::StandbyMode;
+use pbx_crds::status::AsteriskState;
+use pbx_tests::bare_hosts::{BareHosts, BareSettings};
+use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{DIALPLAN, settings, wait_files, write_dialplan};
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+type Interruption = fn(&mut BareHosts, usize);
+
+const FENCE: Interruption = |hosts, standby| stop_and_start(hosts, standby, ["fence", "unfence"]);
+const KILL: Interruption = |hosts, standby| hosts.kill_asterisk(standby).unwrap();
+
+fn stop_and_start(hosts: &BareHosts, standby: usize, [stop, start]: [&str; 2]) {
+    hosts.post_action(standby, stop, "").unwrap();
+    wait_until("Asterisk to stop", TIMEOUT, || {
+        Ok(hosts.asterisk(standby).is_err())
+    })
+    .unwrap();
+    hosts.post_action(standby, start, "").unwrap();
+}
+
+/// An active, one standby, and a node that only votes.
+struct Pair {
+    hosts: BareHosts,
+    active: usize,
+    standby: usize,
+}
+
+impl Pair {
+    fn start(name: &str, standby: StandbyMode) -> Self {
+        let hosts = BareHosts::start_with(BareSettings {
+            standby,
+            sections: ["{}", "{}", "voteOnly: true"].map(Into::into).into(),
+            ..settings(name)
+        })
+        .unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        Self {
+            hosts,
+            active,
+            standby: 1 - active,
+        }
+    }
+
+    fn rejection(&self) -> Option<String> {
+        let problem = self.hosts.report(self.standby).ok()?.problem?;
+        (problem.reason == "ConfigRejected").then_some(problem.message)
+    }
+
+    /// Interrupts one trial after the other, each once its Asterisk has booted.
+    fn interrupt(&mut self, interruptions: &[Interruption]) {
+        let old = self.hosts.report(self.active).unwrap().config_hash;
+        for interruption in interruptions {
+            // The Asterisk before the trial, or that of the last one, may still be reported as running.
+            for is_running in [false, true] {
+                wait_until("the next trial", TIMEOUT, || {
+                    assert_eq!(self.rejection(), None);
+                    Ok(self.hosts.report(self.standby).is_ok_and(|report| {
+                        report.config_hash != old
+                            && (report.asterisk.state == AsteriskState::Running) == is_running
+                    }))
+                })
+                .unwrap();
+            }
+            interruption(&mut self.hosts, self.standby);
+        }
+    }
+
+    fn assert_applied(&mut self, mark: &str, interruptions: &[Interruption]) {
+        let before = self.hosts.report(self.active).unwrap();
+        write_dialplan(&self.hosts, mark).unwrap();
+        self.interrupt(interruptions);
+        wait_files(&self.hosts, self.active, &before).unwrap();
+        assert_eq!(self.rejection(), None);
+    }
+
+    fn assert_refused(
+        &mut self,
+        (name, text): (&str, &str),
+        interruptions: &[Interruption],
+        words: &str,
+    ) {
+        let before = self.hosts.report(self.active).unwrap().config_hash;
+        for index in [self.active, self.standby] {
+            self.hosts.write_file(index, name, text).unwrap();
+        }
+        self.interrupt(interruptions);
+        wait_until(words, TIMEOUT, || {
+            Ok(self.rejection().is_some_and(|why| why.contains(words)))
+        })
+        .unwrap();
+        for index in [self.active, self.standby] {
+            assert_eq!(self.hosts.report(index).unwrap().config_hash, before);
+        }
+    }
+}
+
+#[test]
+fn after_interrupted_trials_good_files_are_applied_and_bad_ones_refused() {
+    let mut pair = Pair::start("trialCut", StandbyMode::default());
+    pair.assert_applied("good", &[FENCE, KILL]);
+    let misspelt = format!("{DIALPLAN}extem => 5,1,Answer()\n");
+    pair.assert_refused(("extensions.conf", &misspelt), &[FENCE], "extem");
+}
+
+mod extended {
+    use rustix::process::Signal;
+
+    use super::*;
+
+    #[test]
+    fn a_trial_is_repeated_after_every_kind_of_interruption() {
+        let mut pair = Pair::start("trialAll", StandbyMode::default());
+        // The console's connection ends with its Asterisk.
+        pair.assert_applied(
+            "commands",
+            &[
+                |hosts, standby| stop_and_start(hosts, standby, ["stop", "start"]),
+                |hosts, standby| hosts.post_action(standby, "restart", "").unwrap(),
+                |hosts, standby| drop(hosts.console(standby, "core stop now")),
+                |hosts, standby| drop(hosts.console(standby, "core restart now")),
+            ],
+        );
+        pair.assert_applied(
+            "processes",
+            &[
+                |hosts, standby| {
+                    hosts.kill_guard(standby).unwrap();
+                    hosts.revive_guard(standby).unwrap();
+                },
+                |hosts, standby| {
+                    hosts
+                        .sidecar(standby)
+                        .unwrap()
+                        .signal(Signal::KILL)
+                        .unwrap();
+                },
+            ],
+        );
+    }
+
+    #[test]
+    fn a_cold_standby_refuses_files_after_three_kills_and_tries_the_next_ones() {
+        let mut pair = Pair::start("trialCld", StandbyMode::Cold);
+        let changed = format!("{DIALPLAN}exten => 5,1,Answer()\n");
+        pair.assert_refused(("extensions.conf", &changed), &[KILL; 3], "in 3 trials");
+        pair.assert_applied("next", &[]);
+        pair.assert_applied("fenced", &[FENCE]);
+    }
+}
