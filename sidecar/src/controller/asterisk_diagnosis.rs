@@ -12,6 +12,7 @@ use pbx_crds::asterisk_exit::AsteriskExit;
 use pbx_crds::status::AsteriskStatus;
 use pbx_driver::GuardNote;
 use pbx_guard::protocol::ExitKind;
+use pbx_guard::seed::not_copied;
 use rustix::process::Signal;
 
 use super::Controller;
@@ -22,6 +23,8 @@ pub(super) struct AsteriskDiagnosis {
     pub(super) last_exit: Option<AsteriskExit>,
     /// As of the last boot or reload. It is kept while Asterisk restarts, so that one lack causes one Event.
     missing: Vec<String>,
+    /// The image's files that the container `seed` could not copy, with the cure.
+    not_copied: Option<String>,
     /// The epoch under which the ending Asterisk served. The role is usually gone before its exit status is known.
     served_epoch: Option<Epoch>,
     /// The sidecar has told this Asterisk to end with its last call.
@@ -32,10 +35,15 @@ impl Controller {
     /// For the report, which adds the state.
     pub(super) fn asterisk_status(&self) -> AsteriskStatus {
         let booted = self.asterisk.booted();
+        let missing = self
+            .diagnosis
+            .not_copied
+            .iter()
+            .chain(&self.diagnosis.missing);
         AsteriskStatus {
             version: booted.and_then(|booted| booted.version.clone()),
             last_exit: self.diagnosis.last_exit.clone(),
-            missing: self.diagnosis.missing.clone(),
+            missing: missing.cloned().collect(),
             ..AsteriskStatus::default()
         }
     }
@@ -61,6 +69,14 @@ impl Controller {
             GuardNote::Started | GuardNote::Idle => {
                 self.diagnosis.served_epoch = None;
                 self.diagnosis.is_draining = false;
+                // The sidecar starts before `seed`, and the guard after it.
+                let note = not_copied::read(&self.config.file.asterisk.defaults_dir);
+                self.diagnosis.not_copied = note.map(|files| {
+                    format!(
+                        "the container seed could not copy these files of the image: {files}; add their group to \
+                         spec.asterisk.podSecurityContext.supplementalGroups, or make them readable for all"
+                    )
+                });
             }
             GuardNote::Terminating { .. } => {}
         }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use pbx_guard::arguments::{self, Mode, USAGE};
 use pbx_guard::log::{Level, log, log_error};
-use pbx_guard::seed::{self, Seed, SeedError};
+use pbx_guard::seed::{self, Seed, SeedError, Seeded};
 use pbx_guard::{install, leash, pbx, sidecar};
 
 /// The exit code of a wrong command line.
@@ -37,7 +37,7 @@ fn run(mode: Mode) -> ExitCode {
         Mode::Install(directory) => {
             exit_code(install::run(&directory), install::InstallError::reason)
         }
-        Mode::Seed(seeds) => exit_code(seeds.iter().try_for_each(seed_volume), SeedError::reason),
+        Mode::Seed(seeds) => exit_code(seed_volumes(&seeds), SeedError::reason),
         Mode::Print(text) => {
             let _ = rustix::io::write(std::io::stdout(), format!("{text}\n").as_bytes());
             ExitCode::SUCCESS
@@ -45,7 +45,18 @@ fn run(mode: Mode) -> ExitCode {
     }
 }
 
-fn seed_volume(seed: &Seed) -> Result<(), SeedError> {
+/// The first destination gets the note on all of them.
+fn seed_volumes(seeds: &[Seed]) -> Result<(), SeedError> {
+    let mut not_copied = Vec::new();
+    for seed in seeds {
+        not_copied.extend(seed_volume(seed)?.not_copied);
+    }
+    seeds.first().map_or(Ok(()), |first| {
+        seed::not_copied::write(&first.destination, not_copied)
+    })
+}
+
+fn seed_volume(seed: &Seed) -> Result<Seeded, SeedError> {
     let destination = seed.destination.display();
     if std::env::var_os(seed::SEED_ALL_ENV).is_some() {
         seed::check_readable(&seed.source)?;
@@ -61,7 +72,7 @@ fn seed_volume(seed: &Seed) -> Result<(), SeedError> {
             ("left_out", &seeded.skipped),
         ],
     );
-    Ok(())
+    Ok(seeded)
 }
 
 fn exit_code<E: Error>(outcome: Result<(), E>, reason: fn(&E) -> &'static str) -> ExitCode {

@@ -264,6 +264,7 @@ fn a_file_that_cannot_be_copied_is_left_out() {
     let _socket = std::os::unix::net::UnixListener::bind(source.join("socket")).unwrap();
     assert_eq!(seed(&source, &volume), Some(0));
     assert!(volume.join("file").exists() && !volume.join("socket").exists());
+    assert_eq!(pbx_guard::seed::not_copied::read(&volume), None);
 }
 
 #[test]

@@ -10,3 +10,4 @@ mod overwritten;
 mod reloads;
 mod requirements;
 mod samples;
+mod seed;

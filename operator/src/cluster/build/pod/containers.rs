@@ -16,7 +16,7 @@ pub const GUARD: &str = "/pbx-ha/bin/pbx-guard";
 const SEED_ALL_VARIABLE: &str = "PBXHA_SEED_ALL";
 
 /// Copies the image's files from the folders that volumes will hide. Under another user than the image's own it fails on a file that it may not
-/// read: Asterisk would run without it, and nothing would show.
+/// read: Asterisk would run without it. Otherwise the sidecar reports such a file.
 pub fn seed(cluster: &ValidatedCluster) -> Container {
     let seed_all = EnvVar {
         name: SEED_ALL_VARIABLE.into(),

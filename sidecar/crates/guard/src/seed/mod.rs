@@ -2,7 +2,7 @@
 //! configuration), for an init container that runs in the PBX's own image.
 //!
 //! It copies files, directories and symbolic links with their modes, but not their owners: it runs
-//! unprivileged. A file that it may not read is reported and left out. A seeding that was cut off is
+//! unprivileged. A file that it may not read is left out, and listed for the sidecar ([`not_copied`]). A seeding that was cut off is
 //! done again: a marker stands in the volume until it is complete. A volume that outlives its pods is
 //! not only filled once, see `persistent_volume`.
 
@@ -16,6 +16,7 @@ use thiserror::Error;
 
 use crate::log::{Level, log};
 
+pub mod not_copied;
 mod persistent_volume;
 
 /// Environment variable that names the destination which outlives its pods. It is not an argument, so that an older guard ignores it and
@@ -40,15 +41,22 @@ impl Seed {
     pub fn is_persistent(&self, named: Option<&OsStr>) -> bool {
         named == Some(self.destination.as_os_str())
     }
+
+    /// A source below a folder that this user may not enter counts, so that it is reported.
+    fn has_source(&self) -> bool {
+        self.source.try_exists().unwrap_or(true)
+    }
 }
 
 /// The result of seeding one volume.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seeded {
     /// Files, directories and links that were copied.
     pub copied: u64,
     /// Entries that were unreadable or of another file type.
     pub skipped: u64,
+    /// Those of them that Asterisk will lack, each as its path and the error.
+    pub not_copied: Vec<String>,
 }
 
 /// Why a volume was not filled.
@@ -113,7 +121,7 @@ pub fn run(seed: &Seed, is_persistent: bool) -> Result<Seeded, SeedError> {
     };
     File::create(&marker).map_err(|source| write_error(&marker, source))?;
     let mut seeded = Seeded::default();
-    if seed.source.exists() {
+    if seed.has_source() {
         seeded.copy_content(&seed.source, &seed.destination, existing)?;
     }
     fs::remove_file(&marker).map_err(|source| write_error(&marker, source))?;
@@ -199,7 +207,7 @@ impl Seeded {
         } else if metadata.is_file() {
             self.copy_file(&from, &to, &metadata)
         } else {
-            self.skip(&from, &"neither a file nor a directory nor a link");
+            self.skip(&from, &special_file_error());
             Ok(())
         }
     }
@@ -220,7 +228,7 @@ impl Seeded {
         match fs::set_permissions(to, Permissions::from_mode(0o700)) {
             // Root's: the container runtime made it, as the mount point of a volume of the user's.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                self.skip(to, &error);
+                self.log_skipped(to, &error);
                 return Ok(());
             }
             result => result.map_err(write)?,
@@ -257,12 +265,27 @@ impl Seeded {
         Ok(())
     }
 
-    fn skip(&mut self, path: &Path, reason: &dyn std::fmt::Display) {
+    fn skip(&mut self, path: &Path, error: &io::Error) {
+        self.log_skipped(path, error);
+        // A socket or a pipe has no content to lose.
+        if error.kind() != io::ErrorKind::Unsupported {
+            let path = path.to_string_lossy();
+            self.not_copied
+                .push(format!("{} ({})", path.escape_debug(), error.kind()));
+        }
+    }
+
+    fn log_skipped(&mut self, path: &Path, reason: &io::Error) {
         self.skipped += 1;
         let fields: [(&str, &dyn std::fmt::Display); 2] =
             [("path", &path.display()), ("error", reason)];
         log(Level::Warn, "not copied into the volume", &fields);
     }
+}
+
+fn special_file_error() -> io::Error {
+    let why = "neither a file nor a directory nor a link";
+    io::Error::new(io::ErrorKind::Unsupported, why)
 }
 
 fn write_file(source: &mut File, to: &Path, metadata: &Metadata) -> io::Result<()> {

@@ -14,7 +14,9 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::{Seed, SeedError, Seeded, remove_leftover, write_error, write_file};
+use super::{
+    Seed, SeedError, Seeded, remove_leftover, special_file_error, write_error, write_file,
+};
 
 /// Lists the files seeded into the volume.
 const LEDGER: &str = ".pbx-guard-seeded";
@@ -74,7 +76,7 @@ pub(super) fn run(seed: &Seed) -> Result<Seeded, SeedError> {
         to_write: Vec::new(),
         seeded: Seeded::default(),
     };
-    if seed.source.exists() {
+    if seed.has_source() {
         plan.scan_folder(Path::new(""));
     }
     let Plan {
@@ -223,8 +225,7 @@ fn fingerprint(path: &Path) -> io::Result<Fingerprint> {
             }
         }
     } else {
-        let why = "neither a file nor a directory nor a link";
-        return Err(io::Error::new(ErrorKind::Unsupported, why));
+        return Err(special_file_error());
     }
     Ok(hasher.finalize().into())
 }
