@@ -7,6 +7,8 @@
 //!
 //! Exit codes: 0 the node has left, 1 it could not go on, 2 the file is wrong.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod address_commands;
 mod config;
 mod controller;
@@ -82,7 +84,10 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
         Ok(validated) if is_check => print_check_result(&path, &validated),
-        Ok(checked) => exit_code(startup::run(Arc::new(checked))),
+        Ok(checked) => {
+            startup::confinement::build(&checked, &path).apply();
+            exit_code(startup::run(Arc::new(checked)))
+        }
     }
 }
 

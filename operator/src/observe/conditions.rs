@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
-use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
+use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
     HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, ROUTE_EXPIRES_LATE,
@@ -321,6 +321,7 @@ fn serious_problem(observed: &Observed, name: &str) -> Option<Problem> {
         ASTERISK_INCOMPLETE,
         COPY_BEHIND,
         CALL_RECORDS_FAILED,
+        PATH_REFUSED,
         ROUTE_EXPIRES_LATE,
         COMMAND_FAILED,
     ];

@@ -51,6 +51,10 @@ pub fn run(commands: &AddressCommands) -> anyhow::Result<()> {
     })
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 pub(super) async fn serve(socket: &Path, commands: &AddressCommands) -> io::Result<()> {
     // An earlier executor leaves its socket behind.
     let _ = fs::remove_file(socket);

@@ -211,6 +211,10 @@ pub fn load_commands(
     })
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 fn read(path: &Path) -> Result<(String, SidecarConfig), ConfigError> {
     let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
         path: path.into(),

@@ -7,7 +7,7 @@ use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{Condition, Input, Role};
 use pbx_crds::cluster::StandbyMode;
-use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, why_behind};
+use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
 use pbx_crds::health::HealthStatus;
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
@@ -118,7 +118,7 @@ impl Controller {
             reason: COPY_BEHIND.into(),
             message,
         });
-        let call_records = self.call_records_problem();
+        let of_files = self.call_records_problem().or_else(refused_path_problem);
         let data_problems = self.data_problems();
         let of_data = data_problems.first();
         let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));
@@ -161,7 +161,7 @@ impl Controller {
                 .or(unfenced.as_ref())
                 .or(self.drills.problem())
                 .or(behind.as_ref())
-                .or(call_records.as_ref())
+                .or(of_files.as_ref())
                 .or(slow.as_ref())
                 .or(timings.as_ref())
                 .or(self.asterisk_writes.problem())
@@ -185,6 +185,13 @@ impl Controller {
             is_new
         });
     }
+}
+
+fn refused_path_problem() -> Option<Problem> {
+    pbx_support::fs::recent_refusal().map(|message| Problem {
+        reason: PATH_REFUSED.into(),
+        message,
+    })
 }
 
 /// The report of a node of which nothing is known yet.

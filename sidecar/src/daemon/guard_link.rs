@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pbx_guard::protocol::{Command, Event, MAX_FRAME_SIZE};
 use pbx_support::clock::input_watch::watch_input;
+use pbx_support::fs::Pinned;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Instant;
 
@@ -87,10 +88,12 @@ impl GuardLink {
     fn connect(&mut self) {
         self.retry_at = Instant::now() + RETRY;
         self.received.clear();
-        let opened = UnixStream::connect(&self.path).and_then(|stream| {
-            stream.set_nonblocking(true)?;
-            watch_input(stream)
-        });
+        let opened = Pinned::target(&self.path)
+            .and_then(UnixStream::connect)
+            .and_then(|stream| {
+                stream.set_nonblocking(true)?;
+                watch_input(stream)
+            });
         if let Ok(stream) = opened {
             self.stream = Some(stream);
             self.send(Command::Hello);

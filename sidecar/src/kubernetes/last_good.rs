@@ -27,6 +27,10 @@ pub struct SavedConfig {
 }
 
 /// Reads the Secret mounted at `dir`; `None` if it is empty or does not exist.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 pub fn read(dir: &Path) -> Option<SavedConfig> {
     let at = fs::read_to_string(dir.join(last_good::KEPT_AT)).ok()?;
     Some(SavedConfig {
@@ -37,6 +41,10 @@ pub fn read(dir: &Path) -> Option<SavedConfig> {
 }
 
 /// Reads only the hash of the saved configuration.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 pub fn read_hash(dir: &Path) -> Option<String> {
     fs::read_to_string(dir.join(last_good::HASH)).ok()
 }

@@ -89,6 +89,10 @@ pub struct ListeningPorts(BTreeSet<(&'static str, u16)>);
 
 impl ListeningPorts {
     /// Reads the kernel's tables; an unreadable table counts as empty.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "Asterisk cannot change this path"
+    )]
     pub fn read() -> Self {
         let mut sockets = Self::default();
         for (path, protocol) in SOCKET_TABLES {

@@ -106,6 +106,10 @@ fn start(
 }
 
 /// Reads the users file and inlines the secret files that it names. Unreadable secrets are left for validation to report.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 fn users(path: &Path) -> anyhow::Result<Vec<UserConfig>> {
     let text = std::fs::read_to_string(path)
         .with_context(|| format!("doors.ami.usersFile: cannot read {}", path.display()))?;

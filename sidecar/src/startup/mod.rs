@@ -1,5 +1,6 @@
 //! Starts the threads of `pbx-sidecar run`, and connects them by queues: the core's, the [`network`]'s, and the controller on the main thread.
 
+pub mod confinement;
 mod network;
 
 use std::sync::Arc;

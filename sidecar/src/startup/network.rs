@@ -9,6 +9,7 @@ use pbx_calls::{CountRequest, HandoverNotice, Traffic};
 use pbx_peer::stream::{Service, StreamKey};
 use pbx_replication::SyncRequest;
 use pbx_replication::status::ReplicationStatus;
+use pbx_support::fs;
 use pbx_support::role::RoleState;
 use pbx_vip::plan::VipPlan;
 use tokio::sync::{mpsc, watch};
@@ -139,6 +140,6 @@ fn replication_settings(config: &ValidatedConfig) -> pbx_replication::Settings {
 
 fn astdb_written_at(config: &ValidatedConfig) -> Option<SystemTime> {
     let root = config.file.asterisk.file_system();
-    let metadata = std::fs::metadata(root.join("var/lib/asterisk/astdb.sqlite3"));
+    let metadata = fs::metadata(root.join("var/lib/asterisk/astdb.sqlite3"));
     metadata.ok()?.modified().ok()
 }

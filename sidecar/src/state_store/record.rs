@@ -2,12 +2,12 @@
 //!
 //! A record from another boot is ignored. A reboot clears tmpfs; where the folder is on a disk, the stored boot ID reveals it.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use pbx_core::{Record, TimingRange};
 use pbx_crds::ledger::Ledger;
+use pbx_support::fs;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
@@ -53,9 +53,13 @@ struct Stored<T> {
 }
 
 /// The boot of this machine, as its Kubernetes node shows it. `PBXHA_BOOT_ID` names it where several nodes share one kernel.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 pub fn boot_id() -> String {
     let from_env = std::env::var("PBXHA_BOOT_ID").ok();
-    let from_kernel = || fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+    let from_kernel = || std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
     let found = from_env.filter(|id| !id.is_empty()).or_else(from_kernel);
     found.unwrap_or_default().trim().to_owned()
 }

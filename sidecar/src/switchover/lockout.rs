@@ -1,11 +1,11 @@
 //! Manual fencing of this node, stored as a file beside the record so that it survives a sidecar restart. In Kubernetes it ends with the pod,
 //! since the replacement pod is a new node.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use pbx_crds::report::Problem;
+use pbx_support::fs;
 use thiserror::Error;
 
 /// Why a node cannot be fenced, or unfenced.

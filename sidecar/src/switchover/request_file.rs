@@ -1,7 +1,6 @@
 //! Requests on a bare host, where there is no resource to annotate. The file `switchover` in the record folder takes the annotation's syntax,
 //! and can also request a pause. Write access to the folder is the only authorisation. The file is deleted once read.
 
-use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::folder_watch::FolderWatch;
+use pbx_support::fs;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::mpsc;
 
@@ -26,7 +26,7 @@ pub async fn watch<E>(record_dir: PathBuf, sender: mpsc::Sender<E>, event: fn(St
     loop {
         wait(watch.as_ref()).await;
         // The file is almost always absent, which costs one system call.
-        let request = match fs::File::open(&path) {
+        let request = match fs::open(&path) {
             Ok(file) => {
                 let mut text = String::new();
                 let read = file.take(MAX_BYTES).read_to_string(&mut text);

@@ -221,6 +221,10 @@ fn secret(config: &UserConfig) -> Result<String, String> {
 }
 
 /// The first line of a file.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 pub fn read_secret(path: &Path) -> std::io::Result<String> {
     let text = std::fs::read_to_string(path)?;
     Ok(text.lines().next().unwrap_or_default().to_owned())

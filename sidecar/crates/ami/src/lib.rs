@@ -4,6 +4,8 @@
 //! Reading order: [`wire`] (parsing); [`user`], [`class`], `restrict`, [`filter`] (permissions and event filters); [`hub`] (the state machine);
 //! [`shell`] (its sockets and thread); [`queue`] (the durable queue), fed by [`spool`] (action files) and [`http`]; [`config`]; [`fuzz`].
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod class;
 pub mod config;
 pub mod filter;

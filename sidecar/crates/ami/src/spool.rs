@@ -4,13 +4,13 @@
 //! is removed once its answers are written.
 
 use std::fmt::Write as _;
-use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_support::folder_watch::FolderWatch;
+use pbx_support::fs;
 
 use crate::class::Classes;
 use crate::queue::{Lane, NewAction, Queue, QueueError, Record, State, parse_actions};
@@ -158,7 +158,7 @@ impl ActionFile {
             return Err(format!("is larger than {FILE_LIMIT_BYTES} bytes: split it"));
         }
         let mut text = Vec::new();
-        let file = fs::File::open(&self.path);
+        let file = fs::open(&self.path);
         file.and_then(|file| file.take(FILE_LIMIT_BYTES).read_to_end(&mut text))
             .map_err(|error| format!("cannot be read: {error}"))?;
         let actions = parse_actions(&text)?;
@@ -178,7 +178,7 @@ impl ActionFile {
         let out = self.path.with_file_name(format!("{stem}action.out"));
         let temporary = self.path.with_file_name(format!(".{stem}action.out.new"));
         let write = || {
-            let mut file = fs::File::create(&temporary)?;
+            let mut file = fs::create(&temporary)?;
             file.write_all(answer.as_bytes())?;
             file.sync_all()?;
             fs::rename(&temporary, &out)?;

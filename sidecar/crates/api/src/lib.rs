@@ -2,6 +2,8 @@
 //! [`ApiContext`]), the [`token`], [`tls`], and [`OnDropped`] for counting dropped clients. No interface can slow the core, the controller or another
 //! interface (I5). Not here: any protocol.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod context;
 mod dropped;
 #[cfg(any(test, feature = "fixtures"))]

@@ -78,6 +78,10 @@ fn read(path: &Path, logged: &mut Option<String>) -> Option<[u8; 32]> {
     digest.as_ref().try_into().ok()
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 fn read_bounded(path: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read;
     let mut bytes = Vec::new();

@@ -3,13 +3,13 @@
 //! Names, sizes and mtimes are polled every few seconds. A snapshot is built only after they have changed and then been stable for a second, so that
 //! no half-written file is used. The snapshot in use is polled too, for files that were written after it was built, and Asterisk's log beside it is kept small.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
+use pbx_support::fs;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 

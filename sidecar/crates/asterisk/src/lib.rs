@@ -4,6 +4,8 @@
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end. The core decides which node serves; the guard owns the process.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod ami_client;
 pub mod ari;
 pub mod bind_addresses;
@@ -37,6 +39,7 @@ use pbx_crds::cluster::TrunkPolicy;
 use pbx_crds::error_chain::chain;
 use pbx_crds::node_values::Values;
 use pbx_crds::sidecar_config::AsteriskConfig;
+use pbx_support::fs;
 use rollout::ReloadOutcome;
 use sip_readiness::Inventory;
 use tokio::sync::mpsc;
@@ -125,7 +128,7 @@ fn build_inputs(settings: &Settings) -> BuildInputs {
 pub fn configure(settings: &Settings) -> Result<BuiltConfig, config::ConfigError> {
     let asterisk = &settings.asterisk;
     let inputs = build_inputs(settings);
-    std::fs::create_dir_all(&inputs.out_dir).ok();
+    fs::create_dir_all(&inputs.out_dir).ok();
     let mut snapshot = config::build_with_sources(&inputs)?;
     snapshot.warnings.extend(copied_logs_warning(asterisk));
     Ok(BuiltConfig {

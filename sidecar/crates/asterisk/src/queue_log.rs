@@ -3,11 +3,11 @@
 //! The log is paused for each replay, and not for as long as the node stands by: a reload at the promotion would race with the first call.
 //! The price is a line `CONFIGRELOAD` in the standby's file after each replay.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use pbx_crds::error_chain::chain;
+use pbx_support::fs;
 
 use crate::ami_client::{Ami, AmiError};
 use crate::config::{self, QueueLogSettings};

@@ -4,9 +4,8 @@
 //! The active also records in each file which configured PIN it replaces, and removes it when the user's files have another (`config/voicemail.rs`).
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,7 +15,7 @@ use pbx_crds::report::{PIN_NOT_APPLIED, Problem};
 use pbx_support::clock::coalescing_timer::{sleep, sleep_coalesced};
 use pbx_support::clock::input_watch::watch_input;
 use pbx_support::folder_watch::FolderWatch;
-use rustix::fs::OFlags;
+use pbx_support::fs::{self, OpenConfined as _};
 use rustix::fs::inotify::{WatchFlags, add_watch};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, watch};
@@ -196,12 +195,10 @@ fn scan(
 
 /// Neither follows a link nor waits for a pipe: the sidecar may have more rights than Asterisk, whose folder this is.
 fn open(path: &Path, appends: bool) -> io::Result<File> {
-    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     File::options()
         .read(true)
         .append(appends)
-        .custom_flags(flags)
-        .open(path)
+        .open_no_follow(path)
 }
 
 /// Empty if there is no such file.
@@ -236,7 +233,7 @@ enum ReloadError {
 
 async fn reload(built_config: &BuiltConfig) -> Result<(), ReloadError> {
     // Even `voicemail reload` does nothing while this file has its size and modification time.
-    File::open(built_config.snapshot.config_dir.join(VOICEMAIL_CONF))?
+    fs::open(built_config.snapshot.config_dir.join(VOICEMAIL_CONF))?
         .set_modified(SystemTime::now())?;
     let ami = built_config
         .connect_without_events(RELOAD_ACTION_TIMEOUT)

@@ -16,6 +16,7 @@ use pbx_call_state::redial::{Redial, Unrecoverable};
 use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
+use pbx_support::fs;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -230,7 +231,7 @@ impl AsteriskClient<'_> {
     /// Empty if the files cannot be read. They are read once for each snapshot, whose two copies have one dialplan.
     fn dialplan(&mut self) -> Arc<Dialplan> {
         let link = &self.configured.snapshot.config_dir;
-        let mut snapshot = std::fs::read_link(link).unwrap_or_default();
+        let mut snapshot = fs::read_link(link).unwrap_or_default();
         snapshot.pop();
         let known = self.dialplan.take().filter(|(path, _)| *path == snapshot);
         let read = || (snapshot, Arc::new(Dialplan::read(link).unwrap_or_default()));

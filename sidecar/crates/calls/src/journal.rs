@@ -3,7 +3,7 @@
 //! The tracker treats the journal as one more peer. Each line is a batch in JSON, as on the stream: first a full list, then the changes. When the
 //! changes outgrow the list, a new file replaces the old one. Variables and arguments may hold PINs, so snapshots are written only to a file in memory.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use pbx_call_state::leg_store::Batch;
 use pbx_call_state::{Leg, Tracker};
 use pbx_core::BootTime;
+use pbx_support::fs::{self, OpenConfined as _};
 
 /// The number is that of the format.
 const FILE_NAME: &str = "calls-1.jsonl";
@@ -124,7 +125,7 @@ impl Journal {
     fn create(&self) -> io::Result<File> {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&self.temp_path)?;
+        let file = options.open_confined(&self.temp_path)?;
         let stats = rustix::fs::fstatvfs(&file)?;
         if stats.f_bavail.saturating_mul(stats.f_frsize) < MIN_FREE_BYTES {
             return Err(io::ErrorKind::StorageFull.into());

@@ -16,6 +16,8 @@
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod asterisk_client;
 mod batching;
 mod capture;

@@ -2,6 +2,8 @@
 //!
 //! Each is a module with a pure codec (bytes in, messages out) and a thin server, and sees the sidecar only through `pbx-api`.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod droonga;
 pub mod haast;
 pub mod heartbeat;

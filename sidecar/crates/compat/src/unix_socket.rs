@@ -1,10 +1,11 @@
 //! Unix sockets for the listeners.
 
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
 use std::io::{ErrorKind, Result};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use pbx_support::fs::{self, Pinned};
 use tokio::net::UnixListener;
 
 /// Listens on `path`, with its folder made and a stale socket removed; `mode` says who may connect.
@@ -16,7 +17,7 @@ pub(crate) fn listen(path: &Path, mode: u32) -> Result<UnixListener> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(path)?;
+    let listener = UnixListener::bind(Pinned::entry(path)?)?;
     fs::set_permissions(path, Permissions::from_mode(mode))?;
     Ok(listener)
 }

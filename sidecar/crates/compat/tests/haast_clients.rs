@@ -1,5 +1,6 @@
 //! HAAst's interface under clients that know nothing of this project: one written from the published description, and `socat`.
 
+#![allow(clippy::disallowed_methods, reason = "the files are the test's own")]
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 #[path = "support/runtime.rs"]

@@ -4,6 +4,8 @@
 //! (what the sensors know of this node), `monitor` (the sensor tasks), [`metrics`]. Not here: choosing the successor (the core), and watching Asterisk's
 //! process (the guard reports its exit at once).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod metrics;
 mod monitor;
 mod node_state;

@@ -6,11 +6,11 @@
 //!
 //! The digest finds damage, not forgery: any process that may write the folder is trusted.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use pbx_core::BootTime;
+use pbx_support::fs;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use thiserror::Error;
@@ -304,8 +304,9 @@ impl FlightStore {
             if path
                 .extension()
                 .is_some_and(|extension| extension == EXTENSION)
+                && let Ok(data) = fs::metadata(&path)
+                && data.is_file()
             {
-                let data = fs::metadata(&path)?;
                 files.push((data.modified()?, path, data.len()));
             }
         }

@@ -7,6 +7,8 @@
 //!
 //! Not recorded: calls, registrations and keys. None of them enters the core.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod entry;
 pub mod file;
 pub mod replay;

@@ -7,6 +7,8 @@
 //! `legacy` speaks with nodes of release 0.1.0.
 //! Not here: calls (`pbx-calls`), Asterisk's configuration.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod astdb;
 pub mod backup;
 pub mod call_records;

@@ -1,10 +1,13 @@
 //! What several of the sidecar's libraries need: clocks and timers ([`clock`]), the node's [`role`], helpers for [`metrics`], the log format ([`mod@log`]),
-//! running users' commands ([`command`]), reloading a [`certificate`], and inotify ([`folder_watch`]).
+//! running users' commands ([`command`]), reloading a [`certificate`], files that Asterisk can change ([`fs`]), and inotify ([`folder_watch`]).
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod certificate;
 pub mod clock;
 pub mod command;
 pub mod folder_watch;
+pub mod fs;
 pub mod log;
 pub mod metrics;
 pub mod role;

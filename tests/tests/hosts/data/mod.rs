@@ -4,6 +4,7 @@ mod backup;
 mod backup_folders;
 mod call_records;
 mod damage;
+mod links;
 mod moves;
 mod pins;
 mod replication;

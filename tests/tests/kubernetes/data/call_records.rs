@@ -2,10 +2,14 @@
 
 use std::fs;
 use std::io::Write as _;
+use std::net::SocketAddrV4;
+use std::os::unix::fs::symlink;
 use std::time::Duration;
 
 use pbx_crds::copied_folders::CALL_RECORDS;
+use pbx_crds::names::HTTP_PORT;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::http;
 use pbx_tests::scenario::pods::delete_active;
 use pbx_tests::scenario::storage::folder_of;
 use pbx_tests::test_cluster::TestCluster;
@@ -23,10 +27,33 @@ fn count(office: &TestCluster, pod: &str, text: &str) -> usize {
     records.map(|records| records.matches(text).count()).sum()
 }
 
+/// The refusal stays in the pod's status for minutes, so this needs a pod that is deleted next.
+fn assert_link_to_the_token_is_refused(office: &TestCluster, active: &str) {
+    let name = "1-epoch-1-asked.pbxflight";
+    let flights = folder_of(office, active, "/run/pbx-ha/record/flights").unwrap();
+    fs::create_dir_all(&flights).unwrap();
+    symlink(
+        "/var/run/secrets/kubernetes.io/serviceaccount/token",
+        flights.join(name),
+    )
+    .unwrap();
+    let (client, _) = office.client().unwrap();
+    let sidecar = SocketAddrV4::new(office.serving_address().unwrap(), HTTP_PORT);
+    assert!(http::get(&client, sidecar, &format!("/debug/flights/{name}")).is_err());
+    let is_reported = || Ok(http::get(&client, sidecar, "/status")?.contains(name));
+    wait_until(
+        "the refusal in the status",
+        REPLICATION_TIMEOUT,
+        is_reported,
+    )
+    .unwrap();
+}
+
 #[test]
 fn last_queue_log_line_of_a_deleted_pod_is_on_every_pod_once() {
     let office = test_cluster();
     let active = office.active().unwrap();
+    assert_link_to_the_token_is_refused(office, &active);
     let log = folder_of(office, &active, "/var/log/asterisk").unwrap();
     assert!(log.join("cdr-csv").is_dir(), "Asterisk can write no CDR");
     let line = format!("1|{}|sales|NONE|ENTERQUEUE|\n", std::process::id());

@@ -3,9 +3,10 @@
 //! The file stores its format number. Format 1 has no number, only JSON records without a user. Format 2 adds the user, format 3 the idempotency
 //! key. Each version reads its own format and all earlier ones.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use pbx_support::fs;
+use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
 use super::list::{Entry, ListFilter};
@@ -168,7 +169,8 @@ impl Store {
 }
 
 fn open(path: &Path) -> Result<Database, redb::Error> {
-    let database = Database::create(path)?;
+    let database =
+        Database::builder().create_with_backend(FileBackend::new(fs::open_or_create(path)?)?)?;
     let transaction = database.begin_write()?;
     transaction.open_table(RECORDS)?;
     {

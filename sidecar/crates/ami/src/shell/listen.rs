@@ -1,5 +1,6 @@
 //! The TCP, TLS and unix socket listeners, and the socket options that detect dead clients.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener as StdTcpListener};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use pbx_support::certificate::Certificate;
+use pbx_support::fs::{self, Pinned};
 use ring::rand::{SecureRandom, SystemRandom};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -73,7 +74,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<StdTcpListener, BindError> {
 pub(super) fn bind_unix(path: &Path) -> Result<StdUnixListener, BindError> {
     let bind = || {
         fs::remove_file(path).or_else(ignore_not_found)?;
-        let listener = StdUnixListener::bind(path)?;
+        let listener = StdUnixListener::bind(Pinned::entry(path)?)?;
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
         listener.set_nonblocking(true)?;
         Ok(listener)

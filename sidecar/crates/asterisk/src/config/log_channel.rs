@@ -3,10 +3,12 @@
 //!
 //! A file and no pipe: Asterisk would block while no sidecar reads. The sidecar creates it, since Asterisk may not write to the folder.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs::{self, OpenConfined as _};
 
 use super::overrides;
 use super::sources::Files;
@@ -36,8 +38,7 @@ pub struct LogChannel {
 impl LogChannel {
     /// `out_dir` is `asterisk.configDir` of the sidecar's file.
     pub fn new(out_dir: &Path) -> Self {
-        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let host = format!(".{}", host.trim());
+        let host = format!(".{}", rustix::system::uname().nodename().to_string_lossy());
         let names = [("", ""), ("", &*host), (PLAIN, ""), (PLAIN, &*host)];
         Self {
             paths: names.map(|(format, host)| out_dir.join([FILE, format, host].concat())),
@@ -71,7 +72,10 @@ impl LogChannel {
     /// Creates the files that are missing.
     pub(super) fn create(&self) -> io::Result<()> {
         for path in self.paths.iter().filter(|path| !path.exists()) {
-            let file = File::options().append(true).create(true).open(path)?;
+            let file = File::options()
+                .append(true)
+                .create(true)
+                .open_confined(path)?;
             file.set_permissions(Permissions::from_mode(MODE))?;
         }
         Ok(())
@@ -103,7 +107,7 @@ impl LogChannel {
 
     /// Cuts a file that has grown too large down to its last lines, and removes what `logger rotate` has left. Blocks.
     pub fn trim(&self) {
-        let is_large = |path: &&PathBuf| path.metadata().is_ok_and(|it| it.len() > LIMIT_BYTES);
+        let is_large = |path: &&PathBuf| fs::metadata(path).is_ok_and(|it| it.len() > LIMIT_BYTES);
         for path in self.paths.iter().filter(is_large) {
             let end = read_end(path, KEPT_BYTES);
             let lines = end.split_once('\n').unwrap_or_default().1;
@@ -116,7 +120,7 @@ impl LogChannel {
                 tracing::warn!(%error, path = %path.display(), "cannot cut Asterisk's log");
             }
         }
-        let folder = self.paths[0].parent().and_then(|it| it.read_dir().ok());
+        let folder = self.paths[0].parent().and_then(|it| fs::read_dir(it).ok());
         for entry in folder.into_iter().flatten().flatten() {
             let is_log = entry.file_name().to_string_lossy().starts_with(FILE);
             if is_log && !self.paths.contains(&entry.path()) {
@@ -127,10 +131,7 @@ impl LogChannel {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    let no_follow = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
-    let mut options = File::options();
-    options.read(true).append(true).custom_flags(no_follow);
-    options.open(path)
+    File::options().read(true).append(true).open_no_follow(path)
 }
 
 fn since_marker(paths: &[PathBuf], limit: u64) -> String {

@@ -228,6 +228,10 @@ fn user_directories(tree: &Tree) -> Directories {
 
 /// Whether a module or data directory is missing. On a host the sidecar sees Asterisk's file system. In a pod it has its own image and sees neither
 /// directory, so the asterisk.conf of Asterisk's image decides.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it only tells whether there are modules"
+)]
 fn is_missing(name: &str, path: &Path) -> bool {
     let has_modules = || {
         let entries = path.read_dir().into_iter().flatten().flatten();

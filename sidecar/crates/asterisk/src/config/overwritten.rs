@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs;
 use std::hash::{DefaultHasher, Hasher as _};
 use std::path::{Path, PathBuf};
 
 use pbx_crds::report::{CONFIG_OVERWRITTEN, Problem};
+use pbx_support::fs;
 
 use super::snapshot::{ACTIVE, STANDBY, Snapshot};
 use super::sources::Files;

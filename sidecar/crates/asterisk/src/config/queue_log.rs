@@ -1,7 +1,8 @@
 //! Where Asterisk writes `queue_log`: `init_logger_chain` and `ast_queue_log` of main/logger.c.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use super::error::ConfigError;
 use super::extconfig::RealtimeMappings;

@@ -1,10 +1,11 @@
 //! Which user Asterisk reads the files as. Where root starts it and asterisk.conf has `runuser` or `rungroup`, the directory and all that is made
 //! in it get that user's group; everywhere else Asterisk stays the sidecar's user.
 
-use std::fs;
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+
+use pbx_support::fs::{self, chown};
 
 use super::tree::Tree;
 
@@ -44,8 +45,12 @@ pub(super) fn run_user(asterisk: &Tree) -> RunUser {
 }
 
 /// The group's number in the line of `file` that begins with `name`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 fn find_gid(file: &str, name: &str, field: usize) -> Option<u32> {
-    let text = fs::read_to_string(file).ok()?;
+    let text = std::fs::read_to_string(file).ok()?;
     let mut lines = text.lines().map(|line| line.split(':'));
     let mut line = lines.find(|line| line.clone().next() == Some(name))?;
     line.nth(field)?.parse().ok()

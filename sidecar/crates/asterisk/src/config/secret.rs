@@ -3,11 +3,11 @@
 //!
 //! It outlives a restart of the sidecar, since Asterisk runs on with what it has read.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use pbx_support::fs::{self, OpenConfined as _};
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::error::ConfigError;
@@ -76,7 +76,7 @@ fn write(path: &Path, line: &str) -> io::Result<()> {
         .create(true)
         .truncate(true)
         .mode(0o640)
-        .open(&partial)?;
+        .open_confined(&partial)?;
     file.write_all(line.as_bytes())?;
     fs::rename(&partial, path)
 }

@@ -16,17 +16,18 @@
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
 use std::io;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use memchr::memmem::Finder;
 use pbx_crds::report::{CONFIG_IGNORED, Problem};
+use pbx_support::fs::{self, OpenConfined as _, symlink};
 use sha2::{Digest as _, Sha256};
 
 use super::ari::AriEndpoint;
@@ -373,7 +374,7 @@ fn write_files(
                 .write(true)
                 .create_new(true)
                 .mode(0o600)
-                .open(&path)?;
+                .open_confined(&path)?;
             file.set_permissions(Permissions::from_mode(mode_of(name, bytes)))?;
             io::Write::write_all(&mut file, bytes)?;
             let same = before.map(|before| before.join(name));
@@ -404,10 +405,7 @@ fn mode_of(name: &str, bytes: &[u8]) -> u32 {
 }
 
 fn make_dir(dir: &Path) -> io::Result<()> {
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o750)
-        .create(dir)
+    fs::create_dir_all_with_mode(dir, 0o750)
 }
 
 /// Removes all snapshots but the one asked for, the one in use and the one before it, and all that were never finished.

@@ -7,9 +7,10 @@
 //! directory is read through one `..data` and again if that was swapped meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use super::error::ConfigError;
 
@@ -162,7 +163,7 @@ fn collect(
 
 fn read_limited(path: &Path, name: &str) -> Result<Vec<u8>, ConfigError> {
     let mut bytes = Vec::new();
-    fs::File::open(path)
+    fs::open(path)
         .and_then(|file| {
             file.take(FILE_LIMIT_BYTES as u64 + 1)
                 .read_to_end(&mut bytes)

@@ -4,9 +4,10 @@
 //! They are kept in the snapshot's folder, which is named by the snapshot's own content: other values give another folder with the same hash.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
+use pbx_support::fs;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 

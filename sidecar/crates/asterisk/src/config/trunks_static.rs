@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use pbx_support::fs;
+
 use super::error::ConfigError;
 use super::snapshot::{ACTIVE, Snapshot};
 use super::sources::{self, Files};
@@ -20,7 +22,7 @@ pub(crate) fn static_aors(snapshot: &Snapshot) -> Result<StaticAors, ConfigError
 pub(crate) fn has_aors_in_database(snapshot: &Snapshot) -> Result<bool, ConfigError> {
     let folder = snapshot.path.join(ACTIVE);
     // This runs at a promotion, so the other files are read only if this one may include them.
-    let text = std::fs::read(folder.join("sorcery.conf")).unwrap_or_default();
+    let text = fs::read(folder.join("sorcery.conf")).unwrap_or_default();
     let files = if text.contains(&b'#') {
         sources::read_dir(&folder)?
     } else {

@@ -2,10 +2,11 @@
 //! changed since, and must pass their trial first.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
+use pbx_support::fs;
 use serde::{Deserialize, Serialize};
 
 use super::ari::AriEndpoint;

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use pbx_api::job::Request;
+use pbx_support::fs::Pinned;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::io::Errno;
 use tokio::io::AsyncReadExt;
@@ -24,12 +25,14 @@ const END: &[u8] = b"<<<\n";
 
 /// Makes the FIFO at `path`, unless there is one, and opens it.
 pub fn open(path: &Path) -> io::Result<Receiver> {
-    match mknodat(CWD, path, FileType::Fifo, MODE, 0) {
+    match mknodat(CWD, Pinned::entry(path)?.as_ref(), FileType::Fifo, MODE, 0) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error.into()),
     }
     // Opening it for writing too avoids EOF when a writer closes. This fails if the path is not a FIFO.
-    OpenOptions::new().read_write(true).open_receiver(path)
+    OpenOptions::new()
+        .read_write(true)
+        .open_receiver(Pinned::target(path)?)
 }
 
 /// Requests an action for each role request written to the FIFO, until reading fails.

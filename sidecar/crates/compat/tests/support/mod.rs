@@ -1,5 +1,6 @@
 //! Two nodes' Heartbeat servers in this process, joined by a pipe.
 
+#![allow(clippy::disallowed_methods, reason = "the files are the test's own")]
 #![allow(clippy::unwrap_used, reason = "what fails here fails the test")]
 
 pub mod runtime;

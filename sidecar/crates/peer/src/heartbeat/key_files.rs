@@ -63,6 +63,10 @@ pub fn read(path: &Path) -> Result<KeyFiles, KeyFileError> {
     Ok(KeyFiles { keys, next_problem })
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "Asterisk cannot change this path"
+)]
 fn read_one(path: &Path) -> Result<ClusterKey, KeyFileError> {
     let bytes = std::fs::read(path).map_err(|source| KeyFileError::Read {
         path: path.into(),
@@ -74,7 +78,8 @@ fn read_one(path: &Path) -> Result<ClusterKey, KeyFileError> {
     })
 }
 
-fn next_of(path: &Path) -> PathBuf {
+/// The file of the second key.
+pub fn next_of(path: &Path) -> PathBuf {
     let mut name = OsString::from(path);
     name.push("-next");
     name.into()

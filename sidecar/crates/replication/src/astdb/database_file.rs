@@ -3,11 +3,11 @@
 //! Asterisk sets no busy timeout, and a reader's lock would make it roll back a second of writes. So a copy is opened, with the journal that undoes a
 //! commit which a kill interrupted.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use pbx_asterisk::raw_text;
+use pbx_support::fs;
 use rusqlite::{Connection, OpenFlags};
 
 use super::marker::Marker;
@@ -17,13 +17,14 @@ use crate::disk::{create_private_dir, modified_ns};
 
 /// A running Asterisk commits once a second, which spoils a copy.
 const COPY_ATTEMPTS: usize = 3;
+const COPY: &str = "astdb-copy.sqlite3";
 
 /// Reads all rows of `database`, through a copy in the folder `scratch`.
 pub fn read(database: &Path, scratch: &Path) -> io::Result<Reader> {
     create_private_dir(scratch).map_err(io::Error::other)?;
-    let copy = scratch.join("astdb-copy.sqlite3");
-    let reader =
-        copy_unchanged(database, &copy).and_then(|()| read_rows(&copy).map_err(io::Error::other));
+    let copy = scratch.join(COPY);
+    let reader = copy_unchanged(database, &copy)
+        .and_then(|()| read_rows(&scratch.canonicalize()?.join(COPY)).map_err(io::Error::other));
     for path in [journal(&copy), copy] {
         let _ = fs::remove_file(path);
     }
@@ -56,7 +57,9 @@ fn copy_unchanged(database: &Path, copy: &Path) -> io::Result<()> {
 }
 
 fn read_rows(path: &Path) -> rusqlite::Result<Reader> {
-    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    // SQLite takes no descriptor. It creates no database here and follows no link, so it can only reach a file with the name of the copy.
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+    let connection = Connection::open_with_flags(path, flags)?;
     let mut statement = connection.prepare("SELECT rowid, key, value FROM astdb")?;
     let (mut rows, mut reader) = (statement.query([])?, Reader::default());
     reader.reading.is_full = true;

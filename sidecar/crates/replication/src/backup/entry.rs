@@ -1,8 +1,10 @@
 //! What a backup finds on the disk: a file, a symbolic link, or something that it cannot save.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use crate::disk;
 

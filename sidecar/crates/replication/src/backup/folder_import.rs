@@ -1,10 +1,10 @@
 //! Restores the files of the replicated folders on the active. The other nodes get them by normal replication.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use pbx_crds::copied_folders::CALL_RECORDS;
+use pbx_support::fs;
 
 use super::archive_reader::{ArchiveError, Content};
 use super::folders::Folder;

@@ -1,11 +1,11 @@
 //! Which folders an archive has beside voicemail, and their files. A folder that is itself a symbolic link is followed; a link within one never is.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use pbx_crds::copied_folders::ALWAYS;
 use pbx_crds::sidecar_config::AsteriskConfig;
+use pbx_support::fs;
 
 use super::entry::{DANGLING_LINK, Entry, why_unreadable};
 use super::format::{LeftOut, SPOOL_DIR};

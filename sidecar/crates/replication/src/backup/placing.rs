@@ -1,14 +1,15 @@
 //! Stages the files and links of an archive beside their place, moves them there, and flushes them. Nothing is written through a symbolic link.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use pbx_crds::error_chain::chain;
+use pbx_support::fs::{self, symlink};
 use sha2::{Digest as _, Sha256};
 
 use crate::disk::{self, DiskError, io_error_at};
@@ -132,7 +133,7 @@ impl StagingFolder {
         mut read: impl FnMut(&mut [u8]) -> Result<usize, E>,
     ) -> Result<(), E> {
         let failed = io_error_at(path);
-        let mut file = File::create_new(path).map_err(&failed)?;
+        let mut file = fs::create_new(path).map_err(&failed)?;
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
             match read(&mut buffer)? {
@@ -185,7 +186,7 @@ impl StagingFolder {
     /// Flushes what was staged or placed so far. Due before files are placed, or a power cut could leave them empty, and afterwards.
     pub fn flush(&mut self) -> Result<(), DiskError> {
         for folder in std::mem::take(&mut self.changed_folders) {
-            let flushed = File::open(&folder).and_then(|folder| self.flush.add(folder));
+            let flushed = fs::open(&folder).and_then(|folder| self.flush.add(folder));
             flushed.map_err(io_error_at(&folder))?;
         }
         let flushed = std::mem::take(&mut self.flush).finish();
@@ -223,7 +224,7 @@ pub fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     if metadata.is_symlink() {
         return symlink(fs::read_link(from)?, to);
     }
-    let mut copy = File::create_new(to)?;
+    let mut copy = fs::create_new(to)?;
     io::copy(&mut disk::open(from)?, &mut copy)?;
     copy.set_permissions(metadata.permissions())?;
     copy.set_modified(metadata.modified()?)

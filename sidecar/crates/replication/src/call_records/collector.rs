@@ -1,12 +1,13 @@
 //! Copies new records from Asterisk's files into this node's segments, each once, and removes expired segments.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
+use pbx_support::fs::{self, OpenConfined as _};
 use serde::{Deserialize, Serialize};
 
 use super::log_files::{self, FOLDERS, LogFile, QUEUE_LOG};
@@ -188,7 +189,7 @@ impl Collector {
         files.sort_by_key(age);
         for file in files {
             let mut position = self.new_position(&file, now);
-            let moved = File::open(&file.path)
+            let moved = fs::open(&file.path)
                 .and_then(|handle| move_to_end(&mut position, &handle, file.metadata.len()));
             if moved.is_ok() {
                 self.remember(position);
@@ -384,7 +385,7 @@ impl Collector {
         let write = || {
             let mut options = File::options();
             let options = options.append(true).create_new(length == 0).mode(0o640);
-            let mut handle = options.open(&path)?;
+            let mut handle = options.open_confined(&path)?;
             let mut written = handle.write_all(&entry).and_then(|()| handle.sync_data());
             if length == 0 {
                 written = written
@@ -419,7 +420,7 @@ impl Collector {
         let path = self.checkpoint_path();
         let staged = path.with_extension("new");
         let write = || {
-            let mut handle = File::create(&staged)?;
+            let mut handle = fs::create(&staged)?;
             handle.write_all(&serde_json::to_vec(&self.checkpoint)?)?;
             handle.sync_data()?;
             fs::rename(&staged, &path)?;
@@ -447,7 +448,7 @@ fn move_to_end(position: &mut Position, handle: &File, length: u64) -> io::Resul
 
 /// Opens a listed file; none if its name is now another file's, or gone.
 fn reopen(file: &LogFile) -> io::Result<Option<File>> {
-    match File::open(&file.path) {
+    match fs::open(&file.path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
         Ok(handle) => {
@@ -473,7 +474,7 @@ pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, DiskError>
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    fs::open(path.parent().unwrap_or(path))?.sync_all()
 }
 
 fn file_id(metadata: &Metadata) -> FileId {

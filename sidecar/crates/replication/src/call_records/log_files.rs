@@ -1,9 +1,11 @@
 //! Which files of Asterisk's log folder hold call records, and under which name they are served: their *kind*.
 
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
+
+use pbx_support::fs;
 
 use crate::disk::{DiskError, io_error_at};
 
@@ -106,6 +108,10 @@ fn list_folder(
             continue;
         };
         let path = entry.path();
+        // A link to /dev/null turns a log off.
+        if path.exists() && !path.is_file() {
+            continue;
+        }
         // Like Asterisk, this follows a link to another disk.
         match fs::metadata(&path) {
             Ok(metadata) if metadata.is_file() => files.push(Ok(LogFile {

@@ -1,13 +1,13 @@
 //! Merges the segments of all nodes into one sequence of records, an hour at a time.
 
 use std::collections::VecDeque;
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use pbx_crds::error_chain::chain;
+use pbx_support::fs;
 
 use super::collector::{read_if_present, read_range};
 use super::segment::{self, hour_of};

@@ -6,13 +6,13 @@ mod sample_tests;
 mod thread;
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use rustix::fs::OFlags;
+use pbx_support::fs::{self, OpenConfined as _, lchown};
 use thiserror::Error;
 
 pub use self::raw_path::RawPath;
@@ -61,10 +61,7 @@ pub fn io_error_at(path: &Path) -> impl Fn(io::Error) -> DiskError + use<> {
 
 /// Opens a file for reading without following a symbolic link or blocking on a FIFO.
 pub fn open(path: &Path) -> io::Result<File> {
-    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    let mut options = File::options();
-    let options = options.read(true).custom_flags(flags.bits().cast_signed());
-    options.open(path)
+    File::options().read(true).open_no_follow(path)
 }
 
 /// Modification time since the Unix epoch.
@@ -137,7 +134,7 @@ pub fn reject_symlinks(root: &Path, relative: &Path) -> Result<(), DiskError> {
 
 /// Makes a folder that only the sidecar's user may enter, unless it is there.
 pub fn create_private_dir(path: &Path) -> Result<(), DiskError> {
-    match fs::DirBuilder::new().mode(0o700).create(path) {
+    match fs::create_dir_with_mode(path, 0o700) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(io_error_at(path)(error)),
         _ => Ok(()),
     }
@@ -147,7 +144,7 @@ pub fn create_private_dir(path: &Path) -> Result<(), DiskError> {
 pub fn sync(path: &Path) -> Result<(), DiskError> {
     let opened = open(path).or_else(|error| {
         if path.is_dir() {
-            File::open(path)
+            fs::open(path)
         } else {
             Err(error)
         }

@@ -1,10 +1,11 @@
 //! An index on disk (redb): each commit is one durable transaction. Header and entries are encoded with postcard.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_crds::error_chain::chain;
+use pbx_support::fs;
+use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, ReadableDatabase as _, ReadableTable as _, TableDefinition};
 use thiserror::Error;
 
@@ -157,7 +158,11 @@ impl IndexFile {
 }
 
 fn open(path: &Path) -> Result<Database, IndexFileError> {
-    let open = || Database::builder().set_cache_size(CACHE_BYTES).create(path);
+    let open = || {
+        Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .create_with_backend(FileBackend::new(fs::open_or_create(path)?)?)
+    };
     for _ in 0..LOCK_ATTEMPTS {
         match open() {
             Err(DatabaseError::DatabaseAlreadyOpen) => std::thread::sleep(LOCK_RETRY_DELAY),

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
+use pbx_support::fs::{self, symlink};
 
 use super::flush::Unflushed;
 use super::item::{FileItem, Stamp};

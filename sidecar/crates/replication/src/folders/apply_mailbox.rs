@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use super::apply::{ApplyError, Change, finish_file, move_file};
 use super::item::{FileItem, VoicemailMessage};

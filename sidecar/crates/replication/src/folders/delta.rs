@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use fast_rsync::{Signature, SignatureOptions, apply_limited, diff};
 use miniz_oxide::deflate::compress_to_vec;
 use miniz_oxide::inflate::decompress_to_vec_with_limit;
+use pbx_support::fs::{self, OpenConfined as _};
 use sha2::{Digest as _, Sha256};
 
 use super::item::Stamp;
@@ -160,14 +161,14 @@ pub struct IncomingFile {
 
 impl IncomingFile {
     pub fn create(path: &Path, basis: Option<&Path>) -> io::Result<Self> {
-        let _ = std::fs::remove_file(path);
+        let _ = fs::remove_file(path);
         Ok(Self {
             // It gets its own mode in its place.
             handle: File::options()
                 .write(true)
                 .create_new(true)
                 .mode(0o600)
-                .open(path)?,
+                .open_confined(path)?,
             basis: basis.and_then(|basis| open(basis).ok()),
             basis_chunk: Vec::new(),
             hasher: Sha256::new(),

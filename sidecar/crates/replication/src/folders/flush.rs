@@ -1,8 +1,9 @@
 //! What has to reach the disk before the index may name it. Asterisk flushes nothing that it writes.
 
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use crate::disk::{DiskError, io_error_at, sync};
 
@@ -37,7 +38,7 @@ impl Unflushed {
         } else {
             for (path, folder) in disks
                 .into_iter()
-                .filter_map(|path| Some((path, File::open(path).ok()?)))
+                .filter_map(|path| Some((path, fs::open(path).ok()?)))
             {
                 rustix::fs::syncfs(folder).map_err(|error| io_error_at(path)(error.into()))?;
             }

@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use pbx_support::clock::input_watch::watch_input;
+use pbx_support::fs::Pinned;
 use rustix::fs::inotify::{CreateFlags, ReadFlags, Reader, WatchFlags, add_watch, init};
 use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
@@ -66,7 +67,11 @@ impl Inotify {
             | WatchFlags::MOVED_TO
             | WatchFlags::MOVE_SELF
             | WatchFlags::ONLYDIR;
-        let watch = add_watch(self.descriptor.get_ref(), path, wanted);
+        // Whoever reads the folder reports why it cannot be opened.
+        let Ok(path) = Pinned::target(path) else {
+            return true;
+        };
+        let watch = add_watch(self.descriptor.get_ref(), path.as_ref(), wanted);
         self.folders
             .extend(watch.ok().map(|watch| (watch, folder.clone())));
         !matches!(watch, Err(Errno::NOSPC | Errno::NOMEM))

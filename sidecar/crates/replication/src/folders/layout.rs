@@ -4,13 +4,13 @@
 //! `//` and its ID. So the files of one folder, and all that is below a folder, each have a prefix of their own.
 
 use std::ffi::OsStr;
-use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use pbx_crds::copied_folders;
 use pbx_crds::sidecar_config::AsteriskConfig;
+use pbx_support::fs;
 
 use crate::call_records::is_followed;
 use crate::disk::{DiskError, inherit_owner, io_error_at, is_reserved};

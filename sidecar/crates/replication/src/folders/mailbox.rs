@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use pbx_support::fs;
 use sha2::{Digest as _, Sha256};
 
 use super::item::{FileItem, MessageFiles, Stamp, VoicemailMessage};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;
@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use pbx_crds::error_chain::chain;
 use pbx_guard::writers::has_writer;
+use pbx_support::fs;
 
 use super::item::{FileItem, Stamp};
 use super::layout::{Folder, Leaf, LinkKind, MAILBOX_DEPTH};
@@ -190,6 +191,14 @@ impl FolderStore {
             if let Some(target) = target.filter(|target| {
                 self.layout.link_kind(&part, target) == LinkKind::UnreachableFolder
             }) {
+                if let Err(error) = fs::metadata(&path)
+                    && error.kind() == ErrorKind::PermissionDenied
+                {
+                    return Err(ScanError::Skipped(format!(
+                        "{} is not replicated: {error}",
+                        path.display()
+                    )));
+                }
                 return Err(ScanError::Skipped(format!(
                     "{} is not replicated, since the sidecar finds no folder {}: mount that disk for it too, or remove the link",
                     path.display(),

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use pbx_guard::writers::has_writer;
+use pbx_support::fs;
 
 use super::item::FileItem;
 use super::layout::{Folder, Leaf};

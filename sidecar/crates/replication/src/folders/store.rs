@@ -1,7 +1,6 @@
 //! The state of a set of folders, and the engine's calls on it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,6 +10,7 @@ use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::sleep_coalesced;
 use pbx_support::clock::now;
+use pbx_support::fs;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 

@@ -2,7 +2,7 @@
 //!
 //! While the sidecar runs, it watches the identity of the root and of the disks mounted or linked below it. Across its restarts a marker in the root tells.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use std::time::SystemTime;
 use pbx_crds::copied_folders::{ALWAYS, CALL_RECORDS, VOICEMAIL};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
+use pbx_support::fs::{self, OpenConfined as _};
 
 use super::item::FileItem;
 use super::layout::Folder;
@@ -93,7 +94,7 @@ pub fn write_marker(
             .write(true)
             .create(true)
             .truncate(false)
-            .open(&path)?;
+            .open_confined(&path)?;
         file.write_all_at(format!("{index:020} {number:020}\n").as_bytes(), 0)
     };
     write().map_err(io_error_at(&path))?;

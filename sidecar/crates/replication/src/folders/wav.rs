@@ -3,10 +3,10 @@
 
 use std::fs::{File, FileTimes};
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-use rustix::fs::OFlags;
+use pbx_support::fs::OpenConfined as _;
 
 const PCM_HEADER_BYTES: usize = 44;
 const GSM_HEADER_BYTES: usize = 60;
@@ -49,10 +49,7 @@ pub fn repair(file: &File, path: &Path) -> io::Result<bool> {
         return Ok(false);
     };
     let mut options = File::options();
-    let file = options
-        .write(true)
-        .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
-        .open(path)?;
+    let file = options.write(true).open_no_follow(path)?;
     for (offset, value) in fields {
         file.write_all_at(&value.to_le_bytes(), offset)?;
     }

@@ -1,7 +1,8 @@
 //! What the streams of files and of voicemail share: the marker of a shared volume, and putting received items in place.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+
+use pbx_support::fs;
 
 use crate::disk::{STAGING_DIR, create_dirs};
 use crate::engine::{Node, Store as _};

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, DirBuilder, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use pbx_support::fs::{self, OpenConfined as _};
 use pbx_support::metrics::Reason;
 
 use super::batch::{Batch, BatchName, DeletedKey, FOLDER_FILE, KEYS_FILE};
@@ -327,7 +327,10 @@ impl Store {
             text.push(b'\n');
         }
         let path = self.path_of(name).join(KEYS_FILE);
-        let mut file = File::options().create(true).append(true).open(path)?;
+        let mut file = File::options()
+            .create(true)
+            .append(true)
+            .open_confined(path)?;
         file.write_all(&text)?;
         self.add(name, Usage::of(std::iter::empty(), keys));
         self.open_keys = Some(name);
@@ -340,7 +343,7 @@ impl Store {
     }
 
     fn create_batch(&mut self, now: Timestamp) -> io::Result<BatchName> {
-        match DirBuilder::new().mode(0o700).create(&self.root) {
+        match fs::create_dir_with_mode(&self.root, 0o700) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             created => created?,
         }

@@ -5,11 +5,11 @@
 //! there is nothing in it that was not saved.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pbx_crds::copied_folders::VOICEMAIL;
+use pbx_support::fs;
 use rustix::fs::{Access, access};
 
 use super::folder::{

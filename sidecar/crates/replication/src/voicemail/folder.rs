@@ -1,11 +1,12 @@
 //! Lists the voicemail folder for archives: its mailboxes, and their files.
 
-use std::fs::{self, Metadata};
+use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use pbx_crds::copied_folders::VOICEMAIL;
+use pbx_support::fs;
 use thiserror::Error;
 
 use super::names::is_temporary;

@@ -4,12 +4,12 @@
 //! its folder, and one that is there already is known by its ID and its audio, whatever its number and folder are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use pbx_support::fs::{self, symlink};
 
 use super::folder::{
     FileVersion, MAX_FILE_BYTES, MAX_FILES, ScannedFile, StoreError, is_alias, list_files,

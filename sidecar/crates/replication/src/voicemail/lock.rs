@@ -1,9 +1,10 @@
 //! Asterisk's lock on a message folder, taken the same way as Asterisk does. It keeps a new message and a restored one from getting the same number.
 
-use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+
+use pbx_support::fs;
 
 /// The name of a lock that is held.
 pub const LOCK_FILE: &str = ".lock";
@@ -21,7 +22,7 @@ impl FolderLock {
     /// Waits for the folder's lock; `TimedOut`: somebody else keeps it.
     pub fn acquire(folder: &Path) -> io::Result<Self> {
         let (temp, lock) = (folder.join(TEMP_LOCK_FILE), folder.join(LOCK_FILE));
-        File::create(&temp)?;
+        fs::create(&temp)?;
         let started_at = Instant::now();
         let result = loop {
             match fs::hard_link(&temp, &lock) {

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use pbx_crds::copied_folders::CALL_RECORDS;
 use pbx_crds::error_chain::chain;
 use pbx_peer::stream::Service;
+use pbx_support::fs;
 use prometheus_client::metrics::counter::Counter;
 use serde::{Deserialize, Serialize};
 
@@ -404,7 +405,7 @@ async fn receive_file(
         Outcome::Unavailable | Outcome::Interrupted => None,
     };
     for path in fetch.staged {
-        let _ = std::fs::remove_file(path);
+        let _ = fs::remove_file(path);
     }
     Ok(Err(failure))
 }

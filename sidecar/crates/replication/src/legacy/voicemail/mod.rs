@@ -11,7 +11,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Metadata};
+use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -20,6 +20,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use pbx_crds::error_chain::chain;
 use pbx_peer::stream::{PeerStream, Service};
+use pbx_support::fs::{self, OpenConfined as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -496,7 +497,7 @@ fn create(path: &Path) -> io::Result<File> {
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(path)
+        .open_confined(path)
 }
 
 fn message_item(folder: &[u8], rank: u32, files: Vec<(Box<[u8]>, Stamp)>) -> FileItem {
