@@ -47,6 +47,7 @@ pub enum DiskError {
         path: PathBuf,
         /// The required free space.
         needed: u64,
+        free: u64,
     },
 }
 
@@ -78,9 +79,10 @@ pub fn check_free_space(
 ) -> Result<(), DiskError> {
     let disk = rustix::fs::statvfs(root).map_err(|error| io_error_at(root)(error.into()))?;
     let needed = bytes.saturating_add(reserve(disk.f_blocks.saturating_mul(disk.f_frsize)));
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free < needed {
         let path = root.to_owned();
-        return Err(DiskError::NoSpace { path, needed });
+        return Err(DiskError::NoSpace { path, needed, free });
     }
     Ok(())
 }

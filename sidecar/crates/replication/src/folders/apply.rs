@@ -166,7 +166,7 @@ impl FolderStore {
         };
         let bytes = batch_bytes + item.bytes();
         while let Err(error) = disk::check_free_space(root, bytes, reserve) {
-            if !self.trash.make_room(bytes.max(BATCH_BYTES)) {
+            if !self.trash.make_room(&error) {
                 return Err(error);
             }
         }

@@ -75,16 +75,26 @@ impl Trash {
         self.store().discard_keys(keys, Timestamp::now());
     }
 
-    /// Removes the oldest items until `bytes` are freed; returns whether it removed any.
-    pub fn make_room(&self, bytes: u64) -> bool {
-        let mut freed = None;
+    /// Removes the oldest items if that ends the lack of space which `error` tells of; returns whether it removed any.
+    pub fn make_room(&self, error: &DiskError) -> bool {
+        let DiskError::NoSpace { path, needed, free } = error else {
+            return false;
+        };
+        let helps = self.store().bytes_on_disk_of(path) >= needed - free;
+        if helps {
+            self.drop_oldest(needed - free);
+        }
+        helps
+    }
+
+    fn drop_oldest(&self, bytes: u64) {
+        let mut freed = 0;
         // One batch at a time, so that replication can go on between two.
-        while freed < Some(bytes)
+        while freed < bytes
             && let Some(batch_bytes) = self.store().drop_oldest()
         {
-            freed = Some(freed.unwrap_or(0) + batch_bytes);
+            freed += batch_bytes;
         }
-        freed.is_some()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -117,9 +127,7 @@ impl Trash {
 
     fn give_way(&self, space: DiskSpace) {
         let excess = self.store().excess_bytes(space);
-        if excess > 0 {
-            self.make_room(excess);
-        }
+        self.drop_oldest(excess);
     }
 
     fn store(&self) -> MutexGuard<'_, Store> {

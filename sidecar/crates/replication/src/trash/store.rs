@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,8 +26,12 @@ const MAX_KEYS: u64 = 100_000;
 const MAX_KEY_BYTES: u64 = 16 << 20;
 /// The trash takes at most half of its disk.
 const MAX_SHARE_DIVISOR: u64 = 2;
-/// It leaves an eighth free: at a tenth the sensor `Disk` warns, and kubelet evicts pods.
-const FREE_SHARE_DIVISOR: u64 = 8;
+/// The shares of free space below which something happens: the sensor `Disk` warns and kubelet evicts pods; replication stops; the sensor is critical.
+const FREE_SHARE_DIVISORS: [u64; 3] = [10, 20, 33];
+/// It leaves an eighth of the inodes free.
+const FREE_INODES_DIVISOR: u64 = 8;
+/// What a file or folder may take beyond its length.
+const BLOCK_BYTES: u64 = 4096;
 /// On a small disk it leaves more free than replication and restores need.
 const MIN_FREE_BYTES: u64 = 128 << 20;
 /// A batch is removed as a whole.
@@ -87,8 +92,14 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    fn reserve(self) -> u64 {
-        (self.bytes / FREE_SHARE_DIVISOR).max(MIN_FREE_BYTES)
+    /// What a trash of this size leaves free: a quarter more than the highest share that the disk would have without it.
+    fn reserve(self, trash_bytes: u64) -> u64 {
+        let mut shares = FREE_SHARE_DIVISORS.into_iter();
+        let reachable =
+            shares.find(|divisor| self.free_bytes + trash_bytes >= self.bytes / divisor);
+        reachable
+            .map_or(0, |divisor| self.bytes / 4 * 5 / divisor)
+            .max(MIN_FREE_BYTES)
     }
 }
 
@@ -448,15 +459,26 @@ impl Store {
         Some(DiskSpace {
             bytes: blocks.saturating_mul(disk.f_frsize),
             free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
-            lacks_inodes: disk.f_favail < disk.f_files / FREE_SHARE_DIVISOR,
+            lacks_inodes: disk.f_favail < disk.f_files / FREE_INODES_DIVISOR,
         })
+    }
+
+    /// What emptying the trash would free on the disk of `path`.
+    pub fn bytes_on_disk_of(&self, path: &Path) -> u64 {
+        match (fs::metadata(path), fs::metadata(&self.root)) {
+            (Ok(other), Ok(own)) if other.dev() == own.dev() => self.total.bytes(),
+            _ => 0,
+        }
     }
 
     /// How much has to go.
     pub fn excess_bytes(&self, space: DiskSpace) -> u64 {
         let bytes = self.total.bytes();
         let above_share = bytes.saturating_sub(space.bytes / MAX_SHARE_DIVISOR);
-        let lacking = space.reserve().saturating_sub(space.free_bytes);
+        let blocks = self.total.files + 2 * self.batches.len() as u64;
+        let lacking = space
+            .reserve(bytes + blocks * BLOCK_BYTES)
+            .saturating_sub(space.free_bytes);
         // A part at each check, until there are inodes enough.
         let for_inodes = u64::from(space.lacks_inodes) * (bytes / 4 + 1);
         above_share.max(lacking).max(for_inodes)

@@ -143,10 +143,55 @@ fn the_oldest_items_make_room() {
     assert_eq!(node.contents().len(), 4);
     node.trash.give_way(disk((1 << 30) - 6));
     assert_eq!(node.contents(), ["c=12345", "d=12345"]);
-    assert!(node.trash.make_room(1));
+    let lack = |bytes| no_space(&node.path(MONITOR), bytes);
+    assert!(node.trash.make_room(&lack(1)));
     assert_eq!(node.contents(), ["d=12345"]);
-    assert!(node.trash.make_room(1 << 40));
-    assert!(!node.trash.make_room(1));
+    assert!(node.trash.make_room(&lack(5)));
+    assert!(!node.trash.make_room(&lack(1)));
+}
+
+fn no_space(path: &Path, needed: u64) -> DiskError {
+    DiskError::NoSpace {
+        path: path.to_owned(),
+        needed,
+        free: 0,
+    }
+}
+
+#[test]
+fn nothing_goes_for_another_disk_or_for_more_than_the_trash_has() {
+    let (node, other) = (Node::new(), tempfile::tempdir_in("/dev/shm").unwrap());
+    node.discard_recording("a", "12345", at(0));
+    let unreadable = crate::disk::io_error_at(&node.path(MONITOR))(std::io::Error::other(""));
+    for error in [
+        no_space(other.path(), 1),
+        no_space(&node.path(MONITOR), 6),
+        unreadable,
+    ] {
+        assert!(!node.trash.make_room(&error), "{error}");
+    }
+    assert_eq!(node.contents(), ["a=12345"]);
+}
+
+#[test]
+fn on_a_full_disk_the_trash_gives_way_only_where_that_helps() {
+    for (free_mib, kept) in [
+        (8000, 1),
+        (5100, 0),
+        (4500, 1),
+        (3100, 0),
+        (1000, 1),
+        (100, 0),
+    ] {
+        let node = Node::new();
+        node.discard_recording("a", "12345", at(0));
+        node.trash.give_way(DiskSpace {
+            bytes: 100_000 << 20,
+            free_bytes: free_mib << 20,
+            lacks_inodes: false,
+        });
+        assert_eq!(node.contents().len(), kept, "{free_mib} MiB free");
+    }
 }
 
 #[test]
