@@ -1,7 +1,7 @@
 //! `backup [FILE]`: saves one archive of the cluster's data, and reads it back.
 
 use std::fmt::Write as _;
-use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Seek as _, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
@@ -44,6 +44,27 @@ struct Contents {
     unreadable: Vec<Value>,
 }
 
+impl Contents {
+    fn outcome(&self) -> Outcome {
+        if self.unreadable.is_empty() {
+            Outcome::Done
+        } else {
+            Outcome::Problem
+        }
+    }
+}
+
+/// A reader that also writes what it reads.
+struct Tee<R, W>(R, W);
+
+impl<R: Read, W: Write> Read for Tee<R, W> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(buffer)?;
+        self.1.write_all(&buffer[..length])?;
+        Ok(length)
+    }
+}
+
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
     let cluster = Cluster::one(options, arguments.node.as_deref())?;
     let given = arguments.file.as_deref().unwrap_or(Path::new(""));
@@ -75,8 +96,15 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         .into_reader();
     let failed = || format!("the backup from {node} failed, and is unusable");
     let Some(mut saved) = saved else {
-        io::copy(&mut archive, &mut io::stdout().lock()).with_context(failed)?;
-        return Ok(Outcome::Done);
+        let mut tee = Tee(archive, io::stdout().lock());
+        let contents = read(&mut tee).with_context(failed)?;
+        io::copy(&mut tee, &mut io::sink())
+            .and_then(|_| tee.1.flush())
+            .with_context(failed)?;
+        for line in format!("Saved from {node}: {}", describe(&contents)).lines() {
+            terminal::note(line);
+        }
+        return Ok(contents.outcome());
     };
     let spinner = terminal::spinner(&format!("saving from {node}"));
     let file = saved.file.as_file_mut();
@@ -97,11 +125,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
             describe(&contents)
         ))
     })?;
-    Ok(if contents.unreadable.is_empty() {
-        Outcome::Done
-    } else {
-        Outcome::Problem
-    })
+    Ok(contents.outcome())
 }
 
 /// What the archive's own list of omissions cannot know.

@@ -37,6 +37,12 @@ fn a_deleted_key_returns_from_a_backup_and_from_the_trash() {
     run(standby, &["backup", "b.tar.gz", "--include", "nothing"]).assert(1, &["nothing"]);
     assert!(!archive.with_file_name("b.tar.gz").exists());
 
+    run(standby, &["backup", "-"]).assert(0, &[]);
+    let unmounted = hosts.voicemail(active).join("unmounted");
+    std::os::unix::fs::symlink("../disk", &unmounted).unwrap();
+    run(standby, &["backup", "-"]).assert(3, &["voicemail/unmounted"]);
+    fs::remove_file(unmounted).unwrap();
+
     // Each follows the one before at once, most of them within its second.
     let folder = tempfile::tempdir().unwrap();
     for verb in ["backup", "backup", "backup", "report"] {
