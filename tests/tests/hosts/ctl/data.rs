@@ -78,3 +78,32 @@ fn a_deleted_key_returns_from_a_backup_and_from_the_trash() {
     run(active, &["trash", "empty", "--yes"]).assert(0, &[]);
     run(active, &["trash"]).assert(0, &["Nothing"]);
 }
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_13000_messages_is_restored() {
+        let hosts = BareHosts::start("ctlmany", 3).unwrap();
+        let active = hosts.wait_healthy(TIMEOUT).unwrap();
+        let run = |words: &[&str]| pbxctl(&hosts, active, words).unwrap();
+        let inbox = |mailbox| {
+            hosts
+                .voicemail(active)
+                .join(format!("default/{mailbox}/INBOX"))
+        };
+        for number in 0..13_000 {
+            fs::create_dir_all(inbox(number / 100)).unwrap();
+            for kind in ["WAV", "gsm", "wav", "txt"] {
+                let name = format!("msg{:04}.{kind}", number % 100);
+                fs::write(inbox(number / 100).join(name), format!("msg_id={number}")).unwrap();
+            }
+        }
+        run(&["backup", "a.tar.gz"]).assert(0, &[]);
+        fs::remove_dir_all(inbox(129)).unwrap();
+        run(&["restore", "a.tar.gz"]).assert(0, &[]);
+        for mailbox in 0..130 {
+            assert_eq!(fs::read_dir(inbox(mailbox)).unwrap().count(), 400);
+        }
+    }
+}

@@ -27,7 +27,7 @@ use crate::engine::Node;
 use crate::rules::{Key, Value};
 
 /// Limit on replicated keys: 20 MiB of the sidecar's memory with typical values.
-const MAX_KEYS: usize = 50_000;
+pub const MAX_KEYS: usize = 50_000;
 
 pub type AstDbReplica = Node<AstDbStore>;
 

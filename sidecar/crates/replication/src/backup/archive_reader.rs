@@ -13,16 +13,15 @@ use thiserror::Error;
 use super::format::ManifestError;
 use super::placing::Attributes;
 use crate::disk::DiskError;
-use crate::voicemail::StoreError;
+use crate::folders::MAX_ITEMS;
 
 /// Linux has no longer paths.
 const MAX_PATH_BYTES: u64 = 4096;
 /// Limit on a tar extension header.
 const MAX_EXTENSION_BYTES: u64 = 64 << 10;
-/// Limit on files, folders and extension headers: twice the most that a backup can have.
-const MAX_ENTRIES: usize = 1_000_000;
-/// Limit on the total unpacked size.
-pub const MAX_BYTES: u64 = 64 << 30;
+/// Limit on files, folders and extension headers: enough for all that is replicated, with each message in 30 formats and a header for each long
+/// name. Their size is limited by the disk alone.
+const MAX_ENTRIES: usize = 64 * MAX_ITEMS;
 /// Limit on tar's zero padding after the last file.
 const MAX_PADDING_BYTES: u64 = 4 << 20;
 const GZIP_MAGIC: [u8; 2] = [0x1F, 0x8B];
@@ -63,19 +62,13 @@ pub enum ArchiveError {
     #[error("{}, line {}, cannot be read", .0.display(), .1)]
     InvalidLine(PathBuf, usize, #[source] serde_json::Error),
     #[error(transparent)]
-    Store(#[from] StoreError),
-}
-
-impl From<DiskError> for ArchiveError {
-    fn from(error: DiskError) -> Self {
-        Self::Store(error.into())
-    }
+    Disk(#[from] DiskError),
 }
 
 impl ArchiveError {
     /// Whether it is the archive's fault.
     pub fn is_invalid_archive(&self) -> bool {
-        !matches!(self, Self::Store(error) if !matches!(error, StoreError::LimitExceeded(_)))
+        !matches!(self, Self::Disk(_))
     }
 }
 
@@ -114,7 +107,7 @@ fn read_entries<R: Read>(
     archive: &mut Archive<R>,
     visit: &mut impl FnMut(&ArchiveFile, &mut Content) -> Result<(), ArchiveError>,
 ) -> Result<(), ArchiveError> {
-    let (mut extended, mut total_bytes) = (Extended::default(), 0_u64);
+    let mut extended = Extended::default();
     let entries = archive.entries().map_err(classify_error)?.raw(true);
     for (number, entry) in entries.enumerate() {
         let mut entry = entry.map_err(classify_error)?;
@@ -145,13 +138,6 @@ fn read_entries<R: Read>(
         let is_folder = kind.is_dir() || name.as_os_str().as_bytes().ends_with(b"/");
         if is_folder && bytes == 0 {
             continue;
-        }
-        total_bytes = total_bytes.saturating_add(bytes);
-        if total_bytes > MAX_BYTES {
-            return Err(ArchiveError::LimitExceeded(
-                name,
-                "an archive may unpack to 64 GiB",
-            ));
         }
         let mut remaining = bytes;
         let file = ArchiveFile {

@@ -56,7 +56,7 @@ impl EntryBody {
     }
 }
 
-pub const NO_FILE: &str = "it is neither a file nor a symbolic link";
+const NO_FILE: &str = "it is neither a file nor a symbolic link";
 pub const DANGLING_LINK: &str = "it is a link to a folder that is not there: mount its disk";
 
 pub fn why_unreadable(error: &io::Error) -> String {

@@ -8,9 +8,10 @@ use pbx_support::fs;
 
 use super::archive_reader::{ArchiveError, Content};
 use super::folders::Folder;
-use super::placing::{Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder};
+use super::placing::{
+    Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder, for_each_folder,
+};
 use crate::disk::{self, DiskError, io_error_at, is_reserved};
-use crate::voicemail::StoreError;
 
 /// Staged files; removed on drop.
 #[derive(Debug)]
@@ -53,7 +54,7 @@ impl FolderImport {
         content: &mut Content,
     ) -> Result<Option<ImportOutcome>, ArchiveError> {
         match self.try_stage(path, attributes, content) {
-            Err(ArchiveError::Store(StoreError::Disk(error))) if !is_disk_full(&error) => {
+            Err(ArchiveError::Disk(error)) if !is_disk_full(&error) => {
                 Ok(Some(ImportOutcome::failed(&error)))
             }
             staged => staged,
@@ -108,14 +109,16 @@ impl FolderImport {
     ) {
         for (name, mut staging) in self.folders {
             let committed = staging.flush().and_then(|()| {
-                for_each_staged(staging.path(), |staged, relative| {
-                    let outcome = if is_active() {
-                        put(&mut staging, staged, &name, relative, self.replaces)
-                    } else {
-                        Ok(ImportOutcome::Skipped(NOT_ACTIVE.into()))
-                    };
-                    let outcome = outcome.unwrap_or_else(|error| ImportOutcome::failed(&error));
-                    report(&name.join(relative), outcome);
+                for_each_folder(&staging.path(), |_, files| {
+                    for relative in files {
+                        let outcome = if is_active() {
+                            put(&mut staging, &name, relative.as_ref(), self.replaces)
+                        } else {
+                            Ok(ImportOutcome::Skipped(NOT_ACTIVE.into()))
+                        };
+                        let outcome = outcome.unwrap_or_else(|error| ImportOutcome::failed(&error));
+                        report(&name.join(relative), outcome);
+                    }
                 })?;
                 staging.flush()
             });
@@ -126,32 +129,17 @@ impl FolderImport {
     }
 }
 
-fn for_each_staged(staged: PathBuf, mut visit: impl FnMut(&Path, &Path)) -> Result<(), DiskError> {
-    let name = PathBuf::new();
-    let mut folders = vec![Folder { name, path: staged }];
-    folders.retain(|folder| folder.path.exists());
-    while let Some(folder) = folders.pop() {
-        for (file_name, is_folder) in folder.list().map_err(io_error_at(&folder.path))? {
-            let (name, path) = (folder.name.join(&file_name), folder.path.join(&file_name));
-            if is_folder {
-                folders.push(Folder { name, path });
-            } else {
-                visit(&path, &name);
-            }
-        }
-    }
-    Ok(())
-}
-
 fn put(
     staging: &mut StagingFolder,
-    staged: &Path,
     folder: &Path,
     relative: &Path,
     replaces: bool,
 ) -> Result<ImportOutcome, DiskError> {
     disk::create_dirs(staging.root(), relative.parent().unwrap_or(relative))?;
-    let to = staging.root().join(relative);
+    let (staged, to) = (
+        &*staging.path().join(relative),
+        staging.root().join(relative),
+    );
     if fs::symlink_metadata(&to).is_ok() {
         let content = ContentId::of(staged).map_err(io_error_at(staged))?;
         // A segment of call records only grows, so a longer one has all that the archive's has.

@@ -294,7 +294,9 @@ fn folders_contexts_and_mailboxes_may_be_links_to_another_disk() {
     let disks = nodes.each_ref().map(|node| {
         linked.each_ref().map(|folder| {
             let disk = tempfile::tempdir_in("/dev/shm").unwrap();
-            node.link(folder, disk.path());
+            // This node's Asterisk has another root folder, where an absolute target means something else.
+            let up = "../".repeat(node.path(folder).iter().count());
+            node.link(folder, format!("{up}{}", disk.path().display()));
             disk
         })
     });
@@ -363,7 +365,8 @@ fn the_trash_gives_back_every_message_and_the_last_version_of_the_rest() {
         format!("{VOICEMAIL}/default/100/INBOX"),
         format!("{MONITOR}/a.wav"),
     );
-    for version in ["first", "second"] {
+    // The first was restored, and deleted again.
+    for version in ["first", "first", "second"] {
         let file = |path: String| {
             standby.write(&path, &format!("msg_id={version}"));
             (standby.path(&path), PathBuf::from(path))
@@ -384,4 +387,37 @@ fn the_trash_gives_back_every_message_and_the_last_version_of_the_rest() {
     assert_eq!(active.read(&recording), "msg_id=second");
     let values: Vec<&str> = staged.keys.iter().map(|line| &*line.value).collect();
     assert_eq!(values, ["second"]);
+}
+
+#[test]
+fn every_replicated_file_of_voicemail_comes_back() {
+    let (old, new) = (Node::new(), Node::new());
+    let files = [
+        "README",
+        "default/notes.txt",
+        "default/100/msgs.wav",
+        "default/100/msg0000.wav",
+        "default/100/Old/2025/msg0000.wav",
+    ];
+    let files = files.map(|name| format!("{VOICEMAIL}/{name}"));
+    for path in &files {
+        old.write(path, path);
+    }
+    let [one, other] =
+        ["busy", "unavail"].map(|name| format!("{VOICEMAIL}/default/100/{name}.wav"));
+    old.write(&one, "hello");
+    fs::hard_link(old.path(&one), old.path(&other)).unwrap();
+    assert_eq!(left(&new.restore(&old.save(""), false)), [""; 0]);
+    assert_eq!(files.clone().map(|path| new.read(&path)), files);
+    assert_eq!([new.read(&one), new.read(&other)], ["hello"; 2]);
+}
+
+#[test]
+fn the_longest_values_come_back_from_the_trash() {
+    let node = Node::new();
+    let trash = Trash::in_folder(node.0.path());
+    let key = |number| (format!("/Queue/{number}"), "x".repeat(128 << 10));
+    trash.discard_keys(&(0..33).map(key).collect::<Vec<_>>());
+    let archive = archive(|writer| write_items(&trash, &Selection::default(), writer));
+    assert_eq!(node.stage(&archive, false).keys.len(), 33);
 }

@@ -175,7 +175,7 @@ impl Folder {
     }
 
     /// Names, each with whether it is a folder.
-    pub fn list(&self) -> io::Result<Vec<(PathBuf, bool)>> {
+    fn list(&self) -> io::Result<Vec<(PathBuf, bool)>> {
         let entries = fs::read_dir(&self.path)?.map(|entry| {
             let entry = entry?;
             let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());

@@ -12,12 +12,10 @@ use super::entry::{Entry, EntryBody};
 use super::format::{Counts, KEYS, KeyLine, page_path};
 use super::forward::{self, ForwardError};
 use super::report::RestoreReport;
+use super::save::KEY_BYTES_PER_FILE;
 use super::{Backups, RestoreError, on_disk_thread};
 use crate::disk::RawPath;
 use crate::trash::{Item, Listing, Selection, Trash, TrashedFile};
-
-/// With values of 8 KiB, each byte escaped as six, a file stays below the limit of a restore.
-const KEYS_PER_FILE: usize = 64;
 
 /// Why the trash cannot be listed, restored or emptied.
 #[derive(Debug, Error)]
@@ -141,13 +139,16 @@ pub(super) fn write_items(
         if lines.peek().is_none() {
             break;
         }
-        let page = lines
-            .by_ref()
-            .take(KEYS_PER_FILE)
-            .map(|(key, value)| KeyLine {
-                key: key.into(),
-                value: value.into(),
-            });
+        let mut bytes = 0;
+        let next = || {
+            let (key, value) = lines.next_if(|_| bytes < KEY_BYTES_PER_FILE)?;
+            bytes += key.len() + value.len();
+            Some((key, value))
+        };
+        let page = std::iter::from_fn(next).map(|(key, value)| KeyLine {
+            key: key.into(),
+            value: value.into(),
+        });
         writer.add_lines(&page_path(KEYS, number), page)?;
     }
     Ok(())

@@ -1,8 +1,8 @@
 //! Stages the files and links of an archive beside their place, moves them there, and flushes them. Nothing is written through a symbolic link.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, Permissions};
-use std::io::{self, ErrorKind, Write as _};
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
@@ -12,15 +12,15 @@ use pbx_crds::error_chain::chain;
 use pbx_support::fs::{self, symlink};
 use sha2::{Digest as _, Sha256};
 
-use crate::disk::{self, DiskError, io_error_at};
+use crate::disk::{self, DiskError, RawPath, io_error_at};
+use crate::folders::flush::Unflushed;
+use crate::folders::move_file;
 
-/// The staging folder, and the name of a file while it is copied to another file system.
+/// The staging folder.
 const RESTORE_DIR: &str = "pbx-ha-restore";
 /// Left free on the disk, for Asterisk.
 const RESERVED_BYTES: u64 = 100 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
-/// So many files are flushed one by one. For more, one `syncfs` is faster, though it also waits for what others have written.
-const MAX_SINGLE_FLUSHES: usize = 256;
 
 pub const NOT_ACTIVE: &str = "this node serves no more: restore again at the node that does";
 
@@ -61,8 +61,9 @@ pub struct Attributes<'a> {
 #[derive(Debug)]
 pub struct StagingFolder {
     root: PathBuf,
-    flush: Flush,
-    changed_folders: BTreeSet<PathBuf>,
+    unflushed: Unflushed,
+    /// A folder on each device that was written to.
+    disks: BTreeMap<u64, PathBuf>,
 }
 
 impl Drop for StagingFolder {
@@ -87,8 +88,8 @@ impl StagingFolder {
         clear(&root)?;
         Ok(Self {
             root,
-            flush: Flush::default(),
-            changed_folders: BTreeSet::new(),
+            unflushed: Unflushed::default(),
+            disks: BTreeMap::new(),
         })
     }
 
@@ -147,75 +148,66 @@ impl StagingFolder {
         // Its owner must read it, to replicate it.
         let permissions = Permissions::from_mode(attributes.mode & 0o777 | 0o400);
         file.set_permissions(permissions).map_err(&failed)?;
-        Ok(self.flush.add(file).map_err(&failed)?)
+        self.note_change(path);
+        Ok(())
     }
 
     /// Moves a staged file to `to`, whose folder exists.
     pub fn place(&mut self, staged: &Path, to: &Path) -> Result<(), DiskError> {
-        match fs::rename(staged, to) {
-            // A mailbox or a subfolder is on a disk of its own.
-            Err(error) if error.kind() == ErrorKind::CrossesDevices => self.copy_over(staged, to),
-            moved => moved,
-        }
-        .map_err(io_error_at(to))?;
         self.note_change(to);
-        Ok(())
+        let moved = move_file(staged, to).and_then(|()| disk::inherit_owner(&self.root, to));
+        moved.map_err(io_error_at(to))
     }
 
-    fn copy_over(&self, staged: &Path, to: &Path) -> io::Result<()> {
-        let copy = to.with_file_name(RESTORE_DIR);
-        let _ = fs::remove_file(&copy);
-        let moved = copy_entry(staged, &copy).and_then(|()| {
-            if !copy.is_symlink() {
-                disk::open(&copy)?.sync_all()?;
-            }
-            disk::inherit_owner(&self.root, &copy)?;
-            fs::rename(&copy, to)
-        });
-        moved.inspect_err(|_| drop(fs::remove_file(&copy)))
-    }
-
-    /// The folders above `path` are to be flushed: any of them may be new.
+    /// `path` and the folders above it are to be flushed.
     pub fn note_change(&mut self, path: &Path) {
-        let top = self.root.parent().unwrap_or(&self.root);
-        let folders = path.ancestors().skip(1);
-        let folders = folders.take_while(|folder| folder.starts_with(top));
-        self.changed_folders.extend(folders.map(Path::to_owned));
+        self.unflushed.add(&self.root, path);
+        let folder = path.parent().unwrap_or(path);
+        if let Ok(found) = fs::metadata(folder) {
+            self.disks
+                .entry(found.dev())
+                .or_insert_with(|| folder.to_owned());
+        }
     }
 
     /// Flushes what was staged or placed so far. Due before files are placed, or a power cut could leave them empty, and afterwards.
     pub fn flush(&mut self) -> Result<(), DiskError> {
-        for folder in std::mem::take(&mut self.changed_folders) {
-            let flushed = fs::open(&folder).and_then(|folder| self.flush.add(folder));
-            flushed.map_err(io_error_at(&folder))?;
-        }
-        let flushed = std::mem::take(&mut self.flush).finish();
-        flushed.map_err(io_error_at(&self.root))
+        self.unflushed.flush(self.disks.values())
     }
 }
 
-#[derive(Debug, Default)]
-struct Flush {
-    count: usize,
-    /// A file of each file system that is to be flushed as a whole.
-    file_systems: BTreeMap<u64, File>,
+/// The files and links, and the subfolders, of `folder` below `root`, in order and by their paths below `root`.
+fn list(root: &Path, folder: &Path) -> Result<[Vec<RawPath>; 2], DiskError> {
+    let (path, mut lists) = (root.join(folder), [Vec::new(), Vec::new()]);
+    let failed = io_error_at(&path);
+    for entry in fs::read_dir(&path).map_err(&failed)? {
+        let entry = entry.map_err(&failed)?;
+        let is_folder = entry.file_type().map_err(&failed)?.is_dir();
+        lists[usize::from(is_folder)].push(folder.join(entry.file_name()).into());
+    }
+    for list in &mut lists {
+        list.sort_unstable();
+    }
+    Ok(lists)
 }
 
-impl Flush {
-    fn add(&mut self, file: File) -> io::Result<()> {
-        self.count += 1;
-        if self.count <= MAX_SINGLE_FLUSHES {
-            return file.sync_all();
-        }
-        let device = file.metadata()?.dev();
-        self.file_systems.entry(device).or_insert(file);
-        Ok(())
-    }
+/// The files and links of `folder` below `root`, in order and by their paths below `root`.
+pub fn files_in(root: &Path, folder: &Path) -> Result<Vec<RawPath>, DiskError> {
+    list(root, folder).map(|[files, _]| files)
+}
 
-    fn finish(self) -> io::Result<()> {
-        let mut files = self.file_systems.values();
-        Ok(files.try_for_each(rustix::fs::syncfs)?)
+/// Gives each staged folder and its files to `visit`, depth first, by their paths below `staged`.
+pub fn for_each_folder(
+    staged: &Path,
+    mut visit: impl FnMut(&Path, &[RawPath]),
+) -> Result<(), DiskError> {
+    let mut folders = Vec::from_iter(staged.exists().then(|| RawPath::from("")));
+    while let Some(folder) = folders.pop() {
+        let [files, subfolders] = list(staged, folder.as_ref())?;
+        visit(folder.as_ref(), &files);
+        folders.extend(subfolders.into_iter().rev());
     }
+    Ok(())
 }
 
 /// Copies a file with its mode and time, or a link as a link, to a name that is free.
@@ -226,7 +218,7 @@ pub fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     }
     let mut copy = fs::create_new(to)?;
     io::copy(&mut disk::open(from)?, &mut copy)?;
-    copy.set_permissions(metadata.permissions())?;
+    copy.set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
     copy.set_modified(metadata.modified()?)
 }
 

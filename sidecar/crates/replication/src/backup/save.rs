@@ -29,7 +29,7 @@ use crate::trash;
 use crate::voicemail::export;
 
 /// Text of the keys in one file.
-const KEY_BYTES_PER_FILE: usize = 64 << 10;
+pub(super) const KEY_BYTES_PER_FILE: usize = 64 << 10;
 /// Registrations in one file.
 const REGISTRATIONS_PER_FILE: usize = 200;
 /// Asterisk's database is read within this after a start.
@@ -174,8 +174,9 @@ impl Backups {
         let _ = self.for_each_entry(plan, |Entry { path, body }| {
             if let EntryBody::LeftOut(why) = body {
                 files.add(path, why);
-            } else if path.starts_with(copied_folders::VOICEMAIL) {
-                counts.messages += usize::from(RawPath::from(path).is_message_text());
+            } else if let Ok(relative) = path.strip_prefix(copied_folders::VOICEMAIL) {
+                counts.messages +=
+                    usize::from(RawPath::from(relative.to_owned()).is_message_text());
             } else {
                 counts.files += 1;
             }

@@ -1,7 +1,6 @@
 //! Reads an archive to its end without changing anything: voicemail and files are staged on disk, keys and registrations in memory.
 
 use std::io::Read;
-use std::path::Path;
 
 use jiff::Timestamp;
 use pbx_crds::copied_folders::VOICEMAIL;
@@ -11,15 +10,17 @@ use serde::de::DeserializeOwned;
 use super::archive_reader::{self, ArchiveError, ArchiveFile, Content};
 use super::folder_import::FolderImport;
 use super::format::{EntryKind, KeyLine, LeftOutFile, Manifest, RegistrationLine, entry_kind};
+use super::placing::ImportOutcome;
 use super::report::{Origin, RestoreReport};
 use super::throttle::Throttle;
-use crate::registrations::Registration;
+use crate::astdb::MAX_KEYS;
+use crate::registrations::{MAX_REGISTRATIONS, Registration};
 use crate::voicemail::import::{ItemKind, Staging};
 
 /// Size limit of a JSON Lines file or the manifest.
 const MAX_LINES_BYTES: u64 = 4 << 20;
-/// Keys and registrations in memory, as text: twice what any cluster replicates.
-const MAX_MEMORY_BYTES: usize = 32 << 20;
+/// An archive may have this many times the keys and registrations that are replicated, as the trash does. They take as much memory here as in a replica.
+const MAX_LINES_FACTOR: usize = 2;
 /// Size limit for skipped files that are not part of a backup, such as a user's notes.
 const MAX_FOREIGN_BYTES: u64 = 64 << 20;
 const MAX_FOREIGN_LISTED: usize = 20;
@@ -53,7 +54,6 @@ pub struct StagedArchive {
     /// Registrations with their expiry times.
     pub registrations: Vec<(Registration, Timestamp)>,
     left_out: Vec<LeftOutFile>,
-    memory_bytes: usize,
     /// Or why this node has none.
     targets: Result<Targets, &'static str>,
     skipped: Skipped,
@@ -71,7 +71,6 @@ impl StagedArchive {
             keys: Vec::new(),
             registrations: Vec::new(),
             left_out: Vec::new(),
-            memory_bytes: 0,
             targets,
             skipped: Skipped::default(),
             report: RestoreReport::default(),
@@ -109,7 +108,7 @@ impl StagedArchive {
         let committed = voicemail.commit(replaces, &is_active, |path, kind, outcome| match kind {
             ItemKind::Message => report.add(|it| &mut it.messages, path, outcome),
             ItemKind::Greeting => report.add(|it| &mut it.greetings, path, outcome),
-            ItemKind::Alias => report.add(|it| &mut it.files, path, outcome),
+            ItemKind::File => report.add(|it| &mut it.files, path, outcome),
         });
         if let Err(error) = committed {
             report.add_skipped("voicemail", chain(&error));
@@ -166,7 +165,18 @@ impl StagedArchive {
                     self.skipped.inaccessible += 1;
                     return Ok(());
                 };
-                if !voicemail.stage_file(&path, file.attributes, content)? {
+                if file
+                    .attributes
+                    .link
+                    .is_some_and(|target| voicemail.leads_out(&path, target))
+                {
+                    let why = "it is a link out of the voicemail folder: make it by hand";
+                    self.report.add(
+                        |it| &mut it.files,
+                        &path,
+                        ImportOutcome::Skipped(why.into()),
+                    );
+                } else if !voicemail.stage_file(&path, file.attributes, content)? {
                     self.skip_foreign(file)?;
                 }
             }
@@ -186,27 +196,34 @@ impl StagedArchive {
             EntryKind::Manifest => {
                 let manifest = Manifest::read(&read_all(file, content)?)?;
                 self.has_manifest = true;
+                if let Ok(Targets { voicemail, .. }) = &mut self.targets {
+                    // An archive of the trash counts nothing, and has a message once for each time that it was deleted.
+                    voicemail.merges_equal = manifest.counts.messages == 0;
+                }
                 self.report.archive = Origin {
                     cluster: manifest.cluster,
                     node: manifest.node,
                     created_at: manifest.created_at,
                 };
             }
-            EntryKind::Keys => {
-                let lines = self.lines(file, content)?;
-                self.keys.extend(lines);
-            }
+            EntryKind::Keys => self.keys.extend(read_lines(file, content)?),
             EntryKind::Registrations => {
-                let lines = self.lines::<RegistrationLine>(file, content)?;
+                let lines = read_lines(file, content)?;
                 self.registrations
                     .extend(lines.into_iter().map(registration));
             }
-            EntryKind::LeftOut => self.left_out = self.lines(file, content)?,
+            EntryKind::LeftOut => self.left_out = read_lines(file, content)?,
             EntryKind::Configuration => {
                 self.skipped.configuration += 1;
                 self.count_skipped_bytes(file)?;
             }
             EntryKind::Foreign => self.skip_foreign(file)?,
+        }
+        if self.keys.len() > MAX_LINES_FACTOR * MAX_KEYS
+            || self.registrations.len() > MAX_LINES_FACTOR * MAX_REGISTRATIONS
+        {
+            let reason = "no cluster has so many keys and registrations";
+            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
         }
         Ok(())
     }
@@ -230,20 +247,6 @@ impl StagedArchive {
         }
         Ok(())
     }
-
-    fn lines<T: DeserializeOwned>(
-        &mut self,
-        file: &ArchiveFile,
-        content: &mut Content,
-    ) -> Result<Vec<T>, ArchiveError> {
-        let text = read_all(file, content)?;
-        self.memory_bytes += text.len();
-        if self.memory_bytes > MAX_MEMORY_BYTES {
-            let reason = "no cluster has so many keys and registrations";
-            return Err(ArchiveError::LimitExceeded(file.path.to_owned(), reason));
-        }
-        parse_lines(file.path, &text)
-    }
 }
 
 fn registration(line: RegistrationLine) -> (Registration, Timestamp) {
@@ -256,12 +259,16 @@ fn registration(line: RegistrationLine) -> (Registration, Timestamp) {
     (registration, line.expires_at)
 }
 
-fn parse_lines<T: DeserializeOwned>(path: &Path, text: &[u8]) -> Result<Vec<T>, ArchiveError> {
+fn read_lines<T: DeserializeOwned>(
+    file: &ArchiveFile,
+    content: &mut Content,
+) -> Result<Vec<T>, ArchiveError> {
+    let text = read_all(file, content)?;
     let lines = text.split(|byte| *byte == b'\n').enumerate();
     let lines = lines.filter(|(_, line)| !line.trim_ascii().is_empty());
     let parsed = lines.map(|(number, line)| {
         serde_json::from_slice(line)
-            .map_err(|error| ArchiveError::InvalidLine(path.to_owned(), number + 1, error))
+            .map_err(|error| ArchiveError::InvalidLine(file.path.to_owned(), number + 1, error))
     });
     parsed.collect()
 }

@@ -214,8 +214,6 @@ fn decompression_bomb_is_refused_before_unpacking() {
         gzip.finish().unwrap()
     };
     for (kind, path, bytes) in [
-        (EntryType::Regular, MESSAGE, TERABYTE),
-        (EntryType::Regular, MESSAGE, 300 << 20),
         (EntryType::Regular, "astdb/0000.jsonl", 5 << 20),
         (EntryType::Regular, "manifest.json", 1 << 30),
         (EntryType::Regular, "film.mkv", 1 << 30),
@@ -227,6 +225,29 @@ fn decompression_bomb_is_refused_before_unpacking() {
         let message = refusal(&with(kind, path, bytes));
         assert!(message.contains("too much"), "{path}: {message}");
     }
+    // Only the disk limits what is replicated.
+    let error = read(&with(EntryType::Regular, MESSAGE, TERABYTE << 20)).unwrap_err();
+    assert!(error.to_string().contains("would be left free"), "{error}");
+    for (path, bytes) in [(MESSAGE, 300 << 20), ("spool/monitor/a.wav", TERABYTE)] {
+        let message = refusal(&with(EntryType::Regular, path, bytes));
+        assert!(message.contains("ends in the middle"), "{path}: {message}");
+    }
+}
+
+#[test]
+fn keys_are_limited_by_their_number_and_not_by_their_size() {
+    let with = |value_bytes: usize, lines: usize, pages: usize| {
+        let line = format!(
+            "{{\"key\":\"/a/b\",\"value\":\"{}\"}}\n",
+            "x".repeat(value_bytes)
+        );
+        let page = line.repeat(lines);
+        let mut files = vec![("astdb/0000.jsonl", &*page); pages];
+        files.push(ALL_ENTRIES[0]);
+        archive(&files)
+    };
+    assert_eq!(read(&with(128 << 10, 26, 10)).unwrap().keys, 260);
+    assert!(refusal(&with(0, 101_000, 1)).contains("too much"));
 }
 
 proptest! {

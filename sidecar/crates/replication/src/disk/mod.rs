@@ -49,6 +49,12 @@ pub enum DiskError {
         needed: u64,
         free: u64,
     },
+    /// A folder of messages has no free number.
+    #[error("{} is full: delete messages there", .0.display())]
+    FolderFull(PathBuf),
+    /// A mailbox did not stay the same for one reading.
+    #[error("{} kept changing while it was read: try again", .0.display())]
+    Changed(PathBuf),
 }
 
 /// Adds the path to an I/O error.

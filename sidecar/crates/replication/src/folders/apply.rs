@@ -437,7 +437,9 @@ pub fn move_file(from: &Path, to: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
         renamed => return renamed,
     }
-    let copy = to.with_file_name(STAGING_DIR).with_extension("part");
+    // A restore may copy into the same folder meanwhile.
+    let thread = std::thread::current();
+    let copy = to.with_file_name(format!("{STAGING_DIR}.{}", thread.name().unwrap_or("part")));
     let _ = fs::remove_file(&copy);
     if let Ok(target) = fs::read_link(from) {
         symlink(target, &copy)?;

@@ -6,24 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use pbx_support::fs;
 
-use super::apply::{ApplyError, Change, finish_file, move_file};
-use super::item::{FileItem, VoicemailMessage};
+use super::apply::{ApplyError, Change};
+use super::item::FileItem;
 use super::layout::Folder;
 use super::mailbox::{FoundMessage, Identified, Listing, message_paths};
+use super::mailbox_writer::{MAX_NUMBER, MailboxWriter};
 use super::scan::ScanError;
 use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{DiskError, io_error_at};
 use crate::rules::Index;
-use crate::voicemail::lock::FolderLock;
 use crate::voicemail::mwi::MwiRefresh;
-
-/// Asterisk's highest message number.
-const MAX_NUMBER: u32 = 9999;
 
 impl FolderStore {
     pub(super) fn write_mailbox(
@@ -45,7 +42,7 @@ impl FolderStore {
             .iter()
             .map(|name| mailbox.join(OsStr::from_bytes(name)))
             .collect();
-        let (_locks, listing) = match self.open_mailbox(mailbox, &folders, is_writing) {
+        let (mut writer, listing) = match self.open_mailbox(mailbox, &folders, is_writing) {
             Ok(opened) => opened,
             Err(error) => {
                 for change in changes {
@@ -58,13 +55,6 @@ impl FolderStore {
                 return;
             }
         };
-        let mut next_numbers: BTreeMap<Box<[u8]>, u32> = BTreeMap::new();
-        for found in listing.messages.iter().chain(&listing.orphans) {
-            let next = next_numbers
-                .entry(found.message.folder.clone())
-                .or_default();
-            *next = (found.number + 1).max(*next);
-        }
         let identified = listing.identify(&self.layout, mailbox, index).into_iter();
         let present: BTreeMap<_, _> = identified.map(|one| (one.key, one.found)).collect();
         let mut changes: Vec<&Change> = changes.iter().collect();
@@ -76,8 +66,7 @@ impl FolderStore {
                 .map(|message| message.rank)
         });
         for change in changes {
-            let result =
-                self.write_message(mailbox, change, present.get(&change.key), &mut next_numbers);
+            let result = self.write_message(mailbox, change, present.get(&change.key), &mut writer);
             self.on_result(index, change, result);
         }
         if !is_writing {
@@ -105,16 +94,10 @@ impl FolderStore {
         mailbox: &Folder,
         folders: &[Folder],
         locks: bool,
-    ) -> Result<(Vec<FolderLock>, Listing), ApplyError> {
-        let mut held = Vec::new();
-        for folder in folders {
-            let path = self.layout.enter(folder, true)?;
-            if locks {
-                held.push(FolderLock::acquire(&path).map_err(io_error_at(&path))?);
-            }
-        }
+    ) -> Result<(MailboxWriter, Listing), ApplyError> {
+        let writer = MailboxWriter::open(&self.layout, mailbox, folders, locks)?;
         let listing = Listing::read(&self.layout.path(mailbox)).map_err(ScanError::from)?;
-        Ok((held, listing))
+        Ok((writer, listing))
     }
 
     fn write_message(
@@ -122,12 +105,9 @@ impl FolderStore {
         mailbox: &Folder,
         change: &Change,
         found: Option<&FoundMessage>,
-        next_numbers: &mut BTreeMap<Box<[u8]>, u32>,
+        writer: &mut MailboxWriter,
     ) -> Result<(), ApplyError> {
-        let (root, path) = (
-            self.layout.roots[mailbox.root].path.clone(),
-            self.layout.path(mailbox),
-        );
+        let path = self.layout.path(mailbox);
         let is_as_scanned = match (found, change.entry.stored()) {
             (Some(found), Some(stored)) => {
                 found.item().has_content_of(stored)
@@ -160,23 +140,14 @@ impl FolderStore {
             }
         }
         let Some(wanted) = wanted else { return Ok(()) };
-        let number = match found.filter(|found| found.message.folder == wanted.folder) {
-            Some(found) => found.number,
-            None => next_number(next_numbers, wanted, &path)?,
-        };
+        let in_place = found.filter(|found| found.message.folder == wanted.folder);
+        let number = in_place.map(|found| found.number);
         let sources = if is_replaced {
             change.staged.clone()
         } else {
             present.iter().map(|file| path.join(file)).collect()
         };
-        let targets = message_paths(wanted, number).into_iter().zip(&wanted.files);
-        for (from, (to, (_, stamp))) in sources.iter().zip(targets) {
-            let to = path.join(to);
-            self.touch(mailbox.root, &to);
-            let moved = move_file(from, &to).and_then(|()| finish_file(&root, &to, *stamp));
-            moved.map_err(io_error_at(&to))?;
-        }
-        Ok(())
+        Ok(writer.put(wanted, number, &sources, |to| self.touch(mailbox.root, to))?)
     }
 
     /// Numbers these folders of a standby's mailbox.
@@ -258,21 +229,4 @@ impl FolderStore {
         taken.insert(number, at);
         Ok(())
     }
-}
-
-fn next_number(
-    next_numbers: &mut BTreeMap<Box<[u8]>, u32>,
-    message: &VoicemailMessage,
-    mailbox: &Path,
-) -> Result<u32, ApplyError> {
-    let next = next_numbers.entry(message.folder.clone()).or_default();
-    if *next > MAX_NUMBER {
-        let folder = mailbox.join(OsStr::from_bytes(&message.folder));
-        return Err(ApplyError::Failed(format!(
-            "{} is full: delete messages there",
-            folder.display()
-        )));
-    }
-    *next += 1;
-    Ok(*next - 1)
 }

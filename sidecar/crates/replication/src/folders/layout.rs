@@ -90,9 +90,14 @@ pub struct Layout {
 
 impl Layout {
     pub fn voicemail(asterisk: &AsteriskConfig) -> Self {
+        Self::voicemail_at(asterisk.voicemail_folder())
+    }
+
+    /// `path` is the folder of voicemail as this sidecar sees it.
+    pub fn voicemail_at(path: PathBuf) -> Self {
         let root = Root {
             name: copied_folders::VOICEMAIL.into(),
-            path: asterisk.voicemail_folder(),
+            path,
         };
         Self {
             roots: vec![root],
@@ -178,10 +183,10 @@ impl Layout {
         })
     }
 
-    /// Judges the link `folder`, whose target is `target`.
-    pub fn link_kind(&self, folder: &Folder, target: &Path) -> LinkKind {
+    /// Whether the link `folder`, whose target is `target`, is in the place of a context or mailbox and leaves the folder of voicemail.
+    pub fn leads_out(&self, folder: &Folder, target: &Path) -> bool {
         if !self.is_voicemail || folder.depth() > MAILBOX_DEPTH {
-            return LinkKind::Plain;
+            return false;
         }
         let mut resolved = self.name(folder);
         resolved.pop();
@@ -191,9 +196,14 @@ impl Layout {
                 other => resolved.push(other),
             }
         }
-        let root = &self.roots[folder.root];
         // FreePBX links `device/100` to `default/100`.
-        if resolved.starts_with(&root.name) {
+        !resolved.starts_with(&self.roots[folder.root].name)
+    }
+
+    /// Judges the link `folder`, whose target is `target`.
+    pub fn link_kind(&self, folder: &Folder, target: &Path) -> LinkKind {
+        let root = &self.roots[folder.root];
+        if !self.leads_out(folder, target) {
             return LinkKind::Plain;
         }
         match fs::metadata(self.path(folder)) {

@@ -17,7 +17,7 @@ use crate::voicemail::names::{is_lock, is_temporary};
 
 const TEXT_SUFFIX: &[u8] = b".txt";
 /// A text has some hundred bytes; a transcription may follow.
-const MAX_TEXT_BYTES: u64 = 64 << 10;
+pub const MAX_TEXT_BYTES: u64 = 64 << 10;
 pub const HASH_BYTES: usize = 12;
 
 /// A message as it lies on the disk.

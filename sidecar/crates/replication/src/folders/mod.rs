@@ -2,16 +2,17 @@
 //!
 //! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
 //! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] and [`wav`] (reading);
-//! [`apply`] and [`apply_mailbox`] with [`transfer`] and [`delta`] (writing); [`flush`].
+//! [`apply`] and [`apply_mailbox`] with [`mailbox_writer`], [`transfer`] and [`delta`] (writing); [`flush`].
 
 mod apply;
 mod apply_mailbox;
 pub mod delta;
-mod flush;
+pub mod flush;
 mod inotify;
 pub mod item;
 pub mod layout;
 pub mod mailbox;
+pub mod mailbox_writer;
 mod scan;
 mod scan_mailbox;
 mod schedule;
@@ -22,5 +23,7 @@ pub mod transfer;
 mod volumes;
 mod wav;
 
+pub use self::apply::move_file;
 pub use self::layout::Layout;
+pub use self::scan::MAX_ITEMS;
 pub use self::store::{FolderInputs, FolderStore};

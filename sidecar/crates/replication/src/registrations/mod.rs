@@ -34,7 +34,7 @@ use tokio::task::AbortHandle;
 
 use self::apply::ContactRequest;
 use self::asterisk_client::AsteriskEvent;
-use self::change_log::MAX_REGISTRATIONS;
+pub use self::change_log::MAX_REGISTRATIONS;
 use self::cursors::Batch;
 use self::merge::Offer;
 pub use self::registration::Registration;

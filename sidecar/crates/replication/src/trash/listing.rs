@@ -186,5 +186,6 @@ impl Trash {
 
 fn message_number(file: &TrashedFile) -> Option<u32> {
     let relative = file.path.strip_prefix(VOICEMAIL).ok()?;
-    RawPath::from(relative.to_owned()).number()
+    let relative = RawPath::from(relative.to_owned());
+    relative.number().filter(|_| relative.is_message_file())
 }

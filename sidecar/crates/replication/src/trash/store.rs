@@ -22,7 +22,7 @@ use crate::disk::{DiskError, io_error_at};
 const MAX_FILES: u64 = 200_000;
 /// Keys have limits of their own, or a dialplan that deletes a key after each call would displace the recordings.
 const MAX_KEYS: u64 = 100_000;
-/// Half of what a restore holds in memory.
+/// They are held in memory to be restored.
 const MAX_KEY_BYTES: u64 = 16 << 20;
 /// The trash takes at most half of its disk.
 const MAX_SHARE_DIVISOR: u64 = 2;

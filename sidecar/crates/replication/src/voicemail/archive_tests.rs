@@ -9,10 +9,10 @@ use pbx_crds::copied_folders::VOICEMAIL;
 use tempfile::TempDir;
 
 use super::export::{save, why_inaccessible};
-use super::folder::StoreError;
 use super::import::{ItemKind, Staging};
 use crate::backup::entry::{Entry, EntryBody};
 use crate::backup::placing::{Attributes, ImportOutcome};
+use crate::disk::DiskError;
 
 const INBOX: &str = "default/100/INBOX";
 
@@ -61,7 +61,7 @@ impl Node {
     /// The files that a backup saves; `meanwhile` runs after each file.
     fn saved(&self, mut meanwhile: impl FnMut(&Path)) -> Files {
         let mut files = Files::new();
-        let visit = |Entry { path, body }| -> Result<(), StoreError> {
+        let visit = |Entry { path, body }| -> Result<(), DiskError> {
             let EntryBody::File(mut file, metadata) = body else {
                 return Ok(());
             };
@@ -87,7 +87,7 @@ impl Node {
             };
             let mut rest = &bytes[..];
             let read =
-                |buffer: &mut [u8]| -> Result<usize, StoreError> { Ok(rest.read(buffer).unwrap()) };
+                |buffer: &mut [u8]| -> Result<usize, DiskError> { Ok(rest.read(buffer).unwrap()) };
             assert!(staging.stage_file(path, metadata, read).unwrap());
         }
         staging
@@ -266,11 +266,11 @@ fn paths_and_symlinks_cannot_escape() {
     let mut staging = Staging::begin(new.root()).unwrap();
     for path in [
         "../x/100/a",
-        "default/100",
+        "/default/100/a",
         "pbx-ha-new/100/a",
         "default/100/INBOX/.lock",
     ] {
-        let read = |_: &mut [u8]| -> Result<usize, StoreError> { panic!("{path} is read") };
+        let read = |_: &mut [u8]| -> Result<usize, DiskError> { panic!("{path} is read") };
         assert!(
             !staging
                 .stage_file(Path::new(path), Attributes::default(), read)
@@ -301,4 +301,47 @@ fn inaccessible_spool_is_reported() {
     );
     let why = why_inaccessible(&node.root().join("voicemail")).unwrap();
     assert!(why.contains("network.mode: Host"), "{why}");
+}
+
+#[test]
+fn thirteen_thousand_messages_in_three_formats_come_back() {
+    let node = Node(tempfile::tempdir_in("/dev/shm").unwrap());
+    let message = |number: usize| {
+        let stem = format!("default/{}/INBOX/msg{:04}", number / 100, number % 100);
+        // Empty files take no memory there.
+        ["WAV", "gsm", "wav", "txt"].map(|kind| (format!("{stem}.{kind}").into(), Vec::new()))
+    };
+    let archive: Files = (0..13_000).flat_map(message).collect();
+    node.restore(&archive, false);
+    assert_eq!(node.saved(|_| {}).len(), 52_000);
+}
+
+/// Asterisk copies a message by hard links.
+#[test]
+fn two_equal_messages_come_back_as_two() {
+    let (old, new) = (Node::new(), Node::new());
+    old.leave_message(&format!("{INBOX}/msg0000"), "a");
+    for kind in ["wav", "txt"] {
+        let path = |name| old.root().join(format!("{INBOX}/{name}.{kind}"));
+        fs::hard_link(path("msg0000"), path("msg0001")).unwrap();
+    }
+    for _ in 0..2 {
+        new.restore(&old.saved(|_| {}), false);
+        assert_eq!(new.messages(INBOX), ["msg0000 a", "msg0001 a"]);
+    }
+}
+
+#[test]
+fn a_message_of_any_length_is_saved() {
+    let node = Node::new();
+    node.leave_message(&format!("{INBOX}/msg0000"), "a");
+    let audio = fs::File::create(node.root().join(INBOX).join("msg0000.wav"));
+    audio.unwrap().set_len(300 << 20).unwrap();
+    let mut files = 0;
+    let count = |entry: Entry| {
+        files += usize::from(matches!(entry.body, EntryBody::File(..)));
+        Ok::<_, ()>(())
+    };
+    save(&node.root(), count).unwrap();
+    assert_eq!(files, 2);
 }

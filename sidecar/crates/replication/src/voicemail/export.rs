@@ -5,6 +5,9 @@
 //! there is nothing in it that was not saved.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::Metadata;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,13 +15,12 @@ use pbx_crds::copied_folders::VOICEMAIL;
 use pbx_support::fs;
 use rustix::fs::{Access, access};
 
-use super::folder::{
-    FileVersion, MAX_FILE_BYTES, ScannedFile, list_files, mailboxes, message_groups, parent,
-    text_file,
-};
 use super::lock::LOCK_FILE;
-use crate::backup::entry::{Entry, EntryBody};
+use super::names::{is_temporary, message_groups};
+use crate::backup::entry::{DANGLING_LINK, Entry, EntryBody, why_unreadable};
 use crate::backup::folders::set_aside;
+use crate::disk::{RawPath, is_reserved, modified_ns};
+use crate::folders::layout::{Folder, Layout, LinkKind, MAILBOX_DEPTH};
 
 /// Limit on rescans of a mailbox whose owner keeps deleting messages.
 const MAX_RESCANS: usize = 10;
@@ -40,91 +42,174 @@ pub fn why_inaccessible(root: &Path) -> Option<&'static str> {
         .then_some("it is on a volume of yours, which this sidecar does not see: copy it there")
 }
 
-/// Gives all files and links of all mailboxes to `visit`, whose errors end it, and what cannot be saved.
+/// Gives all files and links of voicemail to `visit`, whose errors end it, and what cannot be saved.
 pub fn save<E>(root: &Path, mut visit: impl FnMut(Entry) -> Result<(), E>) -> Result<(), E> {
-    let (found, seen_as) = (mailboxes(root), Path::new(VOICEMAIL));
-    for (path, why) in found.left_out {
-        visit(Entry::left_out(seen_as.join(path), why))?;
+    if root.is_symlink() && !root.exists() {
+        return visit(Entry::left_out(VOICEMAIL.into(), DANGLING_LINK));
     }
-    for alias in found.aliases {
-        Entry::open(&root.join(&alias), seen_as.join(&alias)).map_or(Ok(()), &mut visit)?;
-    }
-    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
-        set_aside(seen_as.join(entry.file_name())).map_or(Ok(()), &mut visit)?;
-    }
-    for name in found.names {
-        let mailbox = MailboxExport {
-            folder: root.join(&name),
-            seen_as: seen_as.join(&name),
+    save_folder(
+        &Layout::voicemail_at(root.to_owned()),
+        &Folder::root(0),
+        &mut visit,
+    )
+}
+
+/// The folder of voicemail, a context or a mailbox.
+fn save_folder<E>(
+    layout: &Layout,
+    folder: &Folder,
+    visit: &mut impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    let root = &layout.roots[folder.root].path;
+    if folder.depth() == MAILBOX_DEPTH {
+        let export = MailboxExport {
+            root: root.clone(),
             ..MailboxExport::default()
         };
-        mailbox.save(&mut visit)?;
+        return export.save(&folder.relative, visit);
     }
-    Ok(())
+    let mut left_out = Vec::new();
+    for (relative, metadata) in entries(root, &folder.relative, &mut left_out) {
+        let entry = Folder {
+            relative,
+            ..*folder
+        };
+        let (path, name) = (layout.path(&entry), layout.name(&entry));
+        let link = fs::read_link(&path)
+            .ok()
+            .map(|target| layout.link_kind(&entry, &target));
+        if metadata.is_dir() || link == Some(LinkKind::Folder) {
+            save_folder(layout, &entry, visit)?;
+        } else if link == Some(LinkKind::UnreachableFolder) {
+            let error = fs::metadata(&path)
+                .err()
+                .filter(|error| error.kind() != ErrorKind::NotFound);
+            left_out.push(Entry::left_out(
+                name,
+                error.as_ref().map_or(DANGLING_LINK.into(), why_unreadable),
+            ));
+        } else {
+            Entry::open(&path, name).map_or(Ok(()), &mut *visit)?;
+        }
+    }
+    left_out.into_iter().try_for_each(visit)
+}
+
+fn seen_as(relative: impl AsRef<Path>) -> PathBuf {
+    Path::new(VOICEMAIL).join(relative)
+}
+
+/// What `folder` below `root` holds, in order, but for temporary files and the sidecar's own; nothing if it is not there.
+fn entries(root: &Path, folder: &Path, left_out: &mut Vec<Entry>) -> Vec<(PathBuf, Metadata)> {
+    let unreadable = |path: &Path, error: io::Error| {
+        (error.kind() != ErrorKind::NotFound)
+            .then(|| Entry::left_out(seen_as(path), why_unreadable(&error)))
+    };
+    let listed = fs::read_dir(root.join(folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let mut listed = listed
+        .map_err(|error| left_out.extend(unreadable(folder, error)))
+        .unwrap_or_default();
+    listed.sort_by_cached_key(fs::DirEntry::file_name);
+    let mut entries = Vec::new();
+    for entry in listed {
+        let (name, path) = (entry.file_name(), folder.join(entry.file_name()));
+        match entry.metadata() {
+            _ if is_reserved(&name) || is_temporary(&name) => {
+                left_out.extend(set_aside(seen_as(path)))
+            }
+            Ok(metadata) => entries.push((path, metadata)),
+            Err(error) => left_out.extend(unreadable(&path, error)),
+        }
+    }
+    entries
+}
+
+/// Inode, length and time: they stay when Asterisk renumbers a message.
+type FileVersion = [u64; 3];
+
+fn version(metadata: &Metadata) -> FileVersion {
+    [metadata.ino(), metadata.len(), modified_ns(metadata)]
 }
 
 #[derive(Default)]
 struct MailboxExport {
-    folder: PathBuf,
-    seen_as: PathBuf,
-    saved: BTreeSet<Vec<FileVersion>>,
+    /// The folder of voicemail. The other paths are below it.
+    root: PathBuf,
+    /// Each message and greeting, with a count that tells apart those that are hard links of each other.
+    saved: BTreeSet<(Vec<FileVersion>, usize)>,
     /// The next number of each folder of messages.
     numbers: BTreeMap<PathBuf, u32>,
     stale_locks: BTreeSet<PathBuf>,
 }
 
 impl MailboxExport {
-    fn save<E>(mut self, visit: &mut impl FnMut(Entry) -> Result<(), E>) -> Result<(), E> {
+    fn save<E>(
+        mut self,
+        mailbox: &Path,
+        visit: &mut impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
         for _ in 0..MAX_RESCANS {
-            let listing = list_files(&self.folder);
-            let mut found_new = false;
-            for group in message_groups(&listing.files) {
+            let (files, left_out) = self.list(mailbox);
+            let (mut counts, mut found_new) = (BTreeMap::new(), false);
+            for group in message_groups(&files, |(path, _)| path) {
                 // A message without a text file is being recorded or removed.
-                let is_incomplete =
-                    group[0].relative_path.is_message_file() && text_file(group).is_none();
-                let versions: Vec<FileVersion> = group.iter().map(|file| file.state).collect();
-                if is_incomplete || self.saved.contains(&versions) {
+                let is_incomplete = group[0].0.is_message_file()
+                    && !group.iter().any(|(path, _)| path.is_message_text());
+                let versions: Vec<FileVersion> =
+                    group.iter().map(|(_, version)| *version).collect();
+                let count = counts.entry(versions.clone()).or_insert(0);
+                *count += 1;
+                let id = (versions, *count);
+                if is_incomplete || self.saved.contains(&id) {
                     continue;
                 }
                 found_new = true;
                 if let Some(entries) = self.open_group(group) {
-                    self.saved.insert(versions);
+                    self.saved.insert(id);
                     entries.into_iter().try_for_each(&mut *visit)?;
                 }
             }
             if !found_new {
-                let left_out = |(path, why)| visit(Entry::left_out(self.seen_as.join(path), why));
-                return listing.left_out.into_iter().try_for_each(left_out);
+                return left_out.into_iter().try_for_each(visit);
             }
         }
         let why = "it kept changing while it was saved, and may lack its newest messages";
-        visit(Entry::left_out(self.seen_as, why))
+        visit(Entry::left_out(seen_as(mailbox), why))
+    }
+
+    /// The files of a mailbox, and what cannot be listed. Unlike replication's listing, one unreadable message does not fail it.
+    fn list(&self, mailbox: &Path) -> (Vec<(RawPath, FileVersion)>, Vec<Entry>) {
+        let (mut files, mut left_out, mut folders) =
+            (Vec::new(), Vec::new(), vec![mailbox.to_owned()]);
+        while let Some(folder) = folders.pop() {
+            for (path, metadata) in entries(&self.root, &folder, &mut left_out) {
+                if metadata.is_dir() {
+                    folders.push(path);
+                } else {
+                    files.push((path.into(), version(&metadata)));
+                }
+            }
+        }
+        (files, left_out)
     }
 
     /// Opens the files of a message or greeting, or says why it is left out as a whole; `None` if any has changed since the scan.
-    fn open_group(&mut self, group: &[ScannedFile]) -> Option<Vec<Entry>> {
-        let folder = parent(&group[0].relative_path);
-        self.wait_for_lock(&folder);
+    fn open_group(&mut self, group: &[(RawPath, FileVersion)]) -> Option<Vec<Entry>> {
+        let folder = group[0].0.as_ref().parent()?;
+        self.wait_for_lock(folder);
         let mut entries = Vec::with_capacity(group.len());
-        for scanned in group {
-            let path = self.seen_as.join(&scanned.relative_path);
-            if scanned.state.bytes > MAX_FILE_BYTES {
-                let why = "it has more than 256 MiB: copy it by hand";
-                return Some(vec![Entry::left_out(path, why)]);
-            }
-            let entry = Entry::open(&self.folder.join(&scanned.relative_path), path)?;
+        for (path, scanned) in group {
+            let entry = Entry::open(&self.root.join(path), seen_as(path))?;
             match &entry.body {
                 EntryBody::LeftOut(_) => return Some(vec![entry]),
-                EntryBody::File(_, metadata) if FileVersion::of(metadata) != scanned.state => {
-                    return None;
-                }
+                EntryBody::File(_, metadata) if version(metadata) != *scanned => return None,
                 EntryBody::File(..) | EntryBody::Link(_) => entries.push(entry),
             }
         }
-        if text_file(group).is_some() {
-            let next = self.numbers.entry(folder).or_default();
-            for (entry, scanned) in entries.iter_mut().zip(group) {
-                entry.path = self.seen_as.join(scanned.relative_path.renumbered(*next));
+        if group[0].0.is_message_file() {
+            let next = self.numbers.entry(folder.to_owned()).or_default();
+            for (entry, (path, _)) in entries.iter_mut().zip(group) {
+                entry.path = seen_as(path.renumbered(*next));
             }
             *next += 1;
         }
@@ -132,7 +217,7 @@ impl MailboxExport {
     }
 
     fn wait_for_lock(&mut self, folder: &Path) {
-        let lock = self.folder.join(folder).join(LOCK_FILE);
+        let lock = self.root.join(folder).join(LOCK_FILE);
         for _ in 0..MAX_LOCK_POLLS {
             if self.stale_locks.contains(&lock) || fs::symlink_metadata(&lock).is_err() {
                 return;

@@ -1,29 +1,26 @@
-//! Restores mailboxes from an archive on the active. The other nodes get them by normal replication.
+//! Restores voicemail from an archive on the active, with replication's writer of mailboxes. The other nodes get it by normal replication.
 //!
 //! All files are staged before the first is renamed, so that a corrupt archive changes nothing. It only adds: a message gets the next free number of
 //! its folder, and one that is there already is known by its ID and its audio, whatever its number and folder are.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use pbx_support::fs::{self, symlink};
+use pbx_support::fs;
 
-use super::folder::{
-    FileVersion, MAX_FILE_BYTES, MAX_FILES, ScannedFile, StoreError, is_alias, list_files,
-    mailboxes, message_groups, parent, store_error_at, text_file,
+use super::names::{is_temporary, message_groups};
+use crate::backup::placing::{
+    Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder, files_in, for_each_folder,
 };
-use super::lock::FolderLock;
-use super::names::is_mailbox_file;
-use crate::backup::placing::{Attributes, ContentId, ImportOutcome, NOT_ACTIVE, StagingFolder};
-use crate::disk::{self, DiskError, RawPath, is_reserved, open};
+use crate::disk::{self, DiskError, RawPath, io_error_at};
+use crate::folders::item::{Stamp, VoicemailMessage};
+use crate::folders::layout::{Folder, Layout, MAILBOX_DEPTH, is_plain_name};
+use crate::folders::mailbox::{Listing, MAX_TEXT_BYTES};
+use crate::folders::mailbox_writer::MailboxWriter;
 
-/// Asterisk's highest message number.
-const MAX_MESSAGE_NUMBER: u32 = 9999;
-/// Read limit for a message's text file, which contains its ID.
-const MAX_TEXT_BYTES: u64 = 64 << 10;
 /// Asterisk waits five seconds for a lock, then loses the message.
 const MAX_LOCK_TIME: Duration = Duration::from_secs(1);
 /// Asterisk tries without a pause.
@@ -37,65 +34,65 @@ pub enum ItemKind {
     Message,
     /// Or a PIN, or any other file of a mailbox.
     Greeting,
-    /// A link in the place of a context or mailbox.
-    Alias,
+    /// A file or link outside the mailboxes.
+    File,
 }
+
+/// The audio of each message, by its ID.
+type Messages = BTreeMap<Vec<u8>, Vec<BTreeSet<ContentId>>>;
 
 /// Staged files; removed on drop.
 #[derive(Debug)]
 pub struct Staging {
     folder: StagingFolder,
-    files: usize,
-    /// Links in the place of contexts and mailboxes, with their targets. Not staged on disk, where they would be followed.
-    links: BTreeMap<PathBuf, PathBuf>,
+    layout: Layout,
+    /// Equal messages of the archive count as one.
+    pub merges_equal: bool,
+    /// The mailbox that is added to, and those of its messages that stand for none of the archive yet.
+    present: Option<(Folder, Result<Messages, DiskError>)>,
+    /// For the folder that is added to, and since when.
+    writer: Option<(MailboxWriter, Instant)>,
 }
 
 impl Staging {
     /// `root` is the voicemail folder.
-    pub fn begin(root: PathBuf) -> Result<Self, StoreError> {
+    pub fn begin(root: PathBuf) -> Result<Self, DiskError> {
         Ok(Self {
+            layout: Layout::voicemail_at(root.clone()),
             folder: StagingFolder::begin(root)?,
-            files: 0,
-            links: BTreeMap::new(),
+            merges_equal: false,
+            present: None,
+            writer: None,
         })
     }
 
-    /// Stages a link, or a file from `read`; returns whether it belongs to a mailbox.
-    pub fn stage_file<E: From<StoreError> + From<DiskError>>(
+    /// Whether a link might be followed by replication and by later backups, which no archive may bring about.
+    pub fn leads_out(&self, path: &Path, target: &Path) -> bool {
+        self.layout.leads_out(&Folder::root(0).join(path), target)
+    }
+
+    /// Stages a link, or a file from `read`; returns whether such a path is replicated.
+    pub fn stage_file<E: From<DiskError>>(
         &mut self,
         path: &Path,
         attributes: Attributes,
         read: impl FnMut(&mut [u8]) -> Result<usize, E>,
     ) -> Result<bool, E> {
-        let is_high = RawPath::from(path.to_owned()).has_depth(&[1, 2]);
-        let link = attributes.link.filter(|_| is_high);
-        if link.is_none() && !is_mailbox_file(path) || path.iter().any(is_reserved) {
+        if !is_replicated(path) {
             return Ok(false);
         }
-        self.files += 1;
-        if attributes.bytes > MAX_FILE_BYTES || self.files > MAX_FILES {
-            return Err(StoreError::LimitExceeded(path.to_owned()).into());
-        }
-        match link {
-            Some(target) => drop(self.links.insert(path.to_owned(), target.to_owned())),
-            None => self.folder.add(path, attributes, read)?,
-        }
-        Ok(true)
+        self.folder.add(path, attributes, read).map(|()| true)
     }
 
     /// Takes a file back, with the others of its message.
     pub fn unstage(&self, path: &Path) {
-        let mailbox: PathBuf = path.iter().take(2).collect();
-        let (Ok(relative), true) = (path.strip_prefix(&mailbox), is_mailbox_file(path)) else {
-            return;
-        };
-        let (relative, staged) = (
-            RawPath::from(relative.to_owned()),
-            self.folder.path().join(mailbox),
-        );
-        for file in list_files(&staged).files {
-            if file.relative_path.message_key() == relative.message_key() {
-                let _ = fs::remove_file(staged.join(file.relative_path));
+        let (staged, file) = (self.folder.path(), RawPath::from(path.to_owned()));
+        let folder = path.parent().unwrap_or(path);
+        if is_replicated(path) && disk::reject_symlinks(&staged, folder).is_ok() {
+            for other in files_in(&staged, folder).unwrap_or_default() {
+                if other.message_key() == file.message_key() {
+                    let _ = fs::remove_file(staged.join(other));
+                }
             }
         }
     }
@@ -106,302 +103,202 @@ impl Staging {
         replaces: bool,
         is_active: impl Fn() -> bool,
         mut report: impl FnMut(&Path, ItemKind, ImportOutcome),
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), DiskError> {
         self.folder.flush()?;
-        let settle = |put: &mut dyn FnMut() -> Result<ImportOutcome, StoreError>| {
-            if !is_active() {
-                return ImportOutcome::Skipped(NOT_ACTIVE.into());
-            }
-            put().unwrap_or_else(|error| ImportOutcome::failed(&error))
-        };
-        for name in mailboxes(&self.folder.path()).names {
-            let staged = list_files(&self.folder.path().join(&name)).files;
-            let mut mailbox = TargetMailbox::read(&mut self.folder, name.as_ref(), &staged);
-            for group in message_groups(&staged) {
-                let outcome = match &mut mailbox {
-                    Ok(mailbox) => settle(&mut || mailbox.put(group, replaces)),
-                    Err(error) => ImportOutcome::failed(error),
-                };
-                let (file, kind) = match text_file(group) {
+        for_each_folder(&self.folder.path(), |relative, files| {
+            let folder = Folder::root(0).join(relative);
+            for group in message_groups(files, |file| file) {
+                let (name, kind) = match group.iter().find(|file| file.is_message_text()) {
                     Some(text) => (text, ItemKind::Message),
+                    None if folder.depth() < MAILBOX_DEPTH => (&group[0], ItemKind::File),
                     None => (&group[0], ItemKind::Greeting),
                 };
-                report(&name.as_ref().join(&file.relative_path), kind, outcome);
+                let outcome = if !is_active() {
+                    Ok(ImportOutcome::Skipped(NOT_ACTIVE.into()))
+                } else if kind == ItemKind::Message {
+                    self.put_message(&folder, group)
+                } else if name.is_message_file() {
+                    Ok(ImportOutcome::Skipped(
+                        "the archive lacks the text of this message".into(),
+                    ))
+                } else {
+                    self.put_other(&folder, group, replaces)
+                };
+                report(
+                    name.as_ref(),
+                    kind,
+                    outcome.unwrap_or_else(|error| ImportOutcome::failed(&error)),
+                );
+                if self
+                    .writer
+                    .take_if(|(_, since)| since.elapsed() > MAX_LOCK_TIME)
+                    .is_some()
+                {
+                    std::thread::sleep(LOCK_PAUSE);
+                }
             }
-        }
-        for (name, target) in std::mem::take(&mut self.links) {
-            let outcome = settle(&mut || self.put_alias(&name, &target, replaces));
-            report(&name, ItemKind::Alias, outcome);
-        }
-        Ok(self.folder.flush()?)
+            self.writer = None;
+        })?;
+        self.folder.flush()
     }
 
-    fn put_alias(
+    fn put_message(
         &mut self,
-        name: &Path,
-        target: &Path,
-        replaces: bool,
-    ) -> Result<ImportOutcome, StoreError> {
-        let root = self.folder.root();
-        // Later backups and restores would follow any other link.
-        if !is_alias(root, name, target) {
-            let why = "it is a link out of the voicemail folder: make it by hand";
-            return Ok(ImportOutcome::Skipped(why.into()));
-        }
-        create_mailbox(root, name.parent().unwrap_or(name))?;
-        let path = root.join(name);
-        match fs::read_link(&path) {
-            Ok(found) if found == target => return Ok(ImportOutcome::Present),
-            Ok(found) if is_alias(root, name, &found) && replaces => {
-                fs::remove_file(&path).map_err(store_error_at(&path))?;
-            }
-            Ok(found) if is_alias(root, name, &found) => return Ok(ImportOutcome::conflict()),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            _ => {
-                return Ok(ImportOutcome::Skipped(
-                    "a folder is in the place of this link".into(),
-                ));
-            }
-        }
-        let created = symlink(target, &path).and_then(|()| disk::inherit_owner(root, &path));
-        created.map_err(store_error_at(&path))?;
-        self.folder.note_change(&path);
-        Ok(ImportOutcome::Restored)
-    }
-}
-
-/// Makes a context or a mailbox. Either may be a link to another disk.
-fn create_mailbox(root: &Path, name: &Path) -> Result<(), StoreError> {
-    disk::create_dirs(root, Path::new(""))?;
-    let mut relative = PathBuf::new();
-    for component in name {
-        relative.push(component);
-        let path = root.join(&relative);
-        if fs::read_link(&path).is_ok_and(|target| is_alias(root, &relative, &target)) {
-            return Err(StoreError::Alias(path));
-        }
-        disk::create_dirs(&path, Path::new(""))?;
-    }
-    Ok(())
-}
-
-/// A folder of messages that is locked.
-struct LockedFolder {
-    relative: PathBuf,
-    next_number: u32,
-    locked_at: Instant,
-    _lock: FolderLock,
-}
-
-/// The audio of the messages with each ID.
-type Messages = BTreeMap<Vec<u8>, BTreeSet<ContentId>>;
-
-/// The mailbox that is added to.
-struct TargetMailbox<'a> {
-    staging: &'a mut StagingFolder,
-    staged: PathBuf,
-    folder: PathBuf,
-    /// Those of its messages whose IDs are in the archive.
-    messages: Messages,
-    /// Its greetings and the like, by their names without a format.
-    others: BTreeMap<PathBuf, Vec<ScannedFile>>,
-    locked: Option<LockedFolder>,
-}
-
-impl<'a> TargetMailbox<'a> {
-    fn read(
-        staging: &'a mut StagingFolder,
-        name: &Path,
-        staged: &[ScannedFile],
-    ) -> Result<Self, StoreError> {
-        create_mailbox(staging.root(), name)?;
-        let mut mailbox = Self {
-            staged: staging.path().join(name),
-            folder: staging.root().join(name),
-            staging,
-            messages: Messages::new(),
-            others: BTreeMap::new(),
-            locked: None,
+        folder: &Folder,
+        group: &[RawPath],
+    ) -> Result<ImportOutcome, DiskError> {
+        let mailbox = folder.parent().expect("a message is in a mailbox");
+        let mut files = group.to_vec();
+        files.sort_by_key(RawPath::is_message_text);
+        let sources: Vec<PathBuf> = files
+            .iter()
+            .map(|file| self.folder.path().join(file))
+            .collect();
+        self.present.take_if(|(of, _)| *of != mailbox);
+        let read = || (mailbox.clone(), read_mailbox(&self.layout, &mailbox));
+        let present = match &mut self.present.get_or_insert_with(read).1 {
+            Ok(present) => present,
+            Err(error) => return Ok(ImportOutcome::failed(&*error)),
         };
-        let texts = message_groups(staged).filter_map(text_file);
-        let ids =
-            texts.filter_map(|text| message_id(&mailbox.staged.join(&text.relative_path)).ok());
-        let ids: BTreeSet<Vec<u8>> = ids.collect();
-        let versions = |files: &[ScannedFile]| -> Vec<FileVersion> {
-            files.iter().map(|file| file.state).collect()
-        };
-        let mut files = list_files(&mailbox.folder).files;
-        for _ in 0..MAX_READINGS {
-            mailbox.note_present(&files, &ids);
-            let before = std::mem::replace(&mut files, list_files(&mailbox.folder).files);
-            if versions(&before) == versions(&files) {
-                return Ok(mailbox);
-            }
-        }
-        Err(StoreError::Changed(mailbox.folder))
-    }
-
-    /// A message that cannot be read counts as absent: twice is better than never.
-    fn note_present(&mut self, files: &[ScannedFile], ids: &BTreeSet<Vec<u8>>) {
-        self.messages.clear();
-        self.others.clear();
-        for group in message_groups(files) {
-            let Some(text) = text_file(group) else {
-                let name = stem(&group[0].relative_path);
-                self.others.insert(name, group.to_vec());
-                continue;
-            };
-            if let Ok(id) = message_id(&self.folder.join(&text.relative_path))
-                && ids.contains(&id)
-                && let Ok(audio) = audio(&self.folder, group)
-            {
-                self.messages.entry(id).or_default().extend(audio);
-            }
-        }
-    }
-
-    fn put(&mut self, group: &[ScannedFile], replaces: bool) -> Result<ImportOutcome, StoreError> {
-        if self
-            .locked
-            .take_if(|it| it.locked_at.elapsed() > MAX_LOCK_TIME)
-            .is_some()
-        {
-            std::thread::sleep(LOCK_PAUSE);
-        }
-        let Some(text) = text_file(group) else {
-            if group[0].relative_path.is_message_file() {
-                let why = "the archive lacks the text of this message";
-                return Ok(ImportOutcome::Skipped(why.into()));
-            }
-            return self.put_other(group, replaces);
-        };
-        let text = self.staged.join(&text.relative_path);
-        let id = message_id(&text).map_err(store_error_at(&text))?;
-        let audio = audio(&self.staged, group)?;
+        let (id, audio) = identity(&sources)?;
+        let same_id = present.entry(id).or_default();
         // A forwarded message keeps its ID, also with an introduction in front of its audio.
-        let is_same = |known: &BTreeSet<ContentId>| audio.is_empty() || !audio.is_disjoint(known);
-        if self.messages.get(&id).is_some_and(is_same) {
+        if let Some(at) = same_id
+            .iter()
+            .position(|known| audio.is_empty() || !audio.is_disjoint(known))
+        {
+            if !self.merges_equal {
+                same_id.swap_remove(at);
+            }
             return Ok(ImportOutcome::Present);
         }
-        let outcome = self.put_message(group)?;
-        if outcome == ImportOutcome::Restored {
-            self.messages.entry(id).or_default().extend(audio);
-        }
-        Ok(outcome)
-    }
-
-    /// The audio first: Asterisk knows a message by its text.
-    fn put_message(&mut self, group: &[ScannedFile]) -> Result<ImportOutcome, StoreError> {
-        let relative = parent(&group[0].relative_path);
-        let locked = self.locked.take().filter(|it| it.relative == relative);
-        let locked = locked.map_or_else(|| self.lock(relative), Ok)?;
-        let locked = self.locked.insert(locked);
-        let number = locked.next_number;
-        if number > MAX_MESSAGE_NUMBER {
-            let why = "its folder is full: delete messages there";
-            return Ok(ImportOutcome::Skipped(why.into()));
-        }
-        let mut files: Vec<&RawPath> = group.iter().map(|file| &file.relative_path).collect();
-        files.sort_by_key(|relative_path| relative_path.is_text());
-        for relative_path in files {
-            let to = self.folder.join(relative_path.renumbered(number));
-            self.staging.place(&self.staged.join(relative_path), &to)?;
-        }
-        locked.next_number += 1;
+        let stamped = files.iter().zip(&sources).map(|(file, source)| {
+            let metadata = fs::symlink_metadata(source).map_err(io_error_at(source))?;
+            Ok((file.suffix().into(), Stamp::of(&metadata)))
+        });
+        let message = VoicemailMessage {
+            folder: folder
+                .relative
+                .file_name()
+                .unwrap_or_default()
+                .as_bytes()
+                .into(),
+            rank: 0,
+            files: stamped.collect::<Result<_, DiskError>>()?,
+        };
+        let open = || {
+            let writer =
+                MailboxWriter::open(&self.layout, &mailbox, std::slice::from_ref(folder), true);
+            writer.map(|writer| (writer, Instant::now()))
+        };
+        let writer = self.writer.take().map_or_else(open, Ok)?;
+        let (writer, _) = self.writer.insert(writer);
+        writer.put(&message, None, &sources, |path| {
+            self.folder.note_change(path)
+        })?;
+        same_id.extend(self.merges_equal.then_some(audio));
         Ok(ImportOutcome::Restored)
     }
 
-    fn lock(&self, relative: PathBuf) -> Result<LockedFolder, StoreError> {
-        disk::create_dirs(&self.folder, &relative)?;
-        let folder = self.folder.join(&relative);
-        let lock = FolderLock::acquire(&folder).map_err(store_error_at(&folder))?;
-        Ok(LockedFolder {
-            relative,
-            next_number: next_number(&folder).map_err(store_error_at(&folder))?,
-            locked_at: Instant::now(),
-            _lock: lock,
-        })
-    }
-
-    /// A greeting in its formats, or a PIN.
+    /// A greeting in its formats, a PIN, or any other file or link.
     fn put_other(
         &mut self,
-        group: &[ScannedFile],
+        folder: &Folder,
+        group: &[RawPath],
         replaces: bool,
-    ) -> Result<ImportOutcome, StoreError> {
-        let known = self.others.get(&stem(&group[0].relative_path));
-        if let Some(known) = known {
-            if contents(&self.staged, group.iter())?
-                .is_subset(&contents(&self.folder, known.iter())?)
-            {
+    ) -> Result<ImportOutcome, DiskError> {
+        self.layout.enter(folder, true)?;
+        let (root, staged) = (self.folder.root().to_owned(), self.folder.path());
+        if self
+            .layout
+            .enter(&Folder::root(0).join(&group[0]), false)
+            .is_ok()
+            || fs::read_link(root.join(&group[0]))
+                .is_ok_and(|target| self.leads_out(group[0].as_ref(), &target))
+        {
+            return Ok(ImportOutcome::Skipped("a folder is in its place".into()));
+        }
+        let mut known = if folder.depth() == MAILBOX_DEPTH {
+            files_in(&root, &folder.relative)?
+        } else {
+            group.to_vec()
+        };
+        known.retain(|file| {
+            file.message_key() == group[0].message_key()
+                && is_replicated(file.as_ref())
+                && fs::symlink_metadata(root.join(file)).is_ok()
+        });
+        if !known.is_empty() {
+            let old = contents(known.iter().map(|file| root.join(file)))?;
+            if contents(group.iter().map(|file| staged.join(file)))?.is_subset(&old) {
                 return Ok(ImportOutcome::Present);
             }
             if !replaces {
                 return Ok(ImportOutcome::conflict());
             }
         }
-        disk::create_dirs(&self.folder, &parent(&group[0].relative_path))?;
-        for ScannedFile { relative_path, .. } in group {
-            let (from, to) = (
-                self.staged.join(relative_path),
-                self.folder.join(relative_path),
-            );
-            self.staging.place(&from, &to)?;
+        for file in group {
+            self.folder.place(&staged.join(file), &root.join(file))?;
         }
         // Asterisk might play the old greeting in another format.
-        for old in known.into_iter().flatten() {
-            if group
-                .iter()
-                .all(|new| new.relative_path != old.relative_path)
-            {
-                let path = self.folder.join(&old.relative_path);
-                fs::remove_file(&path).map_err(store_error_at(&path))?;
-            }
+        for old in known.iter().filter(|old| !group.contains(old)) {
+            let path = root.join(old);
+            fs::remove_file(&path).map_err(io_error_at(&path))?;
         }
         Ok(ImportOutcome::Restored)
     }
 }
 
-fn audio(mailbox: &Path, group: &[ScannedFile]) -> Result<BTreeSet<ContentId>, StoreError> {
-    contents(
-        mailbox,
-        group.iter().filter(|file| !file.relative_path.is_text()),
-    )
+fn is_replicated(path: &Path) -> bool {
+    path.iter()
+        .all(|name| is_plain_name(name.as_bytes()) && !is_temporary(name))
 }
 
-fn contents<'a>(
-    mailbox: &Path,
-    files: impl Iterator<Item = &'a ScannedFile>,
-) -> Result<BTreeSet<ContentId>, StoreError> {
-    let content = |file: &ScannedFile| {
-        let path = mailbox.join(&file.relative_path);
-        ContentId::of(&path).map_err(store_error_at(&path))
+/// A message whose audio cannot be read counts as absent: twice is better than never.
+fn read_mailbox(layout: &Layout, mailbox: &Folder) -> Result<Messages, DiskError> {
+    let path = layout.enter(mailbox, true)?;
+    let read = || {
+        let (listing, mut messages) = (Listing::read(&path)?, Messages::new());
+        for found in &listing.messages {
+            let files: Vec<PathBuf> = found.paths().iter().map(|file| path.join(file)).collect();
+            if let Ok((id, audio)) = identity(&files) {
+                messages.entry(id).or_default().push(audio);
+            }
+        }
+        let is_settled = Listing::read(&path)?.messages == listing.messages;
+        is_settled
+            .then_some(messages)
+            .ok_or_else(|| DiskError::Changed(path.clone()))
     };
-    files.map(content).collect()
+    (1..MAX_READINGS).fold(read(), |result, _| result.or_else(|_| read()))
 }
 
-/// The path without its extension.
-fn stem(relative_path: &RawPath) -> PathBuf {
-    let (_, stem) = relative_path.message_key();
-    parent(relative_path).join(Path::new(std::ffi::OsStr::from_bytes(stem)))
+/// The ID and the audio of a message, whose text is the last of its `files`. The rest of the text may have been edited since the backup.
+fn identity(files: &[PathBuf]) -> Result<(Vec<u8>, BTreeSet<ContentId>), DiskError> {
+    let (text, audio) = files.split_last().expect("a message has a text");
+    // A listing of a mailbox has no links.
+    let audio = audio.iter().filter(|file| !file.is_symlink()).cloned();
+    Ok((
+        message_id(text).map_err(io_error_at(text))?,
+        contents(audio)?,
+    ))
+}
+
+fn contents(files: impl Iterator<Item = PathBuf>) -> Result<BTreeSet<ContentId>, DiskError> {
+    files
+        .map(|path| ContentId::of(&path).map_err(io_error_at(&path)))
+        .collect()
 }
 
 /// Asterisk gives each message an ID, which stays when it is moved. All of an old Asterisk have the empty one, and differ by their audio.
 fn message_id(text: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if !text.is_symlink() {
-        open(text)?.take(MAX_TEXT_BYTES).read_to_end(&mut bytes)?;
+        disk::open(text)?
+            .take(MAX_TEXT_BYTES)
+            .read_to_end(&mut bytes)?;
     }
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let id = lines.find_map(|line| line.strip_prefix(b"msg_id="));
     Ok(id.unwrap_or_default().trim_ascii().to_vec())
-}
-
-fn next_number(folder: &Path) -> io::Result<u32> {
-    let mut next = 0;
-    for entry in fs::read_dir(folder)? {
-        let number = RawPath::from(PathBuf::from(entry?.file_name())).number();
-        next = next.max(number.map_or(0, |number| number.saturating_add(1)));
-    }
-    Ok(next)
 }

@@ -5,11 +5,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use crate::disk::{RawPath, is_reserved};
+use crate::folders::layout::MAILBOX_DEPTH;
 
 /// The prefix of a message's file names.
 const MESSAGE_PREFIX: &[u8] = b"msg";
 
-/// Of a mailbox below the folder of voicemail (`default/100`), or of a file below its mailbox (`INBOX/msg0000.txt`).
+/// Below the folder of voicemail: of a mailbox (`default/100`), or of a file (`default/100/INBOX/msg0000.txt`).
 impl RawPath {
     /// Whether the path has only normal components, as many as one of `counts`, and so cannot escape its folder.
     pub(super) fn has_depth(&self, counts: &[usize]) -> bool {
@@ -22,36 +23,36 @@ impl RawPath {
         self.as_ref().to_str()?.split_once('/')
     }
 
-    /// The text that belongs to a recording. Asterisk counts these.
-    pub fn is_text(&self) -> bool {
-        self.as_ref().extension() == Some(OsStr::new("txt"))
+    /// What follows the number of a message, or the name of a greeting: `.wav`.
+    pub fn suffix(&self) -> &[u8] {
+        let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
+        &name[self.message_key().1.len()..]
     }
 
     /// Whether a file is the text of a message.
     pub fn is_message_text(&self) -> bool {
-        self.is_text() && self.is_message_file()
+        self.suffix() == b".txt" && self.is_message_file()
     }
 
     /// Whether a file is the text or the audio of a message.
     pub fn is_message_file(&self) -> bool {
-        let name = self.as_ref().file_name().unwrap_or_default();
-        name.as_bytes().starts_with(MESSAGE_PREFIX)
+        self.number().is_some() && !self.suffix().is_empty() && self.has_depth(&[MAILBOX_DEPTH + 2])
     }
 
     /// The number of the message that a file belongs to.
     pub fn number(&self) -> Option<u32> {
         let (_, stem) = self.message_key();
         let digits = std::str::from_utf8(stem.strip_prefix(MESSAGE_PREFIX)?).ok()?;
-        digits.parse().ok()
+        // An archive of the trash may have more messages of a folder than Asterisk can number.
+        digits.parse().ok().filter(|_| digits.len() >= 4)
     }
 
     /// The same file of a message with another number.
     #[must_use]
     pub fn renumbered(&self, number: u32) -> Self {
-        let (folder, stem) = self.message_key();
-        let name = self.as_ref().file_name().unwrap_or_default().as_bytes();
+        let (folder, _) = self.message_key();
         let mut renamed = format!("msg{number:04}").into_bytes();
-        renamed.extend(&name[stem.len()..]);
+        renamed.extend(self.suffix());
         let folder = folder.unwrap_or(Path::new(""));
         folder.join(OsStr::from_bytes(&renamed)).into()
     }
@@ -62,6 +63,15 @@ impl RawPath {
         let stem = name.split(|byte| *byte == b'.').next();
         (self.as_ref().parent(), stem.unwrap_or_default())
     }
+}
+
+/// Splits sorted files into messages, greetings in their formats, and single other files.
+pub fn message_groups<T>(files: &[T], path: fn(&T) -> &RawPath) -> impl Iterator<Item = &[T]> {
+    files.chunk_by(move |one, next| {
+        let (one, next) = (path(one), path(next));
+        one.message_key() == next.message_key()
+            && (one.is_message_file() || one.has_depth(&[MAILBOX_DEPTH + 1]))
+    })
 }
 
 /// Whether a path below the folder of voicemail is that of a file that Asterisk keeps in a mailbox: `default/100/INBOX/msg0000.txt`.
