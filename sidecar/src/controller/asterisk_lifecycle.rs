@@ -218,9 +218,12 @@ impl Controller {
                 self.sent_condition = None;
                 self.expect_start();
                 self.switchover.on_exited();
-                let exit = self.diagnosis.last_exit.as_ref();
-                self.asterisk
-                    .on_exited(&self.config.node, quick_exits, exit);
+                // The trial reports its own exits. A cold standby has no next boot that would end a crash loop.
+                if self.asterisk_config.on_trial().is_none() {
+                    let exit = self.diagnosis.last_exit.as_ref();
+                    self.asterisk
+                        .on_exited(&self.config.node, quick_exits, exit);
+                }
                 self.on_run_ended(match (asked, is_own_fault(status)) {
                     (true, _) => RunEnd::Stopped,
                     (false, true) => RunEnd::Failed,

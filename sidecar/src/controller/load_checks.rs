@@ -76,13 +76,9 @@ pub enum LoadEvent {
 
 impl Load {
     fn new(snapshot: &Snapshot, report: LoadReport, is_baseline: bool) -> Self {
-        let messages = report.messages();
-        for remark in &messages {
-            tracing::warn!(remark, "Asterisk does not take a part of the configuration");
-        }
         Self {
             hash: snapshot.hash.clone(),
-            problem: snapshot.problem_with(&messages),
+            problem: snapshot.problem_with(&report.messages()),
             report,
             is_baseline,
         }
@@ -120,6 +116,9 @@ impl LoadChecks {
 
     /// Keeps only `load`, and the report on `previous`, to which a failed trial or reload returns.
     fn insert(&mut self, load: Load, previous: Option<&BuiltConfig>) {
+        for remark in &load.report.messages() {
+            tracing::warn!(remark, "Asterisk does not take a part of the configuration");
+        }
         let previous = previous.map(|config| &config.snapshot.hash);
         self.loads
             .retain(|known| known.hash != load.hash && Some(&known.hash) == previous);
