@@ -98,7 +98,7 @@ impl BuiltConfig {
 
 /// Applies an AOR's `qualify_frequency`, and asks its contacts at once through one of its endpoints. Asterisk refreshes only this AOR.
 pub async fn qualify_aor(ami: &Ami, aor: &str, endpoint: Option<&str>) -> Result<(), AmiError> {
-    let command = format!("pjsip reload qualify aor \"{aor}\"");
+    let command = format!("pjsip reload qualify aor {}", pbx_syntax::cli_word(aor));
     send_if_known(ami, "Command", ("Command", &command)).await?;
     match endpoint {
         Some(endpoint) => send_if_known(ami, "PJSIPQualify", ("Endpoint", endpoint)).await,

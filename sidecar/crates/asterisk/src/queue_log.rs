@@ -101,7 +101,10 @@ impl QueueLog {
         if outputs.file {
             let logger = self.config_dir.with_file_name("logger-pause.conf");
             fs::write(&logger, PAUSED_LOGGER)?;
-            let command = format!("logger reload \"{}\"", logger.display());
+            let command = format!(
+                "logger reload {}",
+                pbx_syntax::cli_word(&logger.to_string_lossy())
+            );
             ami.command(&command).await?;
         }
         Ok(())

@@ -66,7 +66,10 @@ pub async fn fault(
         }
     }
     for context in &expected.contexts {
-        let query = format!("DIALPLAN_EXISTS({context})");
+        let query = format!(
+            "DIALPLAN_EXISTS({})",
+            pbx_syntax::arguments::escape(context)
+        );
         // Without func_dialplan the value is empty.
         if ami
             .action("Getvar", &[("Variable", &query)])

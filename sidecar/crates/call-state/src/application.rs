@@ -1,9 +1,9 @@
 //! The application that a single caller is in: a queue, conference, parking space, menu, mailbox, or a Dial that still rings. The new PBX sends the
 //! caller back there, but only into applications that are safe to run twice.
 
+use pbx_syntax::arguments::{argument, fits, split};
 use serde::{Deserialize, Serialize};
 
-use crate::arguments::{fits, split};
 use crate::snapshot::{Assignment, DialplanStep};
 
 /// Started again with the arguments that they had. Never AGI, System, or anything else that acts outside the call.
@@ -169,9 +169,8 @@ impl Application {
     }
 
     /// The name of the conference, if this is one.
-    pub fn conference(&self) -> Option<&str> {
-        let name = self.data.split(',').next();
-        name.filter(|_| *self.name == *CONFBRIDGE)
+    pub fn conference(&self) -> Option<String> {
+        (*self.name == *CONFBRIDGE).then(|| argument(&self.data, 0))
     }
 
     /// The name of the queue, if this is one.

@@ -11,7 +11,7 @@
 //!   (all legs, and what each peer still needs), [`tracker`] (the state machine that joins these).
 //! - Ending lost calls: [`teardown`] (when each BYE is sent), [`cdr`] (call detail records).
 //! - Recovering them: [`recovery`] (which, and when), [`redial`] (the order to the PBX), [`snapshot`] (what a channel carries), [`relay`] (between
-//!   old and new dialogs), [`application`] and [`arguments`] (queues, conferences, menus), [`sdp`],
+//!   old and new dialogs), [`application`] (queues, conferences, menus), [`sdp`],
 //!   [`identity`] (caller ID and privacy), [`transfer`] (REFER), [`ringing`] (unanswered calls), [`connection`] (TCP, TLS, websockets),
 //!   [`external_address`] (NAT).
 //! - Bad input: [`refusals`] (counters and a rate limit), [`fuzz`] (the fuzz target).
@@ -20,7 +20,6 @@
 
 pub mod address;
 pub mod application;
-pub mod arguments;
 pub mod cdr;
 pub mod connection;
 pub mod dialog_tracker;

@@ -1,9 +1,8 @@
 //! What a channel carries beside its dialog: identity, variables, its place in the dialplan, recordings, limits. The active replicates it with the
 //! leg, and the new PBX's channel gets it back.
 
+use pbx_syntax::arguments::{argument, escape, options, unquote};
 use serde::{Deserialize, Serialize};
-
-use crate::arguments::{options, split};
 
 /// Limit on a snapshot, by [`ChannelSnapshot::size`].
 pub const MAX_SNAPSHOT_BYTES: usize = 64 << 10;
@@ -93,7 +92,7 @@ pub struct TimeLimit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Recording {
-    /// The file, as it was named at the start.
+    /// The first file, as an argument with its escapes. Release 0.2.0 sends the name without them, unless the dialplan has started the recording.
     pub file: Box<str>,
     /// The options at the start.
     pub options: Box<str>,
@@ -196,8 +195,8 @@ impl DialplanStep {
 impl TimeLimit {
     /// The limit in the arguments of a Dial whose bridge began at `bridged_at_ms`.
     pub fn of_dial(data: &str, bridged_at_ms: u64) -> Option<Self> {
-        let mut found = options(split(data, ',').get(2)?);
-        let limit = found.find(|(letter, _)| *letter == 'L')?.1?;
+        let text = argument(data, 2);
+        let limit = options(&text).find(|(letter, _)| *letter == 'L')?.1?;
         let (length, warnings) = limit.split_once(':').unwrap_or((limit, ""));
         let is_plain = warnings.chars().all(|it| it.is_ascii_digit() || it == ':');
         Some(Self {
@@ -214,19 +213,20 @@ impl TimeLimit {
 }
 
 impl Recording {
-    /// The file, options and command of the present part. `call.wav` goes on in `call.part2.wav`: the first part stays as it is.
+    /// The file, options and command of the present part, for the action `MixMonitor`. `call.wav` goes on in `call.part2.wav`: the first part stays as it is.
     pub fn arguments(&self) -> [String; 3] {
-        let file = self.part_of(&self.file);
-        let options = options(&self.options).map(|option| match option {
+        let (first_file, first_options) = (unquote(&self.file), unquote(&self.options));
+        let file = self.part_of(&first_file);
+        let options = options(&first_options).map(|option| match option {
             // The beep and the delay belong to the start.
             ('p' | 's', _) => String::new(),
             (letter @ ('r' | 't'), Some(file)) => format!("{letter}({})", self.part_of(file)),
             (letter, Some(argument)) => format!("{letter}({argument})"),
             (letter, None) => letter.into(),
         });
-        let [old, new] = [&*self.file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
+        let [old, new] = [&*first_file, &file].map(|path| path.rsplit('/').next().unwrap_or(path));
         let command = self.command.replace(old, new);
-        [file, options.collect(), command]
+        [escape(&file), escape(&options.collect::<String>()), command]
     }
 
     fn part_of(&self, file: &str) -> String {
@@ -292,5 +292,17 @@ mod tests {
         let limit = TimeLimit::of_dial("PJSIP/1,30,tU(L^1)L(60000:10000)", 5_000).unwrap();
         assert_eq!(limit.option(25_000), "L(40000:10000)");
         assert_eq!(limit.option(99_000), "L(1:10000)");
+    }
+
+    #[test]
+    fn a_file_name_is_one_argument_whichever_release_has_sent_it() {
+        for file in ["a,,b.wav", r"a\,\,b.wav", r#""a,,b.wav""#] {
+            let recording = Recording {
+                file: file.into(),
+                recoveries: 1,
+                ..Recording::default()
+            };
+            assert_eq!(recording.arguments(), [r"a\,\,b.part2.wav", "", ""]);
+        }
     }
 }

@@ -66,7 +66,7 @@ impl Conferences {
             ];
             let due = actions.into_iter().filter(|(_, is_due)| *is_due);
             self.restorations
-                .extend(due.map(|(action, _)| (action, name.into())));
+                .extend(due.map(|(action, _)| (action, name.as_str().into())));
         }
     }
 

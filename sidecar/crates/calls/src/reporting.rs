@@ -100,13 +100,17 @@ impl MetricsReporter {
         if redial.destination == Destination::Fallback {
             self.metrics.fallback.inc();
         }
-        let snapshot = redial.first.snapshot.as_deref();
-        if let Some(snapshot) = snapshot.filter(|it| !it.is_complete) {
+        let partner = match &redial.destination {
+            Destination::Partner(partner) => partner.snapshot.as_deref(),
+            _ => None,
+        };
+        let mut snapshots = redial.first.snapshot.as_deref().into_iter().chain(partner);
+        if let Some(snapshot) = snapshots.find(|it| !it.is_complete) {
             self.metrics.incomplete.inc();
             tracing::info!(
                 linkedid = &*snapshot.linkedid,
                 variable = snapshot.omitted.as_deref(),
-                "a call is recovered with an incomplete state, and will not go on after its Dial"
+                "a call is recovered with an incomplete state, and may not go on after its Dial"
             );
         }
     }

@@ -6,10 +6,13 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use pbx_call_state::application::{Application, DIAL, GOTO, PRESENTATION, QUEUE};
-use pbx_call_state::arguments::{escape, options, split};
 use pbx_call_state::recovery::RECOVERY_TIMEOUT;
 use pbx_call_state::redial::{Destination, Party, Redial};
 use pbx_call_state::snapshot::{ChannelSnapshot, DialplanStep, Frame};
+use pbx_syntax::arguments::{
+    argument, escape, max_escaped_bytes, mset_assignment, options, originate_assignment, split,
+    unquote,
+};
 
 use crate::channels::{bare, is_argument};
 use crate::dialplan::{self, AGENT_CATEGORY, CONTEXT, HELD_CATEGORY, SEED};
@@ -61,10 +64,15 @@ impl Assignments {
     }
 
     /// Joined by commas, in texts whose `size` is at most `limit`.
-    fn joined(&self, limit: usize, size: fn(&str) -> usize) -> Vec<String> {
+    fn joined(
+        &self,
+        encode: fn(&str, &str) -> String,
+        limit: usize,
+        size: fn(&str) -> usize,
+    ) -> Vec<String> {
         let (mut texts, mut used) = (Vec::<String>::new(), (limit, 0));
         for (name, value) in &self.0 {
-            let text = format!(",{name}={}", escape(value));
+            let text = format!(",{}", encode(name, value));
             used = (used.0 + size(&text), used.1 + 1);
             match texts.last_mut() {
                 Some(last) if used.0 <= limit && used.1 <= MAX_ASSIGNMENTS => *last += &text,
@@ -132,7 +140,9 @@ pub fn headers(redial: &Redial, circumstances: &Circumstances) -> Vec<(&'static 
             .map(|id| ("ChannelId", id.to_string())),
     );
     headers.extend((!snapshot.codecs.is_empty()).then(|| ("Codecs", snapshot.codecs.join(","))));
-    let variables = builder.variables.joined(LINE_BYTES, str::len);
+    let variables = builder
+        .variables
+        .joined(originate_assignment, LINE_BYTES, str::len);
     headers.extend(variables.into_iter().map(|text| ("Variable", text)));
     headers
 }
@@ -183,7 +193,7 @@ impl Builder<'_> {
             }
         }
         if let Some(held) = &self.redial.held_channel_id {
-            state.set("PBXHA_HELD", held);
+            state.set("PBXHA_HELD", escape(held));
             state.set(&format!("GROUP({HELD_CATEGORY})"), held);
         }
         state
@@ -265,7 +275,7 @@ impl Builder<'_> {
             data = arguments.join(",");
             self.variables.set(
                 "_PBXHA_HELD",
-                self.redial.held_channel_id.as_deref().unwrap_or_default(),
+                escape(self.redial.held_channel_id.as_deref().unwrap_or_default()),
             );
         }
         self.variables.set("PBXHA_DATA", data);
@@ -302,7 +312,8 @@ impl Builder<'_> {
         let first_list = self.add_lists("_", &state, dialplan::RESTORED);
         // Each side has its connected line already, and an update would name the partner's endpoint.
         let predial = format!("Ib({CONTEXT}^s^{}({first_list}))", dialplan::PREDIAL);
-        let (dial_string, timeout) = (&partner.dial_string, RECOVERY_TIMEOUT.as_secs());
+        let (dial_string, timeout) = (escape(&partner.dial_string), RECOVERY_TIMEOUT.as_secs());
+        let options = escape(&options);
         self.variables.set(
             "PBXHA_DATA",
             format!("{dial_string},{timeout},{predial}{options}"),
@@ -349,9 +360,11 @@ impl Builder<'_> {
             () if step.runs(QUEUE) => (1, 'c'),
             () => return (text, None),
         };
-        for (letter, argument) in options(split(&step.data, ',').get(place).unwrap_or(&"")) {
+        for (letter, target) in options(&argument(&step.data, place)) {
             match letter {
-                'F' => text.extend(callee_target(step, argument).map(|it| format!("F({it})"))),
+                'F' => {
+                    text.extend(callee_target(step, target).map(|it| format!("F({})", escape(&it))));
+                }
                 'e' => {
                     text.push('e');
                     partner.set("PBXHA_CONTEXT", &step.context);
@@ -438,7 +451,7 @@ impl Builder<'_> {
 
     /// Adds lists, after the last of which the channel goes to the priority `then`; returns the number of the first.
     fn add_lists(&mut self, inheritance: &str, assignments: &Assignments, then: u32) -> usize {
-        let lists = assignments.joined(LIST_BYTES, |text| escape(text).len());
+        let lists = assignments.joined(mset_assignment, LIST_BYTES, max_escaped_bytes);
         let (first, last) = (self.lists + 1, self.lists + lists.len());
         for (number, text) in (first..).zip(lists) {
             let goto = if number == last {
@@ -462,8 +475,8 @@ fn needs_own_context(step: &DialplanStep) -> bool {
         let parts = target.unwrap_or_default().split('^').count();
         letter == 'd' || ("bBFG".contains(letter) && parts < 3)
     };
-    let dial_options = split(&step.data, ',').get(2).copied().unwrap_or_default();
-    step.runs("VoiceMail") || (step.runs(DIAL) && options(dial_options).any(is_relative))
+    let dial_options = argument(&step.data, 2);
+    step.runs("VoiceMail") || (step.runs(DIAL) && options(&dial_options).any(is_relative))
 }
 
 /// Whichever party of a consultation stays gets the caller who waits.
@@ -473,13 +486,10 @@ fn consultation_options() -> String {
 
 /// The target of the option `F`, whose missing parts would be those of the sidecar's dialplan.
 fn callee_target(step: &DialplanStep, argument: Option<&str>) -> Option<String> {
-    let own = step
-        .target(1)
-        .filter(|it| !it.contains(['^', '(', ')', '"', '\\', '[']))?;
+    let own = step.target(1).filter(|it| !it.contains('^'))?;
     let mut parts: Vec<&str> = own.split(',').collect();
-    let given: Vec<&str> = argument
-        .filter(|it| !it.is_empty())
-        .map_or(Vec::new(), |it| it.split('^').collect());
+    let given = unquote(argument.unwrap_or_default());
+    let given: Vec<&str> = given.split_terminator(['^', ',']).collect();
     parts.truncate(3_usize.checked_sub(given.len())?);
     Some([parts, given].concat().join("^"))
 }

@@ -116,6 +116,11 @@ impl Office {
 
     /// Sends an action through the hub of the node that serves; returns the answer.
     pub fn ami(&self, action: &str, headers: &[(&str, &str)]) -> String {
+        self.client().request(action, headers).unwrap()
+    }
+
+    /// A client of the hub of the node that serves.
+    pub fn client(&self) -> Client {
         let host = self.hosts.host(self.active());
         let address = SocketAddrV4::new(host.address, 5038);
         let client = run_in(&host.path(), || {
@@ -124,7 +129,7 @@ impl Office {
                 user: "desk",
             })
         });
-        client.unwrap().unwrap().request(action, headers).unwrap()
+        client.unwrap().unwrap()
     }
 }
 

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::redial::original_channel_id;
-use pbx_call_state::snapshot::{Assignment, ChannelSnapshot, MAX_SNAPSHOT_BYTES, QueueCall};
+use pbx_call_state::snapshot::{
+    Assignment, ChannelSnapshot, DialplanStep, MAX_SNAPSHOT_BYTES, QueueCall,
+};
 
 use super::channel::{Answer, Channel, History};
 use super::variables::bare;
@@ -222,10 +224,16 @@ impl Channels {
             .unwrap_or_default();
         snapshot.dialplan.clone_from(&self.dialplan);
         snapshot.codecs.clone_from(&status.codecs);
-        snapshot.omitted.clone_from(&dialplan.variables.omitted);
+        let omitted = [&dialplan.variables.omitted, &own.omitted, &status.omitted];
+        snapshot.omitted = omitted.into_iter().find_map(Clone::clone);
+        // Dial's option `F` takes `^` for a comma.
+        let has_target = |step: &DialplanStep| step.target(0).is_some_and(|it| !it.contains('^'));
         snapshot.is_complete = dialplan.state.is_complete
             && snapshot.omitted.is_none()
-            && (snapshot.step.is_none() || dialplan.is_at_step());
+            && snapshot
+                .step
+                .as_ref()
+                .is_none_or(|step| has_target(step) && dialplan.is_at_step());
         let mut features = BTreeSet::new();
         for channel in side {
             let status = channel.status()?;

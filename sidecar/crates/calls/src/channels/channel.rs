@@ -5,10 +5,11 @@ use std::time::Duration;
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::ChannelUpdate;
 use pbx_call_state::application::{Application, DIAL, GOTO, Member, PARK};
-use pbx_call_state::arguments::{fits, split};
 use pbx_call_state::snapshot::{
     Agent, Assignment, ChannelSnapshot, DialplanStep, QueueCall, Recording, TimeLimit,
 };
+use pbx_syntax::arguments::{escape, fits, split};
+use pbx_syntax::expand_command;
 
 use super::headers::Status;
 use super::steps;
@@ -22,6 +23,8 @@ const MAX_LIST_LENGTH: usize = 8;
 const OUTGOING_LINE: &str = "(Outgoing Line)";
 /// Stands for an application that is not known.
 const UNKNOWN: &str = "?";
+/// The variable in which `MixMonitor` names its file, without escapes.
+const RECORDING_FILE: &str = "MIXMONITOR_FILENAME";
 
 /// How much of a channel's past is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -216,11 +219,10 @@ impl Channel {
 
     /// The writes to functions in the step that has just begun.
     pub fn property_writes(&self) -> Vec<Assignment> {
-        let writes =
-            steps::property_writes(&self.last_step).filter(|_| *self.last_step.context != *CONTEXT);
-        writes
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect()
+        if *self.last_step.context == *CONTEXT {
+            return Vec::new();
+        }
+        steps::property_writes(&self.last_step)
     }
 
     pub fn on_variable(&mut self, name: &str, value: Option<&str>) {
@@ -303,11 +305,18 @@ impl Channel {
             let command = data
                 .get(file.len() + options.len() + 2..)
                 .unwrap_or_default();
-            fits("", data).then_some([file, options, command])
+            // Each part has its own file.
+            let value_of = |name: &str| {
+                self.variables
+                    .visible(name)
+                    .filter(|_| name != RECORDING_FILE)
+            };
+            let command = expand_command(command, value_of).filter(|it| fits("", it));
+            self.state.is_complete &= command.is_some();
+            fits("", data).then(|| [file.into(), options.into(), command.unwrap_or_default()])
         } else {
-            self.variables
-                .get("MIXMONITOR_FILENAME")
-                .map(|file| [file, "", ""])
+            let file = self.variables.get(RECORDING_FILE);
+            file.map(|file| [escape(file), String::new(), String::new()])
         };
         match recording.filter(|_| self.state.recordings.len() < MAX_LIST_LENGTH) {
             Some([file, options, command]) => self.state.recordings.push(Recording {
@@ -325,7 +334,7 @@ impl Channel {
         let id = Some(&*self.last_step.data).filter(|_| self.last_step.runs("StopMixMonitor"));
         let variables = &self.variables;
         let is_named = |recording: &Recording| {
-            let mut options = pbx_call_state::arguments::options(&recording.options);
+            let mut options = pbx_syntax::arguments::options(&recording.options);
             options.any(|option| matches!(option, ('i', Some(name)) if id.is_some() && variables.get(name) == id))
         };
         match self.state.recordings.iter().position(is_named) {
@@ -388,7 +397,7 @@ impl Channel {
         self.parking = Some(Application {
             name: PARK.into(),
             // Without the announcement of the space, which the parked caller would hear.
-            data: format!("{},s", event.get("Parkinglot")?).into(),
+            data: format!("{},s", escape(event.get("Parkinglot")?)).into(),
             variables: vec![
                 ("PARKINGEXTEN".into(), event.get("ParkingSpace")?.into()),
                 ("BLINDTRANSFER".into(), parker.into()),

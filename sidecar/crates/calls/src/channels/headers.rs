@@ -4,8 +4,8 @@
 
 use pbx_asterisk::ami_client::Message;
 use pbx_call_state::application::PRESENTATION;
-use pbx_call_state::arguments::fits;
 use pbx_call_state::snapshot::{Assignment, DialplanStep};
+use pbx_syntax::arguments::{fits, is_sendable};
 
 /// The headers that describe a channel, as `ast_manager_build_channel_state_string_prefix` prints them.
 #[rustfmt::skip]
@@ -40,6 +40,8 @@ pub struct Status {
     pub groups: Vec<Box<str>>,
     pub codecs: Vec<Box<str>>,
     pub hangup_at: u64,
+    /// The first setting that cannot be given back to Asterisk.
+    pub omitted: Option<Box<str>>,
 }
 
 impl Status {
@@ -62,6 +64,7 @@ impl Status {
             header(name)
                 .map(unescape)
                 .map(|it| it.replace(char::is_control, " "))
+                .map(|it| it.replace(|letter| !is_sendable(letter), "?"))
         };
         let (caller_name, connected_name) = (name("CallerIDName"), name("ConnectedLineName"));
         let (number, connected) = (header("CallerIDNum"), header("ConnectedLineNum"));
@@ -70,6 +73,7 @@ impl Status {
         let formats = header("Nativeformats")
             .unwrap_or_default()
             .trim_matches(['(', ')']);
+        let mut omitted = None;
         Some(Self {
             unique_id: row.get("Uniqueid")?.into(),
             linkedid: row.get("Linkedid")?.into(),
@@ -78,28 +82,37 @@ impl Status {
                 header("Application").unwrap_or_default(),
                 header("Data").unwrap_or_default(),
             )?,
-            own: assignments([
-                ("CALLERID(num)", number),
-                ("CALLERID(name)", caller_name.as_deref()),
-                (PRESENTATION, has_caller.and(function(PRESENTATION))),
-                ("CHANNEL(language)", header("Language")),
-                ("CHANNEL(accountcode)", header("AccountCode")),
-                ("CHANNEL(musicclass)", function("CHANNEL(musicclass)")),
-            ]),
-            numbers: assignments([
-                ("CALLERID(dnid)", header("DNID")),
-                ("CALLERID(ani)", function("CALLERID(ani)")),
-                ("CALLERID(rdnis)", function("CALLERID(rdnis)")),
-            ]),
+            own: assignments(
+                &mut omitted,
+                [
+                    ("CALLERID(num)", number),
+                    ("CALLERID(name)", caller_name.as_deref()),
+                    (PRESENTATION, has_caller.and(function(PRESENTATION))),
+                    ("CHANNEL(language)", header("Language")),
+                    ("CHANNEL(accountcode)", header("AccountCode")),
+                    ("CHANNEL(musicclass)", function("CHANNEL(musicclass)")),
+                ],
+            ),
+            numbers: assignments(
+                &mut omitted,
+                [
+                    ("CALLERID(dnid)", header("DNID")),
+                    ("CALLERID(ani)", function("CALLERID(ani)")),
+                    ("CALLERID(rdnis)", function("CALLERID(rdnis)")),
+                ],
+            ),
             // The option `i` sends no update.
-            connected_line: assignments([
-                ("CONNECTEDLINE(num,i)", connected),
-                ("CONNECTEDLINE(name,i)", connected_name.as_deref()),
-                (
-                    "CONNECTEDLINE(pres,i)",
-                    has_connected.and(function("CONNECTEDLINE(pres)")),
-                ),
-            ]),
+            connected_line: assignments(
+                &mut omitted,
+                [
+                    ("CONNECTEDLINE(num,i)", connected),
+                    ("CONNECTEDLINE(name,i)", connected_name.as_deref()),
+                    (
+                        "CONNECTEDLINE(pres,i)",
+                        has_connected.and(function("CONNECTEDLINE(pres)")),
+                    ),
+                ],
+            ),
             dtmf_features: function("CHANNEL(dtmf_features)")
                 .unwrap_or_default()
                 .into(),
@@ -116,6 +129,7 @@ impl Status {
             hangup_at: header("TimeToHangup")
                 .and_then(|it| it.parse().ok())
                 .unwrap_or(0),
+            omitted,
         })
     }
 }
@@ -155,10 +169,17 @@ pub fn unescape(text: &str) -> String {
     unescaped.collect()
 }
 
-fn assignments<const N: usize>(values: [(&str, Option<&str>); N]) -> Vec<Assignment> {
-    let values = values.into_iter();
-    let known = values.filter_map(|(name, value)| Some((name, value.filter(|it| fits(name, it))?)));
-    known
-        .map(|(name, value)| (name.into(), value.into()))
-        .collect()
+fn assignments<const N: usize>(
+    omitted: &mut Option<Box<str>>,
+    values: [(&str, Option<&str>); N],
+) -> Vec<Assignment> {
+    let mut kept = Vec::new();
+    for (name, value) in values {
+        match value {
+            Some(value) if fits(name, value) => kept.push((name.into(), value.into())),
+            Some(_) if omitted.is_none() => *omitted = Some(name.into()),
+            _ => {}
+        }
+    }
+    kept
 }

@@ -1,7 +1,7 @@
 //! What a step of the dialplan does, as far as the event `Newexten` shows it.
 
-use pbx_call_state::arguments::{options, split};
-use pbx_call_state::snapshot::DialplanStep;
+use pbx_call_state::snapshot::{Assignment, DialplanStep};
+use pbx_syntax::arguments::{argument, escape, options, split, unquote};
 
 /// Applications that return at once. A channel is recovered at the last step that took time, which the next such step replaces in a moment.
 #[rustfmt::skip]
@@ -30,22 +30,33 @@ pub fn unwrapped(step: DialplanStep) -> DialplanStep {
 
 /// Those options of a Park that last: where the caller goes after the timeout, and what it hears until then.
 pub fn park_options(step: &DialplanStep) -> String {
-    let arguments = split(&step.data, ',');
-    let text = arguments.get(1).filter(|_| step.runs("Park"));
-    let kept = options(text.unwrap_or(&"")).filter_map(|option| match option {
+    if !step.runs("Park") {
+        return String::new();
+    }
+    let text = argument(&step.data, 1);
+    let kept = options(&text).filter_map(|option| match option {
         (letter @ ('c' | 'm'), Some(argument)) => Some(format!("{letter}({argument})")),
         ('r', _) => Some("r".to_owned()),
         _ => None,
     });
-    kept.collect()
+    escape(&kept.collect::<String>())
 }
 
 fn unwrap<'a>(application: &'a str, data: &'a str) -> (&'a str, &'a str) {
     let is = |name: &str| application.eq_ignore_ascii_case(name);
     let call = if is("ExecIf") {
-        let (condition, branches) = data.split_once('?').unwrap_or_default();
-        let (if_true, _) = branches.split_at(split(branches, ':')[0].len());
-        let if_false = branches.get(if_true.len() + 1..).unwrap_or_default();
+        // With a comma before the first question mark, Asterisk reads `condition,application,arguments` (`execif_exec`).
+        if data.matches([',', '?']).next() != Some("?") {
+            let (condition, call) = split_first(data, ',');
+            let (name, rest) = split_first(call, ',');
+            return if is_true(&unquote(condition)) {
+                unwrap(name, rest)
+            } else {
+                ("", "")
+            };
+        }
+        let (condition, branches) = split_first(data, '?');
+        let (if_true, if_false) = split_first(branches, ':');
         if is_true(condition) {
             if_true
         } else {
@@ -60,27 +71,40 @@ fn unwrap<'a>(application: &'a str, data: &'a str) -> (&'a str, &'a str) {
     unwrap(name, rest.rsplit_once(')').map_or(rest, |(data, _)| data))
 }
 
+/// The first part, and all that follows its delimiter.
+fn split_first(data: &str, delimiter: char) -> (&str, &str) {
+    let first = split(data, delimiter)[0];
+    (first, data.get(first.len() + 1..).unwrap_or_default())
+}
+
 pub fn is_instant(step: &DialplanStep) -> bool {
     INSTANT.iter().any(|name| step.runs(name))
 }
 
 /// The step's writes to functions that a new channel needs too. Asterisk raises no `VarSet` for them.
-pub fn property_writes(step: &DialplanStep) -> impl Iterator<Item = (&str, &str)> {
-    let assignments = match () {
-        () if step.runs("Set") => vec![&*step.data],
-        () if step.runs("MSet") => split(&step.data, ','),
+pub fn property_writes(step: &DialplanStep) -> Vec<Assignment> {
+    let of_set = |(name, value): (&str, &str)| (name.into(), value.into());
+    let of_mset = |part: &str| {
+        let text = unquote(part);
+        let (name, value) = split_first(&text, '=');
+        (name.len() < text.len()).then(|| (unquote(name).into(), value.into()))
+    };
+    let mut assignments: Vec<Assignment> = match () {
+        () if step.runs("Set") => Vec::from_iter(step.data.split_once('=').map(of_set)),
+        () if step.runs("MSet") => split(&step.data, ',')
+            .into_iter()
+            .filter_map(of_mset)
+            .collect(),
         () => Vec::new(),
     };
-    let assignments = assignments
-        .into_iter()
-        .filter_map(|text| text.split_once('='));
-    assignments.filter(|(name, _)| {
+    assignments.retain(|(name, _)| {
         let begins = |start: &&str| {
             name.get(..start.len())
                 .is_some_and(|it| it.eq_ignore_ascii_case(start))
         };
         name.ends_with(')') && PROPERTIES.iter().any(begins)
-    })
+    });
+    assignments
 }
 
 /// As `pbx_checkcondition`: a number counts by its value, other text unless it is empty.

@@ -288,3 +288,47 @@ fn a_cleared_hash_stays_empty() {
     let snapshot = pbx.updates()[ALICE].snapshot.clone().unwrap();
     assert_eq!(pairs(&snapshot.variables), [("~HASH~ab~key~", "2")]);
 }
+
+/// Alice's snapshot once she waits after `steps`.
+fn snapshot_after(
+    steps: impl FnOnce(&mut Pbx),
+) -> std::sync::Arc<pbx_call_state::snapshot::ChannelSnapshot> {
+    let mut pbx = Pbx::new(&[ALICE]);
+    steps(&mut pbx);
+    pbx.step(ALICE, "Wait", "60");
+    pbx.updates()[ALICE].snapshot.clone().unwrap()
+}
+
+#[test]
+fn a_recordings_command_keeps_the_values_of_its_start_or_is_left_out() {
+    for (value, command) in [("a", "mv ^{MIXMONITOR_FILENAME} a"), ("${B}", "")] {
+        let snapshot = snapshot_after(|pbx| {
+            pbx.step(
+                ALICE,
+                "MixMonitor",
+                "a.wav,,mv ^{MIXMONITOR_FILENAME} ^{TO}",
+            );
+            pbx.set(ALICE, &[("TO", value), ("MIXMONITOR_FILENAME", "/a.wav")]);
+            pbx.event("MixMonitorStart", ALICE, "");
+            pbx.set(ALICE, &[("TO", "a caller's text")]);
+        });
+        assert_eq!(&*snapshot.recordings[0].command, command);
+        assert_eq!(snapshot.is_complete, !command.is_empty());
+    }
+}
+
+#[test]
+fn quoted_text_in_a_step_writes_to_no_function() {
+    let snapshot = snapshot_after(|pbx| {
+        pbx.step(ALICE, "ExecIf", r#""?Set(CDR(a)=1):"?NoOp()"#);
+        pbx.step(ALICE, "MSet", r#"A=(],CDR(b)=1),CDR(c)="x,y""#);
+    });
+    assert_eq!(pairs(&snapshot.variables), [("CDR(c)", "x,y")]);
+}
+
+#[test]
+fn a_number_that_cannot_be_sent_back_is_named_as_omitted() {
+    let snapshot = snapshot_after(|pbx| pbx.number = "1\u{10ff0a}".into());
+    assert_eq!(snapshot.setting("CALLERID(num)"), None);
+    assert_eq!(snapshot.omitted.as_deref(), Some("CALLERID(num)"));
+}

@@ -3,8 +3,8 @@
 //! A Gosub reports `LOCAL(ARG1)` to `LOCAL(ARGn)`, and then `LOCAL(ARGC)`. However a frame ends, its variables are reported as empty in reverse order.
 //! So `ARGC` marks both the push and the pop.
 
-use pbx_call_state::arguments::fits;
 use pbx_call_state::snapshot::{Assignment, ChannelSnapshot, Frame, text_size};
+use pbx_syntax::arguments::fits;
 
 const ARGC: &str = "ARGC";
 /// Asterisk has no limit; a dialplan that gets here has a Gosub without Return in a loop.
@@ -111,6 +111,13 @@ impl Variables {
     pub fn get(&self, name: &str) -> Option<&str> {
         let found = self.plain.iter().find(|(found, _)| bare(found) == name);
         found.map(|(_, value)| &**value)
+    }
+
+    /// A variable's value as the present step reads it.
+    pub fn visible(&self, name: &str) -> Option<&str> {
+        let mut locals = self.frames.iter().rev().flat_map(|frame| &frame.locals);
+        let local = locals.find(|(found, _)| bare(found) == name);
+        local.map(|(_, value)| &**value).or_else(|| self.get(name))
     }
 
     pub fn plain(&self) -> &[Assignment] {

@@ -86,8 +86,11 @@ impl AsteriskClient {
             let headers = action.headers.iter();
             let headers: Vec<_> = headers.map(|(name, value)| (*name, &**value)).collect();
             match ami.action(action.name, &headers).await {
+                Err(error @ AmiError::Protocol { .. }) => {
+                    tracing::warn!(action = action.name, error = %chain(&error), "a replicated key does not fit into an AMI action: it takes effect when Asterisk starts");
+                }
                 // For example a queue that this node's files lack. The key is in the database regardless.
-                Err(error @ (AmiError::Refused { .. } | AmiError::Protocol { .. })) => {
+                Err(error @ AmiError::Refused { .. }) => {
                     tracing::debug!(action = action.name, error = %chain(&error), "Asterisk refused the AMI action for a replicated key");
                 }
                 answer => drop(answer?),

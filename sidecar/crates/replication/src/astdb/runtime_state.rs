@@ -2,6 +2,8 @@
 //!
 //! All other keys are read at each use. The manual's page `asterisk_state.md` lists every family.
 
+use pbx_syntax::arguments::escape;
+
 use super::queue_members;
 
 const QUEUE_MEMBERS: &str = "/Queue/PersistentMembers/";
@@ -29,8 +31,10 @@ pub fn actions(key: &str, before: Option<&str>, value: Option<&str>) -> Vec<Acti
     } else if let Some(name) = key.strip_prefix("/CustomPresence/") {
         value.map(|state| set(format!("PRESENCE_STATE(CustomPresence:{name})"), state))
     } else if let Some(name) = key.strip_prefix("/dialgroup/") {
-        // After a comma `DIALGROUP` expects an operation, so it cannot have written such a key.
-        (!name.contains(',')).then(|| set(format!("DIALGROUP({name})"), value.unwrap_or_default()))
+        let members: Vec<_> = value.unwrap_or_default().split('&').map(escape).collect();
+        // After a comma `DIALGROUP` expects an operation, so Asterisk would not load such a key at its start either.
+        (!name.contains(','))
+            .then(|| set(format!("DIALGROUP({})", escape(name)), &members.join("&")))
     } else if let Some(mailbox) = key.strip_prefix("/mwi_external/mailboxes/") {
         external_mwi(mailbox, value)
     } else {
