@@ -109,7 +109,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
     (F::CallTracking, Module("res_hep"), &[]),
     (F::CallTracking, Module("res_hep_pjsip"), &[]),
     (F::CallTracking, Module("func_channel"), &[Function(&["CHANNEL"])]),
-    (F::LostCallRecords, Core, &[Action(&["Originate"]), Application(&["Answer", "NoOp", "Set"])]),
+    (F::LostCallRecords, Core, &[Action(&["Getvar", "Originate", "Setvar"]), Application(&["Answer", "NoOp", "Set"])]),
     (F::LostCallRecords, Module("pbx_config"), &[Action(&["DialplanExtensionAdd"])]),
     (F::LostCallRecords, Module("func_cdr"), &[Function(&["CDR", "CDR_PROP"])]),
     (F::Recovery, Core, &[

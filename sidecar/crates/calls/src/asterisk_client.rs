@@ -11,9 +11,7 @@ use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::ami_client::{Ami, AmiError, Message};
 use pbx_asterisk::config::Dialplan;
 use pbx_call_state::ChannelUpdate;
-use pbx_call_state::cdr::Cdr;
 use pbx_call_state::redial::{Redial, Unrecoverable};
-use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_crds::calls::CallsSpec;
 use pbx_support::clock::unix_time;
 use pbx_support::fs;
@@ -22,8 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::channels::{self, Channels, Effect, Question};
 use super::conferences::{Conferences, list};
+use super::dialplan;
 use super::originate::{self, Originator};
-use super::{cdr_writer, dialplan};
+use super::record_writer::{Record, RecordWriter};
 
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,6 +38,8 @@ const DIALPLAN_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// An active lists its channels this often: HEP packets are datagrams, and may be lost.
 const LIST_INTERVAL: Duration = Duration::from_mins(1);
+/// Time for the last recovered member to enter a conference, before that is locked.
+const LOCK_DELAY: Duration = Duration::from_secs(1);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// A result or event from Asterisk.
@@ -62,10 +63,8 @@ pub enum AsteriskEvent {
 pub enum AsteriskRequest {
     /// To take a call over.
     Dial(Box<Redial>),
-    /// To write the records of a dead Asterisk, whose calls are all recovered or given up.
-    WriteCdrs(Vec<Cdr>),
-    /// To write the ends of its lost queue calls.
-    WriteQueueLog(Vec<QueueLogEntry>),
+    /// To lock and record conferences again: all calls are recovered or given up.
+    RestoreConferences,
     /// To flush all pending events.
     Flush,
 }
@@ -77,6 +76,7 @@ pub async fn listen(
     is_active: watch::Receiver<bool>,
     event_tx: mpsc::Sender<AsteriskEvent>,
     requests: mpsc::Receiver<AsteriskRequest>,
+    records: RecordWriter,
 ) {
     let mut client = AsteriskClient {
         configured,
@@ -89,7 +89,8 @@ pub async fn listen(
         originator: Originator::default(),
         dialplan: None,
         has_recovered_calls: false,
-        cdrs: Vec::new(),
+        records,
+        restore_at: None,
     };
     loop {
         let Err(error) = client.session().await;
@@ -111,8 +112,9 @@ struct AsteriskClient<'a> {
     /// The snapshot of the configuration that Asterisk reads, and its dialplan.
     dialplan: Option<(PathBuf, Arc<Dialplan>)>,
     has_recovered_calls: bool,
-    /// CDRs that are not written yet.
-    cdrs: Vec<Cdr>,
+    records: RecordWriter,
+    /// When the conferences are restored.
+    restore_at: Option<Instant>,
 }
 
 impl AsteriskClient<'_> {
@@ -144,7 +146,7 @@ impl AsteriskClient<'_> {
         }
         // Before any event: a restarted sidecar first takes its channels' state from the legs.
         self.list(&ami).await?;
-        let [mut list_at, mut cdr_at, mut dialplan_at, mut recheck_at] = [Instant::now(); 4];
+        let [mut list_at, mut dialplan_at, mut recheck_at] = [Instant::now(); 3];
         // The legs come only with the role. Otherwise a list would just delay the takeover.
         if !self.channels.has_missed() {
             list_at += LIST_INTERVAL;
@@ -155,13 +157,7 @@ impl AsteriskClient<'_> {
                 biased;
                 Some(request) = self.requests.recv() => match request {
                     AsteriskRequest::Dial(redial) => self.dial(&ami, *redial).await?,
-                    AsteriskRequest::WriteCdrs(more) => {
-                        self.cdrs.extend(more);
-                        cdr_at = Instant::now() + cdr_writer::FIRST_WRITE_DELAY;
-                    }
-                    AsteriskRequest::WriteQueueLog(entries) => for entry in &entries {
-                        cdr_writer::write_queue_log(&ami, entry).await?;
-                    },
+                    AsteriskRequest::RestoreConferences => self.restore_at = Some(Instant::now() + LOCK_DELAY),
                     AsteriskRequest::Flush => {
                         // Asterisk sends the events that wait before it answers.
                         feed.action("Ping", &[]).await?;
@@ -173,10 +169,9 @@ impl AsteriskClient<'_> {
                     }
                 },
                 () = self.conferences.due(), if recovers => self.scan_conferences(&ami).await?,
-                () = sleep_until(cdr_at), if !self.cdrs.is_empty() => {
+                () = sleep_until(self.restore_at.unwrap_or(list_at)), if self.restore_at.is_some() => {
                     self.conferences.restore(&ami).await?;
-                    cdr_writer::write(&ami, &self.cdrs.swap_remove(0)).await?;
-                    cdr_at = Instant::now() + cdr_writer::WRITE_INTERVAL;
+                    self.restore_at = None;
                 }
                 event = events.recv() => match event {
                     Some(event) => {
@@ -259,13 +254,16 @@ impl AsteriskClient<'_> {
 
     /// Brings the tracker up to date. Many channels are asked about at once: each round trip may cost a batching pause.
     async fn report(&mut self, ami: &Ami) -> Result<(), AmiError> {
+        // No line may be lost with the connection, so they all go first.
+        let mut recordings = Vec::new();
         for effect in self.channels.take_effects() {
             match effect {
-                Effect::Record(channel, recording) => {
-                    originate::record(ami, &channel, &recording).await?;
-                }
-                Effect::QueueLog(entry) => cdr_writer::write_queue_log(ami, &entry).await?,
+                Effect::Record(channel, recording) => recordings.push((channel, recording)),
+                Effect::QueueLog(entry) => self.records.push(Record::QueueLog(entry)),
             }
+        }
+        for (channel, recording) in recordings {
+            originate::record(ami, &channel, &recording).await?;
         }
         for questions in self.channels.questions().chunks(QUESTION_BATCH_SIZE) {
             let answers = questions

@@ -11,7 +11,7 @@
 //! - Replication: `replication_stream` (to the peers), `journal` (to a file).
 //! - Recovery and teardown: `originate`, `restore` and `dialplan` (how Asterisk takes a call over),
 //!   `sip_sender` (messages to phones), `relay_socket` and `relay_tcp` (the relay's
-//!   UDP and TCP), `cdr_writer` (call detail records), `traffic_watch` (when the address has arrived).
+//!   UDP and TCP), `record_writer` (CDRs and `queue_log`), `traffic_watch` (when the address has arrived).
 //! - [`metrics`], which `reporting` updates.
 //!
 //! If any of these fails, the rest of the sidecar keeps working.
@@ -21,13 +21,13 @@
 mod asterisk_client;
 mod batching;
 mod capture;
-mod cdr_writer;
 mod channels;
 mod conferences;
 mod dialplan;
 mod journal;
 pub mod metrics;
 mod originate;
+mod record_writer;
 mod relay_socket;
 mod relay_tcp;
 mod replication_stream;
@@ -46,10 +46,8 @@ use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::config::{HTTP_PORT, Transport};
-use pbx_call_state::cdr::Cdr;
 use pbx_call_state::external_address::ExternalAddresses;
-use pbx_call_state::leg_store::{Batch, MAX_LEGS};
-use pbx_call_state::snapshot::QueueLogEntry;
+use pbx_call_state::leg_store::Batch;
 use pbx_call_state::tracker::{CallLoss, CallSummary, HandoverForecast};
 use pbx_call_state::{Step, Tracker, tracker};
 use pbx_crds::calls::CallsSpec;
@@ -65,6 +63,7 @@ use self::asterisk_client::{AsteriskEvent, AsteriskRequest};
 use self::batching::Batching;
 use self::capture::HepCapture;
 use self::journal::{Journal, JournalNeed};
+use self::record_writer::{Record, RecordWriter};
 use self::relay_socket::RelaySocket;
 use self::relay_tcp::RelayConnections;
 use self::reporting::MetricsReporter;
@@ -241,8 +240,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
         journal: Journal::new(&inputs.record_dir),
         own_seat: inputs.own_seat,
         connection: None,
-        cdrs: Vec::new(),
-        queue_log: Vec::new(),
+        records: RecordWriter::start(&inputs.asterisk, inputs.metrics.clone()),
         events,
         metrics: MetricsReporter::new(inputs.metrics),
         losses: inputs.losses,
@@ -329,9 +327,7 @@ struct CallTask {
     /// For the tracker, the journal is the peer in this seat.
     own_seat: usize,
     connection: Option<AsteriskConnection>,
-    /// Records that wait for Asterisk to boot, as after the promotion of a cold standby.
-    cdrs: Vec<Cdr>,
-    queue_log: Vec<QueueLogEntry>,
+    records: RecordWriter,
     events: mpsc::Sender<Event>,
     metrics: MetricsReporter,
     losses: watch::Sender<Option<CallLoss>>,
@@ -417,10 +413,17 @@ impl CallTask {
             self.is_active.subscribe(),
         );
         let (requests, request_rx) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
-        let settings = self.settings.clone();
+        let (settings, records) = (self.settings.clone(), self.records.clone());
         let client_task = tokio::spawn(async move {
-            asterisk_client::listen(&configured, settings, active_rx, asterisk_event, request_rx)
-                .await;
+            asterisk_client::listen(
+                &configured,
+                settings,
+                active_rx,
+                asterisk_event,
+                request_rx,
+                records,
+            )
+            .await;
         });
         let events = self.events.clone();
         let forwarder = tokio::spawn(async move {
@@ -557,13 +560,11 @@ impl CallTask {
                 // The phone notices at its next keepalive instead.
                 Step::ResetConnection(leg) => drop(self.sip_sender.reset_connection(&leg)),
                 Step::WriteCdrs(cdrs) => {
-                    self.cdrs.extend(cdrs);
-                    self.cdrs.truncate(MAX_LEGS);
+                    for cdr in cdrs {
+                        self.records.push(Record::Cdr(cdr));
+                    }
                 }
-                Step::WriteQueueLog(entry) if self.queue_log.len() < MAX_LEGS => {
-                    self.queue_log.push(entry);
-                }
-                Step::WriteQueueLog(_) => {}
+                Step::WriteQueueLog(entry) => self.records.push(Record::QueueLog(entry)),
                 Step::Hold481 => RelaySocket::hold_481(),
                 Step::Send(outgoing) if !outgoing.is_udp => self.connections.send(&outgoing),
                 Step::Send(outgoing) if self.is_in_pod => self.relay_socket.send(&outgoing),
@@ -576,6 +577,7 @@ impl CallTask {
                 }
                 Step::Lost(loss) => {
                     self.metrics.on_lost(loss);
+                    self.send_request(AsteriskRequest::RestoreConferences);
                     if loss.is_promotion {
                         self.losses.send_replace(Some(loss));
                     }
@@ -583,14 +585,6 @@ impl CallTask {
                 Step::Unrecoverable(reason) => self.metrics.on_unrecoverable(reason),
                 Step::Ended(outcome) => self.metrics.on_ended(outcome),
             }
-        }
-        if self.connection.is_some() && !self.cdrs.is_empty() {
-            let cdrs = std::mem::take(&mut self.cdrs);
-            self.send_request(AsteriskRequest::WriteCdrs(cdrs));
-        }
-        if self.connection.is_some() && !self.queue_log.is_empty() {
-            let entries = std::mem::take(&mut self.queue_log);
-            self.send_request(AsteriskRequest::WriteQueueLog(entries));
         }
         if self.tracker.is_replicated()
             && let Some(handover) = self.handover.take()

@@ -31,6 +31,10 @@ pub struct CallMetrics {
     pub unrecoverable: Family<Reason, Counter>,
     /// Messages at the relay, and legs from other nodes, that could not be used.
     pub refused: Family<Reason, Counter>,
+    /// CDRs and lines of `queue_log` that Asterisk has not taken yet.
+    pub records_waiting: Gauge,
+    /// Those that were given up.
+    pub records_dropped: Family<Reason, Counter>,
 }
 
 impl CallMetrics {
@@ -86,6 +90,16 @@ impl CallMetrics {
                 metrics_registry,
                 "calls_unrecoverable",
                 "Lost calls that were ended because they could not be recovered safely",
+            ),
+            records_waiting: register(
+                metrics_registry,
+                "takeover_records_waiting",
+                "CDRs and lines of queue_log for a dead Asterisk's calls that are not written yet",
+            ),
+            records_dropped: register(
+                metrics_registry,
+                "takeover_records_dropped",
+                "Such records that were given up, and are only in the sidecar's log",
             ),
             refused: register(
                 metrics_registry,

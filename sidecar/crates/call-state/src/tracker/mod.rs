@@ -690,12 +690,14 @@ impl Tracker {
             legs: (joined.len() + single.len()) as u32,
             is_promotion,
         };
-        self.loss = (loss.legs > 0).then_some(loss);
+        // A PBX that finishes its boot during the recovery brings the same legs here again, without their times.
+        self.loss = self.loss.or((loss.legs > 0).then_some(loss));
         // A callee that has answered and is in no call yet, as at a prompt to confirm, is a part of its caller's record.
         let has_record =
             |leg: &Leg| leg.linkedid.is_some() || leg.is_caller || !self.recovery.is_enabled();
         let legs = orphaned.iter().filter_map(|name| self.store.get(name));
-        self.cdrs = build_cdrs(legs.filter(|leg| has_record(leg)), self.store.clock());
+        let cdrs = build_cdrs(legs.filter(|leg| has_record(leg)), self.store.clock());
+        self.cdrs.extend(cdrs);
         let mut others = self.recovery.begin(now, &mut self.store, orphaned.clone());
         self.probe_phones(&orphaned);
         self.report_loss();

@@ -8,6 +8,7 @@ use crate::hep;
 use crate::hep::tests::packet;
 use crate::redial::{Destination, Party};
 
+mod billing;
 mod dialog;
 mod external_address;
 mod mute;
