@@ -1,5 +1,6 @@
 //! The dialog state of a leg: enough to send in-dialog requests from another machine.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -237,6 +238,14 @@ impl Leg {
             .chain(ringing)
             .chain(encodings);
         all.map(|text| text.len()).sum::<usize>() <= MAX_TEXT_BYTES
+    }
+
+    /// Whether this is a leg of a call, and none of the PBX's channels is its own.
+    pub(crate) fn lacks_channel(&self, call_ids: &BTreeSet<Box<str>>) -> bool {
+        // The PBX knows a recovered leg by the Call-ID of its dialog with the relay.
+        let relay_dialog = self.relay_dialog.as_deref();
+        self.event.is_none()
+            && !call_ids.contains(relay_dialog.map_or(&self.call_id, |it| &it.call_id))
     }
 
     /// The size of the leg's snapshot.

@@ -400,19 +400,20 @@ impl LegStore {
             .retain(|call_id, _| call_ids.contains(call_id));
         let mut gone = Vec::new();
         for (name, entry) in &mut self.entries {
-            // A subscription has no channel.
-            let is_call = entry.is_local && entry.leg.event.is_none();
-            let may_end = is_call && std::mem::replace(&mut entry.was_in_channel_list, true);
-            // The PBX knows a recovered leg by the Call-ID of its dialog with the relay.
-            let relay_dialog = entry.leg.relay_dialog.as_deref();
-            let call_id =
-                relay_dialog.map_or(&entry.leg.call_id, |relay_dialog| &relay_dialog.call_id);
-            if may_end && !call_ids.contains(call_id) {
+            let may_end = entry.is_local && std::mem::replace(&mut entry.was_in_channel_list, true);
+            if may_end && entry.leg.lacks_channel(call_ids) {
                 gone.push(name.clone());
             }
         }
         for name in gone {
             self.end(&name);
+        }
+    }
+
+    /// The leg is older than any channel list to come, so the first one without it ends it.
+    pub fn expect_in_channel_list(&mut self, name: &str) {
+        if let Some(entry) = self.entries.get_mut(name) {
+            entry.was_in_channel_list = true;
         }
     }
 

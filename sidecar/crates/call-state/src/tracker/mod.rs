@@ -9,6 +9,7 @@
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
 mod relaying;
+mod restart;
 mod traffic_wait;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::restart::Restoration;
 use self::traffic_wait::TrafficWait;
 use crate::cdr::{Cdr, build_cdrs};
 use crate::dialog_tracker::{CapturedMessage, DialogTracker};
@@ -178,6 +180,7 @@ pub struct Tracker {
     learning_until: Option<BootTime>,
     /// When the fence last began to hold back the PBX's 481 responses.
     held_481_at: Option<BootTime>,
+    restoration: Restoration,
     traffic_wait: TrafficWait,
     steps: VecDeque<Step>,
 }
@@ -349,6 +352,7 @@ impl Tracker {
         }
         self.stop_recovery();
         self.store.on_pbx_ended();
+        self.restoration.channels = None;
     }
 
     /// Stops relaying when the PBX is gone: another node may own the calls by now.
@@ -467,6 +471,7 @@ impl Tracker {
     /// The Call-IDs of all channels that the PBX has.
     pub fn on_channel_list(&mut self, now: BootTime, call_ids: &BTreeSet<Box<str>>) {
         self.store.retain_listed(call_ids);
+        self.restoration.channels = Some(call_ids.clone());
         self.recovery.forget_ended(&self.store);
         self.schedule_replication(now);
     }
@@ -504,44 +509,6 @@ impl Tracker {
     /// The legs to return to an active that opens a stream: its sidecar may have restarted and lost them.
     pub fn greeting(&self) -> Vec<Batch> {
         self.store.batches(self.source_epoch)
-    }
-
-    /// A peer has connected, and returned the legs that it knows.
-    pub fn on_opened(&mut self, now: BootTime, seat: usize, known: Vec<Batch>) {
-        if self.role.is_active {
-            let epoch = self.role.epoch;
-            let local = known.into_iter().filter(|batch| batch.epoch == epoch);
-            for leg in local
-                .flat_map(|batch| batch.legs)
-                .filter(Leg::is_within_limits)
-            {
-                self.restore_leg(now, leg);
-            }
-            if self.store.iter().any(|leg| leg.is_postponed) {
-                self.on_pbx_lost(now, true);
-            }
-        }
-        self.store.on_opened(seat);
-        self.schedule_replication(now);
-    }
-
-    /// Restores a leg after the sidecar restarted while its PBX kept running.
-    fn restore_leg(&mut self, now: BootTime, leg: Leg) {
-        let name = leg.name();
-        // A ringing leg may have been answered while the sidecar was away.
-        if leg.ringing.is_some() || self.store.get(&name).is_some() {
-            return;
-        }
-        if leg.is_postponed {
-            return self.store.upsert(leg, false);
-        }
-        let is_lost = leg.is_lost;
-        self.recovery.restore_leg(&leg);
-        self.store.upsert(leg, !is_lost);
-        if is_lost {
-            self.teardowns
-                .schedule(now, teardown::CALL_INTERVAL, [name.into()]);
-        }
     }
 
     /// The previous batch has been sent to the peer.

@@ -19,3 +19,45 @@ fn records_and_counts_outlive_a_boot_that_ends_during_the_recovery() {
         "{all:?}"
     );
 }
+
+/// Alice hangs up; Bob's leg stays.
+fn hang_up(tracker: &mut Tracker) {
+    let (from, to) = ("<sip:alice@h>;tag=a", "<sip:500@h>;tag=p1");
+    capture(
+        tracker,
+        ALICE,
+        PBX,
+        &message("BYE sip:500@h SIP/2.0", from, to, "1", "CSeq: 8 BYE"),
+    );
+}
+
+#[test]
+fn a_standby_that_reconnects_brings_no_ended_leg_back() {
+    let (mut primary, mut standby) = pair();
+    primary.on_closed(1);
+    hang_up(&mut primary);
+    primary.on_opened(at(10), 1, standby.greeting());
+    replicate(&mut primary, &mut standby, at(20));
+    assert_eq!((primary.legs(), standby.legs()), (1, 1));
+}
+
+#[test]
+fn a_late_peer_brings_no_ended_leg_back_to_a_restarted_sidecar() {
+    let (peer, mut restarted) = (pair().1, tracker(active(1)));
+    restarted.on_opened(at(0), 1, peer.greeting());
+    hang_up(&mut restarted);
+    restarted.on_opened(at(10), 2, peer.greeting());
+    assert_eq!(restarted.legs(), 1);
+}
+
+#[test]
+fn a_leg_that_ended_while_the_sidecar_was_away_goes_with_the_first_channel_list() {
+    let (peer, channels) = (pair().1, ["1-out".into()].into());
+    let [mut early, mut late] = [(); 2].map(|()| tracker(active(1)));
+    early.on_channel_list(at(0), &channels);
+    for restarted in [&mut early, &mut late] {
+        restarted.on_opened(at(0), 1, peer.greeting());
+    }
+    late.on_channel_list(at(0), &channels);
+    assert_eq!((early.legs(), late.legs()), (1, 1));
+}
