@@ -257,9 +257,9 @@ fn print_move(
             .into_values()
             .next_back()
             .filter(|record| record.epoch > after_epoch);
-        // A move without calls never gets their numbers.
+        // A move without calls may never get their numbers.
         if record.as_ref().is_some_and(|record| {
-            record.calls_before.is_some() || poll >= 5 && !is_recovering(cluster, &record.to)
+            record.calls_before > Some(0) || poll >= 5 && !is_recovering(cluster, &record.to)
         }) {
             break;
         }

@@ -104,6 +104,10 @@ impl Controller {
         }
     }
 
+    pub(super) fn lacks_call_tracking(&self) -> bool {
+        requirements::untracked_calls(&self.diagnosis.missing).is_some()
+    }
+
     /// Asterisk is fully booted, or has read its files again.
     pub(super) fn check_requirements(&mut self, inventory: Option<&Inventory>) {
         let (Some(inventory), Some(built_config), Some(booted)) = (

@@ -94,10 +94,16 @@ impl Controller {
 
     pub(super) fn on_calls_lost(&mut self, loss: CallLoss) {
         let (before, recovered) = (loss.calls, loss.recovered);
+        // The old active had the same modules, so it saw no calls whether or not there were any.
+        if before == 0 && self.lacks_call_tracking() {
+            return;
+        }
         self.history
             .on_calls(loss.epoch.cast_signed(), CallCounts { before, recovered });
         self.update_ledger_metrics();
-        self.traffic_wait.on_calls(recovered > 0);
+        if before > 0 {
+            self.traffic_wait.on_calls(recovered > 0);
+        }
         if before > recovered {
             let count = format!("{} of {before} calls", before - recovered);
             self.notify_hooks(HookEvent::CallsLost, Some(count), None);

@@ -11,6 +11,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use pbx_asterisk::requirements::untracked_calls;
 use pbx_crds::Cause;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::ledger::Ledger;
@@ -143,6 +144,14 @@ fn gather(
     let old = history::reached(statuses)
         .map(|status| &status.report)
         .find(|report| Some(&report.node) == record.from.as_ref());
+    // While the old active's Asterisk is away, the others stand for it: they have the same modules.
+    let mut reports = old
+        .into_iter()
+        .chain(history::reached(statuses).map(|status| &status.report));
+    let untracked = reports.find_map(|report| {
+        let lack = untracked_calls(&report.asterisk.missing)?;
+        Some(format!("Asterisk on {}: {lack}", report.node))
+    });
     let is_near = |time: Timestamp| time.duration_since(record.time.0).abs() < NEAR;
     let switchover = old.and_then(|report| report.switchover.as_ref());
     let is_alike = |other: &&FailoverRecord| {
@@ -176,6 +185,7 @@ fn gather(
         }),
         ended_containers: ended_containers(cluster, record, is_near),
         count_that_day: ledger.entries.values().filter(is_alike).count(),
+        untracked,
         record: record.clone(),
         missing,
     }

@@ -45,6 +45,8 @@ pub struct Evidence {
     pub ended_containers: Vec<(String, String)>,
     /// Moves with this cause in the 24 hours up to it, with this one.
     pub count_that_day: usize,
+    /// Why calls are not tracked now.
+    pub untracked: Option<String>,
     /// What could not be had, and why.
     pub missing: Vec<String>,
 }
@@ -105,7 +107,7 @@ pub fn tell(evidence: &Evidence) -> Story {
         ),
         steps: teller.steps,
         phones: phones(evidence),
-        calls: calls(&evidence.record),
+        calls: calls(evidence),
         advice: advice(evidence),
         missing: evidence.missing.clone(),
         has_milliseconds: evidence.promotion.is_some(),
@@ -471,7 +473,8 @@ fn phones(evidence: &Evidence) -> String {
     )
 }
 
-fn calls(record: &FailoverRecord) -> String {
+fn calls(evidence: &Evidence) -> String {
+    let record = &evidence.record;
     let all = counted(record.calls_before.unwrap_or(0).into(), "answered call");
     match (
         record.calls_recovered.unwrap_or(0),
@@ -480,12 +483,24 @@ fn calls(record: &FailoverRecord) -> String {
         (0, 0) if record.cause == Cause::Startup => {
             "Calls that were up when the last active stopped, if any, are not counted: take them as cut off.".into()
         }
-        (0, 0) => "No answered call is known to have been cut off.".into(),
+        (0, 0) => no_counted_calls(evidence),
         (0, _) => format!("{all} ended."),
         (_, 0) => format!("{all} went on through {}.", record.to),
         (recovered, lost) => format!(
             "Of {all}, {recovered} went on through {} and {lost} ended.",
             record.to
+        ),
+    }
+}
+
+fn no_counted_calls(evidence: &Evidence) -> String {
+    match (&evidence.untracked, evidence.record.calls_before) {
+        (Some(why), _) => format!("Calls were not tracked, so some may have been cut off. {why}."),
+        (None, Some(_)) => "No answered call is known to have been cut off.".into(),
+        (None, None) => format!(
+            "Calls were not counted, so some may have been cut off: {} had not told {} that it tracked them, or their recovery has not ended.",
+            evidence.old_name(),
+            evidence.record.to
         ),
     }
 }
@@ -565,6 +580,7 @@ mod tests {
             sensors: None,
             ended_containers: Vec::new(),
             count_that_day: 1,
+            untracked: None,
             missing: Vec::new(),
         }
     }
@@ -694,5 +710,17 @@ mod tests {
         promotion.booted_at = Some("2026-01-02T03:04:06.5Z".parse().unwrap());
         cold.promotion = Some(promotion);
         assert_tells(&cold, &["had booted", "about 1.5 s"]);
+    }
+
+    #[test]
+    fn no_calls_differ_from_calls_that_were_not_tracked() {
+        let mut idle = evidence("callsBefore: 0, callsRecovered: 0, callsLost: 0");
+        assert_tells(&idle, &["No answered call"]);
+        assert_tells(
+            &evidence(""),
+            &["Calls were not counted", "a had not told b"],
+        );
+        idle.untracked = Some("without res_hep.so".into());
+        assert_tells(&idle, &["Calls were not tracked", "without res_hep.so"]);
     }
 }

@@ -222,6 +222,13 @@ pub fn missing(
     too_old(version).into_iter().chain(modules).collect()
 }
 
+/// The sentence of [`missing`] which says that calls are not tracked, if there is one.
+pub fn untracked_calls(missing: &[String]) -> Option<&String> {
+    missing
+        .iter()
+        .find(|it| it.contains(F::CallTracking.cost()))
+}
+
 /// A build from git has no number, and counts as new.
 fn too_old(version: &str) -> Option<String> {
     let release: u32 = version.split('.').next()?.parse().ok()?;

@@ -47,6 +47,9 @@ pub struct Batch {
     /// Nothing more is pending. If this ends a full list, legs missing from the list have ended.
     #[serde(rename = "isWhole")]
     pub is_complete: bool,
+    /// How often the sender's legs have changed. `None` if it cannot see its PBX's calls, and before release 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
 }
 
 /// A channel's call and state, as reported by the PBX.
@@ -234,9 +237,15 @@ pub struct LegStore {
     epoch: u64,
     /// The Unix time in seconds.
     clock: u64,
+    revision: u64,
 }
 
 impl LegStore {
+    /// How often a leg has changed.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Sets the Unix time in seconds.
     pub fn set_clock(&mut self, clock: u64) {
         self.clock = clock;
@@ -656,6 +665,7 @@ impl LegStore {
 
     /// Queues the leg for every connected peer.
     fn enqueue(&mut self, name: &Arc<str>) {
+        self.revision += 1;
         for peer in self.peers.iter_mut().flatten() {
             peer.pending.insert(name.clone());
         }

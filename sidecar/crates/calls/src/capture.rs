@@ -46,6 +46,10 @@ impl HepCapture {
         }
     }
 
+    pub fn is_open(&self) -> bool {
+        self.socket.is_some()
+    }
+
     /// Waits until the socket is readable.
     pub async fn wait(&self) {
         match &self.socket {

@@ -479,6 +479,9 @@ impl CallTask {
                     }
                     AsteriskEvent::ChannelList(call_ids) => {
                         self.tracker.on_channel_list(now(), &call_ids);
+                        if self.capture.is_open() {
+                            self.tracker.confirm_tracking();
+                        }
                         self.connections
                             .retain(|remote| self.tracker.accepts_tcp_from(remote));
                         // A journal that failed gets another try with each list.
@@ -576,8 +579,10 @@ impl CallTask {
                     self.send_request(AsteriskRequest::Dial(redial));
                 }
                 Step::Lost(loss) => {
-                    self.metrics.on_lost(loss);
-                    self.send_request(AsteriskRequest::RestoreConferences);
+                    if loss.calls > 0 {
+                        self.metrics.on_lost(loss);
+                        self.send_request(AsteriskRequest::RestoreConferences);
+                    }
                     if loss.is_promotion {
                         self.losses.send_replace(Some(loss));
                     }

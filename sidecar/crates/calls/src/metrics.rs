@@ -17,6 +17,8 @@ pub struct CallMetrics {
     pub subscriptions: Gauge,
     /// Answered calls that this node knows.
     pub calls: Gauge,
+    /// Changes of the active's calls that this node has.
+    pub revision: Gauge,
     /// Calls that ended with their Asterisk.
     pub lost: Counter,
     /// Calls whose Asterisk died, and that went on through this node's.
@@ -60,6 +62,11 @@ impl CallMetrics {
                 metrics_registry,
                 "calls",
                 "Answered calls that this node knows",
+            ),
+            revision: register(
+                metrics_registry,
+                "calls_revision",
+                "Changes of the active's calls that this node has; -1 if unknown",
             ),
             lost: register(
                 metrics_registry,

@@ -39,6 +39,9 @@ impl MetricsReporter {
         let count = |known: usize| i64::try_from(known).unwrap_or(i64::MAX);
         let metrics = &self.metrics;
         metrics.legs.set(count(tracker.legs()));
+        metrics
+            .revision
+            .set(tracker.revision().map_or(-1, u64::cast_signed));
         metrics.ringing.set(count(tracker.ringing()));
         metrics.calls.set(count(tracker.calls()));
         metrics.subscriptions.set(count(tracker.subscriptions()));

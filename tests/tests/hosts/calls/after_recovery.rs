@@ -7,6 +7,7 @@ use pbx_crds::calls::CallsSpec;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, VIP, phone_section};
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
 use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::netns::Host;
 use pbx_tests::softphone::Softphone;
@@ -242,6 +243,12 @@ fn asterisk_without_hep_modules_serves_and_warns_once() {
             == 1)
     })
     .unwrap();
+    hosts.kill_asterisk(active).unwrap();
+    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    let why = pbxctl(&hosts, successor, &["why"]).unwrap();
+    why.assert(0, &["Calls were not tracked", "res_hep_pjsip.so"]);
+    let history = hosts.report(successor).unwrap().ledger.history();
+    assert_eq!(history[0].calls_before, None);
 }
 
 #[test]

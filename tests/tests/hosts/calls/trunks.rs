@@ -43,6 +43,8 @@ fn switchover_leaves_no_stale_binding_at_the_provider() {
         Ok(hosts.report(successor)?.health.level == HealthLevel::Good)
     })
     .unwrap();
+    let history = hosts.report(successor).unwrap().ledger.history();
+    assert_eq!(history[0].calls_before, Some(0), "known to have no calls");
 }
 
 /// Standbys do not load outbound registrations, so the sidecar checks them, except for what only PJSIP's parser finds.

@@ -40,6 +40,8 @@ use crate::transfer::DelayedRefers;
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(5);
 /// If the role has not moved within this time, the switchover counts as refused.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// An active sends a batch each minute. After a longer silence a standby does not know that there are no calls.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(75);
 /// The PBX's assumed port when both ends of a message are on this machine.
 const SIP_PORT: u16 = 5060;
 
@@ -170,6 +172,10 @@ pub struct Tracker {
     pbx_ports: BTreeSet<u16>,
     /// The epoch of the last batch received.
     source_epoch: u64,
+    /// The revision of the last batch, if that was complete, and when it came.
+    source_revision: Option<(u64, BootTime)>,
+    /// This node gets the messages and the channels of its PBX.
+    is_tracking: bool,
     is_listing: bool,
     /// Until then the role is expected to leave this node.
     handover: Option<(HandoverMode, BootTime)>,
@@ -252,18 +258,53 @@ impl Tracker {
             if std::mem::take(&mut self.is_source_draining) {
                 self.store.forget_draining_calls();
             }
+            self.report_no_calls(now);
             self.on_pbx_lost(now, true);
         } else if role.is_active && role.epoch != before.epoch {
             // Peers must learn the new epoch: a restarted sidecar ignores legs that they return under an older one.
             self.store.force_batch();
             self.schedule_replication(now);
         } else if !role.is_active {
+            if before.is_active && self.is_tracking {
+                self.source_revision = Some((self.store.revision(), now));
+            }
             self.teardowns.clear();
             self.stop_recovery();
             self.replicate_at = None;
             self.handover = None;
             self.learning_until = None;
             self.traffic_wait.postponed = None;
+        }
+    }
+
+    /// At a promotion, tells "there were no calls" from "the calls are not known", which is not reported.
+    fn report_no_calls(&mut self, now: BootTime) {
+        let source = self.source_revision.take();
+        let has_calls = self
+            .store
+            .iter()
+            .any(|leg| leg.is_answered() && !leg.is_lost);
+        if !has_calls && source.is_some_and(|(_, at)| now.since(at) < SOURCE_TIMEOUT) {
+            self.steps.push_back(Step::Lost(CallLoss {
+                epoch: self.role.epoch,
+                is_promotion: true,
+                ..CallLoss::default()
+            }));
+        }
+    }
+
+    /// This node gets the messages and the channels of its PBX. Call it each minute: the peers are told.
+    pub fn confirm_tracking(&mut self) {
+        self.is_tracking = true;
+        self.store.force_batch();
+    }
+
+    /// How often the active's legs have changed, as far as this node has all those changes.
+    pub fn revision(&self) -> Option<u64> {
+        if self.role.is_active {
+            self.is_tracking.then(|| self.store.revision())
+        } else {
+            self.source_revision.map(|(revision, _)| revision)
         }
     }
 
@@ -483,6 +524,10 @@ impl Tracker {
             return;
         }
         self.source_epoch = batch.epoch;
+        self.source_revision = batch
+            .revision
+            .filter(|_| batch.is_complete)
+            .map(|it| (it, now));
         self.is_source_draining = batch.is_draining;
         if batch.begins_list {
             self.is_listing = true;
@@ -561,6 +606,7 @@ impl Tracker {
         let batch = Batch {
             is_draining: handover == Some(HandoverMode::Drain),
             needs_ack: handover == Some(HandoverMode::Recover),
+            revision: self.revision(),
             ..batch
         };
         Some(Step::Replicate(seat, batch))

@@ -61,3 +61,26 @@ fn a_leg_that_ended_while_the_sidecar_was_away_goes_with_the_first_channel_list(
     late.on_channel_list(at(0), &channels);
     assert_eq!((early.legs(), late.legs()), (1, 1));
 }
+
+#[test]
+fn no_calls_are_reported_only_on_recent_word_of_an_active_that_tracks_them() {
+    for (is_tracking, promoted_ms, is_reported) in [
+        (true, 60_000, true),
+        (true, 80_000, false),
+        (false, 10, false),
+    ] {
+        let (mut primary, mut standby) = (tracker(active(1)), tracker(RoleState::default()));
+        primary.on_opened(at(0), 1, Vec::new());
+        if is_tracking {
+            primary.confirm_tracking();
+        }
+        replicate(&mut primary, &mut standby, at(5));
+        standby.on_role_change(at(promoted_ms), active(2));
+        let steps = steps(&mut standby, at(promoted_ms));
+        assert_eq!(
+            matches!(steps[..], [Step::Lost(CallLoss { calls: 0, .. })]),
+            is_reported,
+            "{steps:?}"
+        );
+    }
+}
