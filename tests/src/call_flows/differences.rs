@@ -33,6 +33,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
     let hangups = unmatched(both.map(|records| records.hangups.clone()), PartialEq::eq);
     let mut hangups = unmatched(hangups, |control, killed| {
         exemptions::is_h_of_phone_for_local_channel(control, killed)
+            || exemptions::is_handler_with_variable_of_phone(flow, control, killed)
     });
     hangups[0].retain(|line| !exemptions::is_h_of_local_channel(line));
     let dead_parts = killed
@@ -44,6 +45,7 @@ pub(super) fn between(flow: &Flow, control: &Records, killed: &Records, kill: Ki
         (dead_parts != calls)
             .then(|| format!("{dead_parts} call records up to the kill, for {calls} calls")),
         describe("call records", &unmatched_calls(flow, both, kill)),
+        describe("doubled call records", &[Vec::new(), doubled_calls(both)]),
         describe("queue_log", &queue_calls),
         describe("hangup handlers and h", &hangups),
         describe("voices in recordings", &recordings),
@@ -68,8 +70,7 @@ fn unmatched<T>(
     [control, killed]
 }
 
-/// The records that are missing after the kill, and those whose parties the control never had. They are not counted: Asterisk begins a further one
-/// whenever the channels of a bridge change.
+/// The records that are missing after the kill, and those whose parties the control never had.
 fn unmatched_calls<'a>(
     flow: &Flow,
     [control, killed]: [&'a Records; 2],
@@ -91,6 +92,7 @@ fn unmatched_calls<'a>(
         !due.iter()
             .any(|due| exemptions::has_dst_of_later_transfer(flow, due, written))
     });
+    unknown.retain(|written| !exemptions::has_dst_of_called_phone(flow, written));
     let mut missing = &due - &written;
     missing.retain(|due| {
         !written
@@ -98,6 +100,32 @@ fn unmatched_calls<'a>(
             .any(|written| exemptions::has_dst_of_later_transfer(flow, due, written))
     });
     [missing, unknown].map(Vec::from_iter)
+}
+
+/// The ordinary records of parties who have more of them than in the control, unless each is for another part of the call.
+fn doubled_calls([control, killed]: [&Records; 2]) -> Vec<&CallRecord> {
+    fn alike<'a>(records: &'a Records, record: &CallRecord) -> Vec<&'a CallRecord> {
+        let is_local = exemptions::is_record_of_local_channel;
+        let ordinary = records
+            .calls
+            .iter()
+            .filter(|it| !exemptions::is_record_of_dead_part(it));
+        ordinary
+            .filter(|it| it.parties == record.parties && is_local(it) == is_local(record))
+            .collect()
+    }
+    let is_doubled = |record: &&CallRecord| {
+        let written = alike(killed, record);
+        let same_part = written
+            .iter()
+            .filter(|other| !exemptions::is_record_of_other_part(record, other));
+        written.len() > alike(control, record).len() && same_part.count() > 1
+    };
+    let ordinary = killed
+        .calls
+        .iter()
+        .filter(|it| !exemptions::is_record_of_dead_part(it));
+    ordinary.filter(is_doubled).collect()
 }
 
 fn queue_calls(records: &Records) -> Vec<Vec<String>> {
@@ -135,4 +163,46 @@ fn recordings(records: &Records) -> Vec<String> {
         format!("{} {voices:?}", file.split('_').next().unwrap_or(file))
     });
     described.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::records::answered_call;
+    use super::*;
+
+    /// Records of one call, each with the seconds of its answer and its end.
+    fn records(times: &[(u8, u8)]) -> Records {
+        let calls = times.iter().map(|(answer, end)| {
+            let times = format!("2026-01-01 00:00:{answer},2026-01-01 00:00:{end}");
+            answered_call(&format!(
+                ",101,102,in,,PJSIP/101,PJSIP/102,Dial,,,{times},,,ANSWERED,,,"
+            ))
+            .unwrap()
+        });
+        Records {
+            calls: calls.collect(),
+            ..Records::default()
+        }
+    }
+
+    #[test]
+    fn a_doubled_bill_is_a_difference_and_a_divided_one_is_none() {
+        let kill = Kill {
+            at: Timestamp::UNIX_EPOCH,
+            answered_calls: 0,
+        };
+        for (times, differences) in [
+            ([(10, 20), (10, 20)], 1),
+            ([(10, 20), (15, 20)], 1),
+            ([(10, 15), (15, 20)], 0),
+        ] {
+            let found = between(
+                &Flow::generate(0),
+                &records(&[(10, 20)]),
+                &records(&times),
+                kill,
+            );
+            assert_eq!(found.len(), differences, "{found:?}");
+        }
+    }
 }

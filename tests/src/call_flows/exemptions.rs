@@ -26,6 +26,27 @@ pub(super) fn is_record_of_dead_part(record: &CallRecord) -> bool {
     record.dcontext == "pbxha-records" && record.userfield.contains("billsec=")
 }
 
+/// Asterisk begins a further record whenever the channels of a bridge change, and has one for each pair in a conference, whose members come back in
+/// any order. So a call may have more or fewer records, but no two for the same time and partner.
+pub(super) fn is_record_of_other_part(one: &CallRecord, other: &CallRecord) -> bool {
+    let is_copy = (
+        &one.channel,
+        &one.dstchannel,
+        &one.lastapp,
+        one.answer,
+        one.end,
+    ) == (
+        &other.channel,
+        &other.dstchannel,
+        &other.lastapp,
+        other.answer,
+        other.end,
+    );
+    let overlaps = one.answer.max(other.answer) < Some(one.end.min(other.end));
+    let is_other_pair = one.lastapp == "ConfBridge" && one.dstchannel != other.dstchannel;
+    !is_copy && (!overlaps || is_other_pair)
+}
+
 /// Local channels are not recreated, so they get no further records.
 pub(super) fn is_record_of_local_channel(record: &CallRecord) -> bool {
     record.channel.starts_with("Local/")
@@ -84,6 +105,28 @@ pub(super) fn is_recording_of_left_queue(flow: &Flow, name: &str) -> bool {
     queues
         .iter()
         .any(|queue| name.starts_with(&format!("queue-{queue}-")))
+}
+
+/// Such a transfer before the kill may leave two called phones with each other, and neither has an extension. Then `dst` is `s`, and in the
+/// takeover's record the user of the phone's Contact, which baresip makes of its number and an address.
+pub(super) fn has_dst_of_called_phone(flow: &Flow, written: &Parties) -> bool {
+    !queues_left_by_transfer(flow.before.iter()).is_empty()
+        && (written.dst == "s" || written.dst.starts_with(&format!("{}-0x", written.src)))
+}
+
+/// The hangup handler of that queue's Local channel then runs on a phone of another call, and reads that phone's `FIRST_NUMBER`.
+pub(super) fn is_handler_with_variable_of_phone(flow: &Flow, control: &str, killed: &str) -> bool {
+    const FIRST_NUMBER: usize = 2;
+    let [one, other] = [control, killed].map(|line| {
+        line.split(' ')
+            .enumerate()
+            .filter(|(at, _)| *at != FIRST_NUMBER)
+    });
+    let queues = queues_left_by_transfer(flow.before.iter());
+    queues
+        .iter()
+        .any(|queue| control.starts_with(&format!("handler-{queue} ")))
+        && one.eq(other)
 }
 
 fn queues_left_by_transfer<'a>(steps: impl Iterator<Item = &'a Step>) -> Vec<String> {

@@ -36,6 +36,9 @@ pub(super) struct CallRecord {
     pub(super) parties: Parties,
     pub(super) dcontext: String,
     pub(super) channel: String,
+    pub(super) dstchannel: String,
+    pub(super) lastapp: String,
+    pub(super) answer: Option<Timestamp>,
     pub(super) end: Timestamp,
     pub(super) userfield: String,
 }
@@ -111,7 +114,7 @@ fn recordings_in(root: &Path, since: Timestamp) -> impl Iterator<Item = (String,
 }
 
 /// Reads a line of `cdr_csv`.
-fn answered_call(line: &str) -> Option<CallRecord> {
+pub(super) fn answered_call(line: &str) -> Option<CallRecord> {
     let mut is_quoted = false;
     let fields = line.split(|letter| {
         is_quoted ^= letter == '"';
@@ -125,7 +128,10 @@ fn answered_call(line: &str) -> Option<CallRecord> {
         dcontext,
         _,
         channel,
+        dstchannel,
+        lastapp,
         ..,
+        answer,
         end,
         _,
         _,
@@ -148,6 +154,9 @@ fn answered_call(line: &str) -> Option<CallRecord> {
         },
         dcontext: dcontext.into(),
         channel: channel.into(),
+        dstchannel: dstchannel.into(),
+        lastapp: lastapp.into(),
+        answer: format!("{answer}Z").parse().ok(),
         end: format!("{end}Z").parse().ok()?,
         userfield: userfield.into(),
     })
