@@ -18,8 +18,30 @@ use crate::sidecar_log::notice_in;
 
 /// The log polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Calls that have not changed for this long are at rest. The sidecar asks about conferences every 200 ms.
+const CALLS_AT_REST: Duration = Duration::from_millis(400);
 
 impl BareHosts {
+    /// Waits until the hosts are healthy, the active's calls are at rest, and every host has all their changes; returns the active.
+    pub fn wait_calls_replicated(&self, limit: Duration) -> Result<usize> {
+        let common_revision = || {
+            let mut all =
+                (0..self.count()).map(|index| self.metric(index, "pbxha_calls_revision").ok());
+            all.next()?
+                .filter(|first| *first >= 0.0 && all.all(|other| other == Some(*first)))
+        };
+        let (mut last, mut since) = (common_revision(), Instant::now());
+        let active = self.wait_healthy(limit)?;
+        wait_until("one revision of the calls on all hosts", limit, || {
+            let revision = common_revision();
+            if revision != last {
+                (last, since) = (revision, Instant::now());
+            }
+            Ok(last.is_some() && since.elapsed() >= CALLS_AT_REST)
+        })?;
+        Ok(active)
+    }
+
     /// Waits until another host than `dead` serves and has recovered `calls` calls; returns that host.
     pub fn wait_recovered(&self, dead: usize, calls: u32) -> Result<usize> {
         let successor = wait_for_other(self, dead, Duration::from_secs(5))?;

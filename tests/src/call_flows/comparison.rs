@@ -15,6 +15,7 @@ use super::office::{HEALTHY_TIMEOUT, Office};
 use super::records::Records;
 use super::step::{PHONES, Phone, Step};
 use super::tones::Period;
+use crate::cluster::wait_until;
 use crate::maintenance::wait_for_other;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,8 +23,6 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// So many polls in a row must find no difference, lest a passing state counts.
 const STEADY_POLLS: u32 = 3;
-/// A change takes about 0.3 s to reach the standbys, and nothing shows its arrival. The pause also puts the kill into a later second than any step.
-const REPLICATION_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Comparison {
@@ -63,8 +62,11 @@ impl Comparison {
         flow.before
             .iter()
             .try_for_each(|step| self.perform(*step))?;
-        thread::sleep(REPLICATION_DELAY);
-        let active = self.killed.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+        let last_step_at = Timestamp::now().as_second();
+        let active = self.killed.hosts.wait_calls_replicated(HEALTHY_TIMEOUT)?;
+        wait_until("a later second than that of any step", WAIT_TIMEOUT, || {
+            Ok(Timestamp::now().as_second() > last_step_at)
+        })?;
         let mut kill = Kill {
             at: Timestamp::from_second(Timestamp::now().as_second())?,
             answered_calls: 0,

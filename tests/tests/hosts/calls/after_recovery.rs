@@ -81,9 +81,11 @@ impl Fixture {
 }
 
 fn wait_two_way_audio(phones: [&Softphone; 2]) {
-    for phone in phones {
-        phone.wait_audio(true).unwrap();
-    }
+    thread::scope(|scope| {
+        for phone in phones {
+            scope.spawn(|| phone.wait_audio(true).unwrap());
+        }
+    });
 }
 
 /// One phone calls another, and they hear each other.
@@ -93,8 +95,13 @@ fn establish_call(from: &Softphone, to: &Softphone, number: &str) {
 }
 
 #[test]
-fn hold_survives_failover_and_both_phones_can_hold_and_resume() {
-    let fixture = Fixture::start("held", "");
+fn dtmf_and_hold_work_after_recovery() {
+    let fixture = Fixture::start("held", "dtmf_mode=rfc4733\n");
+    rfc4733_dtmf_passes_after_recovery(&fixture);
+    hold_survives_failover_and_both_phones_can_hold_and_resume(&fixture);
+}
+
+fn hold_survives_failover_and_both_phones_can_hold_and_resume(fixture: &Fixture) {
     let [alice, bob, _] = &fixture.phones;
     establish_call(alice, bob, "101");
     for holder in [alice, bob] {
@@ -121,45 +128,6 @@ fn hold_survives_failover_and_both_phones_can_hold_and_resume() {
         wait_two_way_audio([alice, bob]);
     }
     fixture.end_call(bob, alice);
-}
-
-#[test]
-fn blind_and_attended_transfers_work_after_recovery() {
-    let fixture = Fixture::start("moved", "");
-    let [alice, bob, carol] = &fixture.phones;
-    let transfer = |from: &Softphone, to: &str| {
-        let mark = from.mark().unwrap();
-        from.ask(&format!("transfer sip:{to}")).unwrap();
-        // The body of a NOTIFY: how the transfer went.
-        from.wait_logged("\n\nSIP/2.0 200 ", mark).unwrap();
-        from.wait_calls(0).unwrap();
-    };
-    // The callee transfers the caller; after another failover the caller transfers the third phone.
-    establish_call(alice, bob, "101");
-    fixture.fail_over(1);
-    transfer(bob, &format!("102@{PBX}"));
-    wait_two_way_audio([alice, carol]);
-    fixture.fail_over(1);
-    transfer(alice, &format!("101@{PBX}"));
-    wait_two_way_audio([carol, bob]);
-    carol.ask("hangup").unwrap();
-    fixture.wait_tracked_calls(0);
-
-    // An attended transfer; both calls are older than the Asterisk that joins them.
-    establish_call(alice, bob, "101");
-    alice.ask("hold").unwrap();
-    alice.wait_audio(false).unwrap();
-    establish_call(alice, carol, "102");
-    let asked = alice.last_placed().unwrap();
-    fixture.fail_over(2);
-    alice.ask("line 1").unwrap();
-    let replaced = format!(
-        "102@{PBX}?Replaces={}%3Bto-tag%3D{}%3Bfrom-tag%3D{}",
-        asked.call_id, asked.other_tag, asked.own_tag
-    );
-    transfer(alice, &replaced);
-    wait_two_way_audio([bob, carol]);
-    fixture.end_call(bob, carol);
 }
 
 #[test]
@@ -251,9 +219,7 @@ fn asterisk_without_hep_modules_serves_and_warns_once() {
     assert_eq!(history[0].calls_before, None);
 }
 
-#[test]
-fn rfc4733_dtmf_passes_after_recovery() {
-    let fixture = Fixture::start("keys", "dtmf_mode=rfc4733\n");
+fn rfc4733_dtmf_passes_after_recovery(fixture: &Fixture) {
     let [alice, bob, _] = &fixture.phones;
     establish_call(alice, bob, "101");
     let active = fixture.fail_over(1);
@@ -272,26 +238,6 @@ fn rfc4733_dtmf_passes_after_recovery() {
         to.wait_logged("received event: '7'", mark).unwrap();
     }
     fixture.end_call(alice, bob);
-}
-
-#[test]
-fn sip_info_dtmf_passes_after_recovery() {
-    let fixture = Fixture::start("info", "dtmf_mode=info\n");
-    let [_, bob, _] = &fixture.phones;
-    let phone_host = fixture.hosts.host(fixture.hosts.count() + PHONES.len());
-    let mut call =
-        Call::begin_with_audio(&phone_host.path(), phone_host.address, PBX, "101").unwrap();
-    bob.wait_audio(true).unwrap();
-    fixture.wait_tracked_calls(1);
-    let active = fixture.hosts.actives()[0];
-    fixture.hosts.kill_asterisk(active).unwrap();
-    call.wait_reinvite(RECOVERY_TIMEOUT).unwrap();
-    // A DTMF digit that is sent before the other phone is recovered is lost.
-    fixture.hosts.wait_recovered(active, 1).unwrap();
-    let mark = bob.mark().unwrap();
-    call.send_dtmf('7').unwrap();
-    bob.wait_logged("\nINFO ", mark).unwrap();
-    call.hang_up().unwrap();
 }
 
 /// Whether an INVITE from `host` that replaces a dialog gets a 481 within a second. It comes from phone 100: the anonymous endpoint would answer from
@@ -314,49 +260,6 @@ fn gets_481(host: &Host, number: u32, replaces: &str) -> bool {
     false
 }
 
-mod slow {
-    use super::*;
-
-    /// The long wait also covers the end of the 20 seconds in which the fence holds back 481.
-    #[test]
-    fn session_timers_survive_recovery_with_either_refresher() {
-        const REFRESH: Duration = Duration::from_secs(40);
-        /// Longer than three session refreshes, and than two scans of Asterisk's channels.
-        const LONG: Duration = Duration::from_secs(150);
-        let fixture = Fixture::start("timers", SESSION_TIMERS);
-        let [_, bob, _] = &fixture.phones;
-        let phone_host = fixture.hosts.host(fixture.hosts.count() + PHONES.len());
-        let mut call =
-            Call::begin_with_session_timer(&phone_host.path(), phone_host.address, PBX, "101")
-                .unwrap();
-        bob.wait_audio(true).unwrap();
-        fixture.wait_tracked_calls(1);
-        fixture
-            .hosts
-            .kill_asterisk(fixture.hosts.actives()[0])
-            .unwrap();
-        call.wait_reinvite(RECOVERY_TIMEOUT).unwrap();
-        bob.wait_audio(true).unwrap();
-        let replacing = |number| gets_481(phone_host, number, &call.replaces());
-        assert!(!replacing(1), "Asterisk's 481 is held back at first");
-        let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
-        while begun_at.elapsed() < LONG {
-            thread::sleep(REFRESH.min(LONG.saturating_sub(begun_at.elapsed())));
-            call.refresh().unwrap();
-        }
-        let asked = bob.times_logged("\nINVITE ", mark).unwrap()
-            + bob.times_logged("\nUPDATE ", mark).unwrap();
-        assert!(asked >= 3, "bob's session was refreshed {asked} times");
-        assert!(replacing(2), "Asterisk does not know the old dialog");
-        assert!(bob.receives_audio().unwrap());
-        bob.ask("hold").unwrap();
-        bob.ask("resume").unwrap();
-        bob.wait_audio(true).unwrap();
-        call.hang_up().unwrap();
-        bob.wait_calls(0).unwrap();
-    }
-}
-
 mod timing {
     use super::*;
 
@@ -375,36 +278,73 @@ mod timing {
             .kill_asterisk(fixture.hosts.actives()[0])
             .unwrap();
         call.wait_reinvite(IMMEDIATE_TIMEOUT).unwrap();
-    }
-
-    #[test]
-    fn recovered_call_survives_sidecar_restart() {
-        let fixture = Fixture::start("again", "");
-        let [alice, bob, _] = &fixture.phones;
-        establish_call(alice, bob, "101");
-        let successor = fixture.fail_over(1);
-        fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        fixture
-            .hosts
-            .sidecar(successor)
-            .unwrap()
-            .signal(Signal::KILL)
-            .unwrap();
-        // The relay is down, so the phone retransmits its request.
-        alice.ask("hold").unwrap();
-        alice.wait_audio(false).unwrap();
         bob.wait_audio(true).unwrap();
-        assert_eq!(fixture.hosts.actives(), [successor]);
-        alice.ask("resume").unwrap();
-        wait_two_way_audio([alice, bob]);
-        fixture.fail_over(1);
-        wait_two_way_audio([alice, bob]);
-        fixture.end_call(bob, alice);
+        call.refresh().unwrap();
+        assert!(!gets_481(phone_host, 1, &call.replaces()));
     }
 }
 
 mod extended {
     use super::*;
+
+    #[test]
+    fn sip_info_dtmf_passes_after_recovery() {
+        let fixture = Fixture::start("info", "dtmf_mode=info\n");
+        let [_, bob, _] = &fixture.phones;
+        let phone_host = fixture.hosts.host(fixture.hosts.count() + PHONES.len());
+        let mut call =
+            Call::begin_with_audio(&phone_host.path(), phone_host.address, PBX, "101").unwrap();
+        bob.wait_audio(true).unwrap();
+        fixture.wait_tracked_calls(1);
+        let active = fixture.hosts.actives()[0];
+        fixture.hosts.kill_asterisk(active).unwrap();
+        call.wait_reinvite(RECOVERY_TIMEOUT).unwrap();
+        // A DTMF digit that is sent before the other phone is recovered is lost.
+        fixture.hosts.wait_recovered(active, 1).unwrap();
+        let mark = bob.mark().unwrap();
+        call.send_dtmf('7').unwrap();
+        bob.wait_logged("\nINFO ", mark).unwrap();
+        call.hang_up().unwrap();
+    }
+
+    #[test]
+    fn blind_and_attended_transfers_work_after_recovery() {
+        let fixture = Fixture::start("moved", "");
+        let [alice, bob, carol] = &fixture.phones;
+        let transfer = |from: &Softphone, to: &str| {
+            let mark = from.mark().unwrap();
+            from.ask(&format!("transfer sip:{to}")).unwrap();
+            // The body of a NOTIFY: how the transfer went.
+            from.wait_logged("\n\nSIP/2.0 200 ", mark).unwrap();
+            from.wait_calls(0).unwrap();
+        };
+        // The callee transfers the caller; after another failover the caller transfers the third phone.
+        establish_call(alice, bob, "101");
+        fixture.fail_over(1);
+        transfer(bob, &format!("102@{PBX}"));
+        wait_two_way_audio([alice, carol]);
+        fixture.fail_over(1);
+        transfer(alice, &format!("101@{PBX}"));
+        wait_two_way_audio([carol, bob]);
+        carol.ask("hangup").unwrap();
+        fixture.wait_tracked_calls(0);
+
+        // An attended transfer; both calls are older than the Asterisk that joins them.
+        establish_call(alice, bob, "101");
+        alice.ask("hold").unwrap();
+        alice.wait_audio(false).unwrap();
+        establish_call(alice, carol, "102");
+        let asked = alice.last_placed().unwrap();
+        fixture.fail_over(2);
+        alice.ask("line 1").unwrap();
+        let replaced = format!(
+            "102@{PBX}?Replaces={}%3Bto-tag%3D{}%3Bfrom-tag%3D{}",
+            asked.call_id, asked.other_tag, asked.own_tag
+        );
+        transfer(alice, &replaced);
+        wait_two_way_audio([bob, carol]);
+        fixture.end_call(bob, carol);
+    }
 
     #[test]
     fn call_is_recovered_after_two_crashes_in_quick_succession() {
@@ -481,6 +421,31 @@ mod extended {
         use super::*;
 
         #[test]
+        fn recovered_call_survives_sidecar_restart() {
+            let fixture = Fixture::start("again", "");
+            let [alice, bob, _] = &fixture.phones;
+            establish_call(alice, bob, "101");
+            let successor = fixture.fail_over(1);
+            fixture.hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            fixture
+                .hosts
+                .sidecar(successor)
+                .unwrap()
+                .signal(Signal::KILL)
+                .unwrap();
+            // The relay is down, so the phone retransmits its request.
+            alice.ask("hold").unwrap();
+            alice.wait_audio(false).unwrap();
+            bob.wait_audio(true).unwrap();
+            assert_eq!(fixture.hosts.actives(), [successor]);
+            alice.ask("resume").unwrap();
+            wait_two_way_audio([alice, bob]);
+            fixture.fail_over(1);
+            wait_two_way_audio([alice, bob]);
+            fixture.end_call(bob, alice);
+        }
+
+        #[test]
         fn restarted_sidecar_restores_recovered_call_without_peers() {
             let fixture = Fixture::start("alone", "");
             let ([alice, bob, _], hosts) = (&fixture.phones, &fixture.hosts);
@@ -502,6 +467,49 @@ mod extended {
             alice.ask("hangup").unwrap();
             bob.wait_calls(0).unwrap();
             assert_eq!(hosts.actives(), [successor]);
+        }
+    }
+
+    mod slow {
+        use super::*;
+
+        /// The long wait also covers the end of the 20 seconds in which the fence holds back 481.
+        #[test]
+        fn session_timers_survive_recovery_with_either_refresher() {
+            const REFRESH: Duration = Duration::from_secs(40);
+            /// Longer than three session refreshes, and than two scans of Asterisk's channels.
+            const LONG: Duration = Duration::from_secs(150);
+            let fixture = Fixture::start("timers", SESSION_TIMERS);
+            let [_, bob, _] = &fixture.phones;
+            let phone_host = fixture.hosts.host(fixture.hosts.count() + PHONES.len());
+            let mut call =
+                Call::begin_with_session_timer(&phone_host.path(), phone_host.address, PBX, "101")
+                    .unwrap();
+            bob.wait_audio(true).unwrap();
+            fixture.wait_tracked_calls(1);
+            fixture
+                .hosts
+                .kill_asterisk(fixture.hosts.actives()[0])
+                .unwrap();
+            call.wait_reinvite(RECOVERY_TIMEOUT).unwrap();
+            bob.wait_audio(true).unwrap();
+            let replacing = |number| gets_481(phone_host, number, &call.replaces());
+            assert!(!replacing(1), "Asterisk's 481 is held back at first");
+            let (begun_at, mark) = (Instant::now(), bob.mark().unwrap());
+            while begun_at.elapsed() < LONG {
+                thread::sleep(REFRESH.min(LONG.saturating_sub(begun_at.elapsed())));
+                call.refresh().unwrap();
+            }
+            let asked = bob.times_logged("\nINVITE ", mark).unwrap()
+                + bob.times_logged("\nUPDATE ", mark).unwrap();
+            assert!(asked >= 3, "bob's session was refreshed {asked} times");
+            assert!(replacing(2), "Asterisk does not know the old dialog");
+            assert!(bob.receives_audio().unwrap());
+            bob.ask("hold").unwrap();
+            bob.ask("resume").unwrap();
+            bob.wait_audio(true).unwrap();
+            call.hang_up().unwrap();
+            bob.wait_calls(0).unwrap();
         }
     }
 }

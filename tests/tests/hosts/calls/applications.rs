@@ -11,8 +11,8 @@ use pbx_tests::phone::Phone;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a dialplan step to reach the peers.
-const REPLICATION_DELAY: Duration = Duration::from_millis(500);
+/// A caller with a longer pause hears nobody.
+const MAX_AUDIO_GAP: Duration = Duration::from_millis(500);
 const DIALPLAN: &str = r#"[default]
 include => parkedcalls
 exten => _1X,1,Answer()
@@ -68,14 +68,12 @@ fn start(name: &str) -> (BareHosts, Phone) {
 
 fn call(hosts: &BareHosts, extension: &str) -> Call {
     let caller = hosts.host(hosts.count() + 1);
-    let call = Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap();
-    std::thread::sleep(REPLICATION_DELAY);
-    call
+    Call::begin_with_audio(&caller.path(), caller.address, PBX, extension).unwrap()
 }
 
 /// Kills the active's Asterisk and returns the successor. The phones answer in reverse order.
 fn fail_over(hosts: &BareHosts, calls: &mut [Call]) -> usize {
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let active = hosts.wait_calls_replicated(WAIT_TIMEOUT).unwrap();
     hosts.kill_asterisk(active).unwrap();
     for call in calls.iter_mut().rev() {
         call.wait_reinvite(SHORT_TIMEOUT).unwrap();
@@ -87,7 +85,7 @@ fn wait_audio(call: &Call) {
     wait_until("the caller to hear somebody", SHORT_TIMEOUT, || {
         Ok(call
             .take_audio_gap()
-            .is_some_and(|pause| pause < REPLICATION_DELAY))
+            .is_some_and(|pause| pause < MAX_AUDIO_GAP))
     })
     .unwrap();
 }
@@ -109,8 +107,17 @@ fn queued_callers(hosts: &BareHosts, index: usize) -> Vec<(String, String)> {
 #[test]
 fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     let (hosts, agent) = start("queue");
-    let mut calls = ["11", "12", "19", "13"].map(|extension| call(&hosts, extension));
     let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let mut calls = ["11", "12", "19", "13"].map(|extension| {
+        let call = call(&hosts, extension);
+        wait_until("the caller to be in the queue", SHORT_TIMEOUT, || {
+            Ok(queued_callers(&hosts, active)
+                .iter()
+                .any(|(number, _)| number.ends_with(extension)))
+        })
+        .unwrap();
+        call
+    });
     let before = queued_callers(&hosts, active);
     assert!(
         before
@@ -119,8 +126,6 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
             .eq(["5519", "5511", "5512", "5513"]),
         "{before:?}"
     );
-    // The standbys learn a caller's queue position a moment after the call itself.
-    std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {
         active = fail_over(&hosts, &mut calls);
         wait_until("all to wait again", SHORT_TIMEOUT, || {
@@ -145,7 +150,6 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
     .unwrap();
     assert_eq!(queued_callers(&hosts, active), before[1..]);
     // Now two people talk, and three wait.
-    std::thread::sleep(REPLICATION_DELAY);
     let successor = fail_over(&hosts, &mut calls);
     wait_until("the calls to be counted", SHORT_TIMEOUT, || {
         Ok(hosts.report(successor)?.ledger.history()[0].calls_recovered == Some(4))
@@ -162,7 +166,8 @@ fn confbridge_parking_and_ivr_survive_failover_and_system_is_not_rerun() {
     fail_over(&hosts, &mut calls);
     in_command.wait_bye(SHORT_TIMEOUT).unwrap();
     let successor = fail_over(&hosts, &mut calls);
-    std::thread::sleep(REPLICATION_DELAY);
+    // Audio from before the kill does not count.
+    std::thread::sleep(MAX_AUDIO_GAP);
     calls[..3].iter().for_each(wait_audio);
     let room = hosts.console(successor, "confbridge list room").unwrap();
     assert_eq!(room.matches("PJSIP/").count(), 3, "{room}");

@@ -7,11 +7,10 @@ use std::time::Duration;
 use pbx_crds::calls::CallsSpec;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
 use pbx_tests::call::{Call, Caller};
+use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::wait_for_other;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// Time for a dialplan step to reach the peers.
-const REPLICATION: Duration = Duration::from_secs(1);
 /// The phones accept re-INVITEs until none has come for this long.
 const QUIET: Duration = Duration::from_secs(4);
 /// `NoOp` prints text of any length into an event, as a dialplan does that logs a header or a message.
@@ -117,7 +116,13 @@ fn a_callers_text_chooses_no_context_and_ends_no_ami_session() {
         ..Caller::default()
     };
     let forger = call(&hosts, forger, "17");
-    std::thread::sleep(REPLICATION);
+    // Without audio, Answer takes half a second.
+    wait_until("all callers to be in the menu", TIMEOUT, || {
+        let printed = hosts.console(active, "core show channels concise")?;
+        Ok(!printed.contains("!Answer!"))
+    })
+    .unwrap();
+    hosts.wait_calls_replicated(TIMEOUT).unwrap();
     let metrics = hosts.metrics(active).unwrap();
     let before: Vec<_> = (0..hosts.count())
         .map(|index| sessions(&hosts, index))

@@ -9,7 +9,7 @@ use pbx_tests::maintenance::wait_for_other;
 use pbx_tests::spool::spool;
 use rustix::process::Signal;
 
-use super::fixture::{Office, REPLICATION, TIMEOUT, press};
+use super::fixture::{Office, TIMEOUT, press};
 
 /// `TEXT` is `a,"b" (c\ ${EPOCH} $[1+1];`.
 const DIALPLAN: &str = "[default]
@@ -117,7 +117,7 @@ fn excluded_variable_stays_behind_and_time_limit_goes_on() {
     let office = Office::start("exclude", calls, &FILES);
     let (mut with_card, mut limited, began) =
         (office.call("11"), office.call("12"), Instant::now());
-    std::thread::sleep(Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(6));
     office.fail_over(&mut [&mut with_card, &mut limited], 2);
     let rows = office.console("core show channels concise");
     let names = rows.lines().filter_map(|row| row.split('!').next());
@@ -143,8 +143,16 @@ fn excluded_variable_stays_behind_and_time_limit_goes_on() {
 }
 
 #[test]
-fn recording_goes_on_in_parts_and_stays_muted() {
-    let office = Office::start("record", CallsSpec::default(), &FILES);
+fn queue_calls_recordings_and_conferences_keep_their_state() {
+    let office = Office::start("state", CallsSpec::default(), &FILES);
+    agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(&office);
+    office.wait_idle();
+    recording_goes_on_in_parts_and_stays_muted(&office);
+    office.wait_idle();
+    conference_keeps_roles_and_lock_and_asks_for_no_pin(&office);
+}
+
+fn recording_goes_on_in_parts_and_stays_muted(office: &Office) {
     let mut call = office.call("13");
     // What a part holds once the caller has spoken for a while: whether there is any sound.
     let has_sound = |part: &str| {
@@ -176,11 +184,10 @@ fn recording_goes_on_in_parts_and_stays_muted() {
         office.channel("PJSIP/anonymous-")
     ));
     assert!(!recordings.contains("part4"), "{recordings}");
+    call.hang_up().unwrap();
 }
 
-#[test]
-fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call() {
-    let office = Office::start("agent", CallsSpec::default(), &FILES);
+fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office: &Office) {
     let (agent, mut first) = (&office.phones[0], office.call("14"));
     office.wait_printed("queue show mobile", &["in call"]);
     let mut second = office.call("14");
@@ -188,7 +195,8 @@ fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call() {
     for invites in [2, 3] {
         office.fail_over(&mut [&mut first, &mut second], 2);
         office.wait_printed("queue show mobile", &["has 1 calls", "In use"]);
-        std::thread::sleep(2 * REPLICATION);
+        // The queue tries its members each second.
+        std::thread::sleep(Duration::from_secs(2));
         assert_eq!(agent.calls(), invites, "the agent was rung while talking");
     }
     first.hang_up().unwrap();
@@ -223,11 +231,9 @@ fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call() {
     );
 }
 
-#[test]
-fn conference_keeps_roles_and_lock_and_asks_for_no_pin() {
-    let office = Office::start("roles", CallsSpec::default(), &FILES);
+fn conference_keeps_roles_and_lock_and_asks_for_no_pin(office: &Office) {
     let (mut guest, mut chair) = (office.call("16"), office.call("15"));
-    std::thread::sleep(REPLICATION);
+    office.wait_replicated();
     press(&chair, "12#");
     office.wait_printed("confbridge list room", &[" AM ", " W "]);
     office.console("confbridge lock room");
@@ -238,12 +244,20 @@ fn conference_keeps_roles_and_lock_and_asks_for_no_pin() {
     }
 }
 
+fn wait_paused(office: &Office, is_paused: bool) {
+    let active = office.active();
+    wait_until("the active to follow", TIMEOUT, || {
+        Ok(office.hosts.report(active)?.paused == is_paused)
+    })
+    .unwrap();
+    office.wait_replicated();
+}
+
 #[test]
 fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
     let mut office = Office::start("inplace", CallsSpec::default(), &FILES);
     let mut call = office.call("10");
-    let first = office.active();
-    std::thread::sleep(REPLICATION);
+    let first = office.wait_replicated();
     let sidecar = office.hosts.sidecar(first).unwrap();
     sidecar.signal(Signal::KILL).unwrap();
     wait_until("a new sidecar that knows the call", TIMEOUT, || {
@@ -260,7 +274,7 @@ fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
     .unwrap();
     let active = office.active();
     office.hosts.request_switchover(active, "pause").unwrap();
-    std::thread::sleep(REPLICATION);
+    wait_paused(&office, true);
     office.hosts.kill_asterisk(active).unwrap();
     call.wait_reinvite(TIMEOUT).unwrap();
     assert_eq!(
@@ -270,14 +284,14 @@ fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
     );
     office.wait_printed("group show channels", &["outside"]);
     office.hosts.request_switchover(active, "resume").unwrap();
-    std::thread::sleep(REPLICATION);
+    wait_paused(&office, false);
     std::thread::scope(|scope| {
         scope.spawn(|| call.wait_reinvite(TIMEOUT).unwrap());
         office.hosts.shut_down(active).unwrap();
     });
     wait_for_other(&office.hosts, active, TIMEOUT).unwrap();
     office.wait_printed("core show channels concise", &["PJSIP/100-"]);
-    std::thread::sleep(REPLICATION);
+    office.wait_printed("bridge show all", &[" 2 basic "]);
     call.hang_up().unwrap();
     office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddrV4;
 use std::time::Duration;
 
 use pbx_crds::calls::CallsSpec;
+use pbx_crds::cluster::FailoverSpec;
 use pbx_testkit::ami_client::{AmiEndpoint, Client};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX, phone_section};
 use pbx_tests::call::Call;
@@ -12,8 +13,6 @@ use pbx_tests::netns::run_in;
 use pbx_tests::phone::Phone;
 
 pub const TIMEOUT: Duration = Duration::from_secs(40);
-/// Time for a change to reach the standbys, which show nothing of it.
-pub const REPLICATION: Duration = Duration::from_secs(1);
 const NUMBERS: [&str; 2] = ["100", "101"];
 
 pub struct Office {
@@ -38,9 +37,7 @@ impl Office {
                 recover: true,
                 ..calls
             },
-            // A sidecar that is restarted on a busy machine keeps the role.
-            failover: serde_yaml::from_str("{keepalive: 300ms, warntime: 1500ms, deadtime: 5s}")
-                .unwrap(),
+            failover: long_deadtime(),
             clients: 3,
             has_vip: true,
             files: files
@@ -68,10 +65,21 @@ impl Office {
         self.hosts.wait_healthy(TIMEOUT).unwrap()
     }
 
+    /// Waits until the calls are at rest, and the standbys have them; returns the active.
+    pub fn wait_replicated(&self) -> usize {
+        self.hosts.wait_calls_replicated(TIMEOUT).unwrap()
+    }
+
+    /// Waits until no host knows a call.
+    pub fn wait_idle(&self) {
+        self.hosts
+            .wait_metrics(&["pbxha_call_legs 0"], TIMEOUT)
+            .unwrap();
+    }
+
     /// Kills the active's Asterisk, and waits until `calls` are back and `count` calls are counted as recovered.
     pub fn fail_over(&self, calls: &mut [&mut Call], count: u32) {
-        let active = self.active();
-        std::thread::sleep(REPLICATION);
+        let active = self.wait_replicated();
         self.hosts.kill_asterisk(active).unwrap();
         std::thread::scope(|scope| {
             for call in calls {
@@ -131,6 +139,11 @@ impl Office {
         });
         client.unwrap().unwrap()
     }
+}
+
+/// A sidecar that is restarted on a busy machine keeps the role.
+pub fn long_deadtime() -> FailoverSpec {
+    serde_yaml::from_str("{keepalive: 300ms, warntime: 1500ms, deadtime: 5s}").unwrap()
 }
 
 /// Sends DTMF digits, slowly enough for Asterisk's features.

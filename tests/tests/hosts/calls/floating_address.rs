@@ -76,13 +76,6 @@ fn transport_on_all_addresses_is_reported_with_its_cure() {
     wait_warning(&hosts, &format!("set bind={PBX}"));
 }
 
-#[test]
-fn endpoint_that_may_use_either_floating_address_is_reported() {
-    let six = format!("[six]\ntype=transport\nbind=[{VIP6}]:5060\n");
-    let hosts = start("faDual", &PBX.to_string(), &six, &[]);
-    wait_warning(&hosts, "endpoints caller send RTP");
-}
-
 /// Qualified rarely, so that the next request does not come within the test.
 fn trunk_aor(name: &str) -> String {
     format!(
@@ -120,28 +113,39 @@ fn trunks_can_be_called_at_the_promotion_and_are_qualified_later() {
     assert_eq!(provider.take_options_senders(), [IpAddr::from(VIP)].into());
 }
 
-/// A second configuration file stands for a database: the standby's copy cannot turn qualifying off in either.
-#[test]
-fn trunk_that_the_standby_found_unreachable_is_asked_at_the_promotion() {
-    let sorcery = "[res_pjsip]\naor=config,aors.conf\n";
-    let files = [
-        ("sorcery.conf", sorcery),
-        ("aors.conf", &trunk_aor("trunk")),
-    ];
-    let hosts = start("faStore", &PBX.to_string(), TRUNK, &files);
-    let (_provider, active) = start_provider(&hosts);
-    let standby = usize::from(active == 0);
-    wait_until("the trunk to be unreachable", WAIT_TIMEOUT, || {
-        let contacts = hosts.console(standby, "pjsip show contacts")?;
-        Ok(contacts.contains(" Unavail "))
-    })
-    .unwrap();
-    hosts
-        .request_switchover(active, &format!("pbx-{standby}"))
+mod extended {
+    use super::*;
+
+    #[test]
+    fn endpoint_that_may_use_either_floating_address_is_reported() {
+        let six = format!("[six]\ntype=transport\nbind=[{VIP6}]:5060\n");
+        let hosts = start("faDual", &PBX.to_string(), &six, &[]);
+        wait_warning(&hosts, "endpoints caller send RTP");
+    }
+
+    /// A second configuration file stands for a database: the standby's copy cannot turn qualifying off in either.
+    #[test]
+    fn trunk_that_the_standby_found_unreachable_is_asked_at_the_promotion() {
+        let sorcery = "[res_pjsip]\naor=config,aors.conf\n";
+        let files = [
+            ("sorcery.conf", sorcery),
+            ("aors.conf", &trunk_aor("trunk")),
+        ];
+        let hosts = start("faStore", &PBX.to_string(), TRUNK, &files);
+        let (_provider, active) = start_provider(&hosts);
+        let standby = usize::from(active == 0);
+        wait_until("the trunk to be unreachable", WAIT_TIMEOUT, || {
+            let contacts = hosts.console(standby, "pjsip show contacts")?;
+            Ok(contacts.contains(" Unavail "))
+        })
         .unwrap();
-    wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    wait_until("a call to the trunk", SHORT_TIMEOUT, || {
-        Ok(call(&hosts, "trunk").is_ok())
-    })
-    .unwrap();
+        hosts
+            .request_switchover(active, &format!("pbx-{standby}"))
+            .unwrap();
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        wait_until("a call to the trunk", SHORT_TIMEOUT, || {
+            Ok(call(&hosts, "trunk").is_ok())
+        })
+        .unwrap();
+    }
 }

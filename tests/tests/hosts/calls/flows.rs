@@ -1,6 +1,8 @@
 //! Whole flows of calls with a kill of Asterisk between two steps, judged against the same flow without the kill.
 
-use pbx_tests::call_flows::Step::{Answer, BlindTransfer, Dial, HangUp};
+use pbx_tests::call_flows::Step::{
+    Answer, AttendedTransfer, BlindTransfer, Consult, Dial, HangUp, Hold,
+};
 use pbx_tests::call_flows::Target::{Extension, Queue, RingGroup};
 use pbx_tests::call_flows::{Entry, Flow, Route, compare, generate};
 
@@ -32,26 +34,31 @@ fn calls_in_a_dialplan_in_the_style_of_freepbx_are_the_same_after_a_kill() {
             ],
             after: vec![HangUp(4), Answer(2), HangUp(2)],
         },
+        Flow {
+            name: "an attended transfer of two recovered calls".into(),
+            before: vec![
+                Dial(1, Extension(2, Route::Plain)),
+                Answer(2),
+                Hold(1),
+                Consult(1, Extension(3, Route::Plain)),
+                Answer(3),
+            ],
+            after: vec![AttendedTransfer(1), HangUp(2)],
+        },
     ];
-    compare("styled", &flows).unwrap();
-}
-
-mod slow {
-    use super::*;
-
-    #[test]
-    fn ten_generated_flows_are_the_same_after_a_kill() {
-        compare("flows", &generate(0..10).unwrap()).unwrap();
-    }
+    compare("styled", &[&flows[..], &generate(0..2).unwrap()].concat()).unwrap();
 }
 
 mod extended {
     use super::*;
 
     #[test]
+    fn ten_generated_flows_are_the_same_after_a_kill() {
+        compare("flows", &generate(0..10).unwrap()).unwrap();
+    }
+
+    #[test]
     fn thirty_more_generated_flows_are_the_same_after_a_kill() {
-        // Seed 36 leaves two called phones with a handler between them. The manual states how its records and that handler's variables differ.
-        let flows = [generate(10..36).unwrap(), generate(37..41).unwrap()];
-        compare("flows30", &flows.into_iter().flatten().collect::<Vec<_>>()).unwrap();
+        compare("flows30", &generate(10..41).unwrap()).unwrap();
     }
 }

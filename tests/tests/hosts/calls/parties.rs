@@ -1,10 +1,12 @@
 //! Who is connected with whom after a failover: a consultation, three parties, a target that rings, a caller who cannot be put back.
 
+use std::time::Duration;
+
 use pbx_crds::calls::CallsSpec;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 
-use super::fixture::{Office, REPLICATION, TIMEOUT, press};
+use super::fixture::{Office, TIMEOUT, press};
 
 const DIALPLAN: &str = "[default]
 exten => 10,1,Dial(Local/100@default/n,5,T)
@@ -66,9 +68,10 @@ fn wait_bridged(office: &Office, expected: &[&str]) {
 fn consult(office: &Office) -> Call {
     let call = office.call("10");
     let invites = office.phones[1].calls();
-    std::thread::sleep(REPLICATION);
+    office.wait_replicated();
     press(&call, "*2");
-    std::thread::sleep(REPLICATION);
+    // No event says that Asterisk listens for the number.
+    std::thread::sleep(Duration::from_secs(1));
     press(&call, "101#");
     wait_until("the consultation", TIMEOUT, || {
         Ok(office.phones[1].calls() > invites)
@@ -78,38 +81,35 @@ fn consult(office: &Office) -> Call {
 }
 
 #[test]
-fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits() {
+fn consultations_and_three_party_calls_go_on() {
     let office = Office::start("consult", CallsSpec::default(), &FILES);
-    let mut call = consult(&office);
-    for _ in 0..2 {
-        office.fail_over(&mut [&mut call], 2);
-        wait_bridged(&office, &["PJSIP/101", "PJSIP/anonymous"]);
-    }
-    call.hang_up().unwrap();
-    wait_bridged(&office, &["PJSIP/100", "PJSIP/101"]);
-    office.phones[0].hang_up().unwrap();
-    office
-        .hosts
-        .wait_metrics(&["pbxha_call_legs 0"], TIMEOUT)
-        .unwrap();
-
-    let mut call = consult(&office);
-    office.fail_over(&mut [&mut call], 2);
-    wait_bridged(&office, &["PJSIP/101", "PJSIP/anonymous"]);
-    office.phones[1].hang_up().unwrap();
-    wait_bridged(&office, &["PJSIP/100", "PJSIP/anonymous"]);
-    call.hang_up().unwrap();
-    office
-        .hosts
-        .wait_metrics(&["pbxha_call_legs 0"], TIMEOUT)
-        .unwrap();
+    consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(&office);
+    three_parties_are_one_call_and_go_on_together(&office);
 }
 
-#[test]
-fn three_parties_are_one_call_and_go_on_together() {
-    let office = Office::start("three", CallsSpec::default(), &FILES);
-    let mut call = consult(&office);
-    std::thread::sleep(REPLICATION);
+fn consultation_goes_on_and_whoever_stays_gets_the_party_who_waits(office: &Office) {
+    let mut call = consult(office);
+    for _ in 0..2 {
+        office.fail_over(&mut [&mut call], 2);
+        wait_bridged(office, &["PJSIP/101", "PJSIP/anonymous"]);
+    }
+    call.hang_up().unwrap();
+    wait_bridged(office, &["PJSIP/100", "PJSIP/101"]);
+    office.phones[0].hang_up().unwrap();
+    office.wait_idle();
+
+    let mut call = consult(office);
+    office.fail_over(&mut [&mut call], 2);
+    wait_bridged(office, &["PJSIP/101", "PJSIP/anonymous"]);
+    office.phones[1].hang_up().unwrap();
+    wait_bridged(office, &["PJSIP/100", "PJSIP/anonymous"]);
+    call.hang_up().unwrap();
+    office.wait_idle();
+}
+
+fn three_parties_are_one_call_and_go_on_together(office: &Office) {
+    let mut call = consult(office);
+    office.wait_replicated();
     press(&call, "*3");
     office
         .hosts
@@ -117,7 +117,7 @@ fn three_parties_are_one_call_and_go_on_together() {
         .unwrap();
     for _ in 0..2 {
         office.fail_over(&mut [&mut call], 1);
-        wait_bridged(&office, &["PJSIP/100", "PJSIP/101", "PJSIP/anonymous"]);
+        wait_bridged(office, &["PJSIP/100", "PJSIP/101", "PJSIP/anonymous"]);
     }
 }
 

@@ -21,7 +21,6 @@ const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 70
                         exten => 601,1,Set(DEVICE_STATE(Custom:lamp)=INUSE)\n same => n,Answer()\n same => n,Wait(9)\n";
 /// Long enough to detect whether audio has resumed.
 const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
-const REPLICATION_DELAY: Duration = Duration::from_secs(2);
 /// Given by name, so that the sidecar has to resolve its address.
 const CAPTURE_SERVER: &str = "[general]\nenabled=yes\ncapture_address=localhost:9060\n";
 /// For the endpoint 101: the password that the softphone has.
@@ -108,14 +107,6 @@ fn ringing_call_rings_again_after_failover_and_is_answered() {
 }
 
 #[test]
-fn ringing_call_ends_for_both_phones_when_recovery_is_off() {
-    let hosts = hosts("ringOff", false);
-    for phone in &crash_while_ringing(&hosts) {
-        phone.wait_calls(0).unwrap();
-    }
-}
-
-#[test]
 fn blf_subscriber_resubscribes_and_gets_current_state_after_failover() {
     let hosts = hosts("lamps", false);
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -137,8 +128,12 @@ fn blf_subscriber_resubscribes_and_gets_current_state_after_failover() {
     hosts
         .wait_metrics(&["pbxha_subscriptions 1"], SHORT_TIMEOUT)
         .unwrap();
-    // The device state is on every host within two seconds.
-    std::thread::sleep(REPLICATION_DELAY);
+    for index in 0..hosts.count() {
+        wait_until("the device state on every host", SHORT_TIMEOUT, || {
+            Ok(hosts.console(index, "devstate list")?.contains("'INUSE'"))
+        })
+        .unwrap();
+    }
 
     hosts.kill_asterisk(active).unwrap();
     wait_notify("\r\nSubscription-State: terminated;reason=deactivated\r\n");
@@ -208,66 +203,82 @@ mod timing {
         wait_calls(&hosts, 1);
         kill_and_expect_bye(&hosts, successor, call, &phone);
     }
+}
 
-    /// The role leaves the active, and the call continues; returns the successor.
-    fn fail_over_with_call(
-        hosts: &BareHosts,
-        active: usize,
-        trigger: &dyn Fn(usize),
-        call: &mut Call,
-        phone: &Phone,
-    ) -> usize {
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let pauses = || [call.take_audio_gap(), phone.take_audio_gap()];
-        wait_until("both to hear each other", IMMEDIATE_TIMEOUT, || {
-            Ok(pauses().iter().all(Option::is_some))
-        })
-        .unwrap();
-        trigger(active);
-        let ended_at = Instant::now();
-        call.wait_reinvite(IMMEDIATE_TIMEOUT).unwrap();
-        println!("the caller's call goes on after {:?}", ended_at.elapsed());
-        std::thread::sleep(AUDIO_CHECK_TIME);
-        for pause in [call.take_audio_gap(), phone.take_audio_gap()] {
-            println!("heard nothing for {pause:?}");
-            assert!(pause.unwrap() < AUDIO_CHECK_TIME, "{pause:?}");
-        }
-        let successor = wait_for_other(hosts, active, IMMEDIATE_TIMEOUT).unwrap();
-        wait_until("the call to be counted", IMMEDIATE_TIMEOUT, || {
-            let history = hosts.report(successor)?.ledger.history();
-            let counted = (history[0].calls_before, history[0].calls_recovered);
-            Ok(counted == (Some(1), Some(1)))
-        })
-        .unwrap();
-        successor
-    }
+mod extended {
+    use super::*;
 
     #[test]
-    fn answered_call_survives_repeated_failovers_and_a_switchover() {
-        let hosts = hosts("recovery", true);
-        let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let phone_host = hosts.host(hosts.count());
-        let phone = Phone::start(&phone_host.path(), phone_host.address, "100").unwrap();
-        phone.register(PBX, 600).unwrap();
-
-        let mut call = begin_call(&hosts);
-        let kill = |active| hosts.kill_asterisk(active).unwrap();
-        let switch_over = |active| hosts.request_switchover(active, "any Immediate").unwrap();
-        for trigger in [&kill as &dyn Fn(usize), &kill, &switch_over] {
-            active = fail_over_with_call(&hosts, active, trigger, &mut call, &phone);
+    fn ringing_call_ends_for_both_phones_when_recovery_is_off() {
+        let hosts = hosts("ringOff", false);
+        for phone in &crash_while_ringing(&hosts) {
+            phone.wait_calls(0).unwrap();
         }
-        call.hang_up().unwrap();
-        wait_until("the callee to get a BYE", IMMEDIATE_TIMEOUT, || {
-            Ok(phone.ended() == 1)
-        })
-        .unwrap();
-        wait_calls(&hosts, 0);
+    }
 
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let mut call = begin_call(&hosts);
-        fail_over_with_call(&hosts, active, &kill, &mut call, &phone);
-        phone.hang_up().unwrap();
-        call.wait_bye(IMMEDIATE_TIMEOUT).unwrap();
-        wait_calls(&hosts, 0);
+    mod timing {
+        use super::*;
+
+        /// The role leaves the active, and the call continues; returns the successor.
+        fn fail_over_with_call(
+            hosts: &BareHosts,
+            active: usize,
+            trigger: &dyn Fn(usize),
+            call: &mut Call,
+            phone: &Phone,
+        ) -> usize {
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let pauses = || [call.take_audio_gap(), phone.take_audio_gap()];
+            wait_until("both to hear each other", IMMEDIATE_TIMEOUT, || {
+                Ok(pauses().iter().all(Option::is_some))
+            })
+            .unwrap();
+            trigger(active);
+            let ended_at = Instant::now();
+            call.wait_reinvite(IMMEDIATE_TIMEOUT).unwrap();
+            println!("the caller's call goes on after {:?}", ended_at.elapsed());
+            std::thread::sleep(AUDIO_CHECK_TIME);
+            for pause in [call.take_audio_gap(), phone.take_audio_gap()] {
+                println!("heard nothing for {pause:?}");
+                assert!(pause.unwrap() < AUDIO_CHECK_TIME, "{pause:?}");
+            }
+            let successor = wait_for_other(hosts, active, IMMEDIATE_TIMEOUT).unwrap();
+            wait_until("the call to be counted", IMMEDIATE_TIMEOUT, || {
+                let history = hosts.report(successor)?.ledger.history();
+                let counted = (history[0].calls_before, history[0].calls_recovered);
+                Ok(counted == (Some(1), Some(1)))
+            })
+            .unwrap();
+            successor
+        }
+
+        #[test]
+        fn answered_call_survives_repeated_failovers_and_a_switchover() {
+            let hosts = hosts("recovery", true);
+            let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let phone_host = hosts.host(hosts.count());
+            let phone = Phone::start(&phone_host.path(), phone_host.address, "100").unwrap();
+            phone.register(PBX, 600).unwrap();
+
+            let mut call = begin_call(&hosts);
+            let kill = |active| hosts.kill_asterisk(active).unwrap();
+            let switch_over = |active| hosts.request_switchover(active, "any Immediate").unwrap();
+            for trigger in [&kill as &dyn Fn(usize), &kill, &switch_over] {
+                active = fail_over_with_call(&hosts, active, trigger, &mut call, &phone);
+            }
+            call.hang_up().unwrap();
+            wait_until("the callee to get a BYE", IMMEDIATE_TIMEOUT, || {
+                Ok(phone.ended() == 1)
+            })
+            .unwrap();
+            wait_calls(&hosts, 0);
+
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let mut call = begin_call(&hosts);
+            fail_over_with_call(&hosts, active, &kill, &mut call, &phone);
+            phone.hang_up().unwrap();
+            call.wait_bye(IMMEDIATE_TIMEOUT).unwrap();
+            wait_calls(&hosts, 0);
+        }
     }
 }

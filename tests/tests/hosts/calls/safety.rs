@@ -9,8 +9,6 @@ use pbx_tests::cluster::wait_until;
 use pbx_tests::phone::Phone;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// Time for a change to reach the standbys, which show nothing of it.
-const REPLICATION: Duration = Duration::from_secs(1);
 /// The first client, where the phone is.
 const PROXY: &str = "198.18.65.4";
 const DIALPLAN: &str = "[default]
@@ -62,8 +60,7 @@ fn call(hosts: &BareHosts, extension: &str) -> Call {
 
 /// Kills the active's Asterisk; returns the new active once it has recovered `calls`.
 fn fail_over(hosts: &BareHosts, calls: &mut [Call]) -> usize {
-    let active = hosts.wait_healthy(TIMEOUT).unwrap();
-    std::thread::sleep(REPLICATION);
+    let active = hosts.wait_calls_replicated(TIMEOUT).unwrap();
     hosts.kill_asterisk(active).unwrap();
     for call in &mut *calls {
         call.wait_reinvite(TIMEOUT).unwrap();
@@ -144,7 +141,7 @@ fn members_stay_muted_by_profile_menu_cli_and_admin() {
     wait_flags(&hosts, active, "room", &["", "", "E", "m"]);
     wait_flags(&hosts, active, "lecture", &["A", "E"]);
     // The admin's DTMF digit must come after the scans that the joins have caused.
-    std::thread::sleep(REPLICATION);
+    hosts.wait_calls_replicated(TIMEOUT).unwrap();
     let (_, channel) = members(&hosts, active, "room").remove(0);
     hosts
         .console(active, &format!("confbridge mute room {channel}"))

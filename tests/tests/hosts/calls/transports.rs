@@ -16,6 +16,8 @@ use pbx_tests::progress::output_of;
 use pbx_tests::softphone::{Softphone, has_audio};
 use rustix::process::Signal;
 
+use super::fixture::long_deadtime;
+
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 const DIALPLAN: &str = "[default]\nexten => _10X,1,Dial(PJSIP/${EXTEN},5)\nexten => _9.,1,Dial(PJSIP/600@${EXTEN},5)\n";
@@ -24,15 +26,11 @@ const CEL_CUSTOM_CONF: &str = "[mappings]\nMaster.csv => ${eventtype},${CHANNEL(
 
 /// Three hosts, and the endpoints 100, with `endpoint_options` in it, and 101.
 fn hosts(name: &str, recover: bool, endpoint_options: &str) -> BareHosts {
-    hosts_with(name, recover, endpoint_options, StandbyMode::Hot)
+    hosts_with(BareSettings::plain(name, 3), recover, endpoint_options)
 }
 
-fn hosts_with(
-    name: &str,
-    recover: bool,
-    endpoint_options: &str,
-    standby: StandbyMode,
-) -> BareHosts {
+fn hosts_with(settings: BareSettings, recover: bool, endpoint_options: &str) -> BareHosts {
+    let name = &settings.name;
     let folder = std::env::temp_dir().join(format!("pbxha-{name}-certificate"));
     fs::create_dir_all(&folder).unwrap();
     let tls_files = self_signed(&folder, VIP.into()).unwrap();
@@ -45,7 +43,6 @@ fn hosts_with(
             recover,
             ..CallsSpec::default()
         },
-        standby,
         clients: 2,
         has_vip: true,
         files: vec![
@@ -62,7 +59,7 @@ fn hosts_with(
                 transports + &phone_section("100", endpoint_options) + &phone_section("101", ""),
             ),
         ],
-        ..BareSettings::plain(name, 3)
+        ..settings
     })
     .unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -138,7 +135,11 @@ fn wait_csv_lines(hosts: &BareHosts, index: usize, folder: &str, count: usize) -
 
 #[test]
 fn lost_tcp_call_gets_bye_and_cold_standby_writes_its_cdr() {
-    let hosts = hosts_with("tcplost", false, "", StandbyMode::Cold);
+    let settings = BareSettings {
+        standby: StandbyMode::Cold,
+        ..BareSettings::plain("tcplost", 3)
+    };
+    let hosts = hosts_with(settings, false, "");
     let (alice, bob) = (baresip(&hosts, 0, "tcp"), baresip(&hosts, 1, "udp"));
     alice
         .ask(&format!("dial sip:101@{PBX};transport=tcp"))
@@ -240,6 +241,10 @@ fn linphone_tls_srtp_call_survives_asterisk_crash_and_host_crash() {
 
 #[test]
 fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
+    fail_over_trunk_calls("provider", 1);
+}
+
+fn fail_over_trunk_calls(name: &str, failovers: u32) {
     /// The second client.
     const PROVIDER: &str = "198.18.65.5";
     const PASSWORD: &str = "[secret]\ntype=auth\nusername=office\npassword=s3cret\n";
@@ -254,7 +259,7 @@ fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
              [{name}]\ntype=aor\ncontact=sip:{PROVIDER}:{port}\n"
         )
     });
-    let hosts = hosts("provider", true, &(sections.concat() + PASSWORD));
+    let hosts = hosts(name, true, &(sections.concat() + PASSWORD));
     let pjsip = format!(
         "[udp]\ntype=transport\nprotocol=udp\nbind={PROVIDER}\n{}[office]\n{ENDPOINT}\nauth=secret\n{PASSWORD}",
         tls_transport(PROVIDER)
@@ -270,7 +275,7 @@ fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
     ];
     let provider = PlainAsterisk::start(
         hosts.host(hosts.count() + 1),
-        &std::env::temp_dir().join("pbxha-provider-asterisk"),
+        &std::env::temp_dir().join(format!("pbxha-{name}-asterisk")),
         &files.map(|(name, bytes)| (format!("etc/asterisk/{name}"), bytes)),
     )
     .unwrap();
@@ -282,7 +287,7 @@ fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
     for (trunk, ..) in trunks {
         alice.ask(&format!("dial sip:{trunk}@{PBX}")).unwrap();
         alice.wait_audio(true).unwrap();
-        for _ in 0..2 {
+        for _ in 0..failovers {
             fail_over(&hosts);
             hold_and_resume(&alice);
         }
@@ -295,29 +300,37 @@ fn authenticated_trunk_calls_survive_failover_over_udp_and_tls() {
     }
 }
 
-/// The active keeps its role only if its sidecar is back within deadtime.
-mod timing {
+#[test]
+fn tcp_call_survives_two_failovers_and_sidecar_restart() {
+    let settings = BareSettings {
+        failover: long_deadtime(),
+        ..BareSettings::plain("tcp", 3)
+    };
+    let hosts = hosts_with(settings, true, "transport=tcp\nrewrite_contact=yes\n");
+    let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
+    alice
+        .ask(&format!("dial sip:101@{PBX};transport=tcp"))
+        .unwrap();
+    fail_over(&hosts);
+    hold_and_resume(&bob);
+    let successor = fail_over(&hosts);
+    active_with_call(&hosts);
+    hosts
+        .sidecar(successor)
+        .unwrap()
+        .signal(Signal::KILL)
+        .unwrap();
+    assert_eq!(active_with_call(&hosts), successor);
+    hold_and_resume(&alice);
+    bob.ask("hangup").unwrap();
+    alice.wait_calls(0).unwrap();
+}
+
+mod extended {
     use super::*;
 
     #[test]
-    fn tcp_call_survives_two_failovers_and_sidecar_restart() {
-        let hosts = hosts("tcp", true, "transport=tcp\nrewrite_contact=yes\n");
-        let [alice, bob] = [0, 1].map(|client| baresip(&hosts, client, "tcp"));
-        alice
-            .ask(&format!("dial sip:101@{PBX};transport=tcp"))
-            .unwrap();
-        fail_over(&hosts);
-        hold_and_resume(&bob);
-        let successor = fail_over(&hosts);
-        active_with_call(&hosts);
-        hosts
-            .sidecar(successor)
-            .unwrap()
-            .signal(Signal::KILL)
-            .unwrap();
-        assert_eq!(active_with_call(&hosts), successor);
-        hold_and_resume(&alice);
-        bob.ask("hangup").unwrap();
-        alice.wait_calls(0).unwrap();
+    fn authenticated_trunk_calls_survive_two_failovers() {
+        fail_over_trunk_calls("provide2", 2);
     }
 }
