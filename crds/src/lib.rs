@@ -2,7 +2,7 @@
 //!
 //! - [`cluster`]: the `PbxCluster` resource and its spec; [`asterisk`], [`copied_folders`], [`files`], [`metadata`], [`pod_parts`], [`storage`] and [`service`] are parts of it.
 //! - [`calls`]: what becomes of calls whose Asterisk has died.
-//! - [`copies`]: how current a node's copies of the active's data are.
+//! - [`copies`]: how current a node's copies of the active's data are; [`data_holders`]: which pods have the data.
 //! - [`doors`]: `spec.doors`, the interfaces for clients; [`sidecar_doors`]: the same in a sidecar's file.
 //! - [`status`]: its status, printed by `kubectl get pbx`.
 //! - [`asterisk_exit`]: how an Asterisk ended.
@@ -35,6 +35,7 @@ pub mod cause;
 pub mod cluster;
 pub mod copied_folders;
 pub mod copies;
+pub mod data_holders;
 pub mod doors;
 pub mod duration;
 pub mod error_chain;

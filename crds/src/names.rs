@@ -39,6 +39,10 @@ pub const PORTS_ANNOTATION: &str = "pbxha.dev/ports-epoch";
 pub const SWITCHOVER_ANNOTATION: &str = "pbxha.dev/switchover";
 /// Annotation of the PbxCluster that approves one rollout: the StatefulSet's revision to which it leads.
 pub const APPROVAL_ANNOTATION: &str = "pbxha.dev/approve-rollout";
+/// Annotation of the PbxCluster: the UID of a pod that may go with the only copy of the data, or the time of a loss that needs no more warning.
+pub const DATA_LOSS_ANNOTATION: &str = "pbxha.dev/accept-data-loss";
+/// Annotation of the operator's own Lease: the namespaces that it watches, separated by commas; empty for all.
+pub const NAMESPACES_ANNOTATION: &str = "pbxha.dev/namespaces";
 /// Annotation of a PbxCluster in mode Host: the UID of the cluster that may take the floating addresses. A restored one has another UID, and waits.
 pub const VIP_OWNER_ANNOTATION: &str = "pbxha.dev/vip-owner";
 /// Annotation of a pod: hash of the user's ConfigMap. A change of it makes kubelet look at the mounted files at once.

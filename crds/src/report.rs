@@ -4,9 +4,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::copies::{CopyStatus, DataProblemStatus};
-use crate::health::HealthStatus;
+use crate::data_holders::DataReport;
+use crate::health::{HealthLevel, HealthStatus};
 use crate::ledger::Ledger;
-use crate::status::{AsteriskStatus, LinkState, LinkStatus};
+use crate::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use crate::switchover::SwitchoverStatus;
 use crate::timing::Timings;
 
@@ -49,6 +50,9 @@ pub struct Report {
     /// All problems of its data, in any role. `problem` repeats the first while the node has no other.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_problems: Vec<DataProblemStatus>,
+    /// Left out until it has read its indexes; a sidecar of an earlier version does not tell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataReport>,
     /// The planned move that it makes, or made last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<SwitchoverStatus>,
@@ -90,6 +94,12 @@ pub struct KeyRotation {
 }
 
 impl Report {
+    /// Its health, unless that is Good only because there is no running Asterisk to measure.
+    pub fn known_health(&self) -> Option<&HealthStatus> {
+        let is_measured = self.asterisk.state == AsteriskState::Running;
+        Some(&self.health).filter(|health| is_measured || health.level != HealthLevel::Good)
+    }
+
     /// Whether it hears `peer`; none: it does not say.
     pub fn hears(&self, peer: &str) -> Option<bool> {
         if let Some(peers) = &self.peers {

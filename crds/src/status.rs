@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::Cause;
 use crate::asterisk_exit::AsteriskExit;
 use crate::copies::{CopyStatus, DataProblemStatus};
+use crate::data_holders::DataStatus;
 use crate::health::{HealthLevel, HealthStatus};
 use crate::report::{ASTERISK_INCOMPLETE, Problem};
 use crate::rollout::UpgradeState;
@@ -22,6 +23,9 @@ pub struct PbxClusterStatus {
     /// The generation of the spec that this status is about; 0 until the operator has seen the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
+    /// Namespace and Lease of the operator that has written this. The status is current only while that Lease is renewed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operator: Option<String>,
     /// The node that serves; empty while none does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active: Option<String>,
@@ -61,9 +65,13 @@ pub struct PbxClusterStatus {
     /// Only while an upgrade of pbx-ha has pods to replace: Waiting, Rolling, or Stuck, which keeps further clusters from beginning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeState>,
+    /// Which pods have the data, once a node has served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataStatus>,
     /// Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
     /// Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
     /// HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
+    /// DataLost, OnlyCopy and DataNotCopied: warnings about the data, only while they are True.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -11,9 +11,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Client;
 use kube::api::{Api, PostParams};
 use pbx_crds::error_chain::chain;
+use pbx_crds::names::NAMESPACES_ANNOTATION;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::api::jittered;
+use crate::settings::Settings;
 
 /// A holder that has not renewed for this long has lost the Lease.
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -43,6 +45,8 @@ pub struct LeaderElector {
     api: Api<Lease>,
     name: String,
     identity: String,
+    /// For `kubectl pbx`, which trusts no status in a namespace that is no longer watched.
+    namespaces: String,
 }
 
 /// The state of the Lease from a candidate's point of view.
@@ -54,12 +58,13 @@ enum LeaseState {
 }
 
 impl LeaderElector {
-    /// For the Lease `name` in `namespace`, as `identity`.
-    pub fn new(client: Client, namespace: &str, name: &str, identity: &str) -> Self {
+    pub fn new(client: Client, settings: &Settings) -> Self {
+        let namespaces: Vec<String> = settings.scopes().into_iter().flatten().collect();
         Self {
-            api: Api::namespaced(client, namespace),
-            name: name.into(),
-            identity: identity.into(),
+            api: Api::namespaced(client, &settings.lease_namespace),
+            name: settings.lease_name.clone(),
+            identity: settings.identity.clone(),
+            namespaces: namespaces.join(","),
         }
     }
 
@@ -130,6 +135,8 @@ impl LeaderElector {
             LeaseState::Free => true,
             LeaseState::Held(holder) => return Err(LeaderError::Lost(holder)),
         };
+        let annotations = lease.metadata.annotations.get_or_insert_default();
+        annotations.insert(NAMESPACES_ANNOTATION.into(), self.namespaces.clone());
         let spec = lease.spec.get_or_insert_default();
         spec.holder_identity = Some(self.identity.clone());
         spec.lease_duration_seconds = Some(LEASE_DURATION.as_secs() as i32);

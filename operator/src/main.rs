@@ -111,12 +111,7 @@ fn raise_open_files_limit() {
 
 /// Holds the Lease on this thread, with a connection of its own, so that no amount of work delays a renewal. The worker ends with the process.
 async fn run(settings: Arc<Settings>) -> anyhow::Result<ExitReason> {
-    let leader = LeaderElector::new(
-        api::client().await?,
-        &settings.lease_namespace,
-        &settings.lease_name,
-        &settings.identity,
-    );
+    let leader = LeaderElector::new(api::client().await?, &settings);
     let mut terminate = signal(SignalKind::terminate()).context("cannot catch SIGTERM")?;
     let (elect, elected) = oneshot::channel();
     let (fail, failed) = oneshot::channel();

@@ -22,6 +22,7 @@ pub struct Metrics {
     reconcile_errors: Family<ReasonLabels, Counter>,
     active: Family<NodeLabels, Gauge>,
     redundant: Family<ClusterLabels, Gauge>,
+    data_lost: Family<ClusterLabels, Gauge>,
     restarts: Family<NodeLabels, Counter>,
     failovers: Family<CauseLabels, Counter>,
     switchovers: Family<CauseLabels, Counter>,
@@ -58,6 +59,7 @@ impl Metrics {
         let reconcile_errors = Family::default();
         let active = Family::default();
         let redundant = Family::default();
+        let data_lost = Family::default();
         let restarts = Family::default();
         let failovers = Family::default();
         let switchovers = Family::default();
@@ -83,6 +85,11 @@ impl Metrics {
             redundant.clone(),
         );
         registry.register(
+            "cluster_data_lost",
+            "1 while the status says that the cluster serves without the data that it had",
+            data_lost.clone(),
+        );
+        registry.register(
             "cluster_asterisk_restarts",
             "Restarts of the active's Asterisk in place, which end its calls, seen by this operator",
             restarts.clone(),
@@ -103,6 +110,7 @@ impl Metrics {
             reconcile_errors,
             active,
             redundant,
+            data_lost,
             restarts,
             failovers,
             switchovers,
@@ -157,11 +165,16 @@ impl Metrics {
         self.redundant
             .get_or_create(&cluster_labels(key))
             .set(i64::from(is_redundant));
+        let is_lost = status.data.iter().any(|data| data.lost_at.is_some());
+        self.data_lost
+            .get_or_create(&cluster_labels(key))
+            .set(i64::from(is_lost));
     }
 
     /// Removes the gauges and restart counters of a deleted cluster.
     pub fn forget_cluster(&self, key: &ClusterKey) {
         self.redundant.remove(&cluster_labels(key));
+        self.data_lost.remove(&cluster_labels(key));
         for seat in 0..5 {
             let labels = node_labels(key, pbx_crds::names::pod(&key.name, seat));
             self.active.remove(&labels);

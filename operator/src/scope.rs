@@ -36,10 +36,12 @@ use crate::cluster::config_maps::UserConfigMaps;
 use crate::cluster::context::Context;
 use crate::cluster::key_attempts::KeyCreationAttempts;
 use crate::cluster::last_seats::LastSeats;
+use crate::cluster::ownership::Operator;
 use crate::cluster_key::ClusterKey;
 use crate::concurrency::{self, Permits};
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
+use crate::observe::data::removal::Protection;
 use crate::observe::rollout::queue::UpgradeQueue;
 use crate::observe::{ObserverContext, Observers, Stores};
 use crate::settings::Settings;
@@ -68,6 +70,7 @@ pub async fn run(shared: Shared, namespace: Option<String>) {
     let (clusters, cluster_writer) = reflector::store();
     let caches = Arc::new(Caches::default());
     let observers = Arc::new(Observers::new(ObserverContext {
+        operator: Operator::own(&shared.settings).annotation_value(),
         client: shared.client.clone(),
         stores: Stores {
             clusters: clusters.clone(),
@@ -161,7 +164,7 @@ impl Scope {
                 };
                 stream::iter(changed).map(|one| Ok(Arc::unwrap_or_clone(one)))
             })
-            .predicate_filter(generation_and_uid, PredicateConfig::default())
+            .predicate_filter(reconciled_fields, PredicateConfig::default())
     }
 
     /// A kind that reconciles write. A change by anybody else starts a reconcile.
@@ -323,14 +326,15 @@ fn labelled() -> watcher::Config {
     config.labels(names::CLUSTER_LABEL)
 }
 
-/// A change of the spec, or another cluster of the same name; not a change of the status.
+/// A change of the spec, or another cluster of the same name; of the status only what protects the data.
 #[allow(
     clippy::unnecessary_wraps,
     reason = "a predicate of kube may have none"
 )]
-fn generation_and_uid(cluster: &PbxCluster) -> Option<u64> {
+fn reconciled_fields(cluster: &PbxCluster) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
     cluster.uid().hash(&mut hasher);
     cluster.metadata.generation.hash(&mut hasher);
+    Protection::of(cluster).hash(&mut hasher);
     Some(hasher.finish())
 }

@@ -7,6 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Resource as _;
 use pbx_crds::copies::{CopyLevel, CopyStatus};
+use pbx_crds::data_holders::DataReport;
 use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{PeerReport, Report, ReportedRole};
@@ -15,6 +16,7 @@ use pbx_crds::{Cause, PbxCluster, PbxClusterStatus};
 
 use crate::cluster::dereference::{ConfigFound, Dereferenced};
 use crate::cluster::validate::{ValidatedCluster, validate};
+use crate::observe::data::DataFacts;
 use crate::observe::facts::{
     NodeReport, ObjectsState, Observed, PodFacts, TemplateFacts, TrafficFacts,
 };
@@ -107,6 +109,8 @@ pub fn observed() -> Observed {
             is_upgrade: false,
         },
         rollout: RolloutFacts::default(),
+        data: DataFacts::default(),
+        operator: "default/pbx-ha-operator".into(),
         refused: None,
         traffic: Some(TrafficFacts {
             uid: Some(uid("office-0")),
@@ -184,6 +188,7 @@ pub fn report(name: &str) -> NodeReport {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        data: None,
         timings: None,
         terminating: false,
         paused: false,
@@ -252,4 +257,12 @@ pub fn set_voicemail_replica_level(observed: &mut Observed, name: &str, level: C
         level,
         message: Some("the disk is full".into()),
     }];
+}
+
+/// A node has items, and all changes of `peers`.
+pub fn set_merged(observed: &mut Observed, name: &str, peers: &[&str]) {
+    report_mut(observed, name).report.data = Some(DataReport {
+        has_items: true,
+        merged: peers.iter().map(ToString::to_string).collect(),
+    });
 }

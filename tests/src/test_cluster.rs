@@ -433,10 +433,11 @@ impl TestCluster {
     }
 }
 
-/// The specifications of all PBXs, and the example's files.
+/// The specifications of all PBXs, their losses of data, and the example's files.
 fn definitions(cluster: &Cluster) -> Result<String> {
-    let path =
-        format!("jsonpath={{.items[*].spec}}{{.items[?(@.metadata.name=='{CONFIG_MAP}')].data}}");
+    let path = format!(
+        "jsonpath={{.items[*].spec}}{{.items[*].status.data.lostAt}}{{.items[?(@.metadata.name=='{CONFIG_MAP}')].data}}"
+    );
     let kinds = "pbxclusters,configmaps";
     cluster.kubectl(&["get", kinds, "--all-namespaces", "-o", &path])
 }

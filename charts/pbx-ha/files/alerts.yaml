@@ -19,6 +19,13 @@ groups:
       summary: "{{ $labels.cluster }}: no standby could take over."
       description: "The next fault stops the service. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
       runbook: docs/troubleshooting.md#a-standby-is-not-ready
+  - alert: PbxDataLost
+    expr: pbxha_cluster_data_lost == 1
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.cluster }} serves without the data that it had."
+      description: "Restore a backup. Run: kubectl pbx status -n {{ $labels.namespace }} --pbx {{ $labels.cluster }}"
+      runbook: docs/storage.md#when-the-data-is-lost
   - alert: PbxFailover
     # A cause that has not come before is a new series, of which increase() sees nothing.
     expr: (pbxha_cluster_failovers_total unless pbxha_cluster_failovers_total offset 10m) or increase(pbxha_cluster_failovers_total[10m]) > 0

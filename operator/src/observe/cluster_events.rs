@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::runtime::events::EventType;
 use pbx_crds::asterisk_exit::AsteriskExit;
+use pbx_crds::data_holders::{DATA_CONDITIONS, DATA_LOST};
 use pbx_crds::report::Problem;
 use pbx_crds::status::FailoverRecord;
 use pbx_crds::switchover::REDUNDANCY_TIMEOUT;
@@ -73,6 +74,24 @@ pub fn new_lost_calls(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<Clu
         })
     };
     new.failover_history.iter().filter_map(to_event).collect()
+}
+
+/// The conditions about the data that `new` has and `old` had not. The message of a second loss has another time.
+pub fn new_data_warnings(old: &PbxClusterStatus, new: &PbxClusterStatus) -> Vec<ClusterEvent> {
+    let is_known = |one: &Condition| {
+        let mut same = old.conditions.iter().filter(|old| old.type_ == one.type_);
+        same.any(|old| one.type_ != DATA_LOST || old.message == one.message)
+    };
+    new.conditions
+        .iter()
+        .filter(|one| DATA_CONDITIONS.contains(&&*one.type_) && !is_known(one))
+        .map(|one| ClusterEvent {
+            type_: EventType::Warning,
+            reason: one.reason.clone(),
+            message: one.message.clone(),
+            action: format!("Epoch{}", new.epoch.unwrap_or(0)),
+        })
+        .collect()
 }
 
 /// The Event for a change of the active's configuration, if there was one. The first configuration is no change.

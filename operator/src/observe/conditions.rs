@@ -14,6 +14,7 @@ use pbx_crds::report::{
 use pbx_crds::status::{NodeState, NodeStatus};
 use pbx_crds::{PbxClusterStatus, names};
 
+use super::data;
 use super::facts::Observed;
 use super::key_rotation::{self, Rotation};
 use super::network_paths;
@@ -38,10 +39,12 @@ pub fn conditions_of(
         progressing(observed, rollout),
     ];
     let summary = summary::verdicts(observed, status, &verdicts, now);
+    let warnings = data::warnings(observed, status, now);
     verdicts
         .into_iter()
         .chain(summary)
         .chain(key_rotated(observed))
+        .chain(warnings.map(|(reason, message)| verdict(reason, true, reason, message)))
         .map(|verdict| condition(observed, status, verdict, now))
         .collect()
 }
@@ -253,7 +256,8 @@ fn progressing(observed: &Observed, rollout: &Rollout) -> Verdict {
         let message = problem.message.clone();
         return verdict("Progressing", false, &problem.reason, message);
     }
-    if let Some(message) = seats::count::waiting_message(observed) {
+    let scale_down = observed.data.scale_down_wait.clone();
+    if let Some(message) = scale_down.or_else(|| seats::count::waiting_message(observed)) {
         return verdict("Progressing", true, "Resizing", message);
     }
     match rollout {

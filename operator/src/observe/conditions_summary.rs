@@ -5,6 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::PbxClusterStatus;
+use pbx_crds::data_holders::DATA_LOST;
 
 use super::{Verdict, describe_node, verdict};
 use crate::observe::facts::Observed;
@@ -113,7 +114,8 @@ pub fn problem(observed: &Observed, status: &PbxClusterStatus) -> Option<String>
         .filter(|reason| !GOOD_REASONS.contains(&reason.as_str()))
         .chain(of_nodes)
         .chain(of_data.map(|problem| problem.reason.clone()))
-        .next()
+        // A past loss must not hide a present fault for a day.
+        .min_by_key(|reason| reason == DATA_LOST)
 }
 
 #[cfg(test)]

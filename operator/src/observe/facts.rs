@@ -13,6 +13,7 @@ use pbx_crds::report::{Problem, Report};
 use pbx_crds::storage::VOLUME;
 use pbx_crds::{PbxClusterStatus, names};
 
+use super::data::DataFacts;
 use super::network_paths::NetworkPath;
 use super::rollout::RolloutFacts;
 use crate::cluster::apply::template;
@@ -24,7 +25,7 @@ pub struct Observed {
     pub name: String,
     /// When it was made.
     pub created_at: Timestamp,
-    /// Number of nodes.
+    /// Number of nodes, with one that a scale-down may not remove yet.
     pub nodes: u8,
     /// How long a node that was never heard counts as starting.
     pub initdead: std::time::Duration,
@@ -39,6 +40,9 @@ pub struct Observed {
     /// The template that the pods are to have.
     pub template: TemplateFacts,
     pub rollout: RolloutFacts,
+    pub data: DataFacts,
+    /// Namespace and Lease of this operator.
+    pub operator: String,
     /// Why Kubernetes does not make a pod that is missing.
     pub refused: Option<Problem>,
     /// Where the traffic goes; `None` without an EndpointSlice.

@@ -3,6 +3,7 @@
 //!
 //! - [`facts`]: what is observed; [`network_paths`]: which paths are blocked.
 //! - [`status`], [`conditions`], [`placement`], `readiness`, `key_rotation`, [`rollout`], [`cluster_events`]: what follows from it (all pure).
+//! - [`data`]: which pods have the data, and so must stay.
 //! - [`seats`]: the seat map of the witness Lease.
 //! - [`pod_refusal`]: why Kubernetes does not create a pod; [`missing_pods`]: the pod that the operator creates instead.
 //! - [`report_stream`]: the report stream of one sidecar; `http_stream`: its HTTP.
@@ -13,6 +14,7 @@
 
 pub mod cluster_events;
 pub mod conditions;
+pub mod data;
 pub mod facts;
 mod http_stream;
 mod key_rotation;
@@ -59,6 +61,8 @@ pub struct Stores {
 /// An observer's dependencies.
 #[derive(Clone)]
 pub struct ObserverContext {
+    /// Namespace and Lease of this operator.
+    pub operator: String,
     pub client: Client,
     /// The watches.
     pub stores: Stores,

@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
 use super::cluster_events::{self, RedundancyTracker, ReportedProblems, RoleEvents};
+use super::data::{DataFacts, removal};
 use super::facts::{NodeReport, Observed, PodFacts, TemplateFacts, TrafficFacts, is_slice_written};
 use super::network_paths::BlockedPathDetector;
 use super::pod_refusal::RefusalWatch;
@@ -187,6 +188,7 @@ impl Observer {
             return None;
         }
         let now = Timestamp::now();
+        removal::hold_scale_down(&mut observed, now);
         observed.blocked = self.paths.blocked(&observed, now);
         self.rollouts.observe(&cluster, &mut observed, now);
         let (status, rollout) = status::status_of(&observed, now);
@@ -325,6 +327,8 @@ impl Observer {
             reports: self.reports.clone(),
             template,
             rollout: RolloutFacts::of(cluster),
+            data: DataFacts::of(cluster),
+            operator: self.context.operator.clone(),
             refused: self.refusals.found(),
             traffic: slice.map(|slice| TrafficFacts::of(&slice)),
             blocked: BTreeSet::new(),
@@ -381,7 +385,9 @@ impl Observer {
         self.role_events
             .on_written(&observed.status, status, Timestamp::now());
         self.publish_role_events(cluster, status);
-        for cluster_event in cluster_events::new_lost_calls(&observed.status, status) {
+        let lost_calls = cluster_events::new_lost_calls(&observed.status, status);
+        let warnings = cluster_events::new_data_warnings(&observed.status, status);
+        for cluster_event in lost_calls.into_iter().chain(warnings) {
             self.context.announcer.record(cluster, cluster_event);
         }
         if let Some(cluster_event) = cluster_events::new_config(&observed.status, status) {

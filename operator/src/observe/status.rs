@@ -11,6 +11,7 @@ use pbx_crds::{PbxClusterStatus, names};
 
 use super::cluster_events;
 use super::conditions::{self, summary};
+use super::data;
 use super::facts::{Observed, PodFacts};
 use super::readiness::{is_successor, ready_standbys};
 use super::rollout::{self, Rollout};
@@ -42,9 +43,11 @@ pub fn status_of(observed: &Observed, now: Timestamp) -> (PbxClusterStatus, Roll
         config_hash: serving
             .and_then(|report| report.config_hash.clone())
             .or_else(|| old.config_hash.clone()),
-        health: serving.map(|report| report.health.level),
+        health: serving.and_then(|report| Some(report.known_health()?.level)),
         switchover: switchover(observed),
         upgrade: None,
+        operator: Some(observed.operator.clone()),
+        data: data::status_of(observed, active_name.as_deref(), now),
         conditions: Vec::new(),
         nodes: nodes(observed, active_name.as_deref(), &ledger, now),
         failover_history: history,
@@ -103,6 +106,7 @@ pub fn next_change(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     starts
         .chain(never_ready.map(|pod| pod.created_at + summary::PROGRESS_DEADLINE))
         .chain(proofs)
+        .chain(data::deadlines(&observed.status))
         .chain([creation])
         .filter(|at| *at > now)
         .min()
@@ -114,7 +118,7 @@ fn initdead(observed: &Observed) -> SignedDuration {
 
 /// The active and its epoch. A node's own report counts, and a peer's only for a node that does not report to the operator. Neither counts if any node
 /// knows a newer epoch.
-fn active_of(observed: &Observed) -> Option<(String, i64)> {
+pub fn active_of(observed: &Observed) -> Option<(String, i64)> {
     let claims =
         observed
             .all_connected()
@@ -245,7 +249,7 @@ fn node(
             .map(|report| report.asterisk.clone())
             .or(kept.and_then(|old| old.asterisk.clone())),
         health: report
-            .map(|report| report.health.clone())
+            .and_then(|report| report.known_health().cloned())
             .or(kept.and_then(|old| old.health.clone())),
         copies: report
             .map(|report| report.copies.clone())

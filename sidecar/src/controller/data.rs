@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use pbx_core::Seat;
 use pbx_crds::copies::{DATA_REASONS, DataProblemStatus};
+use pbx_crds::data_holders::DataReport;
 use pbx_replication::SyncRequest;
 use pbx_support::metrics::Reason;
 use pbx_support::role::RoleState;
 use tokio::sync::oneshot;
 
-use super::quorum_diagnosis::node_count;
+use super::quorum_diagnosis::{node_count, peer_seats};
 use super::{Controller, now};
 
 /// How long a planned move waits for the successor to be up to date, and a node that ends for the active.
@@ -56,6 +57,13 @@ impl Controller {
             }
             is_synced
         }
+    }
+
+    pub(super) fn data_report(&self) -> Option<DataReport> {
+        let view = *self.channels.view.borrow();
+        let named = |seat| (seat, self.config.name_of(Seat(seat as u8)));
+        let peers = peer_seats(&self.config, &view).map(named);
+        self.channels.replication.borrow().data_report(peers)
     }
 
     /// The problems of this node's data; also sets their metric.

@@ -6,6 +6,7 @@ use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
 use pbx_crds::copies::{CopyStatus, DataProblemStatus};
+use pbx_crds::data_holders::DataReport;
 use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{
@@ -28,6 +29,7 @@ pub struct ReportInputs<'a> {
     pub view: CoreView,
     pub replication: &'a [CopyStatus],
     pub data_problems: &'a [DataProblemStatus],
+    pub data: Option<DataReport>,
     /// This node is new or was away, and the active's data is on the way.
     pub is_catching_up: bool,
     /// Asterisk's lifecycle phase.
@@ -102,6 +104,7 @@ pub fn build_report(
         health: inputs.health.clone(),
         copies: inputs.replication.to_vec(),
         data_problems: inputs.data_problems.to_vec(),
+        data: inputs.data.clone(),
         switchover: inputs.switchover.cloned(),
         timings: Some(Timings::of(&config.file.failover)),
         links: links(config, &inputs.view),

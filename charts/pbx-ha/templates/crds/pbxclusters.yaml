@@ -4320,6 +4320,7 @@ spec:
                   Available: a node serves. Redundant: a standby could take over. Progressing: something is being made or rolled.
                   Ready: all nodes run as the spec asks; while they do not, Reconciling or Stalled is there too, as kstatus defines them.
                   HeartbeatKeyRotated, while the Secret with the heartbeat key has two: the old one is refused.
+                  DataLost, OnlyCopy and DataNotCopied: warnings about the data, only while they are True.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -4396,6 +4397,47 @@ spec:
                     description: Changes up to this epoch are in the counts, whether or not they still stand in the history.
                     format: int64
                     type: integer
+                type: object
+              data:
+                description: Which pods have the data, once a node has served.
+                nullable: true
+                properties:
+                  blocksEvictions:
+                    description: 'The disruption budget allows no eviction: for an hour from onlyCopySince.'
+                    type: boolean
+                  holders:
+                    default: []
+                    description: The pods that are known to have the data. The operator does not remove the last of them.
+                    items:
+                      description: A pod that has the cluster's data.
+                      properties:
+                        hasItems:
+                          description: Something was stored on that volume, so an empty one is not the same.
+                          type: boolean
+                        name:
+                          description: Name of the pod.
+                          type: string
+                        onVolume:
+                          description: The data is on the node's own volume, and outlives the pod.
+                          type: boolean
+                        uid:
+                          description: UID of the pod.
+                          type: string
+                      required:
+                      - name
+                      - uid
+                      type: object
+                    type: array
+                  lostAt:
+                    description: When a node was found serving without the data that the cluster had. Kept for a day, or until the loss is accepted.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  onlyCopySince:
+                    description: Since when a pod without a volume has had data that the other running pods lack.
+                    format: date-time
+                    nullable: true
+                    type: string
                 type: object
               epoch:
                 description: Grows with every promotion.
@@ -4815,6 +4857,10 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              operator:
+                description: Namespace and Lease of the operator that has written this. The status is current only while that Lease is renewed.
+                nullable: true
+                type: string
               problem:
                 description: 'What is wrong or awaited, in a word: why the cluster is not Ready, or else a warning. Empty while all is well.'
                 nullable: true

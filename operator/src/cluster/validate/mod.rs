@@ -30,6 +30,7 @@ use pbx_crds::storage::StorageSpec;
 use pbx_crds::{PbxCluster, names, timing};
 
 use super::dereference::{ConfigFound, Dereferenced, Missing};
+use crate::observe::data::removal::Protection;
 use crate::settings::Settings;
 
 mod address_commands;
@@ -52,6 +53,8 @@ pub struct ValidatedCluster {
     pub owner: OwnerReference,
     /// Number of nodes.
     pub nodes: u8,
+    /// An eviction could remove the only copy of the data.
+    pub blocks_evictions: bool,
     /// The PBX image.
     pub asterisk_image: String,
     pub asterisk_pull_policy: PullPolicy,
@@ -233,6 +236,7 @@ pub fn validate(
     let (service, announced_address) =
         service::resolve(&spec.network).map_err(ValidateError::KeepService)?;
     let asterisk = spec.asterisk.clone();
+    let protection = Protection::of(cluster);
     Ok(ValidatedCluster {
         owner: cluster
             .controller_owner_ref(&())
@@ -242,7 +246,8 @@ pub fn validate(
             .ok_or(ValidateError::NotStored("namespace"))?,
         uid: cluster.uid().ok_or(ValidateError::NotStored("UID"))?,
         name,
-        nodes: spec.nodes,
+        nodes: protection.nodes,
+        blocks_evictions: protection.blocks_evictions,
         asterisk_image: asterisk
             .image
             .unwrap_or_else(|| settings.asterisk_image.clone()),

@@ -19,10 +19,8 @@ pub fn by_owner(observed: &Observed) -> Option<Rollout> {
     }
     let is_approved = !facts.needs_approval || facts.approved.as_deref() == Some(revision);
     (!is_approved).then(|| {
-        let (name, namespace) = (&observed.name, &facts.namespace);
-        let message = format!(
-            "pods are to be replaced, which waits for approval: kubectl annotate pbx {name} --namespace {namespace} --overwrite {APPROVAL_ANNOTATION}={revision}"
-        );
+        let command = super::annotate_command(observed, APPROVAL_ANNOTATION, revision);
+        let message = format!("pods are to be replaced, which waits for approval: {command}");
         held("ApprovalNeeded", message)
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! Standby first, one at a time, and only while a standby could take over; the active last, once the others have its data and it has handed over
 //! ([`switchover`]). The owner and, in an upgrade of pbx-ha, the other clusters ([`queue`]) can [`hold`] that. One exception: a pod that never became
-//! ready may go unless the cluster is paused, since that is how a broken configuration is repaired.
+//! ready may go unless the cluster is paused, since that is how a broken configuration is repaired. No pod goes with the only copy of the data ([`removal`]).
 
 pub mod hold;
 pub mod queue;
@@ -15,6 +15,7 @@ use pbx_crds::copies::{CopyLevel, names_at};
 use pbx_crds::rollout::Approval;
 use pbx_crds::{PbxCluster, names};
 
+use super::data::removal::{self, Objection};
 use super::facts::{Observed, PodFacts};
 use super::readiness::{failing_commands, node_problem};
 
@@ -61,7 +62,7 @@ pub enum Rollout {
         /// Says how to go on.
         message: String,
     },
-    /// A pod with the present template does not become ready, or the active does not hand over.
+    /// A pod with the present template does not become ready, the active does not hand over, or the data is not copied.
     Stuck {
         /// Names the pod and its problem.
         message: String,
@@ -99,6 +100,12 @@ impl RolloutFacts {
     }
 }
 
+/// The command by which the owner answers.
+pub fn annotate_command(observed: &Observed, annotation: &str, value: &str) -> String {
+    let (name, namespace) = (&observed.name, &observed.rollout.namespace);
+    format!("kubectl annotate pbx {name} --namespace {namespace} --overwrite {annotation}={value}")
+}
+
 /// The next step.
 pub fn decide(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollout {
     let step = next_step(observed, active, now);
@@ -130,7 +137,7 @@ fn node_pods(observed: &Observed) -> impl Iterator<Item = &PodFacts> {
 }
 
 /// None while the present revision is not known.
-fn old_pods(observed: &Observed) -> impl Iterator<Item = &PodFacts> {
+pub fn old_pods(observed: &Observed) -> impl Iterator<Item = &PodFacts> {
     let revision = &observed.template.revision;
     node_pods(observed).filter(move |pod| revision.is_some() && pod.revision != *revision)
 }
@@ -149,11 +156,12 @@ fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollo
     if let Some(name) = absent {
         return rolling(format!("waiting for pod {name} to be made again"));
     }
-    if let Some(pod) = old
+    let never_ready = old
         .iter()
-        .find(|pod| pod.was_never_ready && active != Some(&pod.name))
-    {
-        return replace(pod, "it never became ready with its old configuration");
+        .filter(|pod| pod.was_never_ready && active != Some(&pod.name));
+    let why = "it never became ready with its old configuration";
+    if let Some(step) = replace_first(observed, active, never_ready.copied(), why, now) {
+        return step;
     }
     if let Some(pod) = new.iter().find(|pod| !is_ready_or_active(observed, pod)) {
         return wait_for_pod(observed, pod, now);
@@ -169,6 +177,13 @@ fn next_step(observed: &Observed, active: Option<&str>, now: Timestamp) -> Rollo
             "waiting for pod {} to have lived {seconds} s",
             pod.name
         ));
+    }
+    // Before the wait for a switchover, which is called off if the successor has fallen behind.
+    if let [last] = old[..]
+        && let Some(objection) = removal::of_replacement(observed, active, last, now)
+        && active.is_some()
+    {
+        return wait_for_data(objection);
     }
     if let Some(wait) = switchover::under_way(observed) {
         return wait;
@@ -193,21 +208,50 @@ fn step_of_old_pod(
         && switchover::has_handed_over(observed, last)
         && observed.has_traffic(Some(active))
     {
-        return replace(last, "it has handed over");
+        return removal::of_former_active(observed, active, last, now)
+            .map_or_else(|| replace(last, "it has handed over"), wait_for_data);
     }
     if let Some(pod) = old.iter().find(|pod| !is_ready_or_active(observed, pod)) {
         return rolling(format!("waiting for {} to be ready", pod.name));
     }
-    if let Some(standby) = old.iter().rev().find(|pod| pod.name != active) {
-        return replace(standby, "its configuration is an old one");
+    let standbys = old.iter().rev().filter(|pod| pod.name != active);
+    let why = "its configuration is an old one";
+    if let Some(step) = replace_first(observed, Some(active), standbys.copied(), why, now) {
+        return step;
     }
     let mut new = new.iter();
     if let Some(message) = new.find_map(|pod| pending_replication(observed, pod)) {
         return rolling(message);
     }
     let last = old.first().expect("there is an old pod");
-    switchover::step(observed, last, now)
-        .unwrap_or_else(|| replace(last, "its configuration is an old one"))
+    switchover::step(observed, last, now).unwrap_or_else(|| replace(last, why))
+}
+
+/// Replaces the first of `pods` that may go, or else waits for the data of the first.
+fn replace_first<'a>(
+    observed: &Observed,
+    active: Option<&str>,
+    pods: impl Iterator<Item = &'a PodFacts>,
+    why: &str,
+    now: Timestamp,
+) -> Option<Rollout> {
+    let step = |pod| {
+        removal::of_replacement(observed, active, pod, now)
+            .map_or_else(|| replace(pod, why), wait_for_data)
+    };
+    pods.map(step).min_by_key(|step| !step.is_action())
+}
+
+fn wait_for_data(
+    Objection {
+        message,
+        is_lasting,
+    }: Objection,
+) -> Rollout {
+    if is_lasting {
+        return Rollout::Stuck { message };
+    }
+    rolling(message)
 }
 
 fn step_without_old_pods(
@@ -250,7 +294,7 @@ fn wait_for_pod(observed: &Observed, pod: &PodFacts, now: Timestamp) -> Rollout 
     rolling(format!("waiting for pod {} to be ready", pod.name))
 }
 
-/// Data that only the active has would end with its pod. Replication that makes no progress is `Behind`, and does not block the rollout.
+/// Data that is on its way is awaited even where none could be lost, so that the successor serves with all of it.
 fn pending_replication(observed: &Observed, pod: &PodFacts) -> Option<String> {
     let names = names_at(
         &observed.connected(&pod.name)?.copies,

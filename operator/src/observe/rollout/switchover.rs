@@ -116,7 +116,7 @@ pub fn has_handed_over(observed: &Observed, pod: &PodFacts) -> bool {
     })
 }
 
-/// The request that calls off a rollout's waiting switchover: the rollout is held or undone, or has another strategy now.
+/// The request that calls off a rollout's waiting switchover: the rollout is held, stuck or undone, or has another strategy now.
 pub fn cancellation(observed: &Observed, rollout: &Rollout) -> Option<String> {
     let facts = &observed.rollout;
     let annotation = facts.request.as_deref()?;
@@ -128,7 +128,7 @@ pub fn cancellation(observed: &Observed, rollout: &Rollout) -> Option<String> {
         .strategies
         .is_some_and(|all| [all.preferred, all.fallback].contains(&waiting.strategy));
     let is_wanted = is_strategy_kept
-        && !matches!(rollout, Rollout::Held { .. })
+        && !matches!(rollout, Rollout::Held { .. } | Rollout::Stuck { .. })
         && pod.revision != observed.template.revision;
     (!is_wanted).then(|| format!("cancel {MARK}"))
 }
@@ -148,7 +148,10 @@ fn parse(request: &str, pod: &PodFacts) -> Option<(u32, Timestamp)> {
 mod tests {
     use SwitchoverStrategy::{Drain, Move, WhenIdle};
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use pbx_crds::cluster::FailoverSpec;
+    use pbx_crds::copies::CopyLevel;
     use pbx_crds::report::ReportedRole;
+    use pbx_crds::timing::Timings;
 
     use super::*;
     use crate::observe::rollout::decide;
@@ -282,6 +285,33 @@ mod tests {
         for observed in [paused, undone, hurried] {
             assert_eq!(cancel(&observed).as_deref(), Some("cancel #rollout"));
         }
+    }
+
+    #[test]
+    fn waiting_switchover_is_cancelled_when_the_successor_falls_behind() {
+        let mut observed = last_pod("network: {mode: Host}");
+        ask(&mut observed, 0, WhenIdle, SwitchoverState::Waiting);
+        testing::set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
+        assert!(cancellation(&observed, &after(&observed, 600)).is_some());
+    }
+
+    #[test]
+    fn drained_pod_stays_until_its_last_changes_are_merged() {
+        let mut observed = last_pod("");
+        ask(&mut observed, 0, Drain, SwitchoverState::Done);
+        take_over(&mut observed);
+        let old = &mut report_mut(&mut observed, "office-0").report;
+        old.role = ReportedRole::Standby;
+        old.timings = Some(Timings::of(&FailoverSpec::default()));
+        testing::set_merged(&mut observed, "office-1", &[]);
+        let next = |observed: &Observed, at| decide(observed, Some("office-1"), at);
+        assert!(matches!(next(&observed, now()), Rollout::Rolling { .. }));
+        assert!(matches!(
+            next(&observed, testing::ago(-60)),
+            Rollout::Stuck { .. }
+        ));
+        testing::set_merged(&mut observed, "office-1", &["office-0"]);
+        assert_eq!(replaced(&next(&observed, now())), Some("office-0"));
     }
 
     #[test]

@@ -59,7 +59,9 @@ fn the_active_stays_until_its_voicemail_is_copied() {
     assert_eq!(replaced(&step(&observed)), Some("office-1"));
     pod_mut(&mut observed, "office-1").revision = Some("r2".into());
     assert!(matches!(step(&observed), Rollout::Rolling { .. }));
-    for level in [CopyLevel::Current, CopyLevel::Behind] {
+    set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
+    assert!(matches!(step(&observed), Rollout::Stuck { .. }));
+    for level in [CopyLevel::Current, CopyLevel::NotCopied] {
         set_voicemail_replica_level(&mut observed, "office-1", level);
         assert_eq!(replaced(&step(&observed)), Some("office-0"));
     }

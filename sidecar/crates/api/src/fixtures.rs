@@ -73,6 +73,7 @@ pub fn report(name: &str, role: ReportedRole) -> Report {
         key_rotation: None,
         copies: Vec::new(),
         data_problems: Vec::new(),
+        data: None,
         timings: None,
         terminating: false,
         paused: false,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use pbx_core::{BootTime, MAX_NODES, Role};
 use pbx_crds::copies::{self, CopyLevel, CopyStatus, DataProblemStatus};
+use pbx_crds::data_holders::DataReport;
 use pbx_support::clock::now;
 use tokio::sync::watch;
 
@@ -63,6 +64,8 @@ pub(crate) struct Findings {
     pub unheard: Vec<usize>,
     /// Connected seats with data, not the active, that have changes which this node lacks while it has none that they lack.
     pub ahead: Vec<usize>,
+    /// On the active: the seats all of whose changes it has stored.
+    pub merged: Vec<usize>,
     /// Each with a message that has the path and the remedy.
     pub problems: Vec<(DataProblem, String)>,
 }
@@ -261,6 +264,17 @@ impl ReplicationStatus {
             unheard: std::array::from_fn(|seat| all().any(|one| one.unheard.contains(&seat))),
             ahead: std::array::from_fn(|seat| all().any(|one| one.ahead.contains(&seat))),
         }
+    }
+
+    /// What the operator needs to know before it removes one of `peers`, which are seats and names. Registrations are on no disk, and do not count.
+    pub fn data_report(&self, peers: impl Iterator<Item = (usize, String)>) -> Option<DataReport> {
+        let stored = &self.replicas[DataKind::AstDb as usize..];
+        let all = || stored.iter().map(|replica| &replica.findings);
+        let merged = peers.filter(|(seat, _)| all().all(|one| one.merged.contains(seat)));
+        all().all(|one| one.is_loaded).then(|| DataReport {
+            has_items: all().any(|one| one.has_versions),
+            merged: merged.map(|(_, name)| name).collect(),
+        })
     }
 
     /// One problem for each reason and kind of data that has any, the gravest first.

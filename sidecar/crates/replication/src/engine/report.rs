@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pbx_core::BootTime;
+use pbx_core::{BootTime, MAX_NODES};
 
 use super::{Node, Store};
 use crate::rules::{Position, Replica, Value};
@@ -64,6 +64,19 @@ impl<S: Store> Node<S> {
         self.commit_error.is_none() && self.store.is_applied(&self.replica.index)
     }
 
+    /// Whether this node is active, and would lose nothing with the peer in `seat`.
+    fn has_merged(&self, seat: usize) -> bool {
+        let (replica, index) = (&self.replica, &self.replica.index);
+        if !replica.holds_data() || self.store.why_not_replicated().is_some() {
+            return true;
+        }
+        let mut peer = replica.data_peers().filter(|(other, _)| *other == seat);
+        index.is_active()
+            && index.is_applied()
+            && replica.unheard().all(|other| other != seat)
+            && peer.all(|(_, summary)| index.header.position.includes(&summary.position))
+    }
+
     /// How far this node is as a standby.
     pub(super) fn progress(&self) -> Progress {
         let reason = (!self.replica.holds_data()).then_some(NO_DATA_REASON);
@@ -114,6 +127,9 @@ impl<S: Store> Node<S> {
             has_versions: !index.header.position.is_empty(),
             unheard: replica.unheard().collect(),
             ahead: replica.ahead().filter(|_| replica.holds_data()).collect(),
+            merged: (0..MAX_NODES)
+                .filter(|seat| self.has_merged(*seat))
+                .collect(),
             problems,
         }
     }

@@ -1,0 +1,169 @@
+//! Keeps the operator from removing the only copy of the data, and tells when that is gone. Pure.
+//!
+//! [`holders`] follows which pods have the data, and [`removal`] says whether a pod may go. Here: `status.data`, and its warnings.
+
+mod holders;
+pub mod removal;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::ResourceExt as _;
+use pbx_crds::copies::{CopyLevel, DATA_KEPT_ASIDE, DATA_SKIPPED, names_at};
+use pbx_crds::data_holders::{DATA_LOST, DATA_NOT_COPIED, DataStatus, ONLY_COPY};
+use pbx_crds::names::DATA_LOSS_ANNOTATION;
+use pbx_crds::status::NodeState;
+use pbx_crds::{PbxCluster, PbxClusterStatus};
+
+use self::holders::{Holders, LEVEL_DELAY};
+use self::removal::Objection;
+use super::facts::{Observed, PodFacts};
+use super::rollout;
+
+/// Time for a person to react, after which a fault of one cluster no longer stops the maintenance of machines.
+const EVICTION_BLOCK: SignedDuration = SignedDuration::from_hours(1);
+/// A loss at night is still shown in the morning.
+const LOSS_SHOWN: SignedDuration = SignedDuration::from_hours(24);
+
+/// What the resource says about its data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DataFacts {
+    /// New pods get their node's volume.
+    has_storage: bool,
+    /// The value of [`DATA_LOSS_ANNOTATION`].
+    accepted: Option<String>,
+    /// Why the cluster keeps a node more than its spec asks for.
+    pub scale_down_wait: Option<String>,
+}
+
+impl DataFacts {
+    pub fn of(cluster: &PbxCluster) -> Self {
+        Self {
+            has_storage: cluster.spec.asterisk.storage.is_some(),
+            accepted: cluster.annotations().get(DATA_LOSS_ANNOTATION).cloned(),
+            scale_down_wait: None,
+        }
+    }
+
+    /// Whether the pod that replaces `pod` will find its data.
+    fn outlives(&self, pod: &PodFacts) -> bool {
+        self.has_storage && pod.own_claim.is_some()
+    }
+}
+
+/// The next `status.data`; `None` until a node has served.
+pub fn status_of(observed: &Observed, active: Option<&str>, now: Timestamp) -> Option<DataStatus> {
+    let holders = Holders::of(observed, active, now);
+    let old = observed.status.data.clone();
+    let old = old.or_else(|| (!holders.pods.is_empty()).then(DataStatus::default))?;
+    let only_copy_since =
+        only_copy(observed, active, now).map(|_| old.only_copy_since.unwrap_or(Time(now)));
+    let is_shown = |at: &Time| {
+        now < at.0 + LOSS_SHOWN && observed.data.accepted != Some(format!("{:.0}", at.0))
+    };
+    let new_loss = holders.is_lost.then_some(Time(now));
+    Some(DataStatus {
+        holders: holders.pods,
+        blocks_evictions: only_copy_since
+            .as_ref()
+            .is_some_and(|since| now < since.0 + EVICTION_BLOCK),
+        only_copy_since,
+        lost_at: new_loss.or(old.lost_at).filter(is_shown),
+    })
+}
+
+/// Why an eviction could lose data. While no other pod runs, the usual budget protects the last one.
+fn only_copy(observed: &Observed, active: Option<&str>, now: Timestamp) -> Option<Objection> {
+    observed.all_connected().nth(1)?;
+    let staying = || observed.pods.values().filter(|pod| !pod.is_terminating);
+    staying().nth(1)?;
+    staying().find_map(|pod| removal::of_replacement(observed, active, pod, now))
+}
+
+/// The reason and message of each condition about the data that is True.
+pub fn warnings(
+    observed: &Observed,
+    status: &PbxClusterStatus,
+    now: Timestamp,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let data = status.data.clone().unwrap_or_default();
+    let lost = data.lost_at.map(|Time(at)| {
+        let command = accept_command(observed, &format!("{at:.0}"));
+        format!(
+            "since {at:.0} the cluster serves without the data that it had: no pod or volume with a current copy of AstDB, voicemail and recordings was left. \
+             Restore a backup; spec.asterisk.storage lets data outlive the pods. To end this warning: {command}"
+        )
+    });
+    let lasting = only_copy(observed, status.active.as_deref(), now).filter(|one| one.is_lasting);
+    let only = lasting.zip(data.only_copy_since).map(|(objection, since)| {
+        let tense = if data.blocks_evictions { "are" } else { "were" };
+        let until = since.0 + EVICTION_BLOCK;
+        format!(
+            "evictions {tense} refused until {until:.0}: {}",
+            objection.message
+        )
+    });
+    let all = [
+        (DATA_LOST, lost),
+        (ONLY_COPY, only),
+        (DATA_NOT_COPIED, not_copied(observed)),
+    ];
+    all.into_iter()
+        .filter_map(|(reason, message)| Some((reason, message?)))
+}
+
+/// What a rollout does not carry over, however long it waits.
+fn not_copied(observed: &Observed) -> Option<String> {
+    let ending = || rollout::old_pods(observed).filter(|pod| !observed.data.outlives(pod));
+    ending().next()?;
+    for report in ending().filter_map(|pod| observed.connected(&pod.name)) {
+        let mut problems = report.data_problems.iter();
+        if let Some(own) =
+            problems.find(|one| [DATA_SKIPPED, DATA_KEPT_ASIDE].contains(&&*one.reason))
+        {
+            let (kind, node, reason) = (&own.name, &report.node, &own.reason);
+            return Some(format!(
+                "the rollout does not carry over what {node} reports as {reason} of its {kind}"
+            ));
+        }
+    }
+    observed.all_connected().find_map(|(name, report)| {
+        if !holders::replicates(report) {
+            return Some(format!(
+                "the rollout carries no data over: {name} runs a release without replication"
+            ));
+        }
+        let kinds = names_at(&report.copies, CopyLevel::NotCopied)?;
+        let first = report.copies.iter().find(|copy| copy.level == CopyLevel::NotCopied)?;
+        let why = first.message.as_deref().unwrap_or_default();
+        Some(format!(
+            "the rollout does not copy {kinds} to the new pods, so only what is on a volume is kept: {why}"
+        ))
+    })
+}
+
+/// The moments at which `status.data` may change though nothing happens.
+pub fn deadlines(status: &PbxClusterStatus) -> impl Iterator<Item = Timestamp> {
+    let data = status.data.as_ref();
+    let dead = status
+        .nodes
+        .iter()
+        .filter(|node| node.state == NodeState::Dead);
+    let waits = [
+        (data.and_then(|data| data.lost_at.as_ref()), LOSS_SHOWN),
+        (
+            data.and_then(|data| data.only_copy_since.as_ref()),
+            EVICTION_BLOCK,
+        ),
+        (status.active_since.as_ref(), LEVEL_DELAY),
+    ];
+    dead.map(|node| (node.since.as_ref(), LEVEL_DELAY))
+        .chain(waits)
+        .filter_map(|(since, wait)| Some(since?.0 + wait))
+}
+
+fn accept_command(observed: &Observed, value: &str) -> String {
+    rollout::annotate_command(observed, DATA_LOSS_ANNOTATION, value)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,150 @@
+//! Whether a pod may go: the one decision for rollouts, scale-downs and evictions. Pure.
+
+use jiff::Timestamp;
+use pbx_crds::copies::why_behind;
+use pbx_crds::{PbxCluster, PbxClusterStatus, names};
+
+use super::accept_command;
+use super::holders::{Holders, LEVEL_DELAY, is_lacking, replicates};
+use crate::observe::facts::{Observed, PodFacts};
+use crate::observe::status::active_of;
+
+/// Why a pod must stay.
+pub struct Objection {
+    /// Names the pod, the cause, and the command to go on anyway.
+    pub message: String,
+    /// Waiting is not expected to help.
+    pub is_lasting: bool,
+}
+
+/// What the observer has decided about the cluster's objects. It reaches a reconcile by the status, and so outlasts this operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Protection {
+    /// `spec.nodes`, or one more while a scale-down waits.
+    pub nodes: u8,
+    pub blocks_evictions: bool,
+}
+
+impl Protection {
+    pub fn of(cluster: &PbxCluster) -> Self {
+        let (wanted, status) = (cluster.spec.nodes, cluster.status.as_ref());
+        let data = status.and_then(|status| status.data.as_ref());
+        Self {
+            nodes: wanted + u8::from(status.is_some_and(|status| is_shrinking(wanted, status))),
+            blocks_evictions: data.is_some_and(|data| data.blocks_evictions),
+        }
+    }
+}
+
+/// The number of nodes falls only from 3 to 2, or from 5 to 4.
+fn is_shrinking(wanted: u8, status: &PbxClusterStatus) -> bool {
+    wanted.is_multiple_of(2) && status.nodes.len() == usize::from(wanted) + 1
+}
+
+/// Keeps the last node among the cluster's while it has the only copy. Its volume does not help, since no pod would use that again.
+pub fn hold_scale_down(observed: &mut Observed, now: Timestamp) {
+    let wanted = observed.nodes;
+    if !is_shrinking(wanted, &observed.status) {
+        return;
+    }
+    let active = active_of(observed).map(|(name, _)| name);
+    let last = observed.pods.get(&names::pod(&observed.name, wanted));
+    if let Some(objection) = last.and_then(|pod| of_removal(observed, active.as_deref(), pod, now))
+    {
+        let message = format!("spec.nodes is {wanted}, but {}", objection.message);
+        observed.data.scale_down_wait = Some(message);
+        observed.nodes += 1;
+    }
+}
+
+/// Why `pod` may not be replaced by a new one.
+pub fn of_replacement(
+    observed: &Observed,
+    active: Option<&str>,
+    pod: &PodFacts,
+    now: Timestamp,
+) -> Option<Objection> {
+    if observed.data.outlives(pod) {
+        return None;
+    }
+    of_removal(observed, active, pod, now)
+}
+
+fn of_removal(
+    observed: &Observed,
+    active: Option<&str>,
+    pod: &PodFacts,
+    now: Timestamp,
+) -> Option<Objection> {
+    let holders = Holders::of(observed, active, now);
+    let is_active = active == Some(&pod.name);
+    let is_running = |name: &str| observed.connected(name).is_some();
+    // A copy that may be lost already stands in only for another such copy.
+    let stands_in = |other: &PodFacts| {
+        other.name != pod.name
+            && holders.has(&other.name)
+            && !other.is_terminating
+            && (is_running(&other.name) || !(is_active || is_running(&pod.name)))
+    };
+    let is_needed = if holders.has(&pod.name) {
+        let mut others = observed
+            .node_names()
+            .filter_map(|name| observed.pods.get(&name));
+        !others.any(stands_in)
+    } else {
+        is_active && !pod.was_never_ready
+    };
+    if !is_needed {
+        return None;
+    }
+    let mut reports = observed.all_connected();
+    let behind = reports.find_map(|(name, report)| why_behind(name, &report.copies));
+    let is_lasting = behind.is_some() || active.is_none();
+    let cause = behind.unwrap_or_else(|| "no other pod has received it yet".into());
+    objection(observed, pod, &cause, is_lasting)
+}
+
+/// Why `pod`, which has handed over, may not be replaced: what its last calls have saved has not reached the active.
+pub fn of_former_active(
+    observed: &Observed,
+    active: &str,
+    pod: &PodFacts,
+    now: Timestamp,
+) -> Option<Objection> {
+    let own = observed.connected(&pod.name)?;
+    let successor = observed
+        .connected(active)
+        .and_then(|report| report.data.as_ref());
+    let is_merged = match successor {
+        // Release 0.1.0, which reports no timings, has no versions to merge by.
+        Some(data) if own.timings.is_some() => data.merged.contains(&pod.name),
+        _ => !own.copies.iter().any(is_lacking),
+    };
+    if is_merged || observed.data.outlives(pod) {
+        return None;
+    }
+    let cause = format!(
+        "its last changes have not reached {active}, which needs TCP 6940 and room on its disk"
+    );
+    let is_lasting = now >= own.switchover.as_ref()?.since.0 + LEVEL_DELAY;
+    objection(observed, pod, &cause, is_lasting)
+}
+
+/// `None` if the owner gives the pod's data up, or if its release can never send it.
+fn objection(
+    observed: &Observed,
+    pod: &PodFacts,
+    cause: &str,
+    is_lasting: bool,
+) -> Option<Objection> {
+    let is_accepted = observed.data.accepted.as_ref() == Some(&pod.uid);
+    let can_send = observed.connected(&pod.name).is_none_or(replicates);
+    (can_send && !is_accepted).then(|| Objection {
+        message: format!(
+            "pod {} has the only copy of some data ({cause}). To go on anyway, and lose that data: {}",
+            pod.name,
+            accept_command(observed, &pod.uid)
+        ),
+        is_lasting,
+    })
+}
