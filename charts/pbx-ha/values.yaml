@@ -26,6 +26,8 @@ replicas: 1
 watchNamespaces: []
 # How many clusters have their pods replaced at a time when the images above change. 0 holds them all.
 maxConcurrentUpgrades: 3
+# Groups that may read the operator's own Lease, by which kubectl pbx knows that a status is current.
+leaseReaders: ["system:authenticated"]
 
 crds:
   # Whether the chart brings the PbxCluster resource. It is kept when the chart is removed.

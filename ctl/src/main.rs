@@ -18,7 +18,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 
 use crate::options::{Options, Program};
 
-const EXIT_CODES: &str = "Exit codes: 0 done, or all is well; 1 failed or refused; 2 wrong arguments; 3 a problem was found; 4 no node serves";
+const EXIT_CODES: &str = "Exit codes: 0 done, or all is well; 1 failed or refused; 2 wrong arguments; 3 a problem was found; 4 no node is known to serve";
 
 #[derive(Parser)]
 #[command(version, about = "Show a highly available Asterisk, and act on it", after_help = EXIT_CODES)]
@@ -36,7 +36,7 @@ enum Outcome {
     Done,
     /// A problem was found.
     Problem,
-    /// No node serves.
+    /// No node is known to serve.
     NotServing,
     /// The exit code of a program that the verb has run for the user.
     ExitCode(u8),

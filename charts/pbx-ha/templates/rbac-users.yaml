@@ -29,3 +29,35 @@ rules:
   - apiGroups: [pbxha.dev]
     resources: [pbxclusters/scale]
     verbs: [get, update, patch]
+{{- with .Values.leaseReaders }}
+---
+# kubectl pbx trusts a status only while the operator renews its Lease, which is outside the users' namespaces.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ include "pbx-ha.name" $ }}-lease
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "pbx-ha.labels" $ | nindent 4 }}
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [{{ include "pbx-ha.name" $ }}]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ include "pbx-ha.name" $ }}-lease
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "pbx-ha.labels" $ | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ include "pbx-ha.name" $ }}-lease
+subjects:
+  {{- range . }}
+  - {apiGroup: rbac.authorization.k8s.io, kind: Group, name: {{ quote . }}}
+  {{- end }}
+{{- end }}

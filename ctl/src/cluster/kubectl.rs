@@ -117,3 +117,8 @@ pub fn last_message(errors: &str) -> &str {
     line.unwrap_or("kubectl failed")
         .trim_start_matches("error: ")
 }
+
+/// Whether the API server has refused the user, in the words of its authorizer.
+pub fn is_forbidden(error: &anyhow::Error) -> bool {
+    format!("{error:#}").contains(" is forbidden: User ")
+}

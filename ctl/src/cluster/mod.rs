@@ -1,7 +1,8 @@
 //! The cluster that a verb is about: a [`resource`] on Kubernetes, which is reached by [`kubectl`] and a [`port_forward`] to each pod, or that of
-//! this [`server`].
+//! this [`server`]. [`operator`] says whether the resource's status is current.
 
 pub mod kubectl;
+pub mod operator;
 mod port_forward;
 pub mod resource;
 pub mod server;

@@ -11,6 +11,7 @@ use pbx_crds::status::FailoverRecord;
 use serde::Serialize;
 
 use crate::cluster::Cluster;
+use crate::cluster::operator::{self, Liveness};
 use crate::options::Options;
 use crate::sidecar::Status;
 use crate::{Outcome, terminal};
@@ -46,6 +47,9 @@ pub fn run(options: &Options) -> Result<Outcome> {
             Vec::new()
         };
         let ledger = ledger(cluster, &statuses)?;
+        if let Some(doubt) = why_incomplete(cluster, &statuses) {
+            terminal::warn(&doubt);
+        }
         for (node, error) in unreachable(&statuses) {
             terminal::warn(&format!(
                 "a move that only {node} knows would be missing: {error}"
@@ -86,6 +90,20 @@ pub fn ledger(cluster: &Cluster, statuses: &Statuses) -> Result<Ledger> {
         ledger.merge(&status.report.ledger);
     }
     Ok(ledger)
+}
+
+/// A warning, if the ledger comes from a status alone that may be old.
+pub fn why_incomplete(cluster: &Cluster, statuses: &Statuses) -> Option<String> {
+    let (Cluster::Kubernetes(resource), None) = (cluster, reached(statuses).next()) else {
+        return None;
+    };
+    match operator::liveness(resource, false) {
+        Liveness::Running => None,
+        Liveness::Away(why) | Liveness::Forbidden(why) | Liveness::Unknown(why) => Some(format!(
+            "Newer moves of {} may be missing, since {why}",
+            cluster.full_name()
+        )),
+    }
 }
 
 pub fn reached(statuses: &Statuses) -> impl Iterator<Item = &Status> {

@@ -3,13 +3,15 @@
 use std::process::Stdio;
 use std::thread;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use pbx_crds::data_holders::DATA_CONDITIONS;
 use pbx_crds::names::{self, HTTP_PORT};
 use pbx_crds::report::SIDECAR_UNREACHABLE;
 use serde_json::Value;
 
 use super::Finding;
-use crate::cluster::kubectl::last_message;
+use crate::cluster::kubectl::{is_forbidden, last_message};
+use crate::cluster::operator::{self, Liveness};
 use crate::cluster::resource::{KIND, Resource};
 
 /// As the chart's `kubeVersion`.
@@ -22,15 +24,22 @@ pub fn check(resource: &Resource) -> Vec<Finding> {
             format!("the version of Kubernetes is not known: {error:#}"),
         )
     })];
-    match operator(resource) {
-        Ok(deployment) => findings.extend(of_operator(resource, &deployment)),
-        Err(error) => {
-            findings.push(Finding::warning(
-                "versions",
-                format!("whether the operator runs, and in which release, is not known: {error:#}"),
-            ));
-            findings.extend(of_status(resource));
-        }
+    findings.push(operator_release(resource).unwrap_or_else(|error| {
+        let area = if is_forbidden(&error) {
+            "rights"
+        } else {
+            "versions"
+        };
+        Finding::warning(
+            area,
+            format!("the operator's release is not known: {error:#}"),
+        )
+    }));
+    match operator::liveness(resource, false) {
+        Liveness::Running => findings.extend(of_status(resource)),
+        Liveness::Away(why) => findings.push(Finding::failed("nodes", why)),
+        Liveness::Forbidden(why) => findings.push(Finding::warning("rights", why)),
+        Liveness::Unknown(why) => findings.push(Finding::warning("nodes", why)),
     }
     findings.extend(rights(resource));
     findings
@@ -55,36 +64,8 @@ fn version(resource: &Resource) -> Result<Finding> {
     })
 }
 
-/// The Deployment of the operator that leads the cluster. One of 0.1.0 does not say that it does, and is found by its label.
-pub fn operator(resource: &Resource) -> Result<Value> {
-    let binding = resource
-        .kubectl
-        .json::<Value>(&[
-            "get",
-            "rolebinding",
-            &names::heartbeat_binding(&resource.name),
-        ])
-        .unwrap_or_default();
-    let leader = binding["metadata"]["annotations"][names::OPERATOR_ANNOTATION].as_str();
-    if let Some((namespace, name)) = leader.and_then(|leader| leader.split_once('/')) {
-        return resource
-            .kubectl
-            .in_namespace(namespace)
-            .json(&["get", "deployment", name]);
-    }
-    let list: Value = resource.kubectl.json(&[
-        "get",
-        "deployments",
-        "--all-namespaces",
-        "--selector=app.kubernetes.io/name=pbx-ha-operator",
-    ])?;
-    list["items"]
-        .get(0)
-        .cloned()
-        .context("no namespace has its Deployment: install the chart")
-}
-
-fn of_operator(resource: &Resource, deployment: &Value) -> Vec<Finding> {
+fn operator_release(resource: &Resource) -> Result<Finding> {
+    let deployment = operator::deployment(resource)?;
     let metadata = &deployment["metadata"];
     let [namespace, name, release] = [
         &metadata["namespace"],
@@ -94,33 +75,23 @@ fn of_operator(resource: &Resource, deployment: &Value) -> Vec<Finding> {
     .map(|text| text.as_str().unwrap_or("?"));
     let message = format!("operator {release} ({namespace}/{name})");
     let own = env!("CARGO_PKG_VERSION");
-    let mut findings = vec![if release == own {
+    Ok(if release == own {
         Finding::ok("versions", message)
     } else {
         Finding::warning("versions", format!("{message}, and this program is {own}"))
             .fix("use both in the same release")
-    }];
-    if deployment["status"]["readyReplicas"].as_u64() > Some(0) {
-        findings.extend(of_status(resource));
-    } else {
-        let message = "no operator runs: failovers go on, but the status is old, and changes wait";
-        findings.push(
-            Finding::failed("nodes", message)
-                .fix(format!("kubectl -n {namespace} describe deployment {name}")),
-        );
-    }
-    findings
+    })
 }
 
 /// What the operator has written.
 fn of_status(resource: &Resource) -> Vec<Finding> {
     let status = &resource.status;
-    let unready = status
+    let mut findings: Vec<Finding> = status
         .conditions
         .iter()
-        .find(|condition| condition.type_ == "Ready" && condition.status != "True");
-    let mut findings: Vec<Finding> = unready
-        .iter()
+        .filter(|it| {
+            (it.type_ == "Ready" && it.status != "True") || DATA_CONDITIONS.contains(&&*it.type_)
+        })
         .map(|it| {
             Finding::warning(
                 "nodes",

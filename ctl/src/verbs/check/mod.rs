@@ -2,7 +2,7 @@
 //! particular to each, and [`files`] is `check -f`.
 
 mod files;
-pub mod kubernetes;
+mod kubernetes;
 mod nodes;
 mod server;
 
@@ -16,7 +16,8 @@ use serde::Serialize;
 
 use self::nodes::Probe;
 use super::history::{self, Statuses};
-use super::status::overview::is_without_traffic;
+use super::status::judge;
+use super::status::overview::State;
 use super::why::flights;
 use crate::cluster::Cluster;
 use crate::options::Options;
@@ -92,9 +93,10 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Outcome> {
         let cluster = Cluster::one(options, None)?;
         let spinner = terminal::spinner("checking");
         let statuses = cluster.statuses();
+        let state = judge(&cluster, &statuses).state;
         let findings = of_cluster(&cluster, &statuses);
         spinner.finish_and_clear();
-        (findings, is_serving(&cluster, &statuses))
+        (findings, matches!(state, State::Healthy | State::Degraded))
     } else {
         (files::check(arguments, options)?, true)
     };
@@ -140,20 +142,6 @@ pub fn of_cluster(cluster: &Cluster, statuses: &Statuses) -> Vec<Finding> {
             .position(|area| *area == finding.area)
     });
     findings
-}
-
-/// If no node can be asked, the operator may still know.
-fn is_serving(cluster: &Cluster, statuses: &Statuses) -> bool {
-    match cluster {
-        Cluster::Kubernetes(resource) if history::reached(statuses).next().is_none() => {
-            resource.status.active.is_some()
-        }
-        _ => {
-            let reports = || history::reached(statuses).map(|status| &status.report);
-            let mut problems = reports().filter_map(|report| report.problem.as_ref());
-            reports().any(|report| report.active.is_some()) && !problems.any(is_without_traffic)
-        }
-    }
 }
 
 /// Asks a node that answers for its release, and lets it open a stream to each peer that answers.

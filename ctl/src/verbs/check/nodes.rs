@@ -14,8 +14,9 @@ use pbx_crds::timing::{self, Timings};
 use pbx_peer::heartbeat::link_stats::max_round_trip;
 
 use super::{Finding, Verdict};
+use crate::cluster::kubectl::is_forbidden;
 use crate::sidecar::{LinkTime, Refusal};
-use crate::verbs::history::{Statuses, reached, unreachable};
+use crate::verbs::history::{Statuses, reached};
 
 /// What was tried on a node that answers.
 pub struct Probe {
@@ -60,10 +61,18 @@ fn same_files(statuses: &Statuses) -> Option<Finding> {
 }
 
 fn roles(statuses: &Statuses) -> Vec<Finding> {
-    let silent = unreachable(statuses).map(|(node, error)| {
+    let errors = statuses
+        .iter()
+        .filter_map(|(node, status)| Some((node, status.as_ref().err()?)));
+    let silent = errors.map(|(node, error)| {
+        if is_forbidden(error) {
+            let message =
+                format!("you lack the right to ask {node}, so it is not checked: {error:#}");
+            return Finding::failed("rights", message);
+        }
         Finding::failed(
             "nodes",
-            format!("{node} cannot be asked, so nothing else of it is checked: {error}"),
+            format!("{node} cannot be asked, so nothing else of it is checked: {error:#}"),
         )
         .fix(format!(
             "see that the machine and the sidecar of {node} run, and that you may reach them"

@@ -24,8 +24,8 @@ use super::logs::source::{self, Source, Window};
 use super::why::flights;
 use super::{check, logs, why};
 use crate::archive_file::ArchiveFile;
-use crate::cluster::Cluster;
 use crate::cluster::resource::Resource;
+use crate::cluster::{Cluster, operator};
 use crate::options::Options;
 use crate::{Outcome, terminal};
 
@@ -272,7 +272,7 @@ impl Contents {
 
 /// Without the lines about other clusters, which may be other users'.
 fn operator_log(resource: &Resource, window: Window) -> Result<Vec<Line>> {
-    let deployment = check::kubernetes::operator(resource)?;
+    let deployment = operator::deployment(resource)?;
     let labels = deployment["spec"]["selector"]["matchLabels"]
         .as_object()
         .into_iter()

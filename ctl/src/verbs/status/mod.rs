@@ -13,8 +13,9 @@ use jiff::Timestamp;
 use pbx_crds::ShortDuration;
 
 use self::overview::{Facts, Overview, State};
+use super::history::{Statuses, reached};
 use crate::action::Move;
-use crate::cluster::{Cluster, active_of};
+use crate::cluster::{Cluster, active_of, operator};
 use crate::options::{Options, Program};
 use crate::{Outcome, terminal};
 
@@ -127,19 +128,28 @@ fn gather(clusters: &[Cluster]) -> Vec<Overview> {
                 .forecast(cluster, &active.report.node)
                 .ok()?
         });
-        let resource = match cluster {
-            Cluster::Kubernetes(resource) => Some((&resource.object, &resource.status)),
-            Cluster::Servers(_) => None,
-        };
         let calls = forecast.map(|forecast| forecast.calls.iter().map(|group| group.count).sum());
-        Overview::of(&Facts {
-            cluster: cluster.name(),
-            nodes: &cluster.nodes(),
-            statuses: &statuses,
-            resource,
+        Overview {
             calls,
-            program: Program::running().name(),
-        })
+            ..judge(cluster, &statuses)
+        }
     };
     clusters.iter().map(overview).collect()
+}
+
+/// What is known of the cluster, for `status` and `check` alike. Calls are not counted.
+pub fn judge(cluster: &Cluster, statuses: &Statuses) -> Overview {
+    let resource = match cluster {
+        Cluster::Kubernetes(resource) => Some(resource),
+        Cluster::Servers(_) => None,
+    };
+    let is_only_source = reached(statuses).next().is_none();
+    Overview::of(&Facts {
+        cluster: cluster.name(),
+        nodes: &cluster.nodes(),
+        statuses,
+        resource: resource.map(|resource| (&resource.object, &resource.status)),
+        operator: resource.map(|resource| operator::liveness(resource, is_only_source)),
+        program: Program::running().name(),
+    })
 }

@@ -1,23 +1,25 @@
-//! What `status` shows, from the sidecars' own answers and, where there is none, from the operator's status. Pure.
+//! What `status` shows, from the sidecars' own answers and, where there is none, from the status of an operator that is known to run. Pure.
 
 use anyhow::Result;
 use jiff::Timestamp;
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::address_commands::ADDRESS_ELSEWHERE;
 use pbx_crds::copies::{COPY_BEHIND, CopyStatus, why_behind};
+use pbx_crds::data_holders::DATA_CONDITIONS;
 use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Problem, Report, ReportedRole, VOTER};
-use pbx_crds::status::{
-    AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState, NodeStatus,
-};
+use pbx_crds::status::{AsteriskStatus, FailoverRecord, LinkState, LinkStatus, NodeState};
 use pbx_crds::switchover::SwitchoverStatus;
 use serde::Serialize;
 use serde_json::Value;
 
+use crate::cluster::kubectl::is_forbidden;
+use crate::cluster::operator::Liveness;
 use crate::sidecar::{LinkTime, Status};
 
 const SHOWN_MOVES: usize = 3;
+const MISSING_RIGHT: &str = "MissingRight";
 
 /// All that was read.
 pub struct Facts<'a> {
@@ -27,7 +29,8 @@ pub struct Facts<'a> {
     pub statuses: &'a [(String, Result<Status>)],
     /// The `PbxCluster`, and its status.
     pub resource: Option<(&'a Value, &'a PbxClusterStatus)>,
-    pub calls: Option<u32>,
+    /// Whether that status is current.
+    pub operator: Option<Liveness>,
     /// What the user types, for the remedies.
     pub program: &'a str,
 }
@@ -62,7 +65,7 @@ pub enum State {
     /// A node serves, and there is a problem.
     Degraded,
     NotServing,
-    /// No node could be asked.
+    /// No node could be asked, and no operator that runs can tell.
     Unknown,
 }
 
@@ -117,18 +120,19 @@ impl Overview {
             },
             is_ready: serves && nodes.iter().all(|node| node.ready) && facts.is_reconciled(),
             active: active.map(|node| node.name.clone()),
-            calls: facts.calls,
+            calls: None,
             switchover: switchovers.find(|switchover| !switchover.state.is_final()),
             problems,
             notes: facts
                 .why_none_answers()
                 .map(|why| {
                     format!(
-                        "This is what the operator last wrote, since no sidecar can be asked: {why}"
+                        "This is what the running operator reports, since no sidecar can be asked: {why}"
                     )
                 })
                 .into_iter()
                 .chain(differing_configuration(&nodes))
+                .chain(facts.operator_note())
                 .collect(),
             last_moves: ledger
                 .entries
@@ -169,12 +173,47 @@ impl Facts<'_> {
         let (_, first) = self
             .statuses
             .first()
-            .filter(|_| self.resource.is_some() && self.reports().next().is_none())?;
-        first.as_ref().err().map(|error| format!("{error:#}"))
+            .filter(|_| self.current_status().is_some() && self.reports().next().is_none())?;
+        let error = first.as_ref().err()?;
+        let right = if is_forbidden(error) {
+            "you lack a right: "
+        } else {
+            ""
+        };
+        Some(format!("{right}{error:#}"))
     }
 
-    fn written_node(&self, name: &str) -> Option<&NodeStatus> {
-        self.resource?.1.nodes.iter().find(|node| node.name == name)
+    /// The operator's status, if it may stand in for a node: that operator runs, and itself knows whether a node serves.
+    fn current_status(&self) -> Option<&PbxClusterStatus> {
+        let (_, status) = self.resource?;
+        let mut conditions = status.conditions.iter();
+        let knows = conditions.all(|one| one.type_ != "Available" || one.status != "Unknown");
+        (knows && self.operator == Some(Liveness::Running)).then_some(status)
+    }
+
+    /// The resource, for the faults that its status names. Those count unless they are known to be old.
+    fn resource_unless_old(&self) -> Option<(&Value, &PbxClusterStatus)> {
+        self.resource
+            .filter(|_| !matches!(self.operator, Some(Liveness::Away(_))))
+    }
+
+    /// A right that the user lacks is no problem of a cluster whose sidecars answer.
+    fn operator_note(&self) -> Option<String> {
+        let Some(Liveness::Forbidden(why)) = &self.operator else {
+            return None;
+        };
+        self.reports().next()?;
+        Some(format!("This is what the sidecars report; {why}"))
+    }
+
+    fn operator_problem(&self) -> Option<Problem> {
+        let (reason, why) = match self.operator.as_ref()? {
+            Liveness::Away(why) => ("OperatorAway", why),
+            Liveness::Unknown(why) => ("OperatorUnknown", why),
+            Liveness::Forbidden(why) if self.operator_note().is_none() => (MISSING_RIGHT, why),
+            Liveness::Forbidden(_) | Liveness::Running => return None,
+        };
+        Some(problem(reason, why.clone()))
     }
 
     /// The operator knows whether the Service leads to the active; its word counts while it is about the node that says it serves.
@@ -183,7 +222,7 @@ impl Facts<'_> {
         if problems.any(is_without_traffic) {
             return true;
         }
-        self.resource.is_some_and(|(_, status)| {
+        self.resource_unless_old().is_some_and(|(_, status)| {
             let is_current = self.reports().all(|report| report.active == status.active);
             is_current
                 && status
@@ -204,10 +243,12 @@ impl Facts<'_> {
     }
 
     fn node(&self, name: &str) -> Node {
-        let written = self.written_node(name);
+        let mut stored = self.resource.iter().flat_map(|(_, status)| &status.nodes);
+        let stored = stored.find(|node| node.name == name);
+        let written = stored.filter(|_| self.current_status().is_some());
         let node = Node {
             name: name.to_owned(),
-            machine: written.and_then(|node| node.node_name.clone()),
+            machine: stored.and_then(|node| node.node_name.clone()),
             ..Node::default()
         };
         if let Some(Ok(Status { report, link_times })) = self.answer_of(name) {
@@ -229,7 +270,7 @@ impl Facts<'_> {
                     (report.ready && !report.fenced) || report.detail == VOTER
                 },
                 since: Some(report.since.0),
-                health: Some(report.health.clone()),
+                health: report.known_health().cloned(),
                 asterisk: Some(report.asterisk.clone()),
                 copies: report.copies.clone(),
                 links: report.links.clone(),
@@ -291,7 +332,14 @@ impl Facts<'_> {
 
     fn problems(&self, nodes: &[Node]) -> Vec<Problem> {
         let program = self.program;
-        let mut problems = self.resource_problems();
+        let mut problems = Vec::from_iter(self.operator_problem());
+        problems.extend(self.resource_problems());
+        let conditions = self
+            .resource
+            .iter()
+            .flat_map(|(_, status)| &status.conditions);
+        let of_data = conditions.filter(|one| DATA_CONDITIONS.contains(&&*one.type_));
+        problems.extend(of_data.map(|one| problem(&one.reason, one.message.clone())));
         for report in self.reports() {
             problems.extend(report.problem.clone().filter(|_| !report.fenced));
             problems.extend(
@@ -354,7 +402,7 @@ impl Facts<'_> {
 
     /// Those that only the operator knows.
     fn resource_problems(&self) -> Vec<Problem> {
-        let Some((object, status)) = self.resource else {
+        let Some((object, status)) = self.resource_unless_old() else {
             return Vec::new();
         };
         let mut problems = Vec::new();
@@ -399,10 +447,17 @@ impl Facts<'_> {
         if let Some(Err(error)) = self.answer_of(name)
             && self.why_none_answers().is_none()
         {
-            problems.push(problem(
-                "NotAsked",
-                format!("{name} cannot be asked from here: {error:#}"),
-            ));
+            problems.push(if is_forbidden(error) {
+                problem(
+                    MISSING_RIGHT,
+                    format!("you lack the right to ask {name}: {error:#}"),
+                )
+            } else {
+                problem(
+                    "NotAsked",
+                    format!("{name} cannot be asked from here: {error:#}"),
+                )
+            });
         }
         if detail == "Fenced" {
             problems.push(problem(
@@ -492,6 +547,10 @@ mod tests {
 
     /// Node `a` is active by the operator's status, which is `b`'s only peer.
     fn overview(b: Result<Status>) -> Overview {
+        overview_with(Liveness::Running, b)
+    }
+
+    fn overview_with(operator: Liveness, b: Result<Status>) -> Overview {
         let written = "{observedGeneration: 1, active: a, nodes: [{name: a, state: active, detail: Serving}, {name: b, state: standby, detail: Ready}]}";
         let resource = (
             json!({"metadata": {"generation": 1}}),
@@ -502,7 +561,7 @@ mod tests {
             nodes: &["a".into(), "b".into()],
             statuses: &[("a".into(), Err(anyhow!("forbidden"))), ("b".into(), b)],
             resource: Some((&resource.0, &resource.1)),
-            calls: None,
+            operator: Some(operator),
             program: "kubectl pbx",
         })
     }
@@ -537,6 +596,30 @@ mod tests {
             overview.problems[0].message,
             "a cannot be asked from here: forbidden"
         );
+    }
+
+    #[test]
+    fn status_of_an_operator_that_is_not_known_to_run_is_unknown() {
+        for (operator, reason) in [
+            (Liveness::Away("why".into()), "OperatorAway"),
+            (Liveness::Forbidden("why".into()), "MissingRight"),
+            (Liveness::Unknown("why".into()), "OperatorUnknown"),
+        ] {
+            let overview = overview_with(operator, Err(anyhow!("no answer")));
+            assert_eq!(
+                (overview.state, overview.is_ready, overview.active),
+                (State::Unknown, false, None)
+            );
+            assert_eq!(overview.problems[0].reason, reason);
+        }
+    }
+
+    #[test]
+    fn stopped_asterisk_has_no_good_health() {
+        let mut status = standby("").unwrap();
+        status.report.asterisk = AsteriskStatus::default();
+        assert_eq!(overview(Ok(status)).nodes[1].health, None);
+        assert!(overview(standby("")).nodes[1].health.is_some());
     }
 
     #[test]

@@ -126,7 +126,7 @@ fn state(state: State) -> String {
         State::Healthy => style("healthy").green(),
         State::Degraded => style("needs attention").yellow(),
         State::NotServing => style("NOT SERVING").red().bold(),
-        State::Unknown => style("no node answers").red().bold(),
+        State::Unknown => style("unknown").red().bold(),
     };
     styled.to_string()
 }

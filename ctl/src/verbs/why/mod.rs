@@ -71,6 +71,7 @@ pub fn answer(cluster: &Cluster, statuses: &Statuses, epoch: Option<i64>) -> Res
         Some(_) => {}
     }
     notes.extend(history::reached(statuses).filter_map(|status| restarts(&status.report, &ledger)));
+    notes.extend(history::why_incomplete(cluster, statuses));
     notes.push(present(statuses));
     Ok(Answer { story, notes })
 }

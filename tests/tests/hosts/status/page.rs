@@ -3,6 +3,7 @@
 use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::browser::Browser;
 use pbx_tests::cluster::wait_until;
+use pbx_tests::ctl::pbxctl;
 use pbx_tests::maintenance::wait_for_other;
 
 use super::{MARKUP, TIMEOUT, call, start};
@@ -65,6 +66,11 @@ fn follows_a_failover_makes_a_switchover_and_outlives_its_node() {
     wait_active(&mut page, last);
 
     let silent = (0..3).find(|index| ![own, last].contains(index)).unwrap();
+    let fence = ["fence", &format!("pbx-{silent}"), "--yes"];
+    pbxctl(&hosts, silent, &fence).unwrap().assert(0, &[]);
+    let card = format!("#nodes li:nth-child({})", silent + 1);
+    page.wait_text(&card, "Stopped").unwrap();
+    assert!(!page.text(&card).unwrap().contains("Good"));
     hosts.crash(silent).unwrap();
     let problem = format!("Silent pbx-{silent}");
     page.wait_text("#problems", &problem).unwrap();

@@ -1,4 +1,5 @@
 //! `kubectl pbx`.
 
 mod diagnosis;
+mod operator_away;
 mod verbs;

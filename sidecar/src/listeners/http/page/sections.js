@@ -54,9 +54,12 @@ export function drawNodes(overview, isLive) {
     const report = isLive ? node.report : undefined;
     const withAsterisk = isVoter(node) ? undefined : report;
     const { state, version } = withAsterisk?.asterisk ?? {};
+    const level = withAsterisk?.health.level;
+    // Without a running Asterisk its sensors are not read, and so cannot fail.
+    const isUnmeasured = level === "Good" && state !== "Running";
     const facts = terms([
       ["State", report?.role === node.state ? report.detail : "Unknown"],
-      ["Health", withAsterisk && mark(healthTone(withAsterisk.health.level), withAsterisk.health.level)],
+      ["Health", isUnmeasured ? "Not measured" : level && mark(healthTone(level), level)],
       ["Asterisk", state === "Running" ? (version ?? state) : state],
       ["Address", node.address],
     ]);
