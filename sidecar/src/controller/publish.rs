@@ -88,9 +88,7 @@ impl Controller {
         if !view.has_started {
             return;
         }
-        self.metrics
-            .active
-            .set(i64::from(view.role == Role::Active));
+        self.metrics.active.set((view.role == Role::Active).into());
         self.metrics.epoch.set(view.epoch.cast_signed());
         self.metrics.paused.set(self.live_settings.paused.into());
         self.quorum_diagnosis.on_view(&view);
