@@ -260,6 +260,13 @@ fn option_resets(tree: &Tree, settings: &OverrideSettings) -> String {
     for name in users.filter(is_set) {
         let _ = writeln!(text, "{name} =");
     }
+    // The sidecar adds messages to a mailbox under this kind of lock, which `flock` would not see (`ast_lock_path` in main/app.c).
+    let mut lock_modes = options
+        .into_iter()
+        .flat_map(|section| section.values("lockmode"));
+    if lock_modes.any(|mode| mode.eq_ignore_ascii_case("flock")) {
+        text.push_str("lockmode = lockfile\n");
+    }
     if !text.is_empty() {
         text.insert_str(0, "[options](+)\n");
     }

@@ -1,4 +1,6 @@
 //! Asterisk's lock on a message folder, taken the same way as Asterisk does. It keeps a new message and a restored one from getting the same number.
+//!
+//! This is `lockmode = lockfile`, which the sidecar sets in asterisk.conf in place of any other.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

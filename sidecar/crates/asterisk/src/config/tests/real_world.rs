@@ -74,6 +74,13 @@ fn options_that_end_asterisk_or_hide_it_from_its_guard_are_undone() {
 }
 
 #[test]
+fn mailboxes_are_locked_as_the_sidecar_locks_them() {
+    let fixture = with("asterisk.conf", "[options]\nLockMode = Flock\n");
+    let mode = effective(&fixture.build(), "asterisk.conf", "options", "lockmode");
+    assert_eq!(mode.as_deref(), Some("lockfile"));
+}
+
+#[test]
 fn type_value_is_case_sensitive_but_its_name_is_not() {
     let pjsip = "[udp]\ntype=transport\n[trunk]\ntype=Registration\nserver_uri=sip:a\n[other]\nType = registration\nserver_uri=sip:b\n";
     let fixture = with("pjsip.conf", pjsip);
