@@ -53,6 +53,17 @@ pub(crate) enum Progress {
     NotReplicated(String),
 }
 
+/// The last full scan of a node that does not take in changes at once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LastScan {
+    /// Later changes may be unknown. The lag counts from here.
+    pub started_at: BootTime,
+    /// The level counts from here, so that each scan makes a copy current, however long it takes: rollouts wait for that.
+    pub ended_at: BootTime,
+    /// Names the folder and the remedy.
+    pub cause: String,
+}
+
 /// What this node knows of one kind of data, in every role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
@@ -118,9 +129,24 @@ struct Replica {
     behind_since: Option<BootTime>,
     /// The last moment at which the replica was complete, while it is not. None: never, or the node has been away since.
     complete_at: Option<BootTime>,
+    /// The older of this node's and the active's.
+    last_scan: Option<LastScan>,
 }
 
 impl Replica {
+    /// Why nobody knows whether the copy is current. That changes neither rank nor readiness: a planned move has the active scan first.
+    fn why_unscanned(&self, now: BootTime) -> Option<String> {
+        let LastScan {
+            ended_at, cause, ..
+        } = self.last_scan.as_ref()?;
+        (now.since(*ended_at) >= MAX_LAG).then(|| {
+            format!(
+                "changes have not been taken in for {} s: {cause}",
+                MAX_LAG.as_secs()
+            )
+        })
+    }
+
     fn is_outdated(&self, now: BootTime) -> bool {
         !matches!(
             self.progress,
@@ -199,6 +225,15 @@ impl ReplicationStatus {
         is_new
     }
 
+    /// Returns whether the level or the next deadline may have changed.
+    fn on_scan(&mut self, now: BootTime, kind: DataKind, scan: Option<LastScan>) -> bool {
+        let replica = &mut self.replicas[kind as usize];
+        let state = |replica: &Replica| (replica.last_scan.is_some(), replica.why_unscanned(now));
+        let before = state(replica);
+        replica.last_scan = scan;
+        !self.is_active && state(replica) != before
+    }
+
     /// Takes this node's role, and whether any node is active.
     pub fn on_role(&mut self, now: BootTime, role: Role, has_active: bool) {
         let (is_active, is_quarantined) = (role == Role::Active, role == Role::Quarantined);
@@ -226,9 +261,13 @@ impl ReplicationStatus {
             .standby_since
             .is_none_or(|since| now.since(since) < MAX_LAG);
         let status = |(replica, name): (&Replica, &str)| {
+            let unscanned = replica.why_unscanned(now);
             let (level, message) = match &replica.progress {
                 Progress::NotReplicated(reason) => (CopyLevel::NotCopied, Some(reason.as_str())),
-                _ if !replica.is_outdated(now) => (CopyLevel::Current, None),
+                _ if !replica.is_outdated(now) => match &unscanned {
+                    Some(why) => (CopyLevel::Behind, Some(why.as_str())),
+                    None => (CopyLevel::Current, None),
+                },
                 _ if is_early => (CopyLevel::CatchingUp, None),
                 Progress::Failed(reason) => (CopyLevel::Behind, Some(reason.as_str())),
                 Progress::Disconnected => (CopyLevel::Behind, Some(DISCONNECTED_MESSAGE)),
@@ -326,7 +365,9 @@ impl ReplicationStatus {
             .replicas
             .iter()
             .filter_map(|replica| replica.complete_at);
+        let scans = self.replicas.iter().flat_map(|replica| &replica.last_scan);
         let expiries = complete_times
+            .chain(scans.map(|scan| scan.ended_at))
             .chain([since, now])
             .map(|at| at.after(MAX_LAG));
         expiries
@@ -354,6 +395,11 @@ impl ProgressReporter {
     pub fn report(&self, progress: Progress) {
         self.replication
             .send_if_modified(|replication| replication.on_progress(now(), self.kind, progress));
+    }
+
+    pub fn report_scan(&self, scan: Option<LastScan>) {
+        self.replication
+            .send_if_modified(|replication| replication.on_scan(now(), self.kind, scan));
     }
 
     pub fn report_findings(&self, findings: Findings) {
@@ -496,6 +542,24 @@ mod tests {
         assert_eq!(files(&replication, 129), (CopyLevel::Current, false));
         assert_eq!(replication.next_deadline(at(129)), Some(at(130)));
         assert_eq!(files(&replication, 130), (CopyLevel::Behind, false));
+    }
+
+    #[test]
+    fn polled_copy_is_current_only_after_each_scan_and_stays_ready() {
+        let mut replication = standby();
+        replication.on_progress(at(1), DataKind::Files, Progress::Complete);
+        for end in [100, 200] {
+            let scan = LastScan {
+                started_at: at(end - 85),
+                ended_at: at(end),
+                cause: "polled".into(),
+            };
+            assert!(replication.on_scan(at(end), DataKind::Files, Some(scan)));
+            assert_eq!(files(&replication, end + 29), (CopyLevel::Current, false));
+            assert_eq!(replication.next_deadline(at(end + 29)), Some(at(end + 30)));
+            assert_eq!(files(&replication, end + 30), (CopyLevel::Behind, false));
+            assert!(!replication.is_outdated(at(end + 30)));
+        }
     }
 
     #[test]

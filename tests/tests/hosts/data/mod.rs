@@ -9,5 +9,6 @@ mod moves;
 mod pins;
 mod replication;
 mod runtime_state;
+mod snapshots;
 mod status;
 mod trash;

@@ -168,10 +168,15 @@ impl AstDbStore {
             session.full_read_at = started_at.after(FULL_READ_INTERVAL);
             session.reader.position = ReadPosition::START;
         }
-        while !session
-            .reader
-            .on_result(session.client.read(session.reader.position).await?)
-        {}
+        loop {
+            let reader = &mut session.reader;
+            while !reader.on_result(session.client.read(reader.position).await?) {}
+            // SQLite counts no changes when the file is overwritten by a snapshot.
+            if reader.reading.is_full || self.marker == Some(reader.reading.marker) {
+                break;
+            }
+            reader.position = ReadPosition::START;
+        }
         let reading = &session.reader.reading;
         let index = &mut replica.index;
         let has_new_values = reading.values.iter().any(|(key, value)| {
@@ -361,8 +366,8 @@ impl Store for AstDbStore {
                 Scan::Unreadable
             };
         };
-        // A merged key must not overwrite a change that has not been seen yet.
-        let is_before_write = replica.origin() == Origin::Service
+        // A merged key must not overwrite a change that has not been seen yet, nor its marker that of a snapshot.
+        let is_before_write = (replica.origin() == Origin::Service || session.read_error.is_none())
             && replica.index.backlog.has_queued()
             && now() >= session.write_at;
         session.is_fresh = false;

@@ -1,5 +1,6 @@
 //! An index on disk (redb): each commit is one durable transaction. Header and entries are encoded with postcard.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -47,6 +48,16 @@ pub struct IndexFile {
     database: Option<Database>,
     /// The header on disk; `None` if the file does not hold this index.
     committed: Option<Header>,
+    /// The file as this sidecar has left it.
+    stamp: Option<FileStamp>,
+}
+
+/// Device and inode, and the modification time.
+type FileStamp = ((u64, u64), u64);
+
+fn stamp(path: &Path) -> Option<FileStamp> {
+    let found = fs::metadata(path).ok()?;
+    Some(((found.dev(), found.ino()), disk::modified_ns(&found)))
 }
 
 /// An index without items.
@@ -65,6 +76,7 @@ impl IndexFile {
             path,
             database: None,
             committed: None,
+            stamp: None,
         };
         if !file.path.exists() {
             return (file, new_index(), None);
@@ -98,7 +110,23 @@ impl IndexFile {
             index.load(&key.value().into(), postcard::from_bytes(entry.value())?);
         }
         (self.database, self.committed) = (Some(database), Some(header));
+        self.stamp = stamp(&self.path);
         Ok(Some(index))
+    }
+
+    /// If the file was removed or put back from a snapshot, has the next commit write a new one, and returns a message for the status.
+    pub fn check_replaced(&mut self) -> Option<String> {
+        let found = stamp(&self.path);
+        self.committed.take_if(|_| found != self.stamp)?;
+        let database = self.database.take();
+        if found.map(|(inode, _)| inode) == self.stamp.map(|(inode, _)| inode) {
+            // redb commits when it is dropped, and panics at pages that are not those it wrote.
+            std::mem::forget(database);
+        }
+        let path = self.path.display();
+        Some(format!(
+            "{path} was removed, replaced or rolled back: the sidecar writes it again"
+        ))
     }
 
     pub fn is_current<V: Value>(&self, index: &Index<V>) -> bool {
@@ -110,7 +138,9 @@ impl IndexFile {
         if self.is_current(index) {
             return Ok(());
         }
-        self.write(index).map_err(|error| {
+        let written = self.write(index);
+        self.stamp = stamp(&self.path);
+        written.map_err(|error| {
             let path = self.path.display();
             format!("{path} cannot be written: free the disk, or give the user of the sidecar that right: {}", chain(&error))
         })?;
@@ -131,7 +161,10 @@ impl IndexFile {
             let bytes = postcard::to_allocvec(&index.header)?;
             header.insert(FORMAT, &*bytes).map_err(database_error)?;
             let mut entries = transaction.open_table(ENTRIES).map_err(database_error)?;
-            for (key, entry) in index.uncommitted() {
+            let is_new = self.committed.is_none();
+            let all = index.with_prefix(b"").take_while(|_| is_new);
+            let changed = index.uncommitted().take_while(|_| !is_new);
+            for (key, entry) in all.map(|(key, entry)| (key, Some(entry))).chain(changed) {
                 let written = match entry {
                     Some(entry) => entries.insert(&**key, &*postcard::to_allocvec(entry)?),
                     None => entries.remove(&**key),

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use self::index_file::{IndexFile, new_index};
 use self::old_peers::OldPeers;
 pub use self::report::Notice;
-use self::report::{Lag, MISSING_DELAY};
+use self::report::{Lag, MISSING_DELAY, Scans};
 pub use self::store::{Scan, Store};
 use self::streams::{StreamEvent, Streams};
 use crate::SyncRequest;
@@ -78,7 +78,7 @@ pub struct Node<S: Store> {
     file: Option<IndexFile>,
     commit_error: Option<String>,
     commit_at: BootTime,
-    /// The index could not be read.
+    /// The index could not be read, or was replaced.
     reset: Notice,
     /// Since when the active has lacked a content that no connected peer has, and one such item.
     unavailable: Option<(BootTime, Key)>,
@@ -115,6 +115,7 @@ struct Engine<S: Store> {
     /// Each with this node's position, once the scan for it has ended.
     syncs: Vec<(SyncRequest, Option<Position>)>,
     lag: Lag,
+    scans: Scans,
     retry_at: BootTime,
     unavailable_retry_at: BootTime,
     /// Since when all peers have been connected.
@@ -162,6 +163,7 @@ impl<S: Store> Engine<S> {
             outgoing: BTreeMap::new(),
             syncs: Vec::new(),
             lag: Lag::default(),
+            scans: Scans::default(),
             retry_at: now(),
             unavailable_retry_at: now(),
             all_heard_since: None,
@@ -234,6 +236,8 @@ impl<S: Store> Engine<S> {
                 if replica.holds_data() && message.summary.holds_data {
                     store.on_peer_state(seat, &message.summary.store);
                 }
+                self.scans
+                    .on_message(now(), seat, message.scan_age.as_ref());
                 replica.on_message(seat, *message);
             }
             StreamEvent::Ended(seat) => replica.on_stream_ended(seat),
@@ -262,6 +266,9 @@ impl<S: Store> Engine<S> {
             }
         }
         self.node.was_level |= self.node.replica.is_level_with_active();
+        if self.scans.on_own(self.node.store.last_scan()) && self.node.replica.index.is_active() {
+            self.node.replica.repeat_summary();
+        }
         self.send();
         self.answer_syncs(scan);
         let epoch = self.role.borrow().epoch;
@@ -313,7 +320,8 @@ impl<S: Store> Engine<S> {
             };
             let mut state = self.node.store.state_for(*seat);
             state.has_failed = has_failed;
-            if let Some(message) = self.node.replica.next_message(*seat, is_durable, state) {
+            if let Some(mut message) = self.node.replica.next_message(*seat, is_durable, state) {
+                message.scan_age = self.scans.own_age(now());
                 permit.send(streams::encode(&message));
             }
         }
@@ -349,12 +357,16 @@ impl<S: Store> Engine<S> {
         let index = &node.replica.index;
         let is_applied = !node.replica.holds_data() || node.store.is_applied(index);
         self.lag.update(&node.replica, is_applied, written_at);
+        let scans = || self.scans.relevant(&node.replica);
+        self.progress
+            .report_scan(scans().min_by_key(|scan| scan.ended_at).cloned());
         // A lag of exactly zero means that nothing waits.
         let lag = self
             .lag
             .since()
             .into_iter()
             .chain(node.old_peers.behind_since)
+            .chain(scans().map(|scan| scan.started_at))
             .min()
             .map(|since| now().since(since).max(Duration::from_micros(1)));
         self.metrics.lag.set(lag.unwrap_or_default().as_secs_f64());
@@ -381,6 +393,9 @@ impl<S: Store> Node<S> {
         let index = &mut self.replica.index;
         let committed = self.store.flush(index).and_then(|()| {
             if let Some(file) = &mut self.file {
+                if let Some(what) = file.check_replaced() {
+                    self.reset.set(now(), what);
+                }
                 return file.commit(index);
             }
             index.on_committed();

@@ -6,8 +6,8 @@ use std::time::Duration;
 use pbx_core::{BootTime, MAX_NODES};
 
 use super::{Node, Store};
-use crate::rules::{Position, Replica, Value};
-use crate::status::{DataProblem, Findings, Progress};
+use crate::rules::{Position, Replica, ScanAge, Value};
+use crate::status::{DataProblem, Findings, LastScan, Progress};
 
 /// A content that no peer has for this long is not just being replaced.
 pub const MISSING_DELAY: Duration = Duration::from_secs(10);
@@ -50,6 +50,46 @@ impl Lag {
     pub fn since(&self) -> Option<BootTime> {
         let peers = self.awaited.values().map(|(_, since)| *since);
         peers.chain(self.unapplied_since).min()
+    }
+}
+
+/// The last scans of the nodes that do not take in changes at once.
+#[derive(Debug, Default)]
+pub struct Scans {
+    own: Option<LastScan>,
+    peers: BTreeMap<usize, Option<LastScan>>,
+}
+
+impl Scans {
+    /// Returns whether it is another.
+    pub fn on_own(&mut self, scan: Option<LastScan>) -> bool {
+        std::mem::replace(&mut self.own, scan) != self.own
+    }
+
+    pub fn own_age(&self, now: BootTime) -> Option<ScanAge> {
+        self.own.as_ref().map(|scan| ScanAge {
+            since_start: now.since(scan.started_at),
+            since_end: now.since(scan.ended_at),
+            cause: scan.cause.clone(),
+        })
+    }
+
+    /// The age grows here until the next message, so a peer that hangs on its disk is noticed too.
+    pub fn on_message(&mut self, now: BootTime, seat: usize, age: Option<&ScanAge>) {
+        let ago = |age| BootTime(0).after(now.since(BootTime(0)).saturating_sub(age));
+        let scan = age.map(|age| LastScan {
+            started_at: ago(age.since_start),
+            ended_at: ago(age.since_end),
+            cause: format!("on the active, {}", age.cause),
+        });
+        self.peers.insert(seat, scan);
+    }
+
+    /// Those on which this node's copy depends: its own, and the active's.
+    pub fn relevant<V: Value>(&self, replica: &Replica<V>) -> impl Iterator<Item = &LastScan> {
+        let active = replica.active().filter(|_| replica.holds_data());
+        let of_active = active.and_then(|(seat, _)| self.peers.get(&seat)?.as_ref());
+        self.own.iter().chain(of_active)
     }
 }
 

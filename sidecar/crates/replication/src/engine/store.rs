@@ -3,7 +3,7 @@
 use pbx_core::BootTime;
 
 use crate::rules::{Index, Key, Replica, StoreState, Value};
-use crate::status::DataProblem;
+use crate::status::{DataProblem, LastScan};
 
 /// How far a scan has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,11 @@ pub trait Store: 'static {
 
     /// The earliest time at which a change can have been written that the next scan finds.
     fn unscanned_since(&self) -> Option<BootTime>;
+
+    /// `None` while changes are taken in at once.
+    fn last_scan(&self) -> Option<LastScan> {
+        None
+    }
 
     /// Writes some of the pending items.
     async fn apply(&mut self, replica: &mut Replica<Self::Value>);

@@ -331,9 +331,11 @@ impl FolderStore {
         // An image's own music has another time on each node.
         let is_same = files.len() == change.staged.len()
             && pairs.all(|(file, staged)| are_equal(&path.join(file), staged).unwrap_or_default());
-        // A message without its audio, or a truncated file, is as good as deleted.
+        // A message without its audio, a truncated file, or one that an older takes the place of, is as good as deleted.
         let both = change.entry.wanted().zip(change.entry.stored());
-        let is_lost = both.is_none_or(|(wanted, stored)| wanted.is_shorter_than(stored));
+        let is_lost = both.is_none_or(|(wanted, stored)| {
+            wanted.is_shorter_than(stored) || stored.is_written_after(wanted) && !is_same
+        });
         let item = &change.entry.item;
         let is_deleted_content = item.is_deleted
             && item.has_version()

@@ -27,12 +27,21 @@ const MAX_EVENTS: usize = 20_000;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// An entry that is no folder, and whether a writer has it open now, if the event tells.
-    File(Folder, OsString, Option<bool>),
+    /// An entry that is no folder.
+    File(Folder, OsString, FileEvent),
     /// A folder has come, gone or changed its rights.
     Folder(Folder),
     /// Events were lost.
     Overflow,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileEvent {
+    Created,
+    /// By a writer.
+    Closed,
+    Attributes,
+    MovedOrDeleted,
 }
 
 #[derive(Debug)]
@@ -108,9 +117,13 @@ impl Inotify {
                         Event::Folder(folder.join(name))
                     }
                     Some(name) => {
-                        let is_open = flags.contains(ReadFlags::CREATE);
-                        let tells = !flags.contains(ReadFlags::ATTRIB);
-                        Event::File(folder, name.to_owned(), tells.then_some(is_open))
+                        let what = match flags {
+                            ReadFlags::CREATE => FileEvent::Created,
+                            ReadFlags::CLOSE_WRITE => FileEvent::Closed,
+                            ReadFlags::ATTRIB => FileEvent::Attributes,
+                            _ => FileEvent::MovedOrDeleted,
+                        };
+                        Event::File(folder, name.to_owned(), what)
                     }
                     None => Event::Folder(folder),
                 },

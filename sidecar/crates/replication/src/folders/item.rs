@@ -2,8 +2,11 @@
 //!
 //! A content is known by its length and time, as in rsync: reading all recordings after each start would keep the disk busy for hours.
 
+use std::ffi::OsStr;
 use std::fs::Metadata;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -83,6 +86,10 @@ impl FileItem {
         }
     }
 
+    pub fn message_folder(&self) -> Option<&OsStr> {
+        Some(OsStr::from_bytes(&self.message()?.folder))
+    }
+
     /// Whether `wanted` can be made of this item without fetching anything.
     pub fn has_content_of(&self, wanted: &Self) -> bool {
         match (self, wanted) {
@@ -113,6 +120,11 @@ impl FileItem {
             own.modified_ns = known.modified_ns;
         }
         self
+    }
+
+    /// When the last of its files was written.
+    pub fn modified(&self) -> Option<SystemTime> {
+        Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_ns()?))
     }
 
     fn modified_ns(&self) -> Option<u64> {
@@ -149,6 +161,10 @@ impl Value for FileItem {
         }
         let times = self.modified_ns().zip(other.modified_ns());
         times.is_none_or(|(own, other)| own >= other && self.bytes() > 0)
+    }
+
+    fn is_written_after(&self, other: &Self) -> bool {
+        self.modified_ns() > other.modified_ns()
     }
 
     fn is_shorter_than(&self, other: &Self) -> bool {

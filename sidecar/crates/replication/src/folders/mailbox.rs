@@ -144,6 +144,33 @@ impl Listing {
         Ok(())
     }
 
+    /// Groups of messages that differ in nothing but their audio's bytes, as a script makes them. Each is in the same order on all nodes.
+    pub fn alike(&self, mailbox: &Path) -> Result<Vec<Vec<&FoundMessage>>, DiskError> {
+        let mut groups: BTreeMap<_, Vec<&FoundMessage>> = BTreeMap::new();
+        for found in &self.messages {
+            let files = found.message.files.iter();
+            let stamps = files.map(|(_, stamp)| (stamp.bytes, stamp.modified_ns));
+            let group = groups.entry((found.hash, stamps.collect::<Vec<_>>()));
+            group.or_default().push(found);
+        }
+        let mut alike = Vec::new();
+        for group in groups.into_values().filter(|group| group.len() > 1) {
+            let mut by_audio: BTreeMap<_, Vec<&FoundMessage>> = BTreeMap::new();
+            for found in group {
+                let mut hash = Sha256::new();
+                for path in found.paths().iter().map(|file| mailbox.join(file)) {
+                    let read = open(&path).and_then(|mut file| io::copy(&mut file, &mut hash));
+                    read.map_err(io_error_at(&path))?;
+                }
+                by_audio.entry(hash.finalize()).or_default().push(found);
+            }
+            if by_audio.len() > 1 {
+                alike.push(by_audio.into_values().flatten().collect());
+            }
+        }
+        Ok(alike)
+    }
+
     /// The message that has this ID's text, and the content of `wanted` if any has.
     pub fn find(&self, id: &[u8], wanted: &FileItem) -> Option<&FoundMessage> {
         let mut same_text = self

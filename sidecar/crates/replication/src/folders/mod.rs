@@ -1,7 +1,7 @@
 //! Folders as a store of the [engine](crate::engine): one for voicemail, one for recordings, sounds and the folders that the user names.
 //!
 //! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
-//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] and [`wav`] (reading);
+//! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] with [`marker`] and [`mounts`], [`past`] and [`wav`] (reading);
 //! [`apply`] and [`apply_mailbox`] with [`mailbox_writer`], [`transfer`] and [`delta`] (writing); [`flush`].
 
 mod apply;
@@ -13,12 +13,15 @@ pub mod item;
 pub mod layout;
 pub mod mailbox;
 pub mod mailbox_writer;
+mod marker;
+mod mounts;
+mod past;
 mod scan;
 mod scan_mailbox;
 mod schedule;
 mod store;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 pub mod transfer;
 mod volumes;
 mod wav;

@@ -16,7 +16,8 @@ use pbx_support::fs;
 use super::item::{FileItem, Stamp};
 use super::layout::{Folder, Leaf, LinkKind, MAILBOX_DEPTH};
 use super::mailbox::parse_name;
-use super::schedule::Task;
+use super::mounts::is_on_network;
+use super::schedule::{NO_WATCHES, ON_NETWORK, Task};
 use super::store::FolderStore;
 use super::volumes::Volumes;
 use super::wav;
@@ -90,7 +91,8 @@ impl FolderStore {
                     return Vec::new();
                 }
             }
-            self.schedule.retry(task.clone(), origin);
+            let limit = self.roots[task.folder().root].max_origin;
+            self.schedule.retry(task.clone(), origin.min(limit));
             Vec::new()
         })
     }
@@ -170,15 +172,13 @@ impl FolderStore {
             .inotify
             .as_mut()
             .is_some_and(|inotify| inotify.add(path, folder));
-        if !is_watched && self.schedule.on_unwatched() {
-            tracing::warn!(folder = %path.display(), "cannot watch a folder, so all are polled: raise fs.inotify.max_user_watches");
-        }
-        if let Some(volumes) = self.roots[folder.root]
-            .volumes
-            .as_mut()
-            .filter(|_| folder.depth() > 0)
-        {
-            volumes.on_folder(path, path.is_symlink());
+        let state = &mut self.roots[folder.root];
+        let volumes = state.volumes.as_mut().filter(|_| folder.depth() > 0);
+        let begins_disk = volumes.is_none_or(|volumes| volumes.on_folder(path, path.is_symlink()));
+        if !is_watched {
+            self.schedule.poll(folder.root, path, NO_WATCHES);
+        } else if begins_disk && !state.is_shared && is_on_network(path) {
+            self.schedule.poll(folder.root, path, ON_NETWORK);
         }
         fs::read_dir(path).map_err(io_error_at(path))
     }
@@ -239,15 +239,22 @@ impl FolderStore {
         if found.is_some() {
             check_limit(index, &key, &self.layout.path(folder))?;
         }
+        let task = Task::File(folder.clone(), name.to_owned());
+        let Some(origin) = self.origin_of(index, &task, (&key, found.as_ref()), origin) else {
+            return Ok(tasks);
+        };
         if let Some(FileItem::File(stamp)) = &mut found {
             let file = open(&path).map_err(io_error_at(&path))?;
-            let task = Task::File(folder.clone(), name.to_owned());
             let idle_time = match self.schedule.is_open.get(&task) {
                 Some(true) => OPEN_IDLE_TIME,
                 Some(false) => Duration::ZERO,
                 None => UNKNOWN_IDLE_TIME,
             };
             if has_writer(&file).unwrap_or_else(|| is_written_within(*stamp, idle_time)) {
+                return Err(ScanError::Unsettled);
+            }
+            // It may have been finished since its stamp was read.
+            if !Stamp::of(&file.metadata().map_err(io_error_at(&path))?).has_content_of(*stamp) {
                 return Err(ScanError::Unsettled);
             }
             if origin >= Origin::Unwatched && wav::repair(&file, &path).unwrap_or_default() {

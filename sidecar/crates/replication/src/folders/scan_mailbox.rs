@@ -11,8 +11,9 @@ use pbx_support::fs;
 
 use super::item::FileItem;
 use super::layout::{Folder, Leaf};
-use super::mailbox::{Identified, Listing};
+use super::mailbox::{FoundMessage, Identified, Listing};
 use super::scan::{ScanError, check_limit, is_gone};
+use super::schedule::Task;
 use super::store::FolderStore;
 use crate::disk::{io_error_at, open};
 use crate::rules::{Entry, Index, Key, Origin};
@@ -58,7 +59,9 @@ impl FolderStore {
         if !listing.locks.is_empty() {
             return Err(ScanError::Unsettled);
         }
-        if changed.is_empty() && gone.is_empty() {
+        // An unreadable message is reported below, and keeps no other from being replicated.
+        let alike = listing.alike(&path).unwrap_or_default();
+        if changed.is_empty() && gone.is_empty() && alike.is_empty() {
             return Ok(());
         }
         // Asterisk renames the files of a message one after the other.
@@ -66,8 +69,25 @@ impl FolderStore {
             return Err(ScanError::Unsettled);
         }
         let origin = self.checked_origin(index, mailbox.root, origin);
-        let mut result = Ok(());
+        let (task, mut result) = (Task::Mailbox(mailbox.clone()), Ok(()));
+        for messages in alike {
+            let same_text = self.layout.key(mailbox, Leaf::Message(&messages[0].hash));
+            let has_version = index
+                .with_prefix(&same_text)
+                .any(|(_, entry)| entry.item.has_version());
+            if origin < Origin::Unwatched && has_version {
+                continue;
+            }
+            result = give_own_times(&path, &listing, &messages);
+            if result.is_ok() {
+                self.schedule.push(task);
+                return Err(ScanError::Unsettled);
+            }
+        }
         for (one, item) in changed {
+            let Some(origin) = self.origin_of(index, &task, (&one.key, Some(&item)), origin) else {
+                continue;
+            };
             let paths: Vec<_> = one
                 .found
                 .paths()
@@ -87,6 +107,9 @@ impl FolderStore {
             }
         }
         for (key, found) in gone {
+            let Some(origin) = self.origin_of(index, &task, (&key, None), origin) else {
+                continue;
+            };
             let stored = index
                 .get(&key)
                 .and_then(Entry::stored)
@@ -95,8 +118,45 @@ impl FolderStore {
             self.touch(mailbox.root, &folder.unwrap_or_default());
             index.observe(&key, found, origin);
         }
+        if result.is_err() {
+            // The other messages are known now, and one that stays unreadable must not undo their deletions.
+            self.schedule.retry(task, origin.max(self.schedule.present));
+        }
         result
     }
+}
+
+/// Gives each of these messages a time that no other with its text has. Indexes and peers of every release then tell them apart.
+fn give_own_times(
+    mailbox: &Path,
+    listing: &Listing,
+    messages: &[&FoundMessage],
+) -> Result<(), ScanError> {
+    let same_text = listing
+        .messages
+        .iter()
+        .filter(|found| found.hash == messages[0].hash);
+    let latest = same_text.filter_map(|found| found.item().modified()).max();
+    let mut time = latest.unwrap_or(SystemTime::UNIX_EPOCH);
+    let mut files = messages.iter().flat_map(|found| found.paths());
+    files.try_for_each(|file| check_closed(&mailbox.join(file)))?;
+    for found in messages {
+        // Some file systems keep whole seconds.
+        time += Duration::from_secs(1);
+        for path in found.paths().iter().map(|file| mailbox.join(file)) {
+            let set = open(&path).and_then(|file| {
+                file.set_modified(time)?;
+                Ok(file.metadata()?.modified()? > latest.unwrap_or(time))
+            });
+            if !set.unwrap_or_default() {
+                return Err(ScanError::Skipped(format!(
+                    "{} has the text, size and time of another message, so other nodes may get the wrong audio: touch it",
+                    path.display()
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The messages as items. A new one gets the next rank of its folder; with `keeps_order`, so does one whose known rank does not fit its number.

@@ -1,35 +1,44 @@
-//! When the folders are scanned: at once what inotify names, and everything at the start and every few minutes. A scan works in slices, so that a new
-//! message does not wait for 200,000 recordings.
+//! When the folders are scanned: at once what inotify names, every few seconds the roots that it does not cover, and everything at the start and
+//! every few minutes. A scan works in slices, so that a new message does not wait for 200,000 recordings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
 use pbx_core::BootTime;
 use pbx_support::clock::now;
 
-use super::inotify::Event;
+use super::inotify::{Event, FileEvent, Inotify};
 use super::item::FileItem;
 use super::layout::Folder;
 use super::mailbox::parse_name;
 use super::store::FolderStore;
 use crate::engine::Scan;
-use crate::rules::{Origin, Replica};
+use crate::rules::{Index, Origin, Replica};
+use crate::status::LastScan;
 use crate::voicemail::names::is_lock;
 
 /// Events are collected for this long: Asterisk moves a message in several steps.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(100);
 const SLICE: Duration = Duration::from_millis(50);
 const FULL_SCAN_INTERVAL: Duration = Duration::from_mins(5);
-/// The same where inotify does not cover every folder; but scans take at most 1/`CPU_SHARE_DIVISOR` of a processor.
-const UNWATCHED_SCAN_INTERVAL: Duration = Duration::from_secs(1);
-const CPU_SHARE_DIVISOR: u32 = 50;
-/// A disk that is mounted over a root raises no event.
-const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The pause between two scans of the polled roots is `POLL_PAUSE_FACTOR` times what a scan takes, within these limits. The upper one is half of the time
+/// for which a scan keeps a copy current.
+const MIN_POLL_PAUSE: Duration = Duration::from_secs(1);
+const MAX_POLL_PAUSE: Duration = Duration::from_secs(15);
+const POLL_PAUSE_FACTOR: u32 = 50;
+/// A mount, a renamed spool and a file system's own rollback raise no event.
+const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// What was open for writing, locked or unreadable is looked at again after this, if no event comes first.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Beyond this, whole folders are scanned instead of their files, and further retries are left to the full scan.
-const MAX_TASKS: usize = 5000;
+pub const MAX_TASKS: usize = 5000;
+
+/// Why changes of a root are not taken in at once. Each follows the root's name.
+pub const NO_WATCHES: &str = "is polled, since it cannot be watched: raise fs.inotify.max_user_watches and fs.inotify.max_user_instances";
+pub const ON_NETWORK: &str = "is polled, since it is on a network file system: check its server, keep fewer files there, or use a local disk";
+const COPYING: &str = "is being copied to, perhaps from a snapshot: deletions and older contents wait for the end of that copy";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
@@ -64,11 +73,19 @@ pub struct Schedule {
     pub is_open: BTreeMap<Task, bool>,
     pub events_since: Option<BootTime>,
     pub is_requested: bool,
+    /// A planned move or a change of the role waits for the present scan, so it delays nothing.
+    pub is_awaited: bool,
+    /// What this node's role allows.
+    pub present: Origin,
     full_scan_at: BootTime,
-    /// The time that the present periodic scan has taken.
-    full_scan_cost: Duration,
     volume_check_at: BootTime,
-    is_unwatched: bool,
+    /// The roots that inotify does not cover, and why.
+    polled: BTreeMap<usize, &'static str>,
+    poll_at: BootTime,
+    /// The start of their present scan, and those in which it has found no cause yet.
+    polling: Option<(BootTime, BTreeSet<usize>)>,
+    /// The start and end of their last scan.
+    last_poll: (BootTime, BootTime),
     was_active: bool,
 }
 
@@ -77,10 +94,11 @@ impl Schedule {
         !self.urgent.is_empty() || !self.background.is_empty()
     }
 
-    pub fn next_at(&self) -> BootTime {
+    fn next_at(&self) -> BootTime {
         let events_at = self.events_since.map(|since| since.after(DEBOUNCE_DELAY));
         let retry_at = (!self.retries.is_empty()).then_some(self.retry_at);
-        let optional = [events_at, retry_at].into_iter().flatten();
+        let poll_at = (!self.polled.is_empty()).then_some(self.poll_at);
+        let optional = [events_at, retry_at, poll_at].into_iter().flatten();
         optional.fold(self.full_scan_at.min(self.volume_check_at), Ord::min)
     }
 
@@ -92,13 +110,26 @@ impl Schedule {
         self.urgent.entry(task).or_insert(Origin::Service);
     }
 
-    /// A folder cannot be watched, so all are polled from now on. Returns whether that is new.
-    pub fn on_unwatched(&mut self) -> bool {
-        let is_new = !std::mem::replace(&mut self.is_unwatched, true);
-        if is_new {
-            self.full_scan_at = now().after(UNWATCHED_SCAN_INTERVAL);
+    /// Changes of this folder may raise no event, so its root is polled.
+    pub fn poll(&mut self, root: usize, folder: &Path, cause: &'static str) {
+        if self.polled.is_empty() {
+            (self.last_poll, self.poll_at) = ((now(), now()), now().after(MIN_POLL_PAUSE));
         }
-        is_new
+        if self.polled.insert(root, cause).is_none() {
+            tracing::warn!(folder = %folder.display(), cause, "changes of a folder are not seen at once");
+        }
+        if let Some((_, watched)) = &mut self.polling {
+            watched.remove(&root);
+        }
+    }
+
+    fn end_poll(&mut self) {
+        if let Some((started_at, watched)) = self.polling.take() {
+            self.polled.retain(|root, _| !watched.contains(root));
+            self.last_poll = (started_at, now());
+            let pause = now().since(started_at) * POLL_PAUSE_FACTOR;
+            self.poll_at = now().after(pause.clamp(MIN_POLL_PAUSE, MAX_POLL_PAUSE));
+        }
     }
 
     pub(super) fn retry(&mut self, task: Task, origin: Origin) {
@@ -106,14 +137,14 @@ impl Schedule {
             self.retry_at = now().after(RETRY_INTERVAL);
         }
         if self.retries.len() < MAX_TASKS {
-            self.retries.insert(task, origin);
+            self.retries.entry(task).or_insert(origin);
         }
     }
 
-    /// A file that was begun in service counts as this node's own whenever it is closed.
+    /// A file that was begun in service counts as this node's own whenever it is closed. What a reset could not read is still part of that reset.
     fn origin_for(&mut self, task: &Task, present: Origin) -> Origin {
         match self.retries.remove(task) {
-            Some(first) if first >= Origin::Unwatched => first,
+            Some(first) if first != Origin::Damage => first,
             Some(_) => present.min(Origin::Unwatched),
             None => present,
         }
@@ -124,6 +155,7 @@ impl FolderStore {
     pub(super) fn scan_some(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         self.plan(replica);
         let (started_at, present) = (Instant::now(), replica.origin());
+        self.schedule.present = present;
         while started_at.elapsed() < SLICE {
             let is_urgent = !self.schedule.urgent.is_empty();
             let next = self.schedule.urgent.pop_last();
@@ -131,11 +163,12 @@ impl FolderStore {
             else {
                 break;
             };
-            let task_started_at = Instant::now();
             let origin = self.schedule.origin_for(&task, present.min(max_origin));
             let subtasks = self.run_task(&mut replica.index, &task, origin);
             // Below a folder that could not be read at first, nothing is known of the time in between.
-            let max_origin = if origin < present {
+            let max_origin = if origin.is_reset() {
+                origin
+            } else if origin < present {
                 origin.max(Origin::Unwatched)
             } else {
                 max_origin
@@ -145,7 +178,6 @@ impl FolderStore {
                 self.schedule.urgent.extend(subtasks);
             } else {
                 self.schedule.background.extend(subtasks);
-                self.on_background_task(task_started_at.elapsed());
             }
         }
         if !self.schedule.urgent.is_empty() {
@@ -155,23 +187,50 @@ impl FolderStore {
             is_open, retries, ..
         } = &mut self.schedule;
         is_open.retain(|task, _| retries.contains_key(task));
+        self.schedule.is_awaited = false;
+        if self.schedule.background.is_empty() {
+            self.schedule.end_poll();
+        }
         for root in 0..self.roots.len() {
-            if std::mem::replace(&mut self.roots[root].max_origin, Origin::Service)
-                != Origin::Service
+            let state = &mut self.roots[root];
+            state.past.on_scanned();
+            // No other node has a copy of a shared root.
+            if state.max_origin != Origin::Service
+                && (state.is_shared || !state.past.prolongs_reset())
             {
+                state.max_origin = Origin::Service;
                 self.renew_marker(&replica.index, root);
             }
         }
         Scan::Complete
     }
 
-    fn on_background_task(&mut self, cost: Duration) {
-        let schedule = &mut self.schedule;
-        schedule.full_scan_cost += cost;
-        if schedule.is_unwatched && schedule.background.is_empty() {
-            let pause = UNWATCHED_SCAN_INTERVAL.max(schedule.full_scan_cost * CPU_SHARE_DIVISOR);
-            schedule.full_scan_at = now().after(pause);
-        }
+    pub(super) fn next_scan_at(&self) -> BootTime {
+        let delays = self.roots.iter().filter_map(|root| root.past.next_at());
+        delays.fold(self.schedule.next_at(), Ord::min)
+    }
+
+    /// Of the roots that are polled, or have delayed changes.
+    pub(super) fn oldest_scan(&self) -> Option<LastScan> {
+        let Schedule {
+            polled, last_poll, ..
+        } = &self.schedule;
+        let polled = polled
+            .iter()
+            .map(|(root, cause)| (*last_poll, *root, *cause));
+        let delayed = self.roots.iter().enumerate().filter_map(|(root, state)| {
+            let since = state.past.delayed_since()?;
+            Some(((since, since), root, COPYING))
+        });
+        let own = polled
+            .chain(delayed)
+            .filter(|(_, root, _)| !self.roots[*root].is_shared);
+        own.min()
+            .map(|((started_at, ended_at), root, cause)| LastScan {
+                started_at,
+                ended_at,
+                cause: format!("{} {cause}", self.layout.roots[root].name.display()),
+            })
     }
 
     /// Turns what is due into tasks.
@@ -186,7 +245,7 @@ impl FolderStore {
             // On a shared volume, the previous active's locks are here too.
             self.died_at = SystemTime::now();
         }
-        if is_due(self.schedule.volume_check_at, VOLUME_CHECK_INTERVAL) {
+        if is_requested || is_due(self.schedule.volume_check_at, VOLUME_CHECK_INTERVAL) {
             self.schedule.volume_check_at = now.after(VOLUME_CHECK_INTERVAL);
             (0..self.roots.len()).for_each(|root| self.check_volumes(index, root));
         }
@@ -196,11 +255,11 @@ impl FolderStore {
             .is_some_and(|since| now >= since.after(DEBOUNCE_DELAY));
         if has_events || is_requested {
             self.schedule.events_since = None;
-            let events = self.inotify.as_mut().map(super::inotify::Inotify::drain);
+            let events = self.inotify.as_mut().map(Inotify::drain);
             events
                 .into_iter()
                 .flatten()
-                .for_each(|event| self.on_event(event));
+                .for_each(|event| self.on_event(index, event));
         }
         if is_requested || is_due(self.schedule.retry_at, RETRY_INTERVAL) {
             self.schedule.retry_at = now.after(RETRY_INTERVAL);
@@ -212,22 +271,35 @@ impl FolderStore {
             self.schedule.urgent.extend(retries);
         }
         for root in 0..self.roots.len() {
-            if is_requested && self.schedule.is_unwatched
+            for task in self.roots[root]
+                .past
+                .take_due(root, self.schedule.is_awaited)
+            {
+                self.schedule.urgent.entry(task).or_insert(Origin::Service);
+            }
+            if is_requested && self.schedule.polled.contains_key(&root)
                 || is_promoted && self.roots[root].is_shared
             {
                 self.schedule.push(Task::Folder(Folder::root(root)));
             }
         }
-        if is_due(self.schedule.full_scan_at, UNWATCHED_SCAN_INTERVAL)
-            && self.schedule.background.is_empty()
+        let schedule = &mut self.schedule;
+        if !schedule.polled.is_empty()
+            && schedule.polling.is_none()
+            && is_due(schedule.poll_at, MIN_POLL_PAUSE)
         {
-            let interval = if self.schedule.is_unwatched {
-                UNWATCHED_SCAN_INTERVAL
-            } else {
-                FULL_SCAN_INTERVAL
-            };
-            (self.schedule.full_scan_at, self.schedule.full_scan_cost) =
-                (now.after(interval), Duration::ZERO);
+            self.inotify = self.inotify.take().or_else(|| Inotify::new().ok());
+            schedule.polling = Some((now, schedule.polled.keys().copied().collect()));
+            let tasks = schedule
+                .polled
+                .keys()
+                .map(|root| Task::Folder(Folder::root(*root)));
+            schedule
+                .background
+                .extend(tasks.map(|task| (task, Origin::Service)));
+        }
+        if is_due(schedule.full_scan_at, MIN_POLL_PAUSE) && schedule.background.is_empty() {
+            schedule.full_scan_at = now.after(FULL_SCAN_INTERVAL);
             for root in 0..self.roots.len() {
                 if self.roots[root].max_origin == Origin::Service {
                     self.renew_marker(index, root);
@@ -239,7 +311,10 @@ impl FolderStore {
         }
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, index: &Index<FileItem>, event: Event) {
+        if let Event::File(folder, name, what) = &event {
+            self.on_file_event(index, (folder, name), *what == FileEvent::Closed);
+        }
         match event {
             Event::Overflow => {
                 (0..self.roots.len())
@@ -257,12 +332,14 @@ impl FolderStore {
                     self.schedule.push(Task::Folder(folder));
                 }
             }
-            Event::File(folder, name, is_open) => match self.mailbox_of(&folder) {
+            Event::File(folder, name, what) => match self.mailbox_of(&folder) {
                 Some(mailbox) if is_lock(&name) || parse_name(&name).is_some() => {
                     self.schedule.push(Task::Mailbox(mailbox));
                 }
                 _ => {
                     let task = Task::File(folder, name);
+                    let is_open =
+                        (what != FileEvent::Attributes).then_some(what == FileEvent::Created);
                     let known = &mut self.schedule.is_open;
                     if known.len() < MAX_TASKS || known.contains_key(&task) {
                         known.extend(is_open.map(|is_open| (task.clone(), is_open)));

@@ -18,15 +18,16 @@ use super::flush::Unflushed;
 use super::inotify::Inotify;
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf, parse};
+use super::past::Past;
 use super::schedule::Schedule;
 use super::transfer::{self, Fetch, Fetcher};
-use super::volumes::{self, Volumes};
-use crate::disk::{DiskError, KEPT_DIR, STAGING_DIR, create_dirs};
+use super::volumes::Volumes;
+use crate::disk::{KEPT_DIR, STAGING_DIR, create_dirs};
 use crate::engine::streams::Streams;
 use crate::engine::{Notice, Scan, Store};
 use crate::random;
 use crate::rules::{Index, Key, Obstacle, Origin, Replica, StoreState};
-use crate::status::DataProblem;
+use crate::status::{DataProblem, LastScan};
 use crate::trash::Trash;
 use crate::voicemail::mwi::MwiRefresh;
 
@@ -55,6 +56,7 @@ pub(super) struct RootState {
     pub volumes: Option<Volumes>,
     /// Less than `Service` until the root has been scanned since the start, or since its disk changed.
     pub max_origin: Origin,
+    pub past: Past,
     pub unflushed: Unflushed,
     /// The old marker must tell of a restored snapshot until all that it brought back is in the index on disk.
     pub keeps_old_marker: bool,
@@ -98,7 +100,8 @@ impl FolderStore {
         let layout = Arc::new(inputs.layout);
         let root = |_| RootState {
             volumes: None,
-            max_origin: Origin::Damage,
+            max_origin: Origin::Unwatched,
+            past: Past::default(),
             unflushed: Unflushed::default(),
             keeps_old_marker: false,
             is_shared: false,
@@ -168,27 +171,19 @@ impl FolderStore {
         self.layout.prefix(&Folder::root(root)).into()
     }
 
-    fn flush_root(&mut self, index: &mut Index<FileItem>, root: usize) -> Result<(), DiskError> {
-        let (path, key) = (self.layout.roots[root].path.clone(), self.marker_key(root));
-        let number = index
-            .header
-            .markers
-            .get(&key)
-            .map_or(1, |number| number + 1);
-        let state = &mut self.roots[root];
-        // Without a marker, changes are still replicated.
-        let marker = (!state.keeps_old_marker && path.is_dir())
-            .then(|| volumes::write_marker(&path, self.seat, index.header.id, number).ok())
-            .flatten();
-        if let Some(marker) = &marker {
-            state.unflushed.add(&path, marker);
+    /// A root is another folder now, which the peers may share or not. New tokens make them look too.
+    pub(super) fn check_sharing(&mut self, root: usize) {
+        for (seat, token) in self.peer_tokens.clone() {
+            self.find_token(root, seat, token);
+            self.on_opened(seat);
         }
-        let other_disks = state.volumes.iter().flat_map(Volumes::other_disks);
-        state.unflushed.flush(other_disks.chain([&path]))?;
-        if marker.is_some() {
-            index.header.markers.insert(key, number);
+    }
+
+    fn find_token(&mut self, root: usize, seat: usize, token: u64) {
+        let path = token_path(&self.layout.roots[root].path, seat, self.seat);
+        if fs::read_to_string(path).is_ok_and(|found| found == token.to_string()) {
+            self.on_shared(root, seat);
         }
-        Ok(())
     }
 
     fn check_kept(&mut self) {
@@ -210,6 +205,7 @@ impl Store for FolderStore {
             // The streams are served in between.
             return tokio::task::yield_now().await;
         }
+        let next_at = self.next_scan_at();
         let watches = self
             .inotify
             .as_ref()
@@ -220,12 +216,12 @@ impl Store for FolderStore {
             Ok(()) = self.asterisk.changed() => if self.asterisk.borrow_and_update().is_none() {
                 self.died_at = SystemTime::now();
             },
-            () = sleep_coalesced(self.schedule.next_at().since(now())) => {}
+            () = sleep_coalesced(next_at.since(now())) => {}
         }
     }
 
     fn request_scan(&mut self) {
-        self.schedule.is_requested = true;
+        (self.schedule.is_requested, self.schedule.is_awaited) = (true, true);
     }
 
     async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
@@ -237,6 +233,10 @@ impl Store for FolderStore {
         self.schedule.events_since
     }
 
+    fn last_scan(&self) -> Option<LastScan> {
+        self.oldest_scan()
+    }
+
     async fn apply(&mut self, replica: &mut Replica<FileItem>) {
         self.apply_some(replica);
         self.check_kept();
@@ -246,7 +246,7 @@ impl Store for FolderStore {
         for root in 0..self.roots.len() {
             let state = &mut self.roots[root];
             if state.keeps_old_marker
-                && state.max_origin != Origin::Rollback
+                && !state.max_origin.is_reset()
                 && index.uncommitted().len() == 0
             {
                 state.keeps_old_marker = false;
@@ -276,10 +276,7 @@ impl Store for FolderStore {
             return;
         }
         for root in 0..self.roots.len() {
-            let path = token_path(&self.layout.roots[root].path, seat, self.seat);
-            if fs::read_to_string(path).is_ok_and(|found| found == state.token.to_string()) {
-                self.on_shared(root, seat);
-            }
+            self.find_token(root, seat, state.token);
         }
         let mut names = state
             .folders

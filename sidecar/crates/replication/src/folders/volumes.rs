@@ -1,24 +1,28 @@
-//! Whether a root is still the folder that the index describes. A missing or exchanged disk looks like a deletion of everything, and must not travel as one.
+//! Whether a root is still the folder that the index describes. A missing, exchanged or rolled-back disk looks like many deletions and writes, and must not
+//! travel as such.
 //!
-//! While the sidecar runs, it watches the identity of the root and of the disks mounted or linked below it. Across its restarts a marker in the root tells.
+//! The sidecar compares the identity of the root and of the disks mounted or linked below it, the list of mount points, and a [`Marker`] on each disk. The
+//! last two also tell across its restarts. After any difference the root is *reset*: it is scanned in full, and only [new writes](super::past) count.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use pbx_crds::copied_folders::{ALWAYS, CALL_RECORDS, VOICEMAIL};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
-use pbx_support::fs::{self, OpenConfined as _};
+use pbx_support::fs;
+use sha2::{Digest as _, Sha256};
 
 use super::item::FileItem;
 use super::layout::Folder;
+use super::marker::Marker;
+use super::mounts;
 use super::schedule::Task;
 use super::store::FolderStore;
-use crate::disk::{DiskError, STAGING_DIR, create_dirs, io_error_at};
-use crate::rules::{Index, Origin};
+use crate::disk::{DiskError, STAGING_DIR, create_dirs};
+use crate::rules::{Index, Key, Origin};
 
 /// Device, inode and time of birth: a new folder may get the inode of a removed one.
 type Identity = (u64, u64, Option<SystemTime>);
@@ -28,152 +32,295 @@ fn identity(path: &Path) -> Option<Identity> {
     Some((metadata.dev(), metadata.ino(), metadata.created().ok()))
 }
 
+/// Why a root is reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Start,
+    /// The root, or a disk below it, is another folder now.
+    OtherFolder,
+    /// A marker was overwritten, by a copy that has kept its time or not.
+    OtherMarker {
+        keeps_times: bool,
+    },
+}
+
+/// A root or a mount point below it, as it was when its marker was last read or written.
+#[derive(Debug)]
+struct Disk {
+    path: PathBuf,
+    identity: Option<Identity>,
+    marker: Option<Marker>,
+    marked_at: Option<SystemTime>,
+    ctime: Option<i64>,
+}
+
+impl Disk {
+    fn read(path: PathBuf, seat: usize) -> Self {
+        let marked = fs::symlink_metadata(Marker::path(&path, seat));
+        Self {
+            identity: identity(&path),
+            marker: Marker::read(&path, seat),
+            marked_at: marked.and_then(|found| found.modified()).ok(),
+            ctime: fs::metadata(&path).ok().map(|found| found.ctime()),
+            path,
+        }
+    }
+
+    fn difference(&self, seat: usize) -> Option<Cause> {
+        if identity(&self.path) != self.identity {
+            return Some(Cause::OtherFolder);
+        }
+        if Marker::read(&self.path, seat) == self.marker {
+            return None;
+        }
+        let found = Self::read(self.path.clone(), seat);
+        // `rm -r *` and clean-up jobs remove the marker too. Only a file system's own rollback sets a ctime back.
+        let is_other = found.marker.is_some() || found.ctime < self.ctime;
+        let keeps_times = self.marked_at.is_none() || found.marked_at <= self.marked_at;
+        (is_other && found.marker != self.marker).then_some(Cause::OtherMarker { keeps_times })
+    }
+}
+
 /// What is known of a root.
 #[derive(Debug)]
 pub struct Volumes {
-    root: Option<Identity>,
-    /// Folders below it that are on another disk, and whether a link leads there.
+    /// The root first.
+    disks: Vec<Disk>,
+    /// Relative to the root.
+    mount_points: BTreeSet<PathBuf>,
+    mount_watch: mounts::MountWatch,
+    /// Folders below it that a scan found on another disk, and whether a link leads there.
     below: Vec<(PathBuf, Identity, bool)>,
 }
 
 impl Volumes {
-    pub fn new(root: &Path) -> Self {
+    fn read(root: &Path, seat: usize) -> Self {
+        let (mount_watch, mount_points) = (mounts::MountWatch::new(), mounts::below(root));
+        let mounted = mount_points.iter().map(|point| root.join(point));
+        let paths = std::iter::once(root.to_owned()).chain(mounted);
         Self {
-            root: identity(root),
+            disks: paths.map(|path| Disk::read(path, seat)).collect(),
+            mount_points,
+            mount_watch,
             below: Vec::new(),
         }
     }
 
     pub fn exists(&self) -> bool {
-        self.root.is_some()
+        self.device().is_some()
     }
 
-    /// Notes a folder if it is a link or a mount point.
-    pub fn on_folder(&mut self, path: &Path, is_link: bool) {
+    fn device(&self) -> Option<u64> {
+        self.disks[0].identity.map(|(device, ..)| device)
+    }
+
+    /// Notes a folder if it is a link or on another disk than its parent, and returns whether it is.
+    pub fn on_folder(&mut self, path: &Path, is_link: bool) -> bool {
         let (Some(own), Some(parent)) = (identity(path), path.parent().and_then(identity)) else {
-            return;
+            return false;
         };
-        if (is_link || own.0 != parent.0) && self.below.iter().all(|(known, ..)| known != path) {
+        let is_elsewhere = is_link || own.0 != parent.0;
+        if is_elsewhere && self.below.iter().all(|(known, ..)| known != path) {
             self.below.push((path.to_owned(), own, is_link));
         }
+        is_elsewhere
     }
 
-    pub fn are_unchanged(&mut self, root: &Path) -> bool {
+    /// How the known disks differ.
+    fn difference(&mut self, seat: usize) -> Option<Cause> {
         // To remove a link is to delete what it leads to.
         self.below
             .retain(|(path, _, is_link)| !is_link || fs::symlink_metadata(path).is_ok());
-        identity(root) == self.root
-            && self
-                .below
-                .iter()
-                .all(|(path, known, _)| identity(path) == Some(*known))
+        let mut below = self.below.iter();
+        if below.any(|(path, known, _)| identity(path) != Some(*known)) {
+            return Some(Cause::OtherFolder);
+        }
+        self.disks.iter().find_map(|disk| disk.difference(seat))
     }
 
     /// A folder on each other disk.
     pub fn other_disks(&self) -> impl Iterator<Item = &PathBuf> {
         self.below.iter().map(|(path, ..)| path)
     }
-}
 
-/// Nodes that share a volume each have their own.
-pub fn marker_path(root: &Path, seat: usize) -> PathBuf {
-    root.join(STAGING_DIR).join(format!("position-{seat}"))
-}
+    /// What the markers allow. A disk below the root has none if it is new or read-only.
+    fn max_origin(&self, expected: Marker) -> Origin {
+        let mut origins = self
+            .disks
+            .iter()
+            .map(|disk| expected.max_origin(disk.marker));
+        let of_root = origins.next().unwrap_or(Origin::Exchange);
+        origins
+            .find(|origin| *origin == Origin::Rollback)
+            .unwrap_or(of_root)
+    }
 
-/// Writes the index's ID and the marker's number, in place and with a fixed length, so that a full disk or a power cut leaves one of the two.
-pub fn write_marker(
-    root: &Path,
-    seat: usize,
-    index: u64,
-    number: u64,
-) -> Result<PathBuf, DiskError> {
-    create_dirs(root, Path::new(STAGING_DIR))?;
-    let path = marker_path(root, seat);
-    let write = || -> io::Result<()> {
-        let file = File::options()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open_confined(&path)?;
-        file.write_all_at(format!("{index:020} {number:020}\n").as_bytes(), 0)
-    };
-    write().map_err(io_error_at(&path))?;
-    Ok(path)
-}
-
-/// The most that differences in this root can count for, if its marker should be `expected`.
-pub fn max_origin(root: &Path, seat: usize, (index, expected): (u64, u64)) -> Origin {
-    let text = fs::read_to_string(marker_path(root, seat)).unwrap_or_default();
-    let numbers: Vec<_> = text
-        .split_ascii_whitespace()
-        .map(str::parse::<u64>)
-        .collect();
-    match numbers[..] {
-        [Ok(found), Ok(number)] if found == index && number >= expected => Origin::Unwatched,
-        [Ok(found), Ok(_)] if found == index => Origin::Rollback,
-        _ => Origin::Damage,
+    fn mounts_digest(&self) -> u64 {
+        let mut hash = Sha256::new();
+        for point in &self.mount_points {
+            hash.update([point.as_os_str().as_encoded_bytes(), b"\0"].concat());
+        }
+        let hash = hash.finalize();
+        u64::from_be_bytes(std::array::from_fn(|at| hash[at]))
     }
 }
 
 impl FolderStore {
-    /// Has the next flush write a root's marker, unless it is right or there is nothing to mark.
+    fn expected_marker(&self, index: &Index<FileItem>, root: usize) -> Option<Marker> {
+        Some(Marker {
+            index: index.header.id,
+            number: *index.header.markers.get(&self.marker_key(root))?,
+        })
+    }
+
+    /// Where the index has the digest of a root's mount points, among its markers.
+    fn mounts_key(&self, root: usize) -> Key {
+        [&self.marker_key(root), &b"/mounts"[..]].concat().into()
+    }
+
+    /// Has the next flush write a root's markers, unless they are right. An empty root gets one too, for its snapshots.
     pub(super) fn renew_marker(&mut self, index: &Index<FileItem>, root: usize) {
         let path = self.layout.roots[root].path.clone();
-        let expected = index.header.markers.get(&self.marker_key(root));
-        if expected.is_some_and(|number| {
-            max_origin(&path, self.seat, (index.header.id, *number)) != Origin::Unwatched
-        }) {
+        let found = Marker::read(&path, self.seat);
+        let mounts = self.roots[root]
+            .volumes
+            .as_ref()
+            .map(Volumes::mounts_digest);
+        let is_right = found == self.expected_marker(index, root)
+            && index.header.markers.get(&self.mounts_key(root)) == mounts.as_ref();
+        if !is_right && path.is_dir() {
             self.touch(root, &path);
         }
     }
 
-    /// Begins anew with a root that has not been scanned, or is on another disk than it was.
+    /// Flushes what was touched in a root, and its next markers.
+    pub(super) fn flush_root(
+        &mut self,
+        index: &mut Index<FileItem>,
+        root: usize,
+    ) -> Result<(), DiskError> {
+        // The new marker would hide a rollback that has just happened.
+        self.check_volumes(index, root);
+        let marker = Marker {
+            index: index.header.id,
+            number: self
+                .expected_marker(index, root)
+                .map_or(0, |last| last.number)
+                + 1,
+        };
+        let keys = [self.marker_key(root), self.mounts_key(root)];
+        let (path, state) = (&self.layout.roots[root].path, &mut self.roots[root]);
+        let volumes = state.volumes.as_mut().expect("they were just checked");
+        if !state.keeps_old_marker && volumes.exists() {
+            for disk in &mut volumes.disks {
+                // Without a marker, changes are still replicated.
+                if let Ok(written) = marker.write(&disk.path, self.seat) {
+                    state.unflushed.add(path, &written);
+                    let found = Disk::read(disk.path.clone(), self.seat);
+                    (disk.marker, disk.marked_at) = (Some(marker), found.marked_at);
+                    disk.ctime = found.ctime;
+                }
+            }
+        }
+        state.unflushed.flush(volumes.other_disks().chain([path]))?;
+        if volumes.disks[0].marker == Some(marker) {
+            let values = [marker.number, volumes.mounts_digest()];
+            index.header.markers.extend(keys.into_iter().zip(values));
+        }
+        Ok(())
+    }
+
+    /// Resets a root that has not been scanned, or whose disks are not what they were.
     pub(super) fn check_volumes(&mut self, index: &Index<FileItem>, root: usize) {
-        let (path, name) = (
-            self.layout.roots[root].path.clone(),
-            self.layout.roots[root].name.clone(),
-        );
-        let volumes = self.roots[root].volumes.as_mut();
-        let is_first = volumes.is_none();
-        if volumes.is_some_and(|volumes| {
-            volumes.are_unchanged(&path) && (volumes.exists() || fs::create_dir(&path).is_err())
-        }) {
+        let path = &self.layout.roots[root].path;
+        let Some(volumes) = &mut self.roots[root].volumes else {
+            return self.reset_root(index, root, Cause::Start, Origin::Unwatched);
+        };
+        if !volumes.exists() {
+            let _ = fs::create_dir(path);
+        }
+        if let Some(cause) = volumes.difference(self.seat) {
+            return self.reset_root(index, root, cause, Origin::Exchange);
+        }
+        if !volumes.mount_watch.has_changed() {
             return;
         }
+        let points = &mounts::below(path) ^ &volumes.mount_points;
+        // A disk on an empty folder adds its files, also those that were moved there from this folder, and so count as deleted.
+        let origins = points.iter().map(|point| {
+            if self.has_items(index, &Folder::root(root).join(point)) {
+                Origin::Exchange
+            } else {
+                Origin::Unwatched
+            }
+        });
+        if let Some(limit) = origins.min() {
+            self.reset_root(index, root, Cause::OtherFolder, limit);
+        }
+    }
+
+    fn has_items(&self, index: &Index<FileItem>, folder: &Folder) -> bool {
+        let prefix = self.layout.prefix(folder);
+        let mut entries = index.with_prefix(&prefix);
+        entries.any(|(_, entry)| entry.stored().is_some())
+    }
+
+    fn create_root(&mut self, root: usize) {
+        let root = self.layout.roots[root].clone();
         // Inotify reports the first recording only if its folder is there.
         let is_optional = ALWAYS
             .iter()
             .chain([&VOICEMAIL])
-            .any(|always| name == Path::new(always));
-        match create_dirs(&path, Path::new(STAGING_DIR)) {
-            Err(error) if !path.is_dir() && (!is_optional || path.is_symlink()) => {
+            .any(|always| root.name == Path::new(always));
+        match create_dirs(&root.path, Path::new(STAGING_DIR)) {
+            Err(error) if !root.path.is_dir() && (!is_optional || root.path.is_symlink()) => {
                 self.skip(
-                    &path,
+                    &root.path,
                     format!("{}; or correct asterisk.copiedFolders", chain(&error)),
                 );
             }
-            _ => drop(self.skipped.remove(&path)),
+            _ => drop(self.skipped.remove(&root.path)),
         }
-        let expected = index.header.markers.get(&self.marker_key(root));
-        let found = expected.map(|number| max_origin(&path, self.seat, (index.header.id, *number)));
-        let prefix = self.marker_key(root);
-        let had_items = index
-            .with_prefix(&prefix)
-            .any(|(_, entry)| entry.stored().is_some());
-        if found == Some(Origin::Rollback)
-            || had_items && (!is_first || found == Some(Origin::Damage))
+    }
+
+    /// Has a root scanned in full. What differs counts for `limit` at most, and for less if the markers say so.
+    fn reset_root(&mut self, index: &Index<FileItem>, root: usize, cause: Cause, limit: Origin) {
+        self.create_root(root);
+        let volumes = Volumes::read(&self.layout.roots[root].path, self.seat);
+        let expected = self.expected_marker(index, root);
+        let mut origin = expected.map_or(limit, |marker| volumes.max_origin(marker).min(limit));
+        let mounts = index.header.markers.get(&self.mounts_key(root));
+        let has_other_mounts = mounts.is_some_and(|known| *known != volumes.mounts_digest());
+        let mut points = volumes.mount_points.iter().zip(&volumes.disks[1..]);
+        let is_added = |(point, disk): (_, &Disk)| {
+            disk.marker.is_none() && !self.has_items(index, &Folder::root(root).join(point))
+        };
+        if cause == Cause::Start && has_other_mounts && !points.any(is_added) {
+            origin = origin.min(Origin::Exchange);
+        }
+        // Nothing was ever stored here, so all that is here is new.
+        if origin == Origin::Exchange && index.with_prefix(&self.marker_key(root)).next().is_none()
+        {
+            origin = Origin::Unwatched;
+        }
+        if origin == Origin::Rollback
+            || origin == Origin::Exchange && self.has_items(index, &Folder::root(root))
         {
             let what = format!(
-                "{} was emptied, unmounted, replaced or rolled back: it gets its files back from the other nodes",
-                name.display()
+                "{} was emptied, replaced or rolled back, or a disk was mounted or unmounted there: it gets its files back from the other nodes",
+                self.layout.roots[root].name.display()
             );
             self.reset.set(now(), what);
         }
-        let state = &mut self.roots[root];
-        state.volumes = Some(Volumes::new(&path));
-        // Without a marker nothing was ever stored here, so all that is here is new.
-        state.max_origin = found.unwrap_or(Origin::Unwatched);
-        state.keeps_old_marker = found == Some(Origin::Rollback);
+        let (state, device) = (&mut self.roots[root], volumes.device());
+        let before = state.volumes.replace(volumes);
+        state.max_origin = state.max_origin.min(origin);
+        state.keeps_old_marker |= origin.is_reset();
+        state.past.on_reset(cause, state.max_origin);
+        if cause == Cause::OtherFolder && device.is_some() {
+            state.is_shared &= before.is_some_and(|before| before.device() == device);
+            self.check_sharing(root);
+        }
         self.schedule.push(Task::Folder(Folder::root(root)));
     }
 
@@ -185,15 +332,18 @@ impl FolderStore {
         origin: Origin,
     ) -> Origin {
         self.check_volumes(index, root);
-        // Each node writes segments of its own there, in any role.
-        let has_own_files = self.layout.roots[root].name == Path::new(CALL_RECORDS);
         match &self.roots[root] {
-            state if has_own_files && state.max_origin > Origin::Rollback => {
-                origin.min(state.max_origin).max(Origin::Unwatched)
-            }
             // What another node has deleted there is deleted.
             state if state.is_shared && state.max_origin == Origin::Service => Origin::Service,
-            state => origin.min(state.max_origin),
+            state => match origin.min(state.max_origin) {
+                Origin::Damage if self.has_own_files(root) => Origin::Unwatched,
+                origin => origin,
+            },
         }
+    }
+
+    /// Each node writes segments of its own there, in any role.
+    pub(super) fn has_own_files(&self, root: usize) -> bool {
+        self.layout.roots[root].name == Path::new(CALL_RECORDS)
     }
 }

@@ -43,16 +43,26 @@ pub struct Header {
 }
 
 /// What explains a difference between the disk and the index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     /// An older copy of the data was put back: what the index lacks was deleted since.
     Rollback,
+    /// The data is on another disk, of unknown age: the difference is repaired.
+    Exchange,
     /// This node does not serve: the difference is repaired.
+    #[default]
     Damage,
     /// This node served, but was not watching: new and newer items count, missing ones are repaired.
     Unwatched,
     /// This node serves, or its Asterisk still drains.
     Service,
+}
+
+impl Origin {
+    /// Whether the data is not the one that the index describes.
+    pub fn is_reset(self) -> bool {
+        self <= Self::Exchange
+    }
 }
 
 /// Sizes of an index.
@@ -185,6 +195,14 @@ impl<V: Value> Index<V> {
         self.counts.pending == excused.iter().sum::<usize>()
     }
 
+    /// Whether an older copy of the data could explain what the disk has for a known item. Otherwise it is a new write.
+    pub fn may_be_past(&self, key: &Key, found: Option<&V>) -> bool {
+        let entry = self.get(key).filter(|entry| entry.item.has_version());
+        entry.is_some_and(|entry| {
+            found.is_none_or(|found| !found.is_written_after(&entry.item.value))
+        })
+    }
+
     /// Takes what the disk has for a key.
     pub fn observe(&mut self, key: &Key, found: Option<V>, origin: Origin) {
         let entry = self.entries.get(key);
@@ -200,7 +218,7 @@ impl<V: Value> Index<V> {
         let is_own = match origin {
             Origin::Service => true,
             Origin::Unwatched => is_newer && !is_shorter,
-            Origin::Damage | Origin::Rollback => false,
+            Origin::Damage | Origin::Exchange | Origin::Rollback => false,
         };
         let is_pending = entry.is_some_and(Entry::is_pending);
         let deletes_message = found.is_none() && stored.is_some_and(V::is_message);

@@ -73,6 +73,11 @@ pub trait Value: Clone + Debug + Eq + Serialize + DeserializeOwned + Send + 'sta
     /// Whether it can have been written after `other`.
     fn is_newer_than(&self, other: &Self) -> bool;
 
+    /// Whether its time shows that it was written after `other`.
+    fn is_written_after(&self, _other: &Self) -> bool {
+        false
+    }
+
     /// Whether it can be what is left of `other`.
     fn is_shorter_than(&self, _other: &Self) -> bool {
         false

@@ -1,6 +1,8 @@
 //! What one node sends another about one kind of data. Each direction is a stream of its own, which keeps the order.
 
-use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::item::{Item, Key};
 use super::version::Position;
@@ -10,6 +12,25 @@ use super::version::Position;
 pub struct Message<V> {
     pub summary: Summary,
     pub batch: Option<Batch<V>>,
+    /// Release 0.2.0 ends its messages before this field, and ignores it in those that it gets.
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "if_present"
+    )]
+    pub scan_age: Option<ScanAge>,
+}
+
+fn if_present<'de, D: Deserializer<'de>>(rest: D) -> Result<Option<ScanAge>, D::Error> {
+    Option::deserialize(rest).or(Ok(None))
+}
+
+/// How old the last full scan is, of an active that does not take in changes at once. Ages, since the nodes' clocks differ.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanAge {
+    pub since_start: Duration,
+    pub since_end: Duration,
+    /// For the status.
+    pub cause: String,
 }
 
 /// The sender's state when it made the message.

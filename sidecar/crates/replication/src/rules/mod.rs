@@ -31,6 +31,6 @@ mod version;
 pub use self::backlog::Obstacle;
 pub use self::index::{Header, Index, Origin};
 pub use self::item::{Entry, Key, Value};
-pub use self::message::{Message, StoreState};
+pub use self::message::{Message, ScanAge, StoreState};
 pub use self::replica::Replica;
 pub use self::version::Position;

@@ -149,6 +149,11 @@ impl<V: Value> Replica<V> {
         }
     }
 
+    /// Each peer gets a message, even if the summary is the same.
+    pub fn repeat_summary(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.sent = None);
+    }
+
     /// A peer's stream to this node has ended.
     pub fn on_stream_ended(&mut self, seat: usize) {
         if let Some(peer) = self.peers.get_mut(&seat) {
@@ -157,7 +162,7 @@ impl<V: Value> Replica<V> {
         self.update();
     }
 
-    pub fn on_message(&mut self, seat: usize, Message { summary, batch }: Message<V>) {
+    pub fn on_message(&mut self, seat: usize, Message { summary, batch, .. }: Message<V>) {
         let Some(peer) = self.peers.get_mut(&seat) else {
             return;
         };
@@ -269,7 +274,11 @@ impl<V: Value> Replica<V> {
             return None;
         }
         peer.sent = Some(summary.clone());
-        Some(Message { summary, batch })
+        Some(Message {
+            summary,
+            batch,
+            scan_age: None,
+        })
     }
 
     fn summaries(&self) -> impl Iterator<Item = (usize, &Summary)> {

@@ -1,13 +1,14 @@
 //! The index as released versions store it, and the messages that they exchange. postcard has no field names, so the order of the fields is the format.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use pbx_testkit::samples::{assert_encodes, hex_lines};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::item::Item;
-use super::message::{Batch, KeyRange, Subscription, Summary};
+use super::message::{Batch, KeyRange, ScanAge, Subscription, Summary};
 use super::version::{Change, Version};
 use super::{Entry, Header, Key, Message, Position, StoreState};
 use crate::astdb::KeyValue;
@@ -105,6 +106,7 @@ fn messages() {
             },
         },
         batch,
+        scan_age: None,
     };
     let batch = |range: Option<KeyRange>| Batch {
         subscription: (41, 42),
@@ -122,6 +124,17 @@ fn messages() {
         message(true, true, Some(position(6)), Some(batch(None))),
     ];
     assert_sample(include_str!("samples/0.2.0/messages.hex"), &messages);
+
+    let [.., mut extended] = messages;
+    extended.scan_age = Some(ScanAge {
+        since_start: Duration::from_secs(9),
+        since_end: Duration::from_secs(2),
+        cause: "polled".into(),
+    });
+    let bytes = postcard::to_allocvec(&extended).unwrap();
+    assert_eq!(postcard::from_bytes(&bytes), Ok(extended.clone()));
+    let as_in_0_2_0 = (extended.summary, extended.batch);
+    assert_eq!(postcard::from_bytes(&bytes), Ok(as_in_0_2_0));
 }
 
 #[test]

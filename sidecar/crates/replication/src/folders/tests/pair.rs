@@ -20,7 +20,7 @@ use crate::engine::streams::{Purpose, route};
 use crate::engine::{self, Node, Store as _};
 use crate::folders::layout::Root;
 use crate::folders::{FolderInputs, FolderStore, Layout};
-use crate::metrics::ReplicationMetrics;
+use crate::metrics::{KindMetrics, ReplicationMetrics};
 use crate::status::{DataKind, DataProblem, ProgressReporter};
 use crate::task_queue::TaskQueue;
 use crate::trash::Trash;
@@ -35,6 +35,7 @@ struct Sidecar {
     syncs: mpsc::Sender<SyncRequest>,
     jobs: TaskQueue<Node<FolderStore>>,
     listener: JoinHandle<()>,
+    metrics: KindMetrics,
 }
 
 pub struct Pair {
@@ -96,6 +97,7 @@ impl Pair {
             is_writing: watch::Sender::default(),
             syncs,
             jobs: queue,
+            metrics: ReplicationMetrics::new(&mut Registry::default()).files,
             listener: tokio::spawn(async move { listeners.serve(socket).await }),
         };
         let root = Root {
@@ -126,7 +128,7 @@ impl Pair {
             sync_requests,
             jobs,
             progress: ProgressReporter::new(&watch::Sender::default(), DataKind::Files),
-            metrics: ReplicationMetrics::new(&mut Registry::default()).files,
+            metrics: sidecar.metrics.clone(),
         };
         engine::spawn(inputs, || FolderStore::new(store));
         self.sidecars[seat] = Some(sidecar);
@@ -181,6 +183,15 @@ impl Pair {
     pub async fn wait(&self, seat: usize, holds: fn(&mut Node<FolderStore>) -> bool) {
         let wait = async {
             while self.sidecar(seat).jobs.run(holds).await != Some(true) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, wait).await.unwrap();
+    }
+
+    pub async fn wait_lag(&self, seat: usize, holds: fn(f64) -> bool) {
+        let wait = async {
+            while !holds(self.sidecar(seat).metrics.lag.get()) {
                 sleep(Duration::from_millis(10)).await;
             }
         };
@@ -257,7 +268,7 @@ impl Pair {
 
     pub fn files(&self, seat: usize) -> BTreeMap<String, String> {
         let mut files = tree(&self.roots[seat]);
-        files.retain(|name, _| !name.starts_with("pbx-ha-"));
+        files.retain(|name, _| !name.starts_with("pbx-ha-") && !name.contains("/pbx-ha-new/"));
         files
     }
 

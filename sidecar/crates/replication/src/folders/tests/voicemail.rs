@@ -146,6 +146,29 @@ async fn messages_with_equal_texts_stay_two() {
 }
 
 #[tokio::test]
+async fn messages_with_equal_text_size_and_time_keep_their_own_audio() {
+    let pair = Pair::serving(VOICEMAIL).await;
+    let audio = |seat| {
+        pair.files(seat)
+            .into_values()
+            .collect::<String>()
+            .replace("form", "")
+    };
+    for numbers in ["0", "1 2"] {
+        let script = format!(
+            "mkdir -p default/100/INBOX ../new; cd ../new; for n in {numbers}; do printf $n > msg000$n.wav; printf form > msg000$n.txt; done
+            touch -d 2026-01-01 *; mv * ../voicemail/default/100/INBOX"
+        );
+        super::shell(&pair.roots[0], &script);
+        pair.sync_from(0).await;
+    }
+    assert_eq!([audio(0), audio(1)], ["012"; 2]);
+    pair.remove(0, INBOX_0);
+    pair.sync_from(0).await;
+    assert_eq!([audio(0), audio(1)], ["12"; 2]);
+}
+
+#[tokio::test]
 async fn message_left_during_a_drain_reaches_the_new_active() {
     let mut pair = Pair::serving(VOICEMAIL).await;
     pair.promote(1).await;

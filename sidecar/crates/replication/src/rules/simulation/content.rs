@@ -68,6 +68,11 @@ impl<const IS_INLINE: bool> Value for Indexed<IS_INLINE> {
         IS_INLINE || self.0.write > other.0.write
     }
 
+    /// A key has no time, and a moved message keeps its own.
+    fn is_written_after(&self, other: &Self) -> bool {
+        self.0.kind == Kind::Files && self.0.write > other.0.write
+    }
+
     fn is_shorter_than(&self, other: &Self) -> bool {
         self.0.is_truncated && !other.0.is_truncated
     }

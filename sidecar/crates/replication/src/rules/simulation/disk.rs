@@ -23,6 +23,8 @@ pub struct Place {
     pub writer: Writer,
     /// Why the index may not know this content any more.
     pub forgotten: Option<Exemption>,
+    /// Its time shows that it is no part of a snapshot.
+    pub is_recent: bool,
 }
 
 impl Place {
@@ -31,6 +33,7 @@ impl Place {
             content,
             writer,
             forgotten: None,
+            is_recent: true,
         }
     }
 }
@@ -76,6 +79,8 @@ pub struct Disk<const IS_INLINE: bool> {
     /// What a power cut leaves.
     pub flushed: Data,
     pub index: Option<IndexFile<IS_INLINE>>,
+    /// How often another disk has taken its place.
+    pub mounts: u32,
     pub snapshot: Option<(Data, Option<IndexFile<IS_INLINE>>)>,
 }
 

@@ -173,7 +173,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let (stored, wanted) = (entry.stored().copied(), entry.wanted().copied());
         let (to_keep, content) = (entry.to_keep().to_vec(), wanted.map(|wanted| wanted.0));
         if node.disk.data.places[item].content.map(Indexed) != stored {
-            let origin = node.sidecar().replica.origin();
+            let origin = node.checked_origin();
             return node.observe(item, origin, &mut self.ledger);
         }
         if holds(Rule::KeepOnConflict) {

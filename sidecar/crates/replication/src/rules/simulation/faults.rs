@@ -27,6 +27,12 @@ pub enum Fault {
     RestoreData,
     RestoreIndex,
     RestoreDisk,
+    /// The same with the data, while the sidecar and Asterisk run. Not with the marker that the node has: that is a write.
+    RollBack,
+    /// The same, from a disk that has no marker.
+    Mount,
+    /// The data is gone, while they run.
+    Unmount,
     /// A release without versions has run on the node.
     Downgrade,
     /// A standby meets an active without versions.
@@ -34,7 +40,7 @@ pub enum Fault {
     GiveUp,
 }
 
-pub const FAULTS: [Fault; 16] = [
+pub const FAULTS: [Fault; 19] = [
     Fault::Move,
     Fault::Kill,
     Fault::PowerCut,
@@ -48,6 +54,9 @@ pub const FAULTS: [Fault; 16] = [
     Fault::RestoreData,
     Fault::RestoreIndex,
     Fault::RestoreDisk,
+    Fault::RollBack,
+    Fault::Mount,
+    Fault::Unmount,
     Fault::Downgrade,
     Fault::ForgetVersions,
     Fault::GiveUp,
@@ -82,7 +91,17 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             _ if !self.nodes[seat].holds_data => {}
             Fault::Damage => self.damage(seat),
             Fault::EmptyDisk | Fault::EmptyData | Fault::LoseIndex => self.erase(seat, fault),
-            Fault::RestoreData | Fault::RestoreIndex | Fault::RestoreDisk => {
+            // Asterisk keeps its database open.
+            Fault::Mount | Fault::Unmount if IS_INLINE => {}
+            Fault::Unmount => {
+                self.nodes[seat].disk.mounts += 1;
+                self.put_back(seat, Data::default());
+            }
+            Fault::RestoreData
+            | Fault::RestoreIndex
+            | Fault::RestoreDisk
+            | Fault::RollBack
+            | Fault::Mount => {
                 self.restore(seat, fault);
             }
             Fault::Downgrade => {
@@ -203,30 +222,51 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
                 .ledger
                 .note(|| format!("{seat}: the snapshot is taken"));
         };
-        self.cut_power(seat);
+        for place in &mut data.places {
+            place.is_recent = false;
+        }
+        let marker = data.marker;
+        match fault {
+            Fault::Mount => (data.marker, disk.mounts) = (None, disk.mounts + 1),
+            Fault::RollBack if !self.nodes[seat].would_notice(marker) => return,
+            Fault::RollBack => {}
+            _ => self.cut_power(seat),
+        }
+        match fault {
+            Fault::RestoreIndex => {}
+            Fault::RestoreDisk => self.nodes[seat].disk.data = data,
+            _ => self.put_back(seat, data),
+        }
         let disk = &mut self.nodes[seat].disk;
-        if fault == Fault::RestoreData {
-            // What the node had since replaced or moved is gone with the newer data.
-            let unchanged = disk.data.in_place().without(disk.data.outdated);
-            data.outdated |= data.in_place().without(unchanged);
-            data.owed = data.owed & (data.kept | data.in_place().without(data.outdated));
-        }
-        if fault != Fault::RestoreIndex {
-            disk.data = data;
-        }
-        if fault != Fault::RestoreData {
+        if matches!(fault, Fault::RestoreIndex | Fault::RestoreDisk) {
             disk.index = index;
             disk.forget(Exemption::IndexRestored);
         }
         let id = disk.index.as_ref().map(|file| file.header.id);
-        if disk
-            .data
-            .marker
-            .is_none_or(|(marked, _)| Some(marked) != id)
-        {
+        let marker = if fault == Fault::Mount {
+            marker
+        } else {
+            disk.data.marker
+        };
+        if marker.is_none_or(|(marked, _)| Some(marked) != id) {
             disk.forget(Exemption::NoVersions);
         }
         disk.flushed = disk.data;
+    }
+
+    /// Older data takes the place of a node's, whose index stays.
+    fn put_back(&mut self, seat: usize, mut data: Data) {
+        let node = &mut self.nodes[seat];
+        // What the node had since replaced or moved is gone with the newer data.
+        let unchanged = node.disk.data.in_place().without(node.disk.data.outdated);
+        data.outdated |= data.in_place().without(unchanged);
+        data.owed = data.owed & (data.kept | data.in_place().without(data.outdated));
+        (node.disk.data, node.disk.flushed) = (data, data);
+        if let Some(sidecar) = &mut node.sidecar {
+            sidecar.unscanned = (0..ITEMS).collect();
+            let mut entries = sidecar.replica.index.with_prefix(b"");
+            node.has_forgotten |= entries.any(|(_, entry)| !entry.item.has_version());
+        }
     }
 
     fn forget_versions(&mut self, seat: usize, trusts_disk: bool) {
@@ -244,6 +284,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             node.sidecar().unread.clear();
             // What a drain writes around that time is data without versions.
             let sidecar = node.sidecar();
+            sidecar.has_met_old_active = !trusts_disk;
             (sidecar.instance, sidecar.is_watching) = (self.random.u64(..), false);
             self.ledger.note(|| format!("{seat} forgets its versions"));
         }

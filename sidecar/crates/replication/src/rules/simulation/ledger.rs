@@ -93,9 +93,37 @@ pub enum Exemption {
     NoVersions,
     IndexRestored,
     FoundUnwatched,
+    DrainBesideOldActive,
     GivenUp,
     OnlyOnStandby,
     ContentUnavailable,
+}
+
+impl Exemption {
+    /// In how many of 10,000 histories it may apply: about a third more than were counted, and twice as many of the rare ones. A faulty rule can hide behind
+    /// an exemption, and then shows only here.
+    fn limit(self) -> u64 {
+        match self {
+            Self::DisksGone => 4200,
+            Self::ContentUnavailable => 1900,
+            Self::ReplacedBeforeStored | Self::IndexesGone => 800,
+            Self::NeverCommitted => 600,
+            Self::MessageDeleted | Self::NoVersions | Self::OnlyOnStandby => 250,
+            Self::MessageRestored | Self::GivenUp => 120,
+            Self::WrittenOnRollback => 60,
+            Self::MoveAfterPruning | Self::IndexRestored | Self::DrainBesideOldActive => 35,
+            Self::LoserOfPrunedDeletion
+            | Self::ConflictLost
+            | Self::AncestorForgotten
+            | Self::FoundUnwatched => 6,
+        }
+    }
+
+    /// The limit for so many histories, plus three standard deviations for chance.
+    pub fn limit_in(self, histories: u64) -> u64 {
+        let expected = (self.limit() * histories).div_ceil(10_000);
+        expected + 3 * expected.isqrt()
+    }
 }
 
 /// A write or deletion by Asterisk, or a stray value that damage left.

@@ -22,6 +22,8 @@ pub enum Rule {
     RepairOnStandby,
     /// A marker shows that a snapshot was restored.
     Marker,
+    /// The disk and its marker are compared at each scan and flush, not only at the start.
+    CheckWhileRunning,
     FlushBeforeCommit,
     KeepOnConflict,
     DeletionBeatsMove,
@@ -81,6 +83,11 @@ fn without_repair_a_standby_stays_different() {
 #[test]
 fn without_the_marker_a_restored_snapshot_spreads() {
     assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 56);
+}
+
+#[test]
+fn with_a_check_only_at_the_start_a_mount_or_rollback_spreads() {
+    assert_breaks(Rule::CheckWhileRunning, Promise::OnlyWritesTravel, 0);
 }
 
 #[test]

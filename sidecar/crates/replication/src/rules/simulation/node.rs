@@ -33,6 +33,7 @@ pub struct Fetch {
     pub answer: Result<(), Obstacle>,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Sidecar<const IS_INLINE: bool> {
     pub instance: u64,
     pub replica: Replica<Indexed<IS_INLINE>>,
@@ -43,12 +44,15 @@ pub struct Sidecar<const IS_INLINE: bool> {
     pub saw_writing: bool,
     /// It has also scanned since.
     pub is_watching: bool,
+    pub has_met_old_active: bool,
     /// Items that others have changed since the last scan.
     pub unscanned: Set,
     /// Items that the present scan has yet to read.
     pub unread: Vec<usize>,
-    /// How far the first scan may trust the data.
-    first_origin: Option<Origin>,
+    /// How far the present scan may trust the data.
+    max_origin: Origin,
+    /// The disk and its marker, as they were last read or written.
+    volume: Option<(u32, Option<(u64, u64)>)>,
     /// The answers are taken in the next loop.
     pub fetches: Vec<Fetch>,
     pub fetched: u64,
@@ -65,7 +69,7 @@ pub struct Node<const IS_INLINE: bool> {
     pub sidecar: Option<Sidecar<IS_INLINE>>,
     /// Its Asterisk serves or drains.
     pub is_writing: bool,
-    /// `forget_versions` has been called, so its index may hold values without versions.
+    /// Its index may hold values without versions that its disk does not explain: `forget_versions` was called, or the disk was exchanged.
     pub has_forgotten: bool,
 }
 
@@ -100,9 +104,11 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             may_mark: false,
             saw_writing: false,
             is_watching: false,
+            has_met_old_active: false,
             unscanned: Set::default(),
             unread: Vec::new(),
-            first_origin: None,
+            max_origin: Origin::Service,
+            volume: None,
             fetches: Vec::new(),
             fetched: 0,
             asked: Default::default(),
@@ -126,7 +132,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             return if is_new {
                 Origin::Unwatched
             } else {
-                Origin::Damage
+                Origin::Exchange
             };
         };
         let own = own.unwrap_or_default();
@@ -140,19 +146,29 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         }
     }
 
-    /// Reads up to `budget` items; returns whether the scan has to go on.
-    pub fn scan(&mut self, budget: usize, ledger: &mut Ledger) -> bool {
-        if self.sidecar().first_origin.is_none() {
-            self.sidecar().first_origin = Some(self.read_marker());
+    /// Begins the scan anew if the disk or its marker is another; returns what differences count for.
+    pub fn checked_origin(&mut self) -> Origin {
+        let volume = (self.disk.mounts, self.disk.data.marker);
+        let before = self.sidecar().volume.replace(volume);
+        if before.is_none_or(|before| before != volume && holds(Rule::CheckWhileRunning)) {
+            let limit = before.map_or(Origin::Service, |_| Origin::Exchange);
+            let (origin, sidecar) = (self.read_marker().min(limit), self.sidecar());
+            sidecar.max_origin = sidecar.max_origin.min(origin);
+            (sidecar.unread, sidecar.may_mark) = ((0..ITEMS).collect(), false);
         }
         let sidecar = self.sidecar();
-        let limit = sidecar
-            .first_origin
-            .filter(|_| !sidecar.replica.is_loaded());
-        let origin = sidecar
-            .replica
-            .origin()
-            .min(limit.unwrap_or(Origin::Service));
+        sidecar.replica.origin().min(sidecar.max_origin)
+    }
+
+    /// Whether the running sidecar could tell data with this marker from its own.
+    pub fn would_notice(&self, marker: Option<(u64, u64)>) -> bool {
+        let volume = self.sidecar.as_ref().and_then(|sidecar| sidecar.volume);
+        volume.is_some_and(|(_, own)| own != marker)
+    }
+
+    /// Reads up to `budget` items; returns whether the scan has to go on.
+    pub fn scan(&mut self, budget: usize, ledger: &mut Ledger) -> bool {
+        let (origin, sidecar) = (self.checked_origin(), self.sidecar());
         if sidecar.unread.is_empty() {
             sidecar.unread.extend(0..ITEMS);
         }
@@ -169,6 +185,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         if !sidecar.unread.is_empty() {
             return true;
         }
+        sidecar.max_origin = Origin::Service;
         sidecar.replica.on_scanned(true);
         sidecar.is_watching = sidecar.saw_writing;
         self.record_base(ledger);
@@ -177,6 +194,12 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
 
     /// Gives the index what the disk has, and checks that exactly Asterisk's writes get versions.
     pub fn observe(&mut self, item: usize, origin: Origin, ledger: &mut Ledger) {
+        let known = self.index().get(&key(item));
+        if origin == Origin::Exchange && known.is_none_or(|entry| !entry.item.has_version()) {
+            for data in [&mut self.disk.data, &mut self.disk.flushed] {
+                data.places[item].forgotten = Some(Exemption::NoVersions);
+            }
+        }
         let (seat, place) = (self.seat, self.disk.data.places[item]);
         let (key, found) = (key(item), place.content.map(Indexed));
         let sidecar = self.sidecar();
@@ -186,7 +209,12 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         }
         let parent = entry.and_then(|entry| ledger.find(item, &entry.item.version));
         let was_pending = entry.is_some_and(Entry::is_pending);
+        let is_new = !IS_INLINE
+            && place.is_recent
+            && !sidecar.replica.index.may_be_past(&key, found.as_ref());
+        let is_reset = origin.is_reset();
         let origin = match origin {
+            _ if is_reset && is_new => sidecar.replica.origin().min(Origin::Unwatched),
             Origin::Damage if !holds(Rule::OnlyServingNodesDelete) => Origin::Service,
             origin => origin,
         };
@@ -202,13 +230,16 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
             .or(is_stray.then_some(Exemption::FoundUnwatched));
         let instance = sidecar.instance;
         let is_made = self.record(item, parent, write.ok_or(exemption), ledger);
-        if origin == Origin::Rollback {
+        if origin.is_reset() {
             ledger.rolled_back |= found.iter().map(|found| found.0.write).collect();
-        } else if let Some(write) = write.filter(|_| !is_made && !was_pending)
+        } else if let Some(write) = write.filter(|_| !is_made && !was_pending && !is_reset)
             && ledger.writes[write].watched_by == Some(instance)
         {
-            let what = format!("w{write} gets no version on {seat}");
-            ledger.fail(Promise::WritesTakeEffect, what);
+            let what = || format!("w{write} gets no version on {seat}");
+            let sidecar = self.sidecar();
+            let is_excused = sidecar.has_met_old_active && !sidecar.replica.index.is_active();
+            let exemption = is_excused.then_some(Exemption::DrainBesideOldActive);
+            ledger.excuse(exemption, Promise::WritesTakeEffect, what);
         }
     }
 
@@ -270,6 +301,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
     }
 
     pub fn flush(&mut self, ledger: &mut Ledger) {
+        self.checked_origin();
         let sidecar = self.sidecar.as_mut().expect("the sidecar runs");
         let index = &mut sidecar.replica.index;
         let own = index.header.markers.get(&Key::default()).copied();
@@ -281,6 +313,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
         if is_marked || sidecar.may_mark {
             index.header.markers.insert(Key::default(), own + 1);
             self.disk.data.marker = Some((index.header.id, own + 1));
+            sidecar.volume = Some((self.disk.mounts, self.disk.data.marker));
         }
         if holds(Rule::FlushBeforeCommit) {
             self.disk.flush(ledger);
@@ -290,7 +323,7 @@ impl<const IS_INLINE: bool> Node<IS_INLINE> {
     /// Returns whether anything had changed.
     pub fn commit(&mut self, ledger: &mut Ledger) -> bool {
         let sidecar = self.sidecar.as_mut().expect("the sidecar runs");
-        sidecar.may_mark = sidecar.replica.is_loaded();
+        sidecar.may_mark = sidecar.max_origin == Origin::Service;
         let index = &mut sidecar.replica.index;
         let is_current = |file: &IndexFile<IS_INLINE>| file.header == index.header;
         if index.uncommitted().len() == 0 && self.disk.index.as_ref().is_some_and(is_current) {
