@@ -66,6 +66,8 @@ pub struct Collector {
     followed: BTreeMap<FileId, Followed>,
     /// The hour in which expired segments were last removed.
     expired_in: Option<i64>,
+    /// The positions as they were last saved beside Asterisk's files, and whether that failed.
+    beside_logs: (Vec<Position>, bool),
 }
 
 impl Collector {
@@ -80,6 +82,7 @@ impl Collector {
             open: None,
             followed: BTreeMap::new(),
             expired_in: None,
+            beside_logs: (Vec::new(), false),
         }
     }
 
@@ -115,6 +118,7 @@ impl Collector {
             };
             let has_more = self.copy(&mut followed, now);
             self.followed.insert(id, followed);
+            self.save_beside_logs();
             match has_more {
                 Ok(true) => return Ok(true),
                 Ok(false) => {}
@@ -153,6 +157,52 @@ impl Collector {
         self.folder.join(name)
     }
 
+    /// Hidden from logrotate's patterns.
+    fn path_beside_logs(&self) -> PathBuf {
+        self.log_dir
+            .join(format!(".pbx-ha-positions-{}.v1", self.node))
+    }
+
+    /// A spool that is rolled back has an old checkpoint, and gets its newer segments back from the other nodes. This copy is as new as Asterisk's files.
+    fn save_beside_logs(&mut self) {
+        if self.beside_logs.0 == self.checkpoint.positions {
+            return;
+        }
+        let saved = self.checkpoint.write(&self.path_beside_logs());
+        if let (Err(error), false) = (&saved, self.beside_logs.1) {
+            tracing::warn!(%error, "a rollback of the spool would repeat call records");
+        }
+        self.beside_logs = (self.checkpoint.positions.clone(), saved.is_err());
+    }
+
+    /// Goes on after the records that were collected since the checkpoint was saved.
+    fn catch_up(&mut self) -> Result<(), DiskError> {
+        let bytes = read_if_present(&self.path_beside_logs()).ok().flatten();
+        let mut copy: Checkpoint =
+            serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default();
+        if let Some(segment) = &self.checkpoint.segment {
+            let bytes = read_if_present(&self.folder.join(segment))?.unwrap_or_default();
+            let entries = segment::parse(&bytes).entries;
+            let is_cut_off = entries.last().map_or(0, |last| last.records.end) < bytes.len();
+            if is_cut_off && copy.segment == self.checkpoint.segment {
+                copy.positions.clear();
+            }
+            for entry in entries {
+                self.remember(entry.position);
+            }
+        }
+        for position in copy.positions {
+            let mut known = self.checkpoint.positions.iter();
+            let known = known.find(|known| known.id == position.id);
+            if known
+                .is_none_or(|known| known.offset < position.offset || known.time < position.time)
+            {
+                self.remember(position);
+            }
+        }
+        Ok(())
+    }
+
     fn load(&mut self, now: Timestamp) -> Result<(), DiskError> {
         for folder in FOLDERS {
             // Where this fails, Asterisk says so at its first record.
@@ -163,17 +213,14 @@ impl Collector {
             let parsed = serde_json::from_slice(&bytes)
                 .map_err(|error| io::Error::other(format!("it is damaged, so remove it: {error}")));
             self.checkpoint = parsed.map_err(io_error_at(&path))?;
+            self.catch_up()?;
         } else {
+            // Its IDs are those of the lost checkpoint.
+            let _ = fs::remove_file(self.path_beside_logs());
             self.skip_existing(|_| true, now);
         }
         if let Some(name) = &self.checkpoint.queue_log {
             log_files::set_queue_log_name(name);
-        }
-        if let Some(segment) = &self.checkpoint.segment {
-            let bytes = read_if_present(&self.folder.join(segment))?;
-            for entry in segment::parse(&bytes.unwrap_or_default()).entries {
-                self.remember(entry.position);
-            }
         }
         self.save(None)?;
         self.is_loaded = true;
@@ -323,7 +370,10 @@ impl Collector {
                 return Ok(None);
             }
         }
-        let is_same_start = |one: &&&Position| one.offset >= HEAD_BYTES && one.has_head(head);
+        let is_same_start = |one: &&&Position| {
+            let is_older = written_at(file, now) < one.time && one.has_first_line(head);
+            is_older || one.offset >= HEAD_BYTES && one.has_head(head)
+        };
         let Some(edited) = known.iter().find(is_same_start) else {
             return Ok(Some(self.new_position(file, now)));
         };
@@ -417,16 +467,21 @@ impl Collector {
         self.open = None;
         self.checkpoint.segment = segment;
         create_dirs(&self.folder, Path::new(""))?;
-        let path = self.checkpoint_path();
+        self.checkpoint.write(&self.checkpoint_path())
+    }
+}
+
+impl Checkpoint {
+    fn write(&self, path: &Path) -> Result<(), DiskError> {
         let staged = path.with_extension("new");
         let write = || {
             let mut handle = fs::create(&staged)?;
-            handle.write_all(&serde_json::to_vec(&self.checkpoint)?)?;
+            handle.write_all(&serde_json::to_vec(self)?)?;
             handle.sync_data()?;
-            fs::rename(&staged, &path)?;
-            sync_parent(&path)
+            fs::rename(&staged, path)?;
+            sync_parent(path)
         };
-        write().map_err(io_error_at(&path))
+        write().map_err(io_error_at(path))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Merges the segments of all nodes into one sequence of records, an hour at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -10,6 +10,7 @@ use pbx_crds::error_chain::chain;
 use pbx_support::fs;
 
 use super::collector::{read_if_present, read_range};
+use super::position::Position;
 use super::segment::{self, hour_of};
 use crate::disk::{self, DiskError, io_error_at};
 
@@ -88,6 +89,8 @@ impl Reader {
         let hour = self.segments.front().map(|(hour, _)| *hour);
         let count = self.segments.partition_point(|one| Some(one.0) == hour);
         let segments: Vec<_> = self.segments.drain(..count).collect();
+        // A snapshot of a whole machine may have records that were collected a moment later, and are collected again.
+        let mut seen = BTreeSet::new();
         for (_, path) in segments {
             let bytes = self.or_report(read_if_present(&path));
             let parsed = segment::parse(&bytes.unwrap_or_default());
@@ -96,9 +99,19 @@ impl Reader {
                 self.or_report::<()>(Err(io_error_at(&path)(damage)));
             }
             for entry in parsed.entries {
-                if entry.position.kind == self.kind && self.period.contains(&entry.position.time) {
+                let Position {
+                    kind,
+                    time,
+                    offset,
+                    tail,
+                    ..
+                } = entry.position;
+                if kind == self.kind
+                    && self.period.contains(&time)
+                    && seen.insert((time, offset, tail, entry.records.len()))
+                {
                     self.located.push_back(Located {
-                        time: entry.position.time,
+                        time,
                         segment: path.clone(),
                         records: entry.records,
                     });

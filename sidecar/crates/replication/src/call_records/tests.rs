@@ -12,6 +12,7 @@ use super::collector::Collector;
 use super::is_followed;
 use super::reader::{Reader, list_numbered};
 use super::segment;
+use crate::folders::tests::shell;
 
 const CDR: &str = "cdr-csv/Master.csv";
 const ALL: Range<Timestamp> = Timestamp::MIN..Timestamp::MAX;
@@ -218,6 +219,38 @@ fn a_lost_checkpoint_or_a_restored_file_repeats_nothing() {
     node.poll();
     node.write(1);
     node.assert_each_once();
+}
+
+#[test]
+fn a_rollback_of_the_spool_or_the_logs_repeats_nothing() {
+    for folders in ["records", "log", "records log"] {
+        for is_running in [false, true] {
+            let mut node = Node::start();
+            let root = node.root.path().to_owned();
+            node.write(1);
+            node.poll();
+            node.write(1);
+            shell(&root, &format!("mkdir old new; cp -a {folders} old"));
+            for _ in 0..2 {
+                node.poll();
+                node.write(1);
+            }
+            node.poll();
+            shell(
+                &root,
+                &format!("cp -a records/2* new; rm -r {folders}; mv old/* ."),
+            );
+            if !is_running {
+                node.restart();
+            }
+            node.poll();
+            node.write(1);
+            node.poll();
+            // As the other nodes do.
+            shell(&root, "cp -au new/* records");
+            node.assert_each_once();
+        }
+    }
 }
 
 #[test]
