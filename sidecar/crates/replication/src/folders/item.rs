@@ -163,8 +163,10 @@ impl Value for FileItem {
         times.is_none_or(|(own, other)| own >= other && self.bytes() > 0)
     }
 
+    /// Of a message only the text counts: halfway through a copy, an old text lies beside the audio of a newer message with its number.
     fn is_written_after(&self, other: &Self) -> bool {
-        self.modified_ns() > other.modified_ns()
+        let time = |item: &Self| item.stamps().last().map(|stamp| stamp.modified_ns);
+        time(self) > time(other)
     }
 
     fn is_shorter_than(&self, other: &Self) -> bool {
