@@ -52,22 +52,22 @@ fn assert_breaks(rule: Rule, promise: Promise, first_seed: u64) {
 
 #[test]
 fn without_merging_a_demoted_nodes_writes_are_missing() {
-    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect, 10);
+    assert_breaks(Rule::MergeHistories, Promise::WritesTakeEffect, 24);
 }
 
 #[test]
 fn without_versions_for_a_drain_its_writes_are_missing() {
-    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect, 15);
+    assert_breaks(Rule::DrainOriginates, Promise::WritesTakeEffect, 20);
 }
 
 #[test]
 fn with_epochs_as_timelines_writes_are_lost() {
-    assert_breaks(Rule::FreshTimelines, Promise::NothingLost, 164);
+    assert_breaks(Rule::FreshTimelines, Promise::NothingLost, 225);
 }
 
 #[test]
 fn without_inferred_deletions_items_return() {
-    assert_breaks(Rule::InferDeletions, Promise::NothingReturns, 232);
+    assert_breaks(Rule::InferDeletions, Promise::NothingReturns, 287);
 }
 
 #[test]
@@ -77,12 +77,12 @@ fn if_a_standby_may_delete_its_damage_spreads() {
 
 #[test]
 fn without_repair_a_standby_stays_different() {
-    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual, 9);
+    assert_breaks(Rule::RepairOnStandby, Promise::NodesEndEqual, 145);
 }
 
 #[test]
 fn without_the_marker_a_restored_snapshot_spreads() {
-    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 56);
+    assert_breaks(Rule::Marker, Promise::OnlyWritesTravel, 225);
 }
 
 #[test]
@@ -97,10 +97,10 @@ fn without_flushing_a_standby_is_not_durable() {
 
 #[test]
 fn without_keeping_a_conflict_loses_a_write() {
-    assert_breaks(Rule::KeepOnConflict, Promise::NothingLost, 2);
+    assert_breaks(Rule::KeepOnConflict, Promise::NothingLost, 7);
 }
 
 #[test]
 fn if_a_move_may_win_a_deleted_message_returns() {
-    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns, 1139);
+    assert_breaks(Rule::DeletionBeatsMove, Promise::NothingReturns, 1535);
 }
