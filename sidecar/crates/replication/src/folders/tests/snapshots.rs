@@ -31,6 +31,9 @@ impl Pair {
 
     /// Node 0 serves. Recordings change after `snapshot` has run on a node, whose disks `prepare` has made.
     async fn changed_since(seat: usize, prepare: &str, snapshot: &str) -> Self {
+        // One thread answers the handshakes of all pairs, and each may take a second.
+        static CONNECTING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+        let _permit = CONNECTING.acquire().await;
         let pair = Self::serving(MONITOR).await;
         pair.run(seat, prepare).await;
         pair.sync_from(seat).await;
