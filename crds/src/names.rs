@@ -6,6 +6,8 @@ use crate::storage;
 
 /// Environment variable with the UID that owns Asterisk's files, for a sidecar that runs as root without access to them.
 pub const ASTERISK_UID_VARIABLE: &str = "PBXHA_ASTERISK_UID";
+/// Where a sidecar that may not write Asterisk's files sees /var/lib/asterisk, to read AstDB's last changes after Asterisk has ended.
+pub const ASTDB_MOUNT: &str = "/pbx-ha/asterisk-lib";
 /// API group of the resource.
 pub const GROUP: &str = "pbxha.dev";
 /// Field manager of the operator's server-side apply.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pbx_asterisk::bind_addresses::ADDRESS_POLL_INTERVAL;
 use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::faults::Fault;
+use pbx_asterisk::flush::{self, Commit};
 use pbx_asterisk::rollout::RunEnd;
 use pbx_asterisk::supervisor::SupervisorAction;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
@@ -304,12 +305,19 @@ impl Controller {
             self.shutdown.on_handover();
         }
         let (unregister, task_events) = (self.unregister_trunks(), self.task_events.clone());
+        let (asterisk, flushed) = (
+            self.serving_asterisk(),
+            self.flush_asterisk(Commit::EachWrite),
+        );
         spawn_local(async move {
             delay.await;
             if is_handover {
                 sync.await;
+            } else if let Some((built_config, _)) = asterisk {
+                flush::write_cdr_batch(&built_config).await;
             }
             unregister.await;
+            flushed.await;
             let _ = task_events.send(TaskEvent::ReadyToLeave).await;
         });
     }

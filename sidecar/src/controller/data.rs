@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use pbx_asterisk::flush::{self, Commit};
 use pbx_core::Seat;
 use pbx_crds::copies::{DATA_REASONS, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
+use pbx_crds::error_chain::chain;
 use pbx_replication::SyncRequest;
 use pbx_support::metrics::Reason;
 use pbx_support::role::RoleState;
@@ -42,9 +44,13 @@ impl Controller {
     pub(super) fn sync(&self, to: Option<Seat>) -> impl Future<Output = bool> + use<> {
         let requests = self.channels.sync_requests.clone();
         let to = to.map(|seat| usize::from(seat.0));
+        let asterisk = self.serving_asterisk();
         async move {
             let (done, answer) = oneshot::channel();
             let synced = async {
+                if let Some((built_config, _)) = &asterisk {
+                    flush::write_cdr_batch(built_config).await;
+                }
                 requests.send(SyncRequest { to, done }).await.is_ok() && answer.await.is_ok()
             };
             let is_synced = tokio::time::timeout(SYNC_TIMEOUT, synced).await == Ok(true);
@@ -64,6 +70,22 @@ impl Controller {
         let named = |seat| (seat, self.config.name_of(Seat(seat as u8)));
         let peers = peer_seats(&self.config, &view).map(named);
         self.channels.replication.borrow().data_report(peers)
+    }
+
+    /// The last step before a serving Asterisk is stopped: what it acknowledges from now on is in its files, from which replication takes it afterwards.
+    /// Resolves to false if that failed.
+    pub(super) fn flush_asterisk(&self, commit: Commit) -> impl Future<Output = bool> + use<> {
+        let asterisk = self.serving_asterisk();
+        async move {
+            let Some((built_config, _)) = asterisk else {
+                return true;
+            };
+            let flushed = flush::keep_flushed(&built_config, commit).await;
+            if let Err(error) = &flushed {
+                tracing::warn!(error = %chain(error), "cannot commit AstDB: if Asterisk is killed, the keys of its last second are lost");
+            }
+            flushed.is_ok()
+        }
     }
 
     /// The problems of this node's data; also sets their metric.

@@ -2,12 +2,14 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
 use pbx_asterisk::faults::Fault;
+use pbx_asterisk::flush::Commit;
 use pbx_asterisk::rollout::RunEnd;
 use pbx_asterisk::supervisor::Phase;
-use pbx_core::{Command, Input};
+use pbx_core::{Cause, Command, Epoch, Input};
 use pbx_crds::health::HealthSpec;
 use pbx_crds::switchover::HookEvent;
 use pbx_health::{
@@ -16,11 +18,15 @@ use pbx_health::{
 };
 use pbx_support::metrics::{Reason, count_reason};
 use tokio::sync::mpsc;
+use tokio::task::spawn_local;
 
 use super::{Controller, TaskEvent, now};
 use crate::config::ValidatedConfig;
 use crate::daemon::ToCore;
 use crate::metrics::Metrics;
+
+/// How long a node at level Failure waits for its standbys to be up to date. They get the rest after the move.
+const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The sensors and their readings.
 pub(super) struct HealthState {
@@ -31,6 +37,8 @@ pub(super) struct HealthState {
     boot_count: u64,
     /// The core was asked for a move for health, and has not answered yet.
     is_switchover_requested: bool,
+    /// The last writes are being saved for such a move.
+    is_preparing_move: bool,
 }
 
 impl HealthState {
@@ -64,6 +72,7 @@ impl HealthState {
             assessment: Assessment::default(),
             boot_count: 0,
             is_switchover_requested: false,
+            is_preparing_move: false,
         }
     }
 }
@@ -154,9 +163,34 @@ impl Controller {
             is_boot_overdue: self.serving.is_overdue(),
             assessment: &self.health.assessment,
         };
-        let decision = self.health.policy.decide(now(), &situation);
-        if let Some(decision) = decision {
-            self.apply_health_decision(decision);
+        let can_prepare = situation.is_booted && situation.has_successor;
+        match self.health.policy.decide(now(), &situation) {
+            Some(Decision::HandOver(Cause::HealthFailed)) if can_prepare => {
+                self.prepare_health_move();
+            }
+            Some(decision) => self.apply_health_decision(decision),
+            None => {}
+        }
+    }
+
+    /// This Asterisk still answers, so it may have acknowledged writes that a kill would lose.
+    fn prepare_health_move(&mut self) {
+        if std::mem::replace(&mut self.health.is_preparing_move, true) {
+            return;
+        }
+        let (sync, flushed) = (self.sync(None), self.flush_asterisk(Commit::EachWrite));
+        let (epoch, task_events) = (self.active_epoch, self.task_events.clone());
+        spawn_local(async move {
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, sync).await;
+            flushed.await;
+            let _ = task_events.send(TaskEvent::ReadyForHealthMove(epoch)).await;
+        });
+    }
+
+    pub(super) fn on_ready_for_health_move(&mut self, epoch: Option<Epoch>) {
+        let is_awaited = std::mem::take(&mut self.health.is_preparing_move);
+        if is_awaited && epoch == self.active_epoch && !self.switchover.is_handing_over() {
+            self.apply_health_decision(Decision::HandOver(Cause::HealthFailed));
         }
     }
 

@@ -160,8 +160,10 @@ pub enum TaskEvent {
     SuccessorSynced(bool),
     /// This ending node's last changes have reached the active, or the time for that is over.
     Delivered,
-    /// Trunks are unregistered for a planned move.
-    TrunksUnregistered,
+    /// Trunks are unregistered for a planned move; whether Asterisk's last writes are safe.
+    TrunksUnregistered(bool),
+    /// The last writes are saved, as far as possible, for the move for health that was decided in this epoch.
+    ReadyForHealthMove(Option<Epoch>),
     /// The peers have acknowledged the calls to take over; `None` if they did not in time.
     CallsReplicated(Option<HandoverForecast>),
     /// Whether Asterisk is shutting down.
@@ -577,7 +579,8 @@ impl Controller {
             TaskEvent::Sensor(name, reading) => self.on_sensor(&name, reading),
             TaskEvent::SuccessorSynced(is_synced) => self.on_successor_synced(is_synced),
             TaskEvent::Delivered => self.shutdown.on_delivered(),
-            TaskEvent::TrunksUnregistered => self.on_trunks_unregistered(),
+            TaskEvent::TrunksUnregistered(is_flushed) => self.on_trunks_unregistered(is_flushed),
+            TaskEvent::ReadyForHealthMove(epoch) => self.on_ready_for_health_move(epoch),
             TaskEvent::CallsReplicated(forecast) => self.on_calls_replicated(forecast),
             TaskEvent::Shutdown(event) => self.on_shutdown_event(event),
             TaskEvent::CallCount(calls) => self.on_call_count(calls),

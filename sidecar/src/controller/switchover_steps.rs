@@ -6,6 +6,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::config::drain_blocker;
 use pbx_asterisk::drain;
+use pbx_asterisk::flush::Commit;
 use pbx_asterisk::supervisor::Phase;
 use pbx_call_state::leg_store::Relayed;
 use pbx_call_state::redial::original_channel_id;
@@ -266,14 +267,7 @@ impl Controller {
         match step {
             SwitchoverStep::CountCalls => self.count_calls(),
             SwitchoverStep::Sync { to } => self.sync_successor(to),
-            SwitchoverStep::Unregister => {
-                let (unregister, task_events) =
-                    (self.unregister_trunks(), self.task_events.clone());
-                spawn_local(async move {
-                    unregister.await;
-                    let _ = task_events.send(TaskEvent::TrunksUnregistered).await;
-                });
-            }
+            SwitchoverStep::Unregister => self.unregister_and_flush(),
             SwitchoverStep::ReplicateCalls => self.replicate_calls(),
             SwitchoverStep::Register => self.reregister_trunks(),
             SwitchoverStep::HandOver {
@@ -314,6 +308,21 @@ impl Controller {
         if let Some(step) = self.switchover.on_synced(now(), is_synced) {
             self.run_switchover_step(step);
         }
+    }
+
+    fn unregister_and_flush(&mut self) {
+        let commit = match self.switchover.strategy() {
+            Some(SwitchoverStrategy::Drain) => Commit::Transaction,
+            _ => Commit::EachWrite,
+        };
+        let (unregister, flushed) = (self.unregister_trunks(), self.flush_asterisk(commit));
+        let task_events = self.task_events.clone();
+        spawn_local(async move {
+            unregister.await;
+            let _ = task_events
+                .send(TaskEvent::TrunksUnregistered(flushed.await))
+                .await;
+        });
     }
 
     /// The peers learn first that the calls stay here.
@@ -371,7 +380,10 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_trunks_unregistered(&mut self) {
+    pub(super) fn on_trunks_unregistered(&mut self, is_flushed: bool) {
+        if !is_flushed {
+            self.switchover.on_flush_failed();
+        }
         if let Some(step) = self.switchover.on_unregistered(now()) {
             self.run_switchover_step(step);
         }

@@ -3,12 +3,14 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::heartbeat::key_files::next_of;
 use pbx_support::fs::{self, Confinement, LinkTargets};
 
 use crate::config::ValidatedConfig;
 
-const DATA_FOLDERS: [&str; 3] = [
+const DATA_FOLDERS: [&str; 4] = [
+    ASTDB_MOUNT,
     "/var/lib/asterisk",
     "/var/log/asterisk",
     "/var/spool/asterisk",

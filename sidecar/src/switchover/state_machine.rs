@@ -12,7 +12,7 @@
 //!                                                     Refused
 //! ```
 //!
-//! Before the core is asked, the successor gets the newest data, which the phones do not notice. Then the trunks are unregistered, and with Move the calls
+//! Before the core is asked, the successor gets the newest data, which the phones do not notice. Then the trunks are unregistered, AstDB is committed, and with Move the calls
 //! are replicated to the other nodes. Only a move that waits for calls can be cancelled. Not here: whether the move is safe (the core),
 //! what closes Asterisk (`drain.rs` in `pbx-asterisk`), how calls are taken over (`pbx-calls`).
 
@@ -31,6 +31,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Added to the messages of a move whose sync ran out of time, or could not ask Asterisk.
 const UNSYNCED_REMARK: &str =
     "; the successor was not confirmed to be up to date, and gets the rest afterwards";
+
+/// Added when Asterisk was killed without a last commit.
+const UNFLUSHED_REMARK: &str =
+    "; the old Asterisk could not commit AstDB, so keys of its last second may be lost";
 
 /// A requested move.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,7 +135,7 @@ pub enum SwitchoverStep {
         /// The successor; `None`: all standbys.
         to: Option<Seat>,
     },
-    /// Unregister the trunks, then call [`Switchover::on_unregistered`].
+    /// Unregister the trunks and flush Asterisk's writes, then call [`Switchover::on_unregistered`].
     Unregister,
     /// Make sure that the peers know every call, then call [`Switchover::on_calls_replicated`].
     ReplicateCalls,
@@ -168,6 +172,8 @@ pub struct Switchover {
     progress: Option<Progress>,
     /// The time for bringing the successor up to date ran out.
     is_sync_late: bool,
+    /// Asterisk may be killed with uncommitted keys.
+    is_unflushed: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -210,7 +216,7 @@ impl Switchover {
     ) -> Result<Option<SwitchoverStep>, SwitchoverError> {
         check_preconditions(&request, preconditions, self.stage)?;
         let (strategy, until) = (request.strategy, now.after(request.timeout));
-        self.is_sync_late = false;
+        (self.is_sync_late, self.is_unflushed) = (false, false);
         self.progress = Some(Progress {
             request,
             state: SwitchoverState::Waiting,
@@ -294,6 +300,11 @@ impl Switchover {
             is_synced: true,
         };
         Some(SwitchoverStep::CountCalls)
+    }
+
+    /// Asterisk did not commit AstDB. One that drains does so by itself.
+    pub fn on_flush_failed(&mut self) {
+        self.is_unflushed = self.strategy() != Some(SwitchoverStrategy::Drain);
     }
 
     /// The trunks are unregistered, as far as they could be.
@@ -475,7 +486,8 @@ impl Switchover {
         SwitchoverStep::Unregister
     }
 
-    fn strategy(&self) -> Option<SwitchoverStrategy> {
+    /// The strategy of the move that is under way, or of the last one.
+    pub fn strategy(&self) -> Option<SwitchoverStrategy> {
         let progress = self.progress.as_ref()?;
         Some(progress.request.strategy)
     }
@@ -487,6 +499,9 @@ impl Switchover {
             let has_moved = matches!(state, SwitchoverState::Draining | SwitchoverState::Done);
             if has_moved && self.is_sync_late {
                 progress.message.push_str(UNSYNCED_REMARK);
+            }
+            if has_moved && self.is_unflushed {
+                progress.message.push_str(UNFLUSHED_REMARK);
             }
         }
     }

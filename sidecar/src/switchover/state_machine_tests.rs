@@ -194,6 +194,21 @@ fn move_goes_on_after_the_time_for_its_sync_and_says_so() {
 }
 
 #[test]
+fn move_says_when_asterisk_is_killed_without_a_commit() {
+    for (strategy, is_killed) in [
+        (SwitchoverStrategy::Immediate, true),
+        (SwitchoverStrategy::Drain, false),
+    ] {
+        let mut switchover = started(strategy);
+        switchover.on_flush_failed();
+        switchover.on_unregistered(at(3));
+        switchover.on_demoted();
+        let message = &switchover.progress().unwrap().message;
+        assert_eq!(message.contains("may be lost"), is_killed, "{message}");
+    }
+}
+
+#[test]
 fn only_a_waiting_switchover_can_be_cancelled() {
     let mut switchover = started(SwitchoverStrategy::WhenIdle);
     assert_eq!(switchover.cancel(), Ok(()));

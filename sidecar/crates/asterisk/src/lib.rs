@@ -1,5 +1,5 @@
 //! This node's Asterisk: its configuration ([`config`]), its interfaces ([`ami_client`], [`ari`]), when it may run on a standby ([`supervisor`]), parsing
-//! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), trunk registrations around a planned move
+//! its lists ([`responses`]) and text ([`raw_text`]), counting and draining calls ([`drain`]), its last writes ([`flush`]) and trunk registrations around a planned move
 //! (`trunk_registration.rs`), OPTIONS after a promotion ([`qualify`]), pausing a standby's [`queue_log`], applying changed files ([`config_watch`], [`rollout`], [`trial`]), PINs changed by
 //! phone ([`voicemail_pins`]), whether it can serve phones ([`bind_addresses`], [`sip_readiness`], [`serving_watchdog`], [`faults`]), and the tasks that
 //! wait for it. [`requirements`] lists what is needed of it, [`last_log_lines`] tells of its end. The core decides which node serves; the guard owns the process.
@@ -13,6 +13,7 @@ pub mod config;
 pub mod config_watch;
 pub mod drain;
 pub mod faults;
+pub mod flush;
 pub mod last_log_lines;
 pub mod qualify;
 pub mod queue_log;

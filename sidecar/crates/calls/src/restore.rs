@@ -363,7 +363,9 @@ impl Builder<'_> {
         for (letter, target) in options(&argument(&step.data, place)) {
             match letter {
                 'F' => {
-                    text.extend(callee_target(step, target).map(|it| format!("F({})", escape(&it))));
+                    text.extend(
+                        callee_target(step, target).map(|it| format!("F({})", escape(&it))),
+                    );
                 }
                 'e' => {
                     text.push('e');

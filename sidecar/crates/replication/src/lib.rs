@@ -40,8 +40,10 @@ use tokio::sync::{mpsc, watch};
 
 use crate::backup::{Backups, Revisions};
 use crate::call_records::CallRecords;
+pub use crate::disk::DiskThread;
 use crate::link::PeerLinks;
 use crate::metrics::ReplicationMetrics;
+use crate::registrations::Handover;
 use crate::status::{DataKind, ProgressReporter, ReplicationStatus};
 pub use crate::sync::SyncRequest;
 use crate::task_queue::TaskQueue;
@@ -129,7 +131,7 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
         settings: &settings,
         is_hot,
         role: &role,
-        is_writing,
+        is_writing: is_writing.clone(),
         asterisk: &asterisk,
         status,
         metrics,
@@ -139,9 +141,17 @@ pub fn start(inputs: Inputs, dialer: &Dialer, routes: &mut Routes) -> (Backups, 
     let (engines, syncs) = starter.start(dialer, routes);
     legacy::start(&engines, &settings, sent_bytes, dialer, routes);
     let records = call_records.clone();
+    let handover = Handover::start(
+        engines.astdb.clone(),
+        dialer.clone(),
+        role.clone(),
+        is_writing,
+    );
     tokio::spawn(sync::fan_out(
         sync_requests,
-        async move || records.flush().await,
+        async move || {
+            tokio::join!(records.flush(), handover.before_sync());
+        },
         syncs,
     ));
     let revisions = Revisions::follow(configuration);

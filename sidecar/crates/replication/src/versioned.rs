@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use pbx_asterisk::AsteriskProcess;
+use pbx_crds::names::ASTDB_MOUNT;
 use pbx_peer::stream::{Dialer, Routes, Service};
 use pbx_support::role::RoleState;
 use prometheus_client::metrics::counter::Counter;
@@ -60,7 +61,9 @@ impl Starter<'_> {
         let [keys, mailboxes, messages, folders, files] =
             route(dialer, routes.subscribe(Service::Data), purposes);
         let (asterisk, trash, is_hot) = (self.asterisk.clone(), self.trash.clone(), self.is_hot);
-        let paths = self.index_dir().map(|scratch| DatabasePaths {
+        let mounted = Path::new(ASTDB_MOUNT);
+        let mounted = mounted.is_dir().then(|| mounted.join(INDEX_DIR));
+        let paths = self.index_dir().or(mounted).map(|scratch| DatabasePaths {
             database: scratch.with_file_name("astdb.sqlite3"),
             scratch,
         });

@@ -44,7 +44,7 @@ fn wait_detail(hosts: &BareHosts, index: usize, detail: &str) {
 }
 
 /// Transports on the floating address alone, which rule a drain out.
-fn without_drain(mut settings: BareSettings, phones: &str) -> BareSettings {
+pub fn without_drain(mut settings: BareSettings, phones: &str) -> BareSettings {
     let pjsip = format!(
         "[udp]\ntype=transport\nbind={PBX}\n[anonymous]\ntype=endpoint\ncontext=default\nallow=!all,ulaw\ndirect_media=no\n{phones}"
     );

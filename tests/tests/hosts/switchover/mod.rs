@@ -1,6 +1,7 @@
 //! The role moves on request.
 
 mod failback;
-mod graceful_stop;
+pub mod graceful_stop;
+mod last_writes;
 mod new_configuration;
 mod strategies;

@@ -1,3 +1,4 @@
 //! The role moves on request.
 
 mod annotation;
+mod last_writes;

@@ -118,6 +118,8 @@ pub fn sidecar_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
         mounts.push(mount(SPOOL_VOLUME, SPOOL_DIR));
         mounts.push(mount(LIB_VOLUME, LIB_DIR));
         mounts.extend(user_mounts_of_copied_folders(cluster));
+    } else if cluster.storage.is_none() {
+        mounts.push(mount(LIB_VOLUME, names::ASTDB_MOUNT));
     }
     // Call records are collected wherever the sidecar has the spool; see also `storage.rs`.
     if cluster.vip_config.is_none() || cluster.storage.is_some() {

@@ -1,4 +1,4 @@
-//! Reads the database without Asterisk: at the sidecar's start, and after the exit of an Asterisk that refused AMI while it drained.
+//! Reads the database without Asterisk: at the sidecar's start, while a draining Asterisk refuses AMI, and after Asterisk's exit.
 //!
 //! Asterisk sets no busy timeout, and a reader's lock would make it roll back a second of writes. So a copy is opened, with the journal that undoes a
 //! commit which a kill interrupted.
@@ -21,14 +21,57 @@ const COPY: &str = "astdb-copy.sqlite3";
 
 /// Reads all rows of `database`, through a copy in the folder `scratch`.
 pub fn read(database: &Path, scratch: &Path) -> io::Result<Reader> {
+    query_copy(database, scratch, read_rows)
+}
+
+/// The keys of one family, without its name, and their values.
+pub fn read_family(
+    database: &Path,
+    scratch: &Path,
+    family: &str,
+) -> io::Result<Vec<(String, String)>> {
+    // `0` follows `/` in ASCII.
+    let sql = "SELECT substr(key, length(?1) + 2), value FROM astdb WHERE key > ?1 || '/' AND key < ?1 || '0'";
+    query_copy(database, scratch, |connection| {
+        let mut statement = connection.prepare(sql)?;
+        let rows = statement.query_map([format!("/{family}")], |row| {
+            let bytes = |column| row.get_ref_unwrap(column).as_bytes().unwrap_or_default();
+            Ok((
+                raw_text::decode(bytes(0)).into(),
+                raw_text::decode(bytes(1)).into(),
+            ))
+        });
+        rows?.collect()
+    })
+}
+
+/// A file's length and the time of its last change.
+pub type FileStamp = (u64, u64);
+
+pub fn stamp(path: &Path) -> Option<FileStamp> {
+    let found = fs::metadata(path).ok()?;
+    Some((found.len(), modified_ns(&found)))
+}
+
+fn query_copy<T>(
+    database: &Path,
+    scratch: &Path,
+    query: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+) -> io::Result<T> {
     create_private_dir(scratch).map_err(io::Error::other)?;
     let copy = scratch.join(COPY);
-    let reader = copy_unchanged(database, &copy)
-        .and_then(|()| read_rows(&scratch.canonicalize()?.join(COPY)).map_err(io::Error::other));
+    let result = copy_unchanged(database, &copy).and_then(|()| {
+        // SQLite takes no descriptor. It creates no database here and follows no link, so it can only reach a file with the name of the copy.
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
+        let opened = Connection::open_with_flags(scratch.canonicalize()?.join(COPY), flags);
+        opened
+            .and_then(|connection| query(&connection))
+            .map_err(io::Error::other)
+    });
     for path in [journal(&copy), copy] {
         let _ = fs::remove_file(path);
     }
-    reader
+    result
 }
 
 fn journal(database: &Path) -> PathBuf {
@@ -36,11 +79,6 @@ fn journal(database: &Path) -> PathBuf {
 }
 
 fn copy_unchanged(database: &Path, copy: &Path) -> io::Result<()> {
-    let stamp = |path: &Path| {
-        fs::metadata(path)
-            .map(|found| (found.len(), modified_ns(&found)))
-            .ok()
-    };
     let stamps = || (stamp(database), stamp(&journal(database)));
     for _ in 0..COPY_ATTEMPTS {
         let before = stamps();
@@ -56,10 +94,7 @@ fn copy_unchanged(database: &Path, copy: &Path) -> io::Result<()> {
     Err(ErrorKind::ResourceBusy.into())
 }
 
-fn read_rows(path: &Path) -> rusqlite::Result<Reader> {
-    // SQLite takes no descriptor. It creates no database here and follows no link, so it can only reach a file with the name of the copy.
-    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NOFOLLOW;
-    let connection = Connection::open_with_flags(path, flags)?;
+fn read_rows(connection: &Connection) -> rusqlite::Result<Reader> {
     let mut statement = connection.prepare("SELECT rowid, key, value FROM astdb")?;
     let (mut rows, mut reader) = (statement.query([])?, Reader::default());
     reader.reading.is_full = true;

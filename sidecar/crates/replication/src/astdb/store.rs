@@ -19,7 +19,7 @@ use super::marker::{Lineage, Marker};
 use super::queries::{MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
 use super::reader::Reader;
 use super::runtime_state::{Action, actions, loaded_part};
-use super::{KeyValue, MAX_KEYS, database_file, key_text};
+use super::{FileStamp, KeyValue, MAX_KEYS, database_file, key_text};
 use crate::engine::{Notice, Scan, Store};
 use crate::rules::{Entry, Index, Key, Origin, Replica, StoreState};
 use crate::status::DataProblem;
@@ -71,6 +71,8 @@ pub struct AstDbStore {
     paths: Option<DatabasePaths>,
     trash: Trash,
     session: Option<Session>,
+    /// While Asterisk drains: when to look at the file next, and its stamp at the last reading.
+    drain_poll: Option<(BootTime, Option<FileStamp>)>,
     /// The marker at the last reading. While it stays, the database is the same.
     marker: Option<Marker>,
     is_scan_requested: bool,
@@ -95,6 +97,7 @@ impl AstDbStore {
             paths,
             trash,
             session: None,
+            drain_poll: None,
             marker: None,
             is_scan_requested: true,
             awaits_asterisk: is_hot,
@@ -114,6 +117,33 @@ impl AstDbStore {
     /// Whether a release without versions has run on the database since the index was written.
     pub fn was_downgraded(&self) -> bool {
         self.was_downgraded
+    }
+
+    /// `None` if the sidecar does not see the database's file.
+    pub fn file_stamp(&self) -> Option<FileStamp> {
+        database_file::stamp(&self.paths.as_ref()?.database)
+    }
+
+    /// What Asterisk has committed of a family.
+    pub fn read_family(&self, family: &str) -> Option<Vec<(String, String)>> {
+        let paths = self.paths.as_ref()?;
+        let rows = database_file::read_family(&paths.database, &paths.scratch, family);
+        rows.inspect_err(|error| tracing::warn!(%error, family, "cannot read astdb.sqlite3"))
+            .ok()
+    }
+
+    /// A drain may last for an hour, and the new active needs the keys now.
+    fn poll_during_drain(&mut self, replica: &mut Replica<KeyValue>) {
+        if self.session.is_some() || !replica.is_writing() || replica.index.is_active() {
+            return self.drain_poll = None;
+        }
+        let next_at = now().after(POLL_INTERVAL);
+        let (due_at, known) = *self.drain_poll.get_or_insert((next_at, None));
+        if now() >= due_at {
+            let stamp = self.file_stamp();
+            let is_read = stamp == known || self.read_file(replica) == Scan::Complete;
+            self.drain_poll = Some((next_at, stamp.filter(|_| is_read)));
+        }
     }
 
     fn follow_asterisk(&mut self) {
@@ -339,8 +369,10 @@ impl Store for AstDbStore {
                 .then_some(session.write_at);
             write_at.map_or(session.poll_at, |write_at| write_at.min(session.poll_at))
         });
+        let drain_poll_in = self.drain_poll.map(|(at, _)| at.since(now()));
         tokio::select! {
             Ok(()) = self.asterisk.changed() => {}
+            () = tokio::time::sleep(drain_poll_in.unwrap_or_default()), if drain_poll_in.is_some() => {}
             () = sleep_coalesced(due_at.unwrap_or_default().since(now())), if due_at.is_some() => {
                 // The timer may end early.
                 if let Some(session) = self.session.as_mut().filter(|session| Some(session.poll_at) == due_at) {
@@ -357,6 +389,7 @@ impl Store for AstDbStore {
 
     async fn scan(&mut self, replica: &mut Replica<KeyValue>) -> Scan {
         self.follow_asterisk();
+        self.poll_during_drain(replica);
         let is_requested = std::mem::take(&mut self.is_scan_requested);
         let Some(mut session) = self.session.take() else {
             let has_exited = replica.needs_scan() && !replica.is_writing();

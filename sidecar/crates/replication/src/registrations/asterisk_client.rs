@@ -22,7 +22,7 @@ use crate::astdb;
 use crate::sync::SyncRequest;
 
 /// The family of registrations in Asterisk's database.
-const FAMILY: &str = "registrar/contact";
+pub const FAMILY: &str = "registrar/contact";
 /// A list of thousands takes Asterisk a while.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of the event queue. After an overflow the list is read again.

@@ -6,7 +6,7 @@
 //!
 //! Reading order: [`registration`] (one of them), [`service_clock`] (their expiry), [`change_log`] (all of them), [`cursors`] (each peer's position),
 //! [`backlog`] and [`apply`] (writes to Asterisk), [`merge`] (what an active has missed), [`replica`] (the pure state machine that joins these);
-//! around it [`asterisk_client`] (the I/O) and this file's loop.
+//! around it [`asterisk_client`] (the I/O) and this file's loop; [`handover`] for the last changes of a former active.
 //! Not here: the streams ([`crate::link`]), which node serves, and a standby's configuration (`config/contacts.rs` in `pbx-asterisk`).
 
 mod apply;
@@ -14,6 +14,7 @@ mod asterisk_client;
 mod backlog;
 mod change_log;
 mod cursors;
+mod handover;
 mod merge;
 mod registration;
 mod replica;
@@ -36,6 +37,7 @@ use self::apply::ContactRequest;
 use self::asterisk_client::AsteriskEvent;
 pub use self::change_log::MAX_REGISTRATIONS;
 use self::cursors::Batch;
+pub use self::handover::Handover;
 use self::merge::Offer;
 pub use self::registration::Registration;
 pub use self::replica::RegistrationReplica;

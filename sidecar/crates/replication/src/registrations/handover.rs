@@ -1,0 +1,223 @@
+//! Registrations that a former active's Asterisk accepted after its stream had ended: in its last milliseconds, or while it drained.
+//!
+//! That Asterisk is dead or refuses AMI, so they are read from AstDB's file. What has changed there since the sync of the planned move goes to the new
+//! active as a late batch of the old epoch, which yields to whatever a phone has registered there since.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pbx_peer::stream::{Dialer, Service};
+use pbx_support::clock::unix_time;
+use pbx_support::role::RoleState;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::asterisk_client::FAMILY;
+use super::cursors::{BATCH_SIZE, Batch};
+use super::registration::Registration;
+use crate::astdb::{AstDbReplica, FileStamp};
+use crate::link::{PeerLink, write_batch};
+use crate::sync;
+use crate::task_queue::TaskQueue;
+
+/// A later demotion is not that of the move. After a crash the file may be older than what the successor has.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A draining Asterisk commits this often.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Less than a node that ends waits for its sync.
+const SEND_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// When each contact expires, in seconds since 1970. Every REGISTER changes that.
+type Expiries = BTreeMap<Box<str>, u64>;
+
+/// The handle of the task.
+pub struct Handover(mpsc::Sender<oneshot::Sender<()>>);
+
+impl Handover {
+    pub fn start(
+        astdb: TaskQueue<AstDbReplica>,
+        dialer: Dialer,
+        role: watch::Receiver<RoleState>,
+        is_writing: watch::Receiver<bool>,
+    ) -> Self {
+        let (requests, request_rx) = mpsc::channel(sync::QUEUE_CAPACITY);
+        let task = Task {
+            astdb,
+            dialer,
+            role,
+            is_writing,
+        };
+        tokio::spawn(task.run(request_rx));
+        Self(requests)
+    }
+
+    /// On the active, notes what the file has before a sync. On a former active, waits until its last changes have been sent.
+    pub async fn before_sync(&self) {
+        let (done, answer) = oneshot::channel();
+        let _ = self.0.send(done).await;
+        let _ = answer.await;
+    }
+}
+
+/// The contacts of the file that the successor has too.
+struct Baseline {
+    expiries: Expiries,
+    epoch: u64,
+    read_at: Instant,
+}
+
+struct Task {
+    astdb: TaskQueue<AstDbReplica>,
+    dialer: Dialer,
+    role: watch::Receiver<RoleState>,
+    is_writing: watch::Receiver<bool>,
+}
+
+impl Task {
+    async fn run(mut self, mut requests: mpsc::Receiver<oneshot::Sender<()>>) {
+        let mut baseline = None;
+        loop {
+            let request = tokio::select! {
+                Some(request) = requests.recv() => Some(request),
+                Ok(()) = self.role.changed() => None,
+                else => return,
+            };
+            let role = *self.role.borrow_and_update();
+            if role.is_active {
+                if request.is_some() {
+                    baseline = self.read(None).await.map(|(rows, _)| Baseline {
+                        expiries: compare(&Expiries::new(), &rows, 0).0,
+                        epoch: role.epoch,
+                        read_at: Instant::now(),
+                    });
+                }
+            } else if let Some(baseline) = baseline.take()
+                && baseline.read_at.elapsed() < MOVE_TIMEOUT
+            {
+                self.send_until_exit(baseline).await;
+            }
+            if let Some(done) = request {
+                let _ = done.send(());
+            }
+        }
+    }
+
+    async fn send_until_exit(&mut self, mut baseline: Baseline) {
+        let mut sent_stamp = None;
+        // Most moves end Asterisk at once, and need one reading.
+        let mut has_exited = false;
+        while !has_exited {
+            let exit = self.is_writing.wait_for(|is_writing| !is_writing);
+            has_exited = timeout(POLL_INTERVAL, exit).await.is_ok();
+            if self.role.borrow().is_active {
+                return;
+            }
+            let Some((rows, stamp)) = self.read(sent_stamp.filter(|_| !has_exited)).await else {
+                continue;
+            };
+            let (expiries, batches) = compare(&baseline.expiries, &rows, unix_time().as_secs());
+            let send = async {
+                while !batches.is_empty() && self.send(&batches, baseline.epoch).await.is_none() {
+                    sleep(RETRY_DELAY).await;
+                }
+            };
+            if timeout(SEND_TIMEOUT, send).await.is_ok() {
+                (baseline.expiries, sent_stamp) = (expiries, stamp);
+            } else if has_exited {
+                tracing::warn!(
+                    "cannot reach the active: a phone that registered here during the move may be unknown there until it registers again"
+                );
+            }
+        }
+    }
+
+    /// The contacts in the file; `None` if it still has the stamp `known`, or cannot be read.
+    async fn read(
+        &self,
+        known: Option<FileStamp>,
+    ) -> Option<(Vec<(String, String)>, Option<FileStamp>)> {
+        let read = move |node: &mut AstDbReplica| {
+            let stamp = node.store.file_stamp();
+            let rows = (stamp != known).then(|| node.store.read_family(FAMILY))??;
+            Some((rows, stamp))
+        };
+        self.astdb.run(read).await?
+    }
+
+    /// `None` if no active is known yet, or it cannot be reached.
+    async fn send(&self, batches: &[Batch], epoch: u64) -> Option<()> {
+        let active = |node: &mut AstDbReplica| node.replica.active().map(|(seat, _)| seat);
+        let link = PeerLink {
+            dialer: self.dialer.clone(),
+            service: Service::Phones,
+            seat: self.astdb.run(active).await??,
+        };
+        let mut stream = link.open().await.ok()?;
+        for batch in batches.iter().cloned() {
+            let batch = Batch { epoch, ..batch };
+            write_batch(&mut stream, batch).await.ok()?;
+        }
+        // The peer hangs up when it has read everything. Before that, this pod's network must not end.
+        stream.shutdown().await.ok()?;
+        let _ = stream.read(&mut [0]).await;
+        Some(())
+    }
+}
+
+/// The expiries of `rows`, and what phones have changed since `before`. A contact that has merely expired here may have been refreshed elsewhere.
+fn compare(before: &Expiries, rows: &[(String, String)], unix_now: u64) -> (Expiries, Vec<Batch>) {
+    let (mut expiries, mut changed) = (Expiries::new(), Vec::new());
+    let contacts = rows.iter();
+    let contacts =
+        contacts.filter_map(|(id, json)| Registration::from_database(id, json, unix_now));
+    for contact in contacts.filter(|contact| contact.seconds_left > 0) {
+        let expires_at = unix_now + u64::from(contact.seconds_left);
+        expiries.insert(contact.id.clone(), expires_at);
+        if before.get(&contact.id) != Some(&expires_at) {
+            changed.push(contact);
+        }
+    }
+    let ended = before
+        .iter()
+        .filter(|(id, expires_at)| **expires_at > unix_now && !expiries.contains_key(*id));
+    let ended: Vec<_> = ended.map(|(id, _)| id.clone()).collect();
+    let ended = ended.chunks(BATCH_SIZE).map(|ids| Batch {
+        ended: ids.to_vec(),
+        ..Batch::default()
+    });
+    let changed = changed.chunks(BATCH_SIZE).map(|contacts| Batch {
+        registrations: contacts.to_vec(),
+        ..Batch::default()
+    });
+    (expiries, ended.chain(changed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(contacts: &[(&str, u64)]) -> Vec<(String, String)> {
+        let row = |&(id, at): &(&str, u64)| (id.into(), format!(r#"{{"expiration_time":"{at}"}}"#));
+        contacts.iter().map(row).collect()
+    }
+
+    #[test]
+    fn only_what_phones_have_changed_is_sent_and_only_once() {
+        let before = [
+            ("same", 900),
+            ("refreshed", 510),
+            ("left", 900),
+            ("expired", 490),
+        ];
+        let (before, _) = compare(&Expiries::new(), &rows(&before), 0);
+        let after = rows(&[("same", 900), ("refreshed", 800), ("new", 560)]);
+        let (sent, batches) = compare(&before, &after, 500);
+        assert_eq!(batches[0].ended, ["left".into()]);
+        let changed = batches[1].registrations.iter();
+        let changed: Vec<_> = changed.map(|one| (&*one.id, one.seconds_left)).collect();
+        assert_eq!(changed, [("refreshed", 300), ("new", 60)]);
+        assert_eq!(compare(&sent, &after, 600).1, []);
+    }
+}

@@ -1,0 +1,146 @@
+//! A planned move loses nothing that the old Asterisk had acknowledged.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::Result;
+use pbx_crds::switchover::SwitchoverState;
+use pbx_tests::bare_hosts::{BareHosts, PBX, phone_section};
+use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::write_load::{EXTENSIONS, WriteLoad, phones};
+use pbx_tests::maintenance::{
+    DIALPLAN, end_calls, settings, vip_settings, wait_for_other, wait_state,
+};
+use pbx_tests::spool::spool;
+
+const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
+const STRATEGIES: [&str; 4] = ["any Immediate", "any Move", "any WhenIdle", "any Drain"];
+
+/// Makes each move under load: `stop` ends the active's services, `sensor` fails its health, and all others are requests.
+fn move_under_load(name: &str, keys_per_second: u32, moves: &[&str]) {
+    let folder = tempfile::tempdir().unwrap();
+    let sick = |index: usize| folder.path().join(index.to_string());
+    let mut settings = vip_settings(name);
+    settings.calls.recover = true;
+    settings.files = vec![
+        ("extensions.conf".into(), format!("{DIALPLAN}{EXTENSIONS}")),
+        ("phones.conf".into(), phones()),
+    ];
+    let sensor = |index| {
+        let script = format!("test ! -e {} || exit 2", sick(index).display());
+        format!(
+            "health: {{recovery: 1s, sensors: [{{name: sick, kind: Command, points: 100, interval: 500ms, command: [sh, -c, '{script}']}}]}}"
+        )
+    };
+    settings.sections = (0..3).map(sensor).collect();
+    let mut hosts = BareHosts::start_with(settings).unwrap();
+    let client = hosts.host(3);
+    let mut load = WriteLoad::new(&client.path(), client.address, PBX, keys_per_second).unwrap();
+    for (number, &how) in moves.iter().enumerate() {
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let pause = load.during(|| {
+            match how {
+                "stop" => hosts.shut_down(active)?,
+                "sensor" => fs::write(sick(active), "")?,
+                _ => hosts.request_switchover(active, &format!("{how} #{number}"))?,
+            }
+            wait_for_other(&hosts, active, WAIT_TIMEOUT).map(drop)
+        });
+        println!(
+            "move {number}, {how}: a pause of {:?}, {} writes so far",
+            pause.unwrap(),
+            load.acknowledged
+        );
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        load.verify(|command| hosts.console(successor, command))
+            .unwrap();
+        match how {
+            "stop" => hosts.boot(active).unwrap(),
+            "sensor" => fs::remove_file(sick(active)).unwrap(),
+            _ => {}
+        }
+    }
+}
+
+#[test]
+fn keys_deletions_and_registrations_outlive_each_kind_of_move() {
+    move_under_load(
+        "lastkeys",
+        40,
+        &[STRATEGIES[0], STRATEGIES[1], "sensor", "stop"],
+    );
+}
+
+#[test]
+fn batched_cdr_is_written_and_a_draining_asterisk_passes_its_writes_on() {
+    let mut settings = settings("lastcdr");
+    settings.clients = 2;
+    let saves = "exten => 600,1,Answer()\n same => n,Read(key,,1,,,60)\n same => n,Set(DB(CF/100)=drained)\n same => n,Wait(3600)\n";
+    settings.files = vec![
+        ("extensions.conf".into(), format!("{DIALPLAN}{saves}")),
+        ("phones.conf".into(), phone_section("100", "")),
+        (
+            "cdr.conf".into(),
+            "[general]\nbatch=yes\n[csv]\nusegmtime=yes\n".into(),
+        ),
+    ];
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let shows = |index, command, text| -> Result<()> {
+        wait_until(text, WAIT_TIMEOUT, || {
+            Ok(hosts.console(index, command)?.contains(text))
+        })
+    };
+    let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let call = hosts.talk(first, "600").unwrap();
+    hosts.request_switchover(first, "any Drain").unwrap();
+    wait_state(&hosts, first, SwitchoverState::Draining).unwrap();
+    let second = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
+    call.send_dtmf('1').unwrap();
+    hosts
+        .phone()
+        .unwrap()
+        .register(hosts.sip(first), 600)
+        .unwrap();
+    shows(second, "database show registrar", "sip:100@").unwrap();
+    shows(second, "database show CF", "drained").unwrap();
+    assert_eq!(end_calls(vec![call]), 0);
+
+    hosts.dial(second, "100").unwrap();
+    hosts.request_switchover(second, "any Immediate").unwrap();
+    wait_for_other(&hosts, second, WAIT_TIMEOUT).unwrap();
+    let records = spool(&hosts, second).join("../../log/asterisk/cdr-csv/Master.csv");
+    let records = fs::read_to_string(records).unwrap_or_default();
+    assert_eq!(
+        records.matches(r#""100","default""#).count(),
+        1,
+        "{records}"
+    );
+}
+
+mod extended {
+    use super::*;
+
+    fn hundred_moves(name: &str, how: &str) {
+        move_under_load(name, 10, &[how; 100]);
+    }
+
+    #[test]
+    fn hundred_moves_by_immediate_lose_nothing() {
+        hundred_moves("keysImm", STRATEGIES[0]);
+    }
+
+    #[test]
+    fn hundred_moves_by_move_lose_nothing() {
+        hundred_moves("keysMove", STRATEGIES[1]);
+    }
+
+    #[test]
+    fn hundred_moves_when_idle_lose_nothing() {
+        hundred_moves("keysIdle", STRATEGIES[2]);
+    }
+
+    #[test]
+    fn hundred_moves_by_drain_lose_nothing() {
+        hundred_moves("keysDrn", STRATEGIES[3]);
+    }
+}
