@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration::ShortDuration;
 
+/// The reason of a problem: Asterisk cannot write to its spool or to AstDB's folder.
+pub const CANNOT_WRITE: &str = "CannotWrite";
+
 /// When a node counts as sick. Each sensor that fails adds its points to the score of its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -82,7 +85,7 @@ pub struct SensorSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 2, max = 45))]
     pub address: Option<String>,
-    /// Disk: a folder of the file system to look at. Default: /var/spool/asterisk.
+    /// Disk: a folder of the file system to look at. Default: /var/spool/asterisk. Writable: a further folder to check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255))]
     pub path: Option<String>,
@@ -122,6 +125,8 @@ pub enum SensorKind {
     TestCall,
     /// A command of the user's.
     Command,
+    /// Asterisk can write to its spool and to AstDB's folder. An active that cannot hands over by a planned move.
+    Writable,
 }
 
 impl SensorKind {
@@ -138,6 +143,7 @@ impl SensorKind {
             Self::Gateway => "Gateway",
             Self::TestCall => "TestCall",
             Self::Command => "Command",
+            Self::Writable => "Writable",
         }
     }
 }

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
+use pbx_crds::health::CANNOT_WRITE;
 use pbx_crds::report::{
     ASTERISK_INCOMPLETE, CONFIG_IGNORED, CONFIG_NOT_KEPT, CONFIG_OVERWRITTEN, FAULT_FOLLOWS,
     HEARS_NOBODY, HEARTBEATS_BLOCKED, LINK_TOO_SLOW, PIN_NOT_APPLIED, Problem, ROUTE_EXPIRES_LATE,
@@ -133,7 +134,7 @@ fn serving(observed: &Observed, active: &str) -> Verdict {
         {
             return verdict("Available", false, &problem.reason, problem.message);
         }
-        if [SIP_MISSING, FAULT_FOLLOWS, TRAFFIC_PENDING].contains(&&*problem.reason) {
+        if [SIP_MISSING, FAULT_FOLLOWS, TRAFFIC_PENDING, CANNOT_WRITE].contains(&&*problem.reason) {
             let message = format!("{active} serves; {}", problem.message);
             return verdict("Available", true, &problem.reason, message);
         }

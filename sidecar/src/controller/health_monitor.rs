@@ -56,6 +56,8 @@ impl HealthState {
             .unwrap_or_default();
         let context = SensorContext {
             vips,
+            file_system: (!config.file.vote_only)
+                .then(|| config.file.asterisk.file_system().into()),
             ..SensorContext::default()
         };
         let (sensors, scoreboard) = HealthMonitor::start(
@@ -277,7 +279,7 @@ impl Controller {
     }
 
     pub(super) fn is_moving_for_health(&self) -> bool {
-        self.health.is_switchover_requested
+        self.health.is_switchover_requested || self.write_fault_move().is_some()
     }
 
     pub(super) fn clear_health_switchover(&mut self) {

@@ -2,7 +2,7 @@
 //!
 //! Reading order: this file (state, loop, dispatch), [`notices`] (role changes from the core), then by topic:
 //!
-//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`restart_in_place`], [`shutdown`];
+//! - Asterisk: [`asterisk_lifecycle`], [`asterisk_diagnosis`], [`serving`] (whether phones would be answered), [`graceful_stop`], [`health_monitor`], [`write_fault`], [`restart_in_place`], [`shutdown`];
 //! - its configuration: [`config_state`], [`reload`], [`load_checks`], [`last_good`], [`last_good_writer`], [`asterisk_writes`];
 //! - its data: [`data`], [`candidacy`] (the newest data takes over);
 //! - traffic: [`endpoints`] and [`endpoint_reconciler`] (the EndpointSlice), [`vip_events`] (floating addresses), [`traffic_wait`];
@@ -48,6 +48,7 @@ mod shutdown;
 mod switchover_steps;
 mod traffic_wait;
 mod vip_events;
+mod write_fault;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +102,7 @@ use self::shutdown::Shutdown;
 use self::switchover_steps::ConfigSwitchover;
 use self::traffic_wait::TrafficWait;
 pub use self::vip_events::VipState;
+use self::write_fault::WriteFaultState;
 use crate::address_commands::{Answer, Verb};
 use crate::config::ValidatedConfig;
 use crate::controller::hooks::Hooks;
@@ -271,6 +273,7 @@ pub struct Controller {
     may_adopt_pause: bool,
     manual_requests: ManualRequests,
     health: HealthState,
+    write_fault: WriteFaultState,
     serving: ServingState,
     graceful_stop: GracefulStop,
     bind_addresses: BindAddresses,
@@ -314,6 +317,7 @@ impl Controller {
             supervisor,
             lockout,
             health: HealthState::start(&live_settings.health, &config, &metrics, &task_events),
+            write_fault: WriteFaultState::default(),
             hooks: Hooks::start(live_settings.hooks.clone(), metrics.clone()),
             serving: ServingState::new(&config, is_cold, now()),
             graceful_stop: GracefulStop::default(),
@@ -455,6 +459,7 @@ impl Controller {
             self.tick_exit();
             self.tick_serving();
             self.tick_health();
+            self.tick_write_fault();
             self.tick_switchover();
             self.tick_rollout();
             self.tick_asterisk_writes();
@@ -604,6 +609,7 @@ impl Controller {
         let deadlines = [
             self.supervisor.next_deadline(),
             self.health_deadline(),
+            self.write_fault.next_deadline(),
             self.serving_deadline(),
             self.jobs.next_deadline(),
             self.asterisk_config.next_deadline(),

@@ -19,6 +19,7 @@ use super::report::{
 };
 use super::{Controller, now};
 use crate::config::ValidatedConfig;
+use crate::daemon::CoreView;
 use crate::state_store::history::History;
 
 impl Controller {
@@ -72,6 +73,14 @@ impl Controller {
         }
     }
 
+    fn update_role_metrics(&self, view: &CoreView) {
+        self.metrics
+            .active
+            .set(i64::from(view.role == Role::Active));
+        self.metrics.epoch.set(view.epoch.cast_signed());
+        self.metrics.paused.set(self.live_settings.paused.into());
+    }
+
     fn call_records_problem(&self) -> Option<Problem> {
         let replication = self.channels.replication.borrow();
         replication
@@ -88,9 +97,7 @@ impl Controller {
         if !view.has_started {
             return;
         }
-        self.metrics.active.set((view.role == Role::Active).into());
-        self.metrics.epoch.set(view.epoch.cast_signed());
-        self.metrics.paused.set(self.live_settings.paused.into());
+        self.update_role_metrics(&view);
         self.quorum_diagnosis.on_view(&view);
         let can_win_election =
             self.quorum_diagnosis
@@ -117,6 +124,7 @@ impl Controller {
             message,
         });
         let of_files = self.call_records_problem().or_else(refused_path_problem);
+        let cannot_write = self.write_problem();
         let data_problems = self.data_problems();
         let of_data = data_problems.first();
         let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));
@@ -153,6 +161,7 @@ impl Controller {
                 .or(elsewhere.as_ref())
                 .or(no_quorum.as_ref())
                 .or(traffic.as_ref())
+                .or(cannot_write.as_ref().filter(|_| view.is_writing))
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
                 .or(self.asterisk_config.problem())
@@ -160,6 +169,7 @@ impl Controller {
                 .or(unfenced.as_ref())
                 .or(self.drills.problem())
                 .or(behind.as_ref())
+                .or(cannot_write.as_ref())
                 .or(of_files.as_ref())
                 .or(slow.as_ref())
                 .or(timings.as_ref())

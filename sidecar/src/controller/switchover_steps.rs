@@ -14,6 +14,7 @@ use pbx_call_state::tracker;
 use pbx_call_state::tracker::HandoverForecast;
 use pbx_calls::HandoverNotice;
 use pbx_core::{BootTime, Cause, Command, Input, Seat, Suppression};
+use pbx_crds::health::HealthLevel;
 use pbx_crds::switchover::{HookEvent, SwitchoverStatus, SwitchoverStrategy};
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
@@ -186,7 +187,7 @@ impl Controller {
     }
 
     /// Begins a move that no person waits for, so that a refusal is not reported.
-    fn begin_if_possible(&mut self, request: SwitchoverRequest) {
+    pub(super) fn begin_if_possible(&mut self, request: SwitchoverRequest) {
         let preconditions = self.switchover_preconditions(request.to);
         if let Ok(Some(step)) = self.switchover.begin(now(), request, &preconditions) {
             self.run_switchover_step(step);
@@ -394,6 +395,7 @@ impl Controller {
         if let Some(step) = self.switchover.on_call_count(calls) {
             self.run_switchover_step(step);
         }
+        self.on_calls_with_write_fault(calls);
     }
 
     /// The core wants this Asterisk closed to new work, and waits for the answer under the kernel's deadline.
@@ -577,7 +579,8 @@ impl Controller {
             is_switching_over: self.switchover.is_busy(),
             level: self.health.assessment.status.level,
             are_standbys_ready: others.all(|seat| {
-                view.is_peer_ready[seat] || view.is_peer_up[seat] && self.is_voter(seat)
+                let is_well = view.peer_ranks[seat] < HealthLevel::Critical as u8;
+                view.is_peer_ready[seat] && is_well || view.is_peer_up[seat] && self.is_voter(seat)
             }),
         }
     }
@@ -595,7 +598,7 @@ impl Controller {
             .ok_or_else(|| SwitchoverError::NoSuchNode(name.chars().take(80).collect()))
     }
 
-    fn count_calls(&self) {
+    pub(super) fn count_calls(&self) {
         let (Some(booted), task_events) =
             (self.asterisk.booted().cloned(), self.task_events.clone())
         else {

@@ -3447,6 +3447,7 @@ spec:
                           - Gateway
                           - TestCall
                           - Command
+                          - Writable
                           type: string
                         name:
                           description: Its name, unique in the list.
@@ -3455,7 +3456,7 @@ spec:
                           pattern: ^[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?$
                           type: string
                         path:
-                          description: 'Disk: a folder of the file system to look at. Default: /var/spool/asterisk.'
+                          description: 'Disk: a folder of the file system to look at. Default: /var/spool/asterisk. Writable: a further folder to check.'
                           maxLength: 255
                           minLength: 1
                           nullable: true

@@ -158,7 +158,8 @@ fn pause_after(
     cost: Duration,
 ) -> Duration {
     let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
-    let is_slow = !context.is_active || is_idle;
+    // The active must know whether a standby has its own fault before it hands over.
+    let is_slow = !context.is_active && sensor.kind != SensorKind::Writable || is_idle;
     let interval = sensor.interval * if is_slow { SLOW_INTERVAL_FACTOR } else { 1 };
     if sensors::is_list(sensor.kind) {
         interval.max((cost * 100).min(interval * MAX_PAUSE_INTERVALS))

@@ -1,6 +1,7 @@
 //! The sensors' view of this node.
 
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use pbx_asterisk::AsteriskProcess;
@@ -16,4 +17,6 @@ pub struct SensorContext {
     pub is_reloading: bool,
     /// Addresses that only the active can be reached at.
     pub vips: Arc<[IpAddr]>,
+    /// Where the sidecar finds the root folder that Asterisk sees; `None` on a node that only votes.
+    pub file_system: Option<Arc<Path>>,
 }

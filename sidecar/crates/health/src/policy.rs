@@ -192,6 +192,7 @@ mod tests {
                 sensors: Vec::new(),
             },
             is_hung,
+            write_fault: None,
         }
     }
 

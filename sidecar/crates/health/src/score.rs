@@ -15,9 +15,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pbx_core::BootTime;
-use pbx_crds::health::{HealthLevel, HealthSpec, HealthStatus};
+use pbx_crds::health::{HealthLevel, HealthSpec, HealthStatus, SensorKind};
 
 use super::sensors::{self, Sensor};
+use super::write_policy::WriteFault;
 
 /// A warning counts a sensor's points divided by this.
 const WARNING_DIVISOR: u16 = 5;
@@ -95,6 +96,8 @@ pub struct Assessment {
     pub status: HealthStatus,
     /// Asterisk itself does not answer.
     pub is_hung: bool,
+    /// Why Asterisk cannot write.
+    pub write_fault: Option<WriteFault>,
 }
 
 impl Scoreboard {
@@ -146,7 +149,15 @@ impl Scoreboard {
     pub fn assess(&mut self, now: BootTime) -> Assessment {
         let unanswered = self.unanswered();
         let points = |entry: &SensorState| entry.points(unanswered);
-        let score = self.sensors.values().map(points).sum();
+        let write_fault = self.sensors.values().find_map(SensorState::write_fault);
+        // A full disk fails several sensors. Their sum would reach Failure, where a handover cuts the calls.
+        let is_of_fault = |entry: &&SensorState| {
+            write_fault.is_some()
+                && matches!(entry.sensor.kind, SensorKind::Writable | SensorKind::Disk)
+        };
+        let others = self.sensors.values().filter(|entry| !is_of_fault(entry));
+        let of_fault = self.sensors.values().filter(is_of_fault).map(points);
+        let score = of_fault.fold(others.map(points).sum(), u32::max);
         self.update_level(now, self.level_of(score));
         Assessment {
             score,
@@ -155,6 +166,7 @@ impl Scoreboard {
                 sensors: self.worst(unanswered),
             },
             is_hung: self.sensors.values().any(|entry| entry.is_hung(unanswered)),
+            write_fault,
         }
     }
 
@@ -230,6 +242,18 @@ impl SensorState {
         })
     }
 
+    fn write_fault(&self) -> Option<WriteFault> {
+        let Sensor {
+            interval, failures, ..
+        } = self.sensor;
+        let reading = self.reading.as_ref()?;
+        let is_confirmed = self.consecutive_failures >= failures.max(1);
+        (self.sensor.kind == SensorKind::Writable && is_confirmed).then(|| WriteFault {
+            text: reading.text.clone(),
+            detection_time: interval * u32::from(failures),
+        })
+    }
+
     fn is_hung(&self, unanswered: u32) -> bool {
         self.is_vital_timeout() && self.is_confirmed(unanswered)
     }
@@ -297,6 +321,21 @@ mod tests {
         );
         assert_eq!(failed.status.sensors, ["Disk", "TaskProcessors"]);
         assert!(!failed.is_hung, "unhealthy is not hung");
+    }
+
+    #[test]
+    fn full_disk_is_a_write_fault_and_stays_below_the_level_that_cuts_calls() {
+        let mut board = board();
+        let once = read(&mut board, NOW, "Writable", Verdict::Critical);
+        assert_eq!((once.score, once.write_fault), (0, None));
+        // Asterisk refuses commands over AMI while it cannot make a file in /tmp.
+        for sensor in ["Writable", "Disk", "TaskProcessors", "TaskProcessors"] {
+            let found = read(&mut board, NOW, sensor, Verdict::Critical);
+            assert_eq!(found.status.level, HealthLevel::Critical);
+            assert!(found.write_fault.is_some());
+        }
+        let mended = read(&mut board, NOW, "Writable", Verdict::Good);
+        assert_eq!(mended.write_fault, None);
     }
 
     #[test]

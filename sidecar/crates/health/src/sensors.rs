@@ -26,7 +26,7 @@ pub struct Sensor {
 }
 
 /// The sensors of every node, unless the user replaces them by one of the same kind.
-const BUILT_IN: [SensorKind; 7] = [
+const BUILT_IN: [SensorKind; 8] = [
     SensorKind::AmiPing,
     SensorKind::Channels,
     SensorKind::SipOptions,
@@ -34,6 +34,7 @@ const BUILT_IN: [SensorKind; 7] = [
     SensorKind::Trunks,
     SensorKind::TaskProcessors,
     SensorKind::Disk,
+    SensorKind::Writable,
 ];
 
 /// The defaults of a sensor kind. Two missed answers mean a hung Asterisk. Channels and SIP are probed together every second, so an Asterisk
@@ -83,7 +84,7 @@ pub fn is_list(kind: SensorKind) -> bool {
 pub fn queries_asterisk(kind: SensorKind) -> bool {
     !matches!(
         kind,
-        SensorKind::Disk | SensorKind::Gateway | SensorKind::Command
+        SensorKind::Disk | SensorKind::Writable | SensorKind::Gateway | SensorKind::Command
     )
 }
 
@@ -91,6 +92,7 @@ fn sensor(spec: &SensorSpec, disk_path: &str) -> Sensor {
     let defaults = defaults(spec.kind);
     let target = match spec.kind {
         SensorKind::Disk => spec.path.clone().unwrap_or_else(|| disk_path.to_owned()),
+        SensorKind::Writable => spec.path.clone().unwrap_or_default(),
         SensorKind::Gateway => spec.address.clone().unwrap_or_default(),
         SensorKind::TestCall => spec.extension.clone().unwrap_or_default(),
         _ => String::new(),
@@ -141,7 +143,8 @@ fn defaults(kind: SensorKind) -> Defaults {
         SensorKind::SipOptions => (1_000, 650, 100, 2),
         SensorKind::Registrations | SensorKind::Trunks => (5_000, 3_000, 30, 2),
         SensorKind::TaskProcessors => (10_000, 3_000, 50, 2),
-        SensorKind::Disk => (10_000, 3_000, 50, 1),
+        SensorKind::Disk => (10_000, 10_000, 50, 1),
+        SensorKind::Writable => (2_000, 10_000, 50, 2),
         SensorKind::Gateway => (1_000, 1_000, 50, 3),
         SensorKind::TestCall => (60_000, 10_000, 100, 1),
         SensorKind::Command => (10_000, 5_000, 50, 1),

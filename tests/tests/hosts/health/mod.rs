@@ -3,3 +3,4 @@
 mod asterisk_exit;
 mod readiness;
 mod supervision;
+mod write_fault;

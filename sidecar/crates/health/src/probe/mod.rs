@@ -5,8 +5,10 @@ mod command;
 mod disk;
 mod ping;
 mod sip;
+mod writable;
 
 use pbx_crds::health::SensorKind;
+use pbx_replication::DiskThread;
 use pbx_support::clock::sliced_timeout::SlicedTimeout;
 
 use self::ami_sensors::ProbeState;
@@ -18,6 +20,7 @@ use super::sensors::Sensor;
 pub struct Probe {
     sensor: Sensor,
     state: ProbeState,
+    disk_thread: Option<DiskThread<()>>,
 }
 
 impl Probe {
@@ -26,19 +29,22 @@ impl Probe {
         Self {
             sensor,
             state: ProbeState::default(),
+            disk_thread: None,
         }
     }
 
     /// Takes one reading, with the sensor's timeout divided by `timeout_divisor`.
     pub async fn read(&mut self, context: &SensorContext, timeout_divisor: u32) -> Reading {
-        let Self { sensor, state } = self;
+        let Self {
+            sensor,
+            state,
+            disk_thread,
+        } = self;
         // A reload of thousands of objects delays Asterisk's answers; that is expected, and no fault.
         let timeout_factor = if context.is_reloading { 5 } else { 1 };
         let limit = sensor.timeout * timeout_factor / timeout_divisor;
-        match sensor.kind {
-            SensorKind::Disk => return disk::read(&sensor.target),
-            SensorKind::Command => return command::read(&sensor.command, limit).await,
-            _ => {}
+        if sensor.kind == SensorKind::Command {
+            return command::read(&sensor.command, limit).await;
         }
         let read = async {
             match sensor.kind {
@@ -50,7 +56,10 @@ impl Probe {
                 SensorKind::TaskProcessors => state.task_processors(context).await,
                 SensorKind::TestCall => state.test_call(context, &sensor.target, limit).await,
                 SensorKind::Gateway => ping::read(&sensor.target).await,
-                SensorKind::Disk | SensorKind::Command => unreachable!("read above"),
+                SensorKind::Disk | SensorKind::Writable => {
+                    read_disk(disk_thread, sensor, context).await
+                }
+                SensorKind::Command => unreachable!("read above"),
             }
         };
         let in_time = SlicedTimeout::wait(limit, read).await;
@@ -60,4 +69,32 @@ impl Probe {
             Reading::new(Verdict::Silent, text)
         })
     }
+}
+
+/// Reads on a thread of the sensor's own, which has Asterisk's user: a disk that hangs must not stop the controller.
+async fn read_disk(
+    thread: &mut Option<DiskThread<()>>,
+    sensor: &Sensor,
+    context: &SensorContext,
+) -> Reading {
+    let thread = match thread
+        .take()
+        .map_or_else(|| DiskThread::start("disk-sensor", ()), Ok)
+    {
+        Ok(started) => thread.insert(started),
+        Err(error) => {
+            return Reading::new(Verdict::Warning, format!("cannot start a thread: {error}"));
+        }
+    };
+    let (kind, path, root) = (
+        sensor.kind,
+        sensor.target.clone(),
+        context.file_system.clone(),
+    );
+    let read = move |(): &mut ()| match (kind, root) {
+        (SensorKind::Disk, _) => disk::read(&path),
+        (_, Some(root)) => writable::read(&root, &path),
+        (_, None) => Reading::new(Verdict::Skipped, "this node only votes"),
+    };
+    thread.run(read).await
 }

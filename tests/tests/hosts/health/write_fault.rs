@@ -1,0 +1,128 @@
+//! An active that cannot write hands over to a node that can, and cuts no call for that.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use pbx_crds::Cause;
+use pbx_crds::health::{CANNOT_WRITE, HealthLevel};
+use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
+use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
+use pbx_tests::call::Call;
+use pbx_tests::cluster::wait_until;
+use pbx_tests::maintenance::{
+    begin_calls, end_calls, last_cause, settings, vip_settings, wait_for_other, wait_state,
+};
+use pbx_tests::progress::output_of;
+use pbx_tests::spool::spool;
+
+use crate::switchover::graceful_stop::without_drain;
+
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+const QUICK_SENSOR: &str =
+    "{recovery: 500ms, sensors: [{name: writes, kind: Writable, interval: 200ms}]}";
+
+/// A host's spool is read-only until this is dropped.
+struct ReadOnly(PathBuf);
+
+impl ReadOnly {
+    fn spool(hosts: &BareHosts, index: usize) -> Self {
+        let folder = spool(hosts, index);
+        output_of(
+            Command::new("mount")
+                .args(["--bind", "-o", "ro"])
+                .args([&folder, &folder]),
+        )
+        .unwrap();
+        Self(folder)
+    }
+}
+
+impl Drop for ReadOnly {
+    fn drop(&mut self) {
+        output_of(Command::new("umount").arg("--lazy").arg(&self.0)).ok();
+    }
+}
+
+fn wait_problem(hosts: &BareHosts, index: usize, text: &str) {
+    wait_until(text, WAIT_TIMEOUT, || {
+        let problem = hosts.report(index)?.problem;
+        Ok(problem.is_some_and(|problem| {
+            problem.reason == CANNOT_WRITE && problem.message.contains(text)
+        }))
+    })
+    .unwrap();
+}
+
+/// Hosts that cannot drain, their active, and a call to it.
+fn start_without_drain(mut settings: BareSettings) -> (BareHosts, usize, Call) {
+    settings.health = serde_yaml::from_str(QUICK_SENSOR).unwrap();
+    let hosts = BareHosts::start_with(without_drain(settings, "")).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let caller = hosts.host(3);
+    let call = Call::begin(&caller.path(), caller.address, PBX, "100").unwrap();
+    (hosts, active, call)
+}
+
+#[test]
+fn active_with_a_full_disk_drains_by_default() {
+    let mut settings = settings("wfFull");
+    settings.has_small_disks = true;
+    settings.failover.restart_in_place = true;
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let calls = begin_calls(&hosts, active, 1).unwrap();
+    let mut filler = fs::File::create(spool(&hosts, active).join("filler")).unwrap();
+    std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
+    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+    wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
+    assert_eq!(
+        last_cause(&hosts.report(successor).unwrap()),
+        Some(Cause::HealthFailed)
+    );
+    assert_eq!(
+        hosts.report(active).unwrap().health.level,
+        HealthLevel::Critical
+    );
+    assert_eq!(end_calls(calls), 0);
+}
+
+#[test]
+fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
+    let (hosts, active, call) = start_without_drain(vip_settings("wfStays"));
+    let epoch = hosts.report(active).unwrap().epoch;
+    let mut faults: Vec<_> = (0..3).map(|index| ReadOnly::spool(&hosts, index)).collect();
+    wait_problem(
+        &hosts,
+        active,
+        "the role stays: no ready standby is healthier",
+    );
+    // Not the one that would be chosen among equals.
+    let mended = if active == 2 { 1 } else { 2 };
+    wait_problem(&hosts, mended, "/var/spool/asterisk: Read-only file system");
+    faults.remove(mended);
+    wait_problem(&hosts, active, "once no call is left");
+    assert_eq!(hosts.report(active).unwrap().epoch, epoch);
+    call.hang_up().unwrap();
+    assert_eq!(
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
+        mended
+    );
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn active_that_cannot_drain_moves_its_calls() {
+        let mut settings = vip_settings("wfMove");
+        settings.calls.recover = true;
+        let (hosts, active, mut call) = start_without_drain(settings);
+        let _fault = ReadOnly::spool(&hosts, active);
+        call.wait_reinvite(WAIT_TIMEOUT).unwrap();
+        let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
+        assert_eq!(done.strategy, SwitchoverStrategy::Move);
+        hosts.wait_recovered(active, 1).unwrap();
+    }
+}
