@@ -108,6 +108,11 @@ pub struct AsteriskSpec {
         )
     )]
     pub copied_folders: Vec<String>,
+    /// The rate at which files are copied to each node; voicemail has the same rate in addition. 0 is unlimited. A change replaces the pods one after the
+    /// other. Default: 32, which is 4 MB a second.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 100_000))]
+    pub copy_megabits_per_second: Option<i32>,
     /// How long the standbys keep voicemail, files and AstDB keys that were deleted on the active. With 0s they delete at once. Default: 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,

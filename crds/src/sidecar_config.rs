@@ -165,6 +165,9 @@ pub struct AsteriskConfig {
     /// Further folders whose files every node has, as Asterisk names them; the same on all nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub copied_folders: Vec<PathBuf>,
+    /// The rate at which this node fetches files from a peer, and voicemail in addition; 0: unlimited. Default: 32.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_megabits_per_second: Option<u32>,
     /// How long this node keeps what was deleted on the active. Default: a day.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trash_retention: Option<ShortDuration>,

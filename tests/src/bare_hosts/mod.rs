@@ -88,6 +88,8 @@ pub struct BareSettings {
     pub sections: Vec<String>,
     /// Whether each host's disk holds only 256 MiB, so that a test can fill it.
     pub has_small_disks: bool,
+    /// The rate at which files are copied, unless it is the default.
+    pub copy_megabits_per_second: Option<u32>,
     /// For each host, the seconds by which its wall clock is ahead. Empty: all hosts read the machine's clock.
     pub clocks_ahead: Vec<i32>,
     /// How sidecar and guard are compiled.
@@ -118,6 +120,7 @@ impl BareSettings {
             files: Vec::new(),
             sections: Vec::new(),
             has_small_disks: false,
+            copy_megabits_per_second: None,
             clocks_ahead: Vec::new(),
             profile: Profile::Local,
             upgraded: Vec::new(),

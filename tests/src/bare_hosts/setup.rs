@@ -253,6 +253,7 @@ impl BareHosts {
                 voicemail_dir: (self.settings.release != Release::First)
                     .then(|| self.voicemail(index)),
                 copied_folders: Vec::new(),
+                copy_megabits_per_second: self.settings.copy_megabits_per_second,
                 trash_retention: None,
                 call_record_retention_days: None,
             },

@@ -1580,6 +1580,15 @@ spec:
                       type: string
                     maxItems: 32
                     type: array
+                  copyMegabitsPerSecond:
+                    description: |-
+                      The rate at which files are copied to each node; voicemail has the same rate in addition. 0 is unlimited. A change replaces the pods one after the
+                      other. Default: 32, which is 4 MB a second.
+                    format: int32
+                    maximum: 100000.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   env:
                     description: Environment of the Asterisk container, such as TZ for its time zone. Asterisk's files read it with ENV(NAME).
                     items:

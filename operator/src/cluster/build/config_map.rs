@@ -89,6 +89,7 @@ fn sidecar_config(cluster: &ValidatedCluster) -> SidecarConfig {
             standby: cluster.standby,
             voicemail_dir: None,
             copied_folders: cluster.copied_folders.iter().map(Into::into).collect(),
+            copy_megabits_per_second: cluster.copy_megabits_per_second,
             trash_retention: cluster.trash_retention,
             call_record_retention_days: cluster.call_record_retention_days,
         },

@@ -73,6 +73,8 @@ pub struct ValidatedCluster {
     pub standby: StandbyMode,
     /// Further folders that are replicated to every node.
     pub copied_folders: Vec<String>,
+    /// The rate at which files are copied, if the user says.
+    pub copy_megabits_per_second: Option<u32>,
     /// How long the standbys keep deleted items.
     pub trash_retention: Option<ShortDuration>,
     /// How long call records are kept, if the user says.
@@ -266,6 +268,7 @@ pub fn validate(
         trunks: asterisk.trunks,
         standby: asterisk.standby,
         copied_folders: asterisk.copied_folders,
+        copy_megabits_per_second: asterisk.copy_megabits_per_second.map(i32::unsigned_abs),
         trash_retention: asterisk.trash_retention,
         call_record_retention_days: asterisk.call_record_retention_days.map(i32::unsigned_abs),
         resources: asterisk.resources,

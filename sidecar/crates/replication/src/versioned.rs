@@ -109,6 +109,7 @@ impl Starter<'_> {
             contents,
             trash: self.trash.clone(),
             mwi: None,
+            megabits_per_second: self.settings.asterisk.copy_megabits_per_second,
             sent_bytes: self.metrics.files_sent_bytes.clone(),
         }
     }

@@ -304,6 +304,7 @@ impl<S: Store> Engine<S> {
         if now >= self.unavailable_retry_at {
             self.unavailable_retry_at = now.after(UNAVAILABLE_RETRY_INTERVAL);
             node.replica.index.backlog.retry(Obstacle::Unavailable);
+            node.replica.index.backlog.retry(Obstacle::Successor);
         }
     }
 
@@ -355,7 +356,9 @@ impl<S: Store> Engine<S> {
     fn report(&mut self, written_at: BootTime) -> bool {
         let node = &self.node;
         let index = &node.replica.index;
-        let is_applied = !node.replica.holds_data() || node.store.is_applied(index);
+        let is_applied = !node.replica.holds_data()
+            || node.store.is_applied(index)
+                && (index.is_active() || node.store.why_incomplete().is_none());
         self.lag.update(&node.replica, is_applied, written_at);
         let scans = || self.scans.relevant(&node.replica);
         self.progress

@@ -118,7 +118,7 @@ impl<S: Store> Node<S> {
     }
 
     /// How far this node is as a standby.
-    pub(super) fn progress(&self) -> Progress {
+    pub fn progress(&self) -> Progress {
         let reason = (!self.replica.holds_data()).then_some(NO_DATA_REASON);
         if let Some(reason) = reason.or_else(|| self.store.why_not_replicated()) {
             return Progress::NotReplicated(reason.into());
@@ -137,7 +137,10 @@ impl<S: Store> Node<S> {
         };
         match active.store.unreadable.clone().or_else(|| self.failure()) {
             Some(why) => Progress::Failed(why),
-            None if self.replica.is_level_with_active() && self.is_durable() => Progress::Complete,
+            None if self.replica.is_level_with_active() && self.is_durable() => self
+                .store
+                .why_incomplete()
+                .map_or(Progress::Complete, Progress::Failed),
             None => Progress::Receiving,
         }
     }

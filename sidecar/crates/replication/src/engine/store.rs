@@ -59,6 +59,11 @@ pub trait Store: 'static {
     /// Why items cannot be stored.
     fn failure(&self, index: &Index<Self::Value>) -> Option<String>;
 
+    /// Why this node lacks something that its source has, although nothing is left to ask for.
+    fn why_incomplete(&self) -> Option<String> {
+        None
+    }
+
     /// Why this node needs no copy of its own.
     fn why_not_replicated(&self) -> Option<&'static str> {
         None

@@ -23,7 +23,7 @@ const PROTOCOL: u8 = 1;
 /// A batch, the longest value, and the positions of a hundred thousand promotions.
 const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// The peer may be flushing a busy disk.
-const IO_TIMEOUT: Duration = Duration::from_mins(1);
+pub const IO_TIMEOUT: Duration = Duration::from_mins(1);
 const INCOMING_QUEUE_CAPACITY: usize = 16;
 
 /// What a stream carries.

@@ -18,16 +18,14 @@ use super::item::{FileItem, Stamp};
 use super::layout::{Folder, Leaf};
 use super::scan::ScanError;
 use super::schedule::Task;
+use super::staging::remove_staged;
 use super::store::FolderStore;
-use super::transfer::{Fetch, Locator, Outcome};
+use super::transfer::Fetch;
 use crate::disk::{
     self, DiskError, KEPT_DIR, STAGING_DIR, create_dirs, inherit_owner, io_error_at,
 };
 use crate::rules::{Entry, Index, Key, Obstacle, Replica, Value as _};
 
-/// Items that share their flushes. A new change waits for at most one batch.
-const BATCH_ITEMS: usize = 256;
-const BATCH_BYTES: u64 = 1 << 20;
 /// Left free on the disk of voicemail, which Asterisk needs for more than that.
 const VOICEMAIL_RESERVE: u64 = 100 << 20;
 /// Of any other disk a twentieth stays free: below 3 % the disk sensor of `pbx-health` is critical, and replication must not cause that.
@@ -65,86 +63,7 @@ impl From<ScanError> for ApplyError {
 }
 
 impl FolderStore {
-    pub(super) fn apply_some(&mut self, replica: &mut Replica<FileItem>) {
-        if let Some(batch) = self.fetched.take() {
-            self.install(replica, batch);
-        }
-        if !self.fetcher.is_busy() {
-            self.begin_batch(replica);
-        }
-        if replica.index.is_applied() {
-            self.failure = None;
-        }
-    }
-
-    /// Writes the items that need no content, and has the others fetched.
-    fn begin_batch(&mut self, replica: &mut Replica<FileItem>) {
-        let (sources, layout) = (replica.sources(), self.layout.clone());
-        let (mut changes, mut fetches, mut bytes) = (Vec::new(), Vec::<Fetch>::new(), 0);
-        let mut locator = Locator::new(&layout);
-        for _ in 0..BATCH_ITEMS {
-            let index = &mut replica.index;
-            let Some((key, entry)) = index
-                .backlog
-                .pop()
-                .and_then(|key| Some((key.clone(), index.get(&key)?.clone())))
-            else {
-                break;
-            };
-            let Some((folder, leaf)) = layout
-                .place(&key)
-                .filter(|(_, leaf)| fits(*leaf, entry.wanted()))
-            else {
-                index.defer(&key, Obstacle::NotReplicated);
-                continue;
-            };
-            if self.roots[folder.root].is_shared {
-                index.on_written(&key, entry.wanted().cloned(), entry.to_keep());
-                self.schedule.push(task_for(folder, leaf));
-                continue;
-            }
-            let lacks = |wanted: &&FileItem| {
-                !wanted.stamps().is_empty()
-                    && !entry
-                        .stored()
-                        .is_some_and(|stored| stored.has_content_of(wanted))
-            };
-            let Some(item) = entry.wanted().filter(lacks).cloned() else {
-                let staged = Vec::new();
-                changes.push(Change { key, entry, staged });
-                continue;
-            };
-            if sources.is_empty() {
-                index.defer(&key, Obstacle::Unavailable);
-                continue;
-            }
-            match self.stage(folder.root, &item, bytes, fetches.len()) {
-                Ok(staged) => {
-                    bytes += item.bytes();
-                    let basis = entry
-                        .stored()
-                        .and_then(|stored| locator.paths(&key, stored));
-                    fetches.push(Fetch {
-                        basis: basis.unwrap_or_default(),
-                        outcome: Outcome::Unavailable,
-                        key,
-                        item,
-                        staged,
-                    });
-                }
-                Err(error) => self.on_error(index, &key, error.into()),
-            }
-            if bytes >= BATCH_BYTES {
-                break;
-            }
-        }
-        self.write(replica, changes);
-        if !fetches.is_empty() {
-            self.fetcher.fetch(fetches, sources);
-        }
-    }
-
-    /// Where to stage the files of the item with this number in its batch, which has `batch_bytes` already. The trash makes room if need be.
+    /// Where to stage the files of the item with this number in its batch, which has `batch_bytes` already.
     pub fn stage(
         &self,
         root: usize,
@@ -152,11 +71,28 @@ impl FolderStore {
         batch_bytes: u64,
         number: usize,
     ) -> Result<Vec<PathBuf>, DiskError> {
+        self.make_room(root, batch_bytes + item.bytes())?;
+        let folder = self.layout.roots[root].path.join(STAGING_DIR);
+        let path = |part| folder.join(format!("part-{number}-{part}"));
+        Ok((0..item.stamps().len()).map(path).collect())
+    }
+
+    /// Prepares a root for staging so many bytes. The trash makes room if need be.
+    pub(super) fn make_room(&self, root: usize, bytes: u64) -> Result<(), DiskError> {
         let root = &self.layout.roots[root].path;
         if let Some(parent) = root.parent().filter(|parent| !parent.exists()) {
             fs::create_dir_all(parent).map_err(io_error_at(parent))?;
         }
         create_dirs(root, Path::new(STAGING_DIR))?;
+        while let Err(error) = self.check_room(root, bytes) {
+            if !self.trash.make_room(&error) {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_room(&self, root: &Path, bytes: u64) -> Result<(), DiskError> {
         let reserve = |size| {
             if self.layout.is_voicemail {
                 VOICEMAIL_RESERVE
@@ -164,45 +100,23 @@ impl FolderStore {
                 size / RESERVE_DIVISOR
             }
         };
-        let bytes = batch_bytes + item.bytes();
-        while let Err(error) = disk::check_free_space(root, bytes, reserve) {
-            if !self.trash.make_room(&error) {
-                return Err(error);
-            }
-        }
-        let path = |part| root.join(STAGING_DIR).join(format!("part-{number}-{part}"));
-        Ok((0..item.stamps().len()).map(path).collect())
+        disk::check_free_space(root, bytes, reserve)
     }
 
-    /// Puts fetched contents in their places, and removes their staged files in any case.
+    /// Puts staged contents in their places, or else removes them.
     pub fn install(&mut self, replica: &mut Replica<FileItem>, batch: Vec<Fetch>) {
-        let all_staged: Vec<PathBuf> = batch
-            .iter()
-            .flat_map(|fetch| fetch.staged.clone())
-            .collect();
-        let (index, mut changes) = (&mut replica.index, Vec::new());
-        for Fetch {
-            key,
-            item,
-            staged,
-            outcome,
-            ..
-        } in batch
-        {
-            let entry = index
-                .get(&key)
-                .filter(|entry| entry.is_pending() && entry.wanted() == Some(&item));
-            // An item that has changed meanwhile is in the backlog again.
-            let Some(entry) = entry.cloned() else {
-                continue;
-            };
-            match outcome {
-                Outcome::Staged => changes.push(Change { key, entry, staged }),
-                Outcome::Unavailable => index.defer(&key, Obstacle::Unavailable),
-                Outcome::Interrupted => index.backlog.push(key),
-                Outcome::Failed(error) => self.on_error(index, &key, error.into()),
+        let mut changes = Vec::new();
+        for fetch in &batch {
+            match entry_to_install(replica, fetch) {
+                Some(entry) => changes.push(Change {
+                    key: fetch.key.clone(),
+                    entry,
+                    staged: fetch.staged.clone(),
+                }),
+                None => remove_staged(&fetch.staged),
             }
         }
+        let index = &mut replica.index;
         self.fetches_as_active += u64::from(index.is_active() && !changes.is_empty());
         // A rename may reach the disk before the content does.
         match flush_staged(&changes) {
@@ -213,12 +127,14 @@ impl FolderStore {
                 }
             }
         }
-        for path in all_staged {
-            let _ = fs::remove_file(path);
+        for fetch in batch {
+            if replica.index.get(&fetch.key).is_some_and(Entry::is_pending) {
+                remove_staged(&fetch.staged);
+            }
         }
     }
 
-    fn write(&mut self, replica: &mut Replica<FileItem>, mut changes: Vec<Change>) {
+    pub(super) fn write(&mut self, replica: &mut Replica<FileItem>, mut changes: Vec<Change>) {
         // A folder that has become a file is emptied first.
         changes.sort_by_key(|change| change.entry.wanted().is_some());
         let mut mailboxes: BTreeMap<Folder, Vec<Change>> = BTreeMap::new();
@@ -260,7 +176,7 @@ impl FolderStore {
         }
     }
 
-    fn on_error(&mut self, index: &mut Index<FileItem>, key: &Key, error: ApplyError) {
+    pub(super) fn on_error(&mut self, index: &mut Index<FileItem>, key: &Key, error: ApplyError) {
         if let Some((folder, leaf)) = self.layout.place(key) {
             self.schedule.push(task_for(folder, leaf));
         }
@@ -303,11 +219,13 @@ impl FolderStore {
         }
         let written = match (wanted, &change.staged[..]) {
             (Some(FileItem::File(stamp)), staged) => {
-                // It succeeds only for an empty folder, which the active has replaced.
-                let _ = fs::remove_dir(&path);
-                let moved = staged
-                    .first()
-                    .map_or(Ok(()), |staged| move_file(staged, &path));
+                let moved = staged.first().map_or(Ok(()), |staged| {
+                    move_file(staged, &path).or_else(|error| {
+                        // It succeeds only for an empty folder, which the active has replaced.
+                        fs::remove_dir(&path).or(Err(error))?;
+                        move_file(staged, &path)
+                    })
+                });
                 moved.and_then(|()| finish_file(&root, &path, *stamp))
             }
             (Some(FileItem::Link(target)), _) if !is_kept_as_is => {
@@ -391,8 +309,28 @@ impl FolderStore {
     }
 }
 
+/// The entry that a staged content fulfils. A standby also takes a file that has grown again meanwhile, or it might never get any of it. Where Asterisk
+/// writes, that file could pass for a new version after a crash.
+fn entry_to_install(replica: &Replica<FileItem>, fetch: &Fetch) -> Option<Entry<FileItem>> {
+    let entry = replica
+        .index
+        .get(&fetch.key)
+        .filter(|entry| entry.is_pending())?;
+    let (wanted, stored) = (entry.wanted()?, entry.stored());
+    if fetch.item.has_content_of(wanted) {
+        return Some(entry.clone());
+    }
+    let is_between = fetch.item.is_shorter_than(wanted)
+        && stored.is_none_or(|stored| stored.is_shorter_than(&fetch.item));
+    (is_between && !wanted.is_message() && !replica.is_writing()).then(|| {
+        let mut item = entry.item.clone();
+        item.value = fetch.item.clone();
+        Entry::new(item, stored.cloned(), entry.to_keep().to_vec())
+    })
+}
+
 /// Whether an item that a peer describes is of the kind that its key names.
-fn fits(leaf: Leaf<'_>, item: Option<&FileItem>) -> bool {
+pub fn fits(leaf: Leaf<'_>, item: Option<&FileItem>) -> bool {
     match (leaf, item.map(FileItem::message)) {
         (_, None) | (Leaf::File(_), Some(None)) => true,
         (Leaf::Message(_), Some(Some(message))) => super::mailbox::is_valid(message),
@@ -400,7 +338,7 @@ fn fits(leaf: Leaf<'_>, item: Option<&FileItem>) -> bool {
     }
 }
 
-fn task_for(folder: Folder, leaf: Leaf<'_>) -> Task {
+pub fn task_for(folder: Folder, leaf: Leaf<'_>) -> Task {
     match leaf {
         Leaf::File(name) => Task::File(folder, name.to_owned()),
         Leaf::Message(_) => Task::Mailbox(folder),
@@ -421,11 +359,13 @@ fn flush_staged(changes: &[Change]) -> Result<(), DiskError> {
 /// Gives a file its mode and owner, and checks that the file system keeps what identifies it.
 pub fn finish_file(root: &Path, path: &Path, stamp: Stamp) -> io::Result<()> {
     let found = |path| fs::symlink_metadata(path).map(|found| Stamp::of(&found));
-    if found(path)?.mode != stamp.mode {
+    let mut own = found(path)?;
+    if own.mode != stamp.mode {
         fs::set_permissions(path, Permissions::from_mode(stamp.mode & 0o777))?;
+        own = found(path)?;
     }
     inherit_owner(root, path)?;
-    match found(path)? {
+    match own {
         found if found.has_content_of(stamp) && found.mode == stamp.mode => Ok(()),
         _ => Err(io::Error::other(
             "its file system does not keep times and permissions",

@@ -5,9 +5,9 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
 
 use fast_rsync::{Signature, SignatureOptions, apply_limited, diff};
 use miniz_oxide::deflate::compress_to_vec;
@@ -15,6 +15,7 @@ use miniz_oxide::inflate::decompress_to_vec_with_limit;
 use pbx_support::fs::{self, OpenConfined as _};
 use sha2::{Digest as _, Sha256};
 
+use super::appended::RecentVersions;
 use super::item::Stamp;
 use crate::disk::open;
 
@@ -27,7 +28,7 @@ const COMPRESSED: u8 = 1;
 const DELTA: u8 = 2;
 /// A delta against unrelated data is slightly larger than the chunk.
 const MAX_ENCODED_BYTES: usize = CHUNK_BYTES + 1024;
-/// The fastest compression level: an eighth of a processor at a stream's rate limit.
+/// The fastest compression level: an eighth of a processor at the default rate.
 const COMPRESSION_LEVEL: u8 = 1;
 /// If compression saves less than 1/`MIN_SAVING_DIVISOR` of a chunk, it is skipped for later chunks: the audio is already compressed.
 const MIN_SAVING_DIVISOR: usize = 16;
@@ -36,6 +37,25 @@ const SIGNATURE_OPTIONS: SignatureOptions = SignatureOptions {
     block_size: 1024,
     crypto_hash_size: 8,
 };
+
+/// Whether compression may save anything, by a sample: to try takes longer than to send on a fast link.
+pub fn may_shrink(chunk: &[u8]) -> bool {
+    const SAMPLES: usize = 1024;
+    /// So many random bytes have 251 different values on average.
+    const MIN_VALUES_OF_NOISE: usize = 240;
+    const MIN_BYTES: usize = 256;
+    let mut is_seen = [false; 256];
+    // An odd step meets both bytes of 16-bit audio.
+    for byte in chunk
+        .iter()
+        .step_by((chunk.len() / SAMPLES).saturating_sub(1) | 1)
+        .take(SAMPLES)
+    {
+        is_seen[usize::from(*byte)] = true;
+    }
+    chunk.len() >= MIN_BYTES
+        && is_seen.iter().filter(|is_seen| **is_seen).count() < MIN_VALUES_OF_NOISE
+}
 
 /// Encodes a chunk. `basis` is the signature of the peer's version of that chunk, or empty.
 pub fn encode(chunk: &[u8], basis: &[u8], is_worth_compressing: &mut bool) -> Vec<u8> {
@@ -97,24 +117,32 @@ pub fn signature(basis: &[u8]) -> Vec<u8> {
     Signature::calculate(basis, SIGNATURE_OPTIONS).into_serialized()
 }
 
+pub fn read_range(file: &File, range: &Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_exact_at(&mut bytes, range.start)?;
+    Ok(bytes)
+}
+
 /// A file that is sent.
 #[derive(Debug)]
 pub struct OutgoingFile {
     handle: File,
     stamp: Stamp,
     remaining: u64,
+    recent: RecentVersions,
     hasher: Sha256,
     is_worth_compressing: bool,
 }
 
 impl OutgoingFile {
-    /// Opens the file, provided that it still has the content of `stamp`.
-    pub fn open(path: &Path, stamp: Stamp) -> io::Result<Self> {
+    /// Opens the file, provided that it still begins with the content of `stamp`.
+    pub fn open(path: &Path, stamp: Stamp, recent: RecentVersions) -> io::Result<Self> {
         let handle = open(path)?;
         let file = Self {
             handle,
             stamp,
             remaining: stamp.bytes,
+            recent,
             hasher: Sha256::new(),
             is_worth_compressing: true,
         };
@@ -123,8 +151,14 @@ impl OutgoingFile {
     }
 
     fn check_unchanged(&self) -> io::Result<()> {
-        let is_same = Stamp::of(&self.handle.metadata()?).has_content_of(self.stamp);
+        let is_same = self.recent.begins_with(&self.handle, self.stamp);
         is_same.then_some(()).ok_or(ErrorKind::InvalidData.into())
+    }
+
+    /// Reads a range, unless the file has changed.
+    pub fn read_part(&self, range: &Range<u64>) -> io::Result<Vec<u8>> {
+        let bytes = read_range(&self.handle, range)?;
+        self.check_unchanged().map(|()| bytes)
     }
 
     /// Whether there is another chunk.
@@ -207,8 +241,7 @@ impl IncomingFile {
         if self.hasher.finalize()[..] != *digest {
             return Err(ErrorKind::InvalidData.into());
         }
-        self.handle
-            .set_modified(UNIX_EPOCH + Duration::from_nanos(stamp.modified_ns))
+        self.handle.set_modified(stamp.modified())
     }
 }
 
@@ -251,6 +284,14 @@ mod tests {
         let message = encode(&silence, &signature(&noise(1)), &mut is_worth_compressing);
         assert!(message.len() < 1000 && is_worth_compressing);
         assert_eq!(decode(&message, &noise(1)), Some(silence));
+    }
+
+    #[test]
+    fn noise_is_told_from_text_and_audio_by_a_sample() {
+        let noise = noise(1);
+        let quiet_audio: Vec<u8> = noise.iter().flat_map(|low| [*low, 0]).collect();
+        assert!(!may_shrink(&noise) && !may_shrink(&noise[..4096]));
+        assert!(may_shrink(&quiet_audio) && may_shrink(include_bytes!("delta.rs")));
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, SystemTime};
@@ -33,6 +34,10 @@ impl Stamp {
             modified_ns: modified_ns(metadata),
             mode: metadata.mode() & 0o777,
         }
+    }
+
+    pub fn modified(self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_ns)
     }
 
     /// Whether a file that was found with this stamp has the content of `wanted`.
@@ -127,7 +132,7 @@ impl FileItem {
         Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(self.modified_ns()?))
     }
 
-    fn modified_ns(&self) -> Option<u64> {
+    pub fn modified_ns(&self) -> Option<u64> {
         self.stamps().iter().map(|stamp| stamp.modified_ns).max()
     }
 }
@@ -167,6 +172,16 @@ impl Value for FileItem {
     fn is_written_after(&self, other: &Self) -> bool {
         let time = |item: &Self| item.stamps().last().map(|stamp| stamp.modified_ns);
         time(self) > time(other)
+    }
+
+    fn content_id(&self) -> Option<u64> {
+        let (mut hasher, mut has_content) = (DefaultHasher::new(), false);
+        self.is_message().hash(&mut hasher);
+        for stamp in self.stamps() {
+            (stamp.bytes, stamp.modified_ns).hash(&mut hasher);
+            has_content |= stamp.bytes > 0;
+        }
+        has_content.then(|| hasher.finish())
     }
 
     fn is_shorter_than(&self, other: &Self) -> bool {

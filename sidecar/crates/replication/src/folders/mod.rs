@@ -2,11 +2,14 @@
 //!
 //! Reading order: [`item`] (files, links, messages), [`layout`] (their keys and paths), [`mailbox`] (messages, whatever their numbers), [`store`] (the state
 //! and the loop's entry points); [`schedule`] with [`inotify`], [`scan`], [`scan_mailbox`], [`volumes`] with [`marker`] and [`mounts`], [`past`] and [`wav`] (reading);
-//! [`apply`] and [`apply_mailbox`] with [`mailbox_writer`], [`transfer`] and [`delta`] (writing); [`flush`].
+//! [`pending`] with [`queue`] and [`staging`] (what is fetched when); [`fetcher`], [`transfer`], [`parts`], [`delta`] and [`appended`] (contents between
+//! the nodes); [`apply`], [`apply_mailbox`], [`mailbox_writer`] and [`moves`] (writing); [`flush`].
 
+mod appended;
 mod apply;
 mod apply_mailbox;
 pub mod delta;
+mod fetcher;
 pub mod flush;
 mod inotify;
 pub mod item;
@@ -15,10 +18,15 @@ pub mod mailbox;
 pub mod mailbox_writer;
 mod marker;
 mod mounts;
+mod moves;
+mod parts;
 mod past;
+mod pending;
+mod queue;
 mod scan;
 mod scan_mailbox;
 mod schedule;
+mod staging;
 mod store;
 #[cfg(test)]
 pub mod tests;

@@ -168,13 +168,17 @@ impl FolderStore {
         let keeps_content = both.is_some_and(|(found, stored)| found.has_content_of(stored));
         let mut folder = self.layout.path(task.folder());
         folder.extend(found.or(stored).and_then(FileItem::message_folder));
+        let is_moved =
+            !may_be_past && present == Origin::Service && self.is_moved_here(index, key, found);
         let (has_own_files, state) = (self.has_own_files(root), &mut self.roots[root]);
         if !origin.is_reset() {
-            let is_delayed = may_be_past
+            let is_delayed = (may_be_past || is_moved)
                 && origin.min(present) == Origin::Service
                 && !(state.is_shared || self.schedule.is_awaited)
                 && (found.is_some() || !is_in_the_way(&folder, task))
-                && state.past.delay(task, (!keeps_content).then_some(&folder));
+                && state
+                    .past
+                    .delay(task, (!keeps_content && !is_moved).then_some(&folder));
             return (!is_delayed).then_some(origin);
         }
         let past = &mut state.past;

@@ -185,6 +185,9 @@ impl FolderStore {
 
     /// Fails if `folder` is, or lies in, a mailbox on a disk that is away.
     pub(super) fn check_link(&self, folder: &Folder) -> Result<(), ScanError> {
+        if !self.layout.is_voicemail {
+            return Ok(());
+        }
         for part in std::iter::successors(Some(folder.clone()), Folder::parent) {
             let path = self.layout.path(&part);
             let target = fs::read_link(&path).ok().filter(|_| part.depth() > 0);
@@ -222,7 +225,6 @@ impl FolderStore {
             return Ok(Vec::new());
         }
         let found = self.read_entry(folder, name)?;
-        let origin = self.checked_origin(index, folder.root, origin);
         let path = self.layout.path(&entry);
         if let Some(FileItem::Link(_)) = found {
             self.report_linked_folder(&path);
@@ -236,6 +238,7 @@ impl FolderStore {
         if found.as_ref() == known[0] {
             return Ok(tasks);
         }
+        let origin = self.checked_origin(index, folder.root, origin);
         if found.is_some() {
             check_limit(index, &key, &self.layout.path(folder))?;
         }
@@ -261,6 +264,7 @@ impl FolderStore {
                 tracing::warn!(file = %path.display(), "repaired the header of a recording that was cut off");
                 *stamp = Stamp::of(&file.metadata().map_err(io_error_at(&path))?);
             }
+            self.recent.note(&file, *stamp);
         }
         self.touch(folder.root, &path);
         index.observe(&key, found, origin);

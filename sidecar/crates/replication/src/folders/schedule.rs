@@ -64,6 +64,8 @@ type Tasks = BTreeMap<Task, Origin>;
 pub struct Schedule {
     /// What has changed, and what the first scan of a root has yet to read.
     urgent: Tasks,
+    /// The urgent files that were named one by one, the latest last. They do not wait for the files of a large new folder.
+    named: Vec<Task>,
     /// The rest of a periodic scan.
     background: Tasks,
     /// Each with the origin at its first attempt.
@@ -104,10 +106,19 @@ impl Schedule {
 
     pub fn push(&mut self, task: Task) {
         let task = match task {
-            Task::File(folder, _) if self.urgent.len() >= MAX_TASKS => Task::Folder(folder),
+            Task::File(folder, _) if self.named.len() >= MAX_TASKS => Task::Folder(folder),
             task => task,
         };
+        if matches!(task, Task::File(..)) && !self.urgent.contains_key(&task) {
+            self.named.push(task.clone());
+        }
         self.urgent.entry(task).or_insert(Origin::Service);
+    }
+
+    fn pop_urgent(&mut self) -> Option<(Task, Origin)> {
+        let named = std::iter::from_fn(|| self.named.pop())
+            .find_map(|task| self.urgent.remove_entry(&task));
+        named.or_else(|| self.urgent.pop_last())
     }
 
     /// Changes of this folder may raise no event, so its root is polled.
@@ -158,7 +169,7 @@ impl FolderStore {
         self.schedule.present = present;
         while started_at.elapsed() < SLICE {
             let is_urgent = !self.schedule.urgent.is_empty();
-            let next = self.schedule.urgent.pop_last();
+            let next = self.schedule.pop_urgent();
             let Some((task, max_origin)) = next.or_else(|| self.schedule.background.pop_last())
             else {
                 break;

@@ -14,13 +14,17 @@ use pbx_support::fs;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{mpsc, watch};
 
+use super::appended::RecentVersions;
+use super::fetcher::Fetcher;
 use super::flush::Unflushed;
 use super::inotify::Inotify;
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf, parse};
 use super::past::Past;
+use super::pending::Pending;
 use super::schedule::Schedule;
-use super::transfer::{self, Fetch, Fetcher};
+use super::staging::Staging;
+use super::transfer::{RateLimiter, Server};
 use super::volumes::Volumes;
 use crate::disk::{KEPT_DIR, STAGING_DIR, create_dirs};
 use crate::engine::streams::Streams;
@@ -46,6 +50,8 @@ pub struct FolderInputs {
     pub trash: Trash,
     /// Where changed mailboxes are named.
     pub mwi: Option<mpsc::Sender<MwiRefresh>>,
+    /// The setting `copyMegabitsPerSecond`.
+    pub megabits_per_second: Option<u32>,
     /// Bytes of contents that were sent to peers.
     pub sent_bytes: Counter,
 }
@@ -71,8 +77,9 @@ pub struct FolderStore {
     pub(super) inotify: Option<Inotify>,
     pub(super) schedule: Schedule,
     pub(super) fetcher: Fetcher,
-    /// The fetcher's answer.
-    pub(super) fetched: Option<Vec<Fetch>>,
+    pub(super) pending: Pending,
+    pub(super) staging: Staging,
+    pub(super) recent: RecentVersions,
     /// How often this node has fetched contents as the active.
     pub(super) fetches_as_active: u64,
     pub(super) trash: Trash,
@@ -95,7 +102,7 @@ pub struct FolderStore {
 }
 
 impl FolderStore {
-    /// Starts the tasks that send and fetch contents, on the current runtime.
+    /// Starts the thread that sends and fetches contents.
     pub fn new(inputs: FolderInputs) -> Self {
         let layout = Arc::new(inputs.layout);
         let root = |_| RootState {
@@ -109,18 +116,21 @@ impl FolderStore {
         let inotify = Inotify::new().inspect_err(|error| {
             tracing::warn!(%error, "cannot use inotify, so folders are polled: raise fs.inotify.max_user_instances");
         });
-        transfer::serve(
-            Arc::clone(&layout),
-            inputs.contents.incoming,
-            inputs.sent_bytes,
-        );
+        let server = Server {
+            layout: Arc::clone(&layout),
+            recent: RecentVersions::default(),
+            limiter: RateLimiter::new(inputs.megabits_per_second),
+            sent_bytes: inputs.sent_bytes,
+        };
         Self {
             roots: layout.roots.iter().map(root).collect(),
             seat: inputs.seat,
             inotify: inotify.ok(),
             schedule: Schedule::default(),
-            fetcher: Fetcher::start(inputs.contents.dialer),
-            fetched: None,
+            recent: server.recent.clone(),
+            fetcher: Fetcher::start(inputs.contents, server),
+            pending: Pending::default(),
+            staging: Staging::default(),
             fetches_as_active: 0,
             trash: inputs.trash,
             mwi: inputs.mwi,
@@ -139,6 +149,11 @@ impl FolderStore {
 
     pub fn layout(&self) -> &Arc<Layout> {
         &self.layout
+    }
+
+    /// The rate limit for a new stream.
+    pub fn limiter(&self) -> RateLimiter {
+        self.fetcher.limiter
     }
 
     /// The peer in `seat` has the same root.
@@ -200,18 +215,22 @@ impl Store for FolderStore {
 
     async fn ready(&mut self, replica: &Replica<FileItem>) {
         let can_apply =
-            replica.is_loaded() && !self.fetcher.is_busy() && replica.index.backlog.has_queued();
-        if can_apply || self.schedule.has_work() {
-            // The streams are served in between.
-            return tokio::task::yield_now().await;
-        }
+            replica.is_loaded() && (self.pending.can_begin() || replica.index.backlog.has_queued());
         let next_at = self.next_scan_at();
         let watches = self
             .inotify
             .as_ref()
             .filter(|_| self.schedule.events_since.is_none());
+        if can_apply || self.schedule.has_work() || self.schedule.is_requested {
+            // Events are read during a long scan too, so that a new file does not wait for its end.
+            if watches.is_some() && self.schedule.has_work() {
+                self.schedule.events_since = Some(now());
+            }
+            // The streams are served in between.
+            return tokio::task::yield_now().await;
+        }
         tokio::select! {
-            fetched = self.fetcher.finished() => self.fetched = Some(fetched),
+            Some(fetch) = self.fetcher.results.recv() => self.pending.results.push(fetch),
             Some(()) = async { watches?.readable().await; Some(()) } => self.schedule.events_since = Some(now()),
             Ok(()) = self.asterisk.changed() => if self.asterisk.borrow_and_update().is_none() {
                 self.died_at = SystemTime::now();
@@ -226,7 +245,11 @@ impl Store for FolderStore {
 
     async fn scan(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         self.check_kept();
-        self.scan_some(replica)
+        let scan = self.scan_some(replica);
+        if replica.on_scan_step(scan == Scan::Running) {
+            self.schedule.is_requested = true;
+        }
+        scan
     }
 
     fn unscanned_since(&self) -> Option<BootTime> {
@@ -302,6 +325,13 @@ impl Store for FolderStore {
     fn failure(&self, index: &Index<FileItem>) -> Option<String> {
         let is_retrying = index.backlog.count(Obstacle::Failed) > 0 || !index.is_applied();
         self.failure.clone().filter(|_| is_retrying)
+    }
+
+    fn why_incomplete(&self) -> Option<String> {
+        let name = Self::describe(self.pending.changed_at_source()?);
+        Some(format!(
+            "{name} is overwritten on the active before it can be copied: let its writer close it, or move it out of the replicated folders"
+        ))
     }
 
     fn why_not_replicated(&self) -> Option<&'static str> {

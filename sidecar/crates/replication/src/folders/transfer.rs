@@ -1,5 +1,7 @@
 //! Contents between the nodes. A node that lacks some asks a peer, which serves whatever it has on its disk with the length and time that were asked for.
 //!
+//! A stream begins with whole items, which is all that 0.2.0 knows. The first request switches it to [parts](super::parts) if the peer can.
+//!
 //! ```text
 //!  fetcher ── Requests ───────────► peer
 //!          ◄─ has it the item? ────         for each request; then for each of its files:
@@ -18,25 +20,28 @@ use std::time::Duration;
 use pbx_core::BootTime;
 use pbx_peer::stream::{Incoming, PeerStream, PeerStreamError, serve_each_peer};
 use pbx_support::clock::now;
+use pbx_support::fs;
 use prometheus_client::metrics::counter::Counter;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::appended::RecentVersions;
 use super::delta::{CHUNK_BYTES, IncomingFile, OutgoingFile};
 use super::item::FileItem;
 use super::layout::{Folder, Layout, Leaf};
 use super::mailbox::Listing;
-use crate::disk::{DiskError, io_error_at};
-use crate::engine::streams::{PurposeDialer, encode, read, receive, write};
+use crate::disk::{DiskError, io_error_at, modified_ns};
+use crate::engine::streams::{encode, read, receive, write};
 use crate::rules::Key;
 
-/// 4 MB a second to each peer: calls use the same network.
-const TIME_PER_BYTE: Duration = Duration::from_nanos(250);
-/// A stream that was idle may send the bytes of this time, 8 MB, without a pause.
+/// 4 MB a second: calls use the same network.
+const DEFAULT_MEGABITS_PER_SECOND: u32 = 32;
+/// A stream that was idle may send the bytes of this time without a pause.
 const BURST: Duration = Duration::from_secs(2);
-/// The pause after a peer could not be asked.
-const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// No item has this key, so a peer of 0.2.0 answers that it lacks it.
+const PARTS_KEY: &[u8] = b"parts-1";
+const PARTS_ACCEPTED: [u8; 1] = [2];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
@@ -46,6 +51,16 @@ pub struct Request {
     pub has_basis: bool,
 }
 
+impl From<&Fetch> for Request {
+    fn from(fetch: &Fetch) -> Self {
+        Self {
+            key: fetch.key.clone(),
+            item: fetch.item.clone(),
+            has_basis: !fetch.basis.is_empty(),
+        }
+    }
+}
+
 /// An item to fetch.
 #[derive(Debug)]
 pub struct Fetch {
@@ -53,133 +68,49 @@ pub struct Fetch {
     pub item: FileItem,
     /// Where each of its files is to be staged.
     pub staged: Vec<PathBuf>,
-    /// The files that this node has in their place.
+    /// The files that this node has in their place, or under the name before a move.
     pub basis: Vec<PathBuf>,
     pub outcome: Outcome,
 }
 
+impl Fetch {
+    /// Whether the basis is only compared with the peer's files.
+    pub fn is_comparison(&self) -> bool {
+        self.staged.is_empty()
+    }
+}
+
 #[derive(Debug)]
 pub enum Outcome {
-    /// Every peer that was asked lacks it.
+    /// The peer lacks it.
     Unavailable,
-    /// A peer could not be asked.
+    /// The peer's file was written to since.
+    Changed,
+    /// The peer could not be asked.
     Interrupted,
     Failed(DiskError),
     Staged,
+    /// The results of a comparison.
+    Equal,
+    Different,
 }
 
-/// Fetches one batch at a time.
-pub struct Fetcher {
-    batches: mpsc::Sender<(Vec<Fetch>, Vec<usize>)>,
-    results: mpsc::Receiver<Vec<Fetch>>,
-    is_busy: bool,
-}
-
-impl Fetcher {
-    pub fn start(dialer: PurposeDialer) -> Self {
-        let (batches, mut batch_rx) = mpsc::channel::<(Vec<Fetch>, Vec<usize>)>(1);
-        let (result_tx, results) = mpsc::channel(1);
-        tokio::spawn(async move {
-            let mut streams = BTreeMap::new();
-            while let Some((mut batch, seats)) = batch_rx.recv().await {
-                fetch_from_any(&dialer, &mut streams, &mut batch, &seats).await;
-                let _ = result_tx.send(batch).await;
-            }
-        });
-        Self {
-            batches,
-            results,
-            is_busy: false,
-        }
-    }
-
-    pub fn is_busy(&self) -> bool {
-        self.is_busy
-    }
-
-    /// Asks these peers, one after the other.
-    pub fn fetch(&mut self, batch: Vec<Fetch>, seats: Vec<usize>) {
-        self.is_busy = self.batches.try_send((batch, seats)).is_ok();
-    }
-
-    /// Cancel-safe.
-    pub async fn finished(&mut self) -> Vec<Fetch> {
-        let batch = self
-            .results
-            .recv()
-            .await
-            .expect("the task lives as long as the fetcher");
-        self.is_busy = false;
-        batch
-    }
-}
-
-async fn fetch_from_any(
-    dialer: &PurposeDialer,
-    streams: &mut BTreeMap<usize, PeerStream>,
-    batch: &mut [Fetch],
-    seats: &[usize],
-) {
-    let is_open = |fetch: &&mut Fetch| matches!(fetch.outcome, Outcome::Unavailable);
-    let mut is_interrupted = false;
-    for seat in seats {
-        let mut open: Vec<&mut Fetch> = batch.iter_mut().filter(is_open).collect();
-        if open.is_empty() {
-            return;
-        }
-        let mut result = Err(PeerStreamError::NoAddress(*seat));
-        // The stream of the last batch may have ended with its peer's sidecar.
-        if let Some(stream) = streams.get_mut(seat) {
-            result = fetch_from(stream, &mut open).await;
-        }
-        if result.is_err() {
-            streams.remove(seat);
-            result = match dialer.open(*seat).await {
-                Ok(stream) => fetch_from(streams.entry(*seat).or_insert(stream), &mut open).await,
-                Err(error) => Err(error),
-            };
-        }
-        if let Err(error) = result {
-            tracing::debug!(
-                seat,
-                reason = error.reason(),
-                "cannot fetch contents from a peer"
-            );
-            streams.remove(seat);
-            is_interrupted = true;
-        }
-    }
-    if is_interrupted {
-        batch
-            .iter_mut()
-            .filter(is_open)
-            .for_each(|fetch| fetch.outcome = Outcome::Interrupted);
-        sleep(RECONNECT_DELAY).await;
-    }
-}
-
-async fn fetch_from(
+pub async fn request(
     stream: &mut PeerStream,
-    batch: &mut [&mut Fetch],
+    requests: Vec<Request>,
 ) -> Result<(), PeerStreamError> {
-    let request = |fetch: &&mut Fetch| Request {
-        key: fetch.key.clone(),
-        item: fetch.item.clone(),
-        has_basis: !fetch.basis.is_empty(),
+    write(stream, &encode(&requests)).await
+}
+
+/// Returns whether the peer has switched.
+pub async fn switch_to_parts(stream: &mut PeerStream) -> Result<bool, PeerStreamError> {
+    let switch = Request {
+        key: PARTS_KEY.into(),
+        item: FileItem::Link(Box::default()),
+        has_basis: false,
     };
-    write(
-        stream,
-        &encode(&batch.iter().map(request).collect::<Vec<_>>()),
-    )
-    .await?;
-    for fetch in batch {
-        if read(stream).await? == [1] {
-            // A stream that breaks now leaves files half written.
-            fetch.outcome = Outcome::Unavailable;
-            fetch.outcome = receive_item(stream, fetch).await?;
-        }
-    }
-    Ok(())
+    request(stream, vec![switch]).await?;
+    Ok(read(stream).await? == PARTS_ACCEPTED)
 }
 
 /// After an error of the disk the rest is read and dropped, since the peer sends it regardless.
@@ -209,13 +140,13 @@ pub async fn receive_item(
             }
             let chunk = read(stream).await?;
             if chunk.is_empty() {
-                return Ok(Outcome::Unavailable);
+                return Ok(Outcome::Changed);
             }
             file = file.and_then(|mut file| file.write(&chunk).map(|()| file));
         }
         let digest = read(stream).await?;
         if digest.is_empty() {
-            return Ok(Outcome::Unavailable);
+            return Ok(Outcome::Changed);
         }
         if let Err(error) = file.and_then(|file| file.finish(&digest, stamp)) {
             outcome = Outcome::Failed(io_error_at(path)(error));
@@ -224,14 +155,33 @@ pub async fn receive_item(
     Ok(outcome)
 }
 
+/// What this node serves its peers from.
+#[derive(Clone)]
+pub struct Server {
+    pub layout: Arc<Layout>,
+    pub recent: RecentVersions,
+    /// For whole items. Parts are limited by their fetcher.
+    pub limiter: RateLimiter,
+    pub sent_bytes: Counter,
+}
+
+impl Server {
+    pub fn locator(&self) -> Locator<'_> {
+        Locator {
+            recent: self.recent.clone(),
+            ..Locator::new(&self.layout)
+        }
+    }
+}
+
 /// Serves the peers' requests, on the current runtime.
-pub fn serve(layout: Arc<Layout>, incoming: mpsc::Receiver<Incoming>, sent_bytes: Counter) {
+pub fn serve(server: Server, incoming: mpsc::Receiver<Incoming>) {
     tokio::spawn(serve_each_peer(
         incoming,
         move |Incoming { seat, mut stream }| {
-            let (layout, sent_bytes) = (Arc::clone(&layout), sent_bytes.clone());
+            let server = server.clone();
             async move {
-                if let Err(error) = serve_stream(&layout, &mut stream, &sent_bytes).await {
+                if let Err(error) = serve_stream(&server, &mut stream).await {
                     tracing::debug!(
                         seat,
                         reason = error.reason(),
@@ -243,15 +193,15 @@ pub fn serve(layout: Arc<Layout>, incoming: mpsc::Receiver<Incoming>, sent_bytes
     ));
 }
 
-async fn serve_stream(
-    layout: &Layout,
-    stream: &mut PeerStream,
-    sent_bytes: &Counter,
-) -> Result<(), PeerStreamError> {
-    let mut limiter = RateLimiter::default();
+async fn serve_stream(server: &Server, stream: &mut PeerStream) -> Result<(), PeerStreamError> {
+    let (mut limiter, sent_bytes) = (server.limiter, &server.sent_bytes);
     while let Some(requests) = receive::<Vec<Request>>(stream).await? {
-        let mut locator = Locator::new(layout);
+        let mut locator = server.locator();
         for request in requests {
+            if *request.key == *PARTS_KEY {
+                write(stream, &PARTS_ACCEPTED).await?;
+                return super::parts::serve(server, stream).await;
+            }
             let files = locator.open(&request.key, &request.item);
             write(stream, &[u8::from(files.is_some())]).await?;
             for file in files.into_iter().flatten() {
@@ -294,6 +244,7 @@ pub async fn send_file(
 pub struct Locator<'a> {
     layout: &'a Layout,
     mailboxes: BTreeMap<Folder, Listing>,
+    recent: RecentVersions,
 }
 
 impl<'a> Locator<'a> {
@@ -301,6 +252,7 @@ impl<'a> Locator<'a> {
         Self {
             layout,
             mailboxes: BTreeMap::new(),
+            recent: RecentVersions::default(),
         }
     }
 
@@ -335,12 +287,25 @@ impl<'a> Locator<'a> {
         })
     }
 
+    /// Whether this node has a file of the item that was written after it.
+    pub fn has_newer(&mut self, key: &Key, item: &FileItem) -> bool {
+        let mut files = self
+            .paths(key, item)
+            .into_iter()
+            .flatten()
+            .zip(item.stamps());
+        files.any(|(path, stamp)| {
+            fs::symlink_metadata(path)
+                .is_ok_and(|found| found.is_file() && modified_ns(&found) > stamp.modified_ns)
+        })
+    }
+
     fn open_listed(&mut self, key: &Key, item: &FileItem) -> Option<Vec<OutgoingFile>> {
         let (paths, stamps) = (self.paths(key, item)?, item.stamps());
         let files = paths
             .iter()
             .zip(&stamps)
-            .map(|(path, stamp)| OutgoingFile::open(path, *stamp));
+            .map(|(path, stamp)| OutgoingFile::open(path, *stamp, self.recent.clone()));
         files
             .collect::<io::Result<_>>()
             .ok()
@@ -349,13 +314,23 @@ impl<'a> Locator<'a> {
 }
 
 /// The rate limit of one stream: a token bucket.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub struct RateLimiter {
+    /// 0 is unlimited.
+    megabits_per_second: u32,
     /// When all bytes so far would have left at the steady rate.
     drained_at: BootTime,
 }
 
 impl RateLimiter {
+    /// Takes the setting `copyMegabitsPerSecond`.
+    pub fn new(megabits_per_second: Option<u32>) -> Self {
+        Self {
+            megabits_per_second: megabits_per_second.unwrap_or(DEFAULT_MEGABITS_PER_SECOND),
+            drained_at: BootTime::default(),
+        }
+    }
+
     /// Sends a chunk, then sleeps to keep to the rate limit.
     pub async fn write(
         &mut self,
@@ -363,9 +338,9 @@ impl RateLimiter {
         chunk: &[u8],
     ) -> Result<(), PeerStreamError> {
         write(stream, chunk).await?;
-        let pause = self.pause_after(now(), chunk.len());
+        let pause = self.pause_after(now(), chunk.len() as u64);
         if pause.is_zero() {
-            // Compression keeps the thread busy, and its engine must not wait for a whole file.
+            // Compression keeps the thread busy, and its other tasks must not wait for a whole file.
             tokio::task::yield_now().await;
         } else {
             sleep(pause).await;
@@ -373,8 +348,20 @@ impl RateLimiter {
         Ok(())
     }
 
-    fn pause_after(&mut self, now: BootTime, bytes: usize) -> Duration {
-        let cost = TIME_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    fn nanoseconds(self, bytes: u64) -> u64 {
+        (bytes * 8000)
+            .checked_div(self.megabits_per_second.into())
+            .unwrap_or(0)
+    }
+
+    /// These bytes were counted, and did not have to be sent.
+    pub fn refund(&mut self, bytes: u64) {
+        self.drained_at.0 = self.drained_at.0.saturating_sub(self.nanoseconds(bytes));
+    }
+
+    /// Counts bytes; returns how long the next must wait.
+    pub fn pause_after(&mut self, now: BootTime, bytes: u64) -> Duration {
+        let cost = Duration::from_nanos(self.nanoseconds(bytes));
         self.drained_at = self.drained_at.max(now).after(cost);
         self.drained_at.since(now).saturating_sub(BURST)
     }
@@ -385,8 +372,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rate_is_the_settings_and_zero_is_unlimited() {
+        let pause = |megabits| RateLimiter::new(Some(megabits)).pause_after(BootTime(0), 5_000_000);
+        assert_eq!([pause(8), pause(0)], [3, 0].map(Duration::from_secs));
+    }
+
+    #[test]
     fn idle_stream_accumulates_at_most_one_burst() {
-        let mut limiter = RateLimiter::default();
+        let mut limiter = RateLimiter::new(None);
         for hours in [1, 2] {
             let now = BootTime(0).after(Duration::from_hours(hours));
             assert_eq!(limiter.pause_after(now, 8_000_000), Duration::ZERO);

@@ -13,7 +13,7 @@ use crate::folders::transfer::{Fetch, Outcome};
 use crate::random;
 use crate::rules::Key;
 
-/// Staged files are numbered from here, above those of the store's own batches.
+/// Staged files are numbered from here.
 pub const FIRST_STAGED: usize = 1000;
 const CHANGED_MESSAGE: &str =
     "a file was changed on this node while the active's arrived: wait for the next attempt";

@@ -151,7 +151,7 @@ impl<S: Store> Sender<S> {
         Self {
             stream,
             own_seat,
-            limiter: RateLimiter::default(),
+            limiter: RateLimiter::new(None),
             unsent: BTreeSet::new(),
             seat,
             engine: engine.clone(),

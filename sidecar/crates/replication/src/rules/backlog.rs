@@ -13,6 +13,18 @@ pub enum Obstacle {
     Failed,
     /// This node does not replicate its folder.
     NotReplicated,
+    /// It may be one half of a move, and a source has yet to send its last batch.
+    Listing,
+    /// It is a deletion that came without a position, and another node may know where the item has gone.
+    Uncovered,
+    /// Another item lacks the content that the disk has for this one.
+    Successor,
+}
+
+impl Obstacle {
+    pub fn is_of_move(self) -> bool {
+        matches!(self, Self::Listing | Self::Uncovered | Self::Successor)
+    }
 }
 
 /// An item that was taken comes back when it is written, changes or is deferred.
@@ -22,9 +34,10 @@ pub struct Backlog {
     queued: BTreeSet<Key>,
     deferred: BTreeMap<Key, Obstacle>,
     /// How many are deferred, by [`Obstacle`].
-    counts: [usize; 3],
-    /// A peer may have got contents since items were last taken.
-    has_new_source: bool,
+    counts: [usize; 6],
+    /// How often a peer may have got contents: by now, and when items were last taken.
+    source_changes: u64,
+    source_changes_when_taken: u64,
 }
 
 impl Backlog {
@@ -47,7 +60,7 @@ impl Backlog {
     }
 
     pub fn pop(&mut self) -> Option<Key> {
-        self.has_new_source = false;
+        self.source_changes_when_taken = self.source_changes;
         std::iter::from_fn(|| self.stack.pop()).find(|key| self.queued.remove(key))
     }
 
@@ -57,7 +70,9 @@ impl Backlog {
 
     /// An item that has changed since it was taken stays queued.
     pub fn defer(&mut self, key: Key, obstacle: Obstacle) {
-        if obstacle == Obstacle::Unavailable && self.has_new_source {
+        if obstacle == Obstacle::Unavailable
+            && self.source_changes != self.source_changes_when_taken
+        {
             self.push(key);
         } else if !self.queued.contains(&key) {
             self.undefer(&key);
@@ -72,6 +87,19 @@ impl Backlog {
         }
     }
 
+    /// For a store that takes further items while it asks for one: if this has grown meanwhile, it must ask again.
+    pub fn source_changes(&self) -> u64 {
+        self.source_changes
+    }
+
+    pub fn obstacle(&self, key: &Key) -> Option<Obstacle> {
+        self.deferred.get(key).copied()
+    }
+
+    pub fn all_deferred(&self) -> impl Iterator<Item = &Key> {
+        self.deferred.keys()
+    }
+
     pub fn count(&self, obstacle: Obstacle) -> usize {
         self.counts[obstacle as usize]
     }
@@ -84,7 +112,7 @@ impl Backlog {
 
     /// Queues again what waited for this reason, behind all else.
     pub fn retry(&mut self, obstacle: Obstacle) {
-        self.has_new_source |= obstacle == Obstacle::Unavailable;
+        self.source_changes += u64::from(obstacle == Obstacle::Unavailable);
         let keys: Vec<Key> = self.deferred(obstacle).cloned().collect();
         let count = keys.len();
         for key in keys {

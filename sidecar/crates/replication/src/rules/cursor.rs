@@ -91,6 +91,10 @@ impl Cursor {
             self.add_listing(index, &mut batch);
         }
         self.is_at_end = self.listing.is_none() && self.next_change == index.logged().end;
+        if self.is_at_end && index.moves.is_half_seen {
+            self.is_at_end = false;
+            return (!batch.items.is_empty() || batch.range.is_some()).then_some(batch);
+        }
         if self.is_at_end {
             batch.is_last = true;
             self.known.merge(position);

@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::backlog::{Backlog, Obstacle};
 use super::item::{Entry, Item, Key, Value};
 use super::merge::{Decision, Sides, decide};
+use super::moves::Moves;
 use super::version::{Change, Position, Version};
 
 /// How much an index remembers.
@@ -81,6 +82,7 @@ pub struct Counts {
 pub struct Index<V> {
     pub header: Header,
     pub backlog: Backlog,
+    pub(super) moves: Moves,
     entries: BTreeMap<Key, Entry<V>>,
     counts: Counts,
     /// The sum of the hashes of all live versions.
@@ -107,6 +109,7 @@ impl<V: Value> Index<V> {
         Self {
             header,
             backlog: Backlog::default(),
+            moves: Moves::default(),
             entries: BTreeMap::new(),
             counts: Counts::default(),
             digest: 0,
@@ -190,7 +193,12 @@ impl<V: Value> Index<V> {
 
     /// Whether nothing is pending that this node could store.
     pub fn is_applied(&self) -> bool {
-        let excused = [Obstacle::Unavailable, Obstacle::NotReplicated];
+        let excused = [
+            Obstacle::Unavailable,
+            Obstacle::NotReplicated,
+            Obstacle::Uncovered,
+            Obstacle::Successor,
+        ];
         let excused = excused.map(|obstacle| self.backlog.count(obstacle));
         self.counts.pending == excused.iter().sum::<usize>()
     }
@@ -265,6 +273,9 @@ impl<V: Value> Index<V> {
     pub fn defer(&mut self, key: &Key, obstacle: Obstacle) {
         if self.get(key).is_some_and(Entry::is_pending) {
             self.backlog.defer(key.clone(), obstacle);
+            if let Some(id) = self.lacked_content(key).filter(|_| !obstacle.is_of_move()) {
+                self.moves.resume(id, &mut self.backlog);
+            }
         }
     }
 
@@ -435,6 +446,8 @@ impl<V: Value> Index<V> {
         };
         if before != entry {
             self.uncommitted.insert(key.clone());
+            self.moves
+                .update(&key, before.as_ref(), entry.as_ref(), &mut self.backlog);
         }
         if let Some(before) = &before {
             self.count(&key, before, false);

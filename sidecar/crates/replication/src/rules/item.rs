@@ -78,6 +78,11 @@ pub trait Value: Clone + Debug + Eq + Serialize + DeserializeOwned + Send + 'sta
         false
     }
 
+    /// Items with the same content have the same ID, and others seldom. `None`: it has no content that a move could reuse.
+    fn content_id(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether it can be what is left of `other`.
     fn is_shorter_than(&self, _other: &Self) -> bool {
         false

@@ -9,9 +9,10 @@
 //! | Only a node whose Asterisk serves, or served and still runs, makes versions. Any other difference from the index is repaired | `index.rs`, [`Origin`] |
 //! | A version replaces those it was made from. Of two that were made apart the serving node's stays, and the other is kept aside | `merge.rs` |
 //! | An item that a position covers and its index lacks was deleted, so deletions are remembered without limit | `merge.rs`, `cursor.rs` |
+//! | A moved item stays until its successor is in place | `moves.rs` |
 //! | Data without versions is not merged | `index.rs` |
 //!
-//! Reading order: `version`, `item`, `merge`, `index`, `backlog`, `message`, `cursor`, `replica`. `simulation/mod.rs` states what the rules promise, and the exceptions.
+//! Reading order: `version`, `item`, `merge`, `index`, `backlog`, `message`, `cursor`, `replica`, `moves`. `simulation/mod.rs` states what the rules promise, and the exceptions.
 
 mod backlog;
 mod cursor;
@@ -19,6 +20,7 @@ mod index;
 mod item;
 mod merge;
 mod message;
+mod moves;
 mod replica;
 #[cfg(test)]
 mod sample_tests;

@@ -171,6 +171,9 @@ impl<V: Value> Replica<V> {
         if let Some(batch) = &batch {
             peer.is_caught_up = batch.is_last;
         }
+        if peer.summary.is_none() || batch.as_ref().is_some_and(|batch| batch.is_last) {
+            self.index.backlog.retry(Obstacle::Uncovered);
+        }
         let fetched = |summary: &Summary| summary.store.fetched;
         if peer.summary.as_ref().map(fetched) != Some(fetched(&summary)) {
             self.index.backlog.retry(Obstacle::Unavailable);
@@ -214,6 +217,9 @@ impl<V: Value> Replica<V> {
         }
         if has_new_source {
             self.index.backlog.retry(Obstacle::Unavailable);
+        }
+        if !self.awaits_batches() {
+            self.index.backlog.retry(Obstacle::Listing);
         }
         // With all nodes present, what none of them has is gone for good.
         if self.unheard().next().is_none() {
@@ -310,6 +316,13 @@ impl<V: Value> Replica<V> {
             .collect()
     }
 
+    /// Whether a source has yet to send its last batch, or this standby has no source.
+    pub(super) fn awaits_batches(&self) -> bool {
+        let sources = self.sources();
+        sources.iter().any(|seat| !self.peers[seat].is_caught_up)
+            || sources.is_empty() && !self.index.is_active() && !self.follows_unversioned
+    }
+
     /// The peers whose position is not known.
     pub fn unheard(&self) -> impl Iterator<Item = usize> {
         let peers = self.peers.range(..self.node_count);
@@ -372,7 +385,7 @@ impl<V: Value> Replica<V> {
                 .get(&key)
                 .and_then(|entry| entry.stored())
                 .cloned();
-            if stored.is_none() && !deletes {
+            if stored.is_none() && !deletes || self.index.is_awaited(&key) {
                 continue;
             }
             if asked_again.contains(&key) {

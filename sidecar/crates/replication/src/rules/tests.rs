@@ -61,6 +61,7 @@ impl Node {
             kind: self.kind,
             write,
             is_truncated: false,
+            first_write: None,
         });
         let index = &mut self.replica.index;
         index.observe(&key(item), content.map(Indexed), origin);

@@ -1,7 +1,10 @@
 //! The store with its engine, on real folders.
 
+mod distance;
 mod files;
+mod moves;
 mod pair;
+mod relay;
 mod snapshots;
 mod voicemail;
 

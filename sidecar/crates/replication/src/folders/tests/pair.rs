@@ -43,7 +43,7 @@ pub struct Pair {
     disks: [TempDir; 2],
     pub roots: [PathBuf; 2],
     sidecars: [Option<Sidecar>; 2],
-    addresses: watch::Sender<PeerAddresses>,
+    pub addresses: watch::Sender<PeerAddresses>,
     keys: watch::Sender<Vec<StreamKey>>,
     epoch: u64,
     pub sent_bytes: Counter,
@@ -114,6 +114,7 @@ impl Pair {
             contents,
             trash: Trash::in_folder(self.disks[seat].path()),
             mwi: None,
+            megabits_per_second: Some(0),
             sent_bytes: self.sent_bytes.clone(),
         };
         let inputs = engine::Inputs {

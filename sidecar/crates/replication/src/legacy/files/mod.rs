@@ -122,6 +122,7 @@ impl Protocol for Files {
 
     async fn send(&mut self, mut sender: Sender<FolderStore>) -> Result<()> {
         let layout = sender.run(|node| node.store.layout().clone()).await?;
+        sender.limiter = sender.run(|node| node.store.limiter()).await?;
         let names = layout.roots.iter().map(|root| root.name.clone());
         let names = names.filter(|name| name != Path::new(CALL_RECORDS));
         let hello = Hello {
@@ -402,7 +403,7 @@ async fn receive_file(
             return receiver.run(put).await;
         }
         Outcome::Failed(error) => Some(chain(&error)),
-        Outcome::Unavailable | Outcome::Interrupted => None,
+        _ => None,
     };
     for path in fetch.staged {
         let _ = fs::remove_file(path);

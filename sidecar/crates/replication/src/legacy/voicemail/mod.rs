@@ -248,6 +248,7 @@ impl Protocol for Voicemail {
 
     async fn send(&mut self, mut sender: Sender<FolderStore>) -> Result<()> {
         let layout = sender.run(|node| node.store.layout().clone()).await?;
+        sender.limiter = sender.run(|node| node.store.limiter()).await?;
         let hello = Hello {
             marker: write_markers(&layout, sender.own_seat),
             has_versions: true,

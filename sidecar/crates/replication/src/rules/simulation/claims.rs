@@ -47,7 +47,9 @@ impl Truth {
         Self {
             items: std::array::from_fn(held),
             flushed: node.disk.flushed.contents(),
-            unseen: sidecar.unscanned | (0..ITEMS).filter(is_unseen).collect(),
+            unseen: sidecar.unscanned
+                | node.waiting_for_moves()
+                | (0..ITEMS).filter(is_unseen).collect(),
             asked: sidecar.asked,
         }
     }

@@ -32,6 +32,8 @@ pub struct Content {
     /// Its number in the ledger; also its modification time.
     pub write: usize,
     pub is_truncated: bool,
+    /// In a history with moves: the write that made these bytes, under whatever name.
+    pub first_write: Option<usize>,
 }
 
 impl Content {
@@ -75,6 +77,11 @@ impl<const IS_INLINE: bool> Value for Indexed<IS_INLINE> {
 
     fn is_shorter_than(&self, other: &Self) -> bool {
         self.0.is_truncated && !other.0.is_truncated
+    }
+
+    fn content_id(&self) -> Option<u64> {
+        let whole = self.0.first_write.filter(|_| !self.0.is_truncated);
+        whole.map(|write| write as u64)
     }
 
     fn is_message(&self) -> bool {

@@ -20,10 +20,9 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             Phase::Receive => (Phase::Send, self.receive(seat, budget)),
             Phase::Scan => {
                 let is_resumed = !node.sidecar().unread.is_empty();
-                (
-                    Phase::FlushScanned,
-                    node.scan(budget, &mut self.ledger) || is_resumed,
-                )
+                let is_running = node.scan(budget, &mut self.ledger);
+                let repeats = self.repeats_scan(seat, is_running);
+                (Phase::FlushScanned, is_running || is_resumed || repeats)
             }
             Phase::FlushScanned => {
                 node.flush(&mut self.ledger);
@@ -112,6 +111,9 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let backlog = &mut self.nodes[seat].sidecar().replica.index.backlog;
         let keys: Vec<Key> = std::iter::from_fn(|| backlog.pop()).take(budget).collect();
         for key in &keys {
+            if self.waits_for_move(seat, key) {
+                continue;
+            }
             let entry = self.nodes[seat]
                 .index()
                 .get(key)
@@ -134,7 +136,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let sources = self.nodes[seat].sidecar().replica.sources();
         let answers = |source: &usize| self.can_connect(seat, *source);
         let supplies = |source: &usize| answers(source) && self.supplies(*source, item, content);
-        let answer = if sources.iter().any(supplies) {
+        let answer = if sources.iter().any(supplies) || self.can_rename(seat, item) {
             Ok(())
         } else if sources.iter().all(answers) {
             Err(Obstacle::Unavailable)
@@ -187,6 +189,9 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         index.on_written(&key, wanted, &to_keep);
         let text = || format!("{seat} stores {key:?} = {content:?}, and keeps {to_keep:?}");
         self.ledger.note(text);
+        if let (Some(Indexed(removed)), None) = (stored, wanted) {
+            self.check_removal(seat, removed);
+        }
     }
 
     fn supplies(&self, seat: usize, item: usize, wanted: Content) -> bool {

@@ -74,6 +74,7 @@ pub enum Promise {
     NodesEndEqual,
     ExchangeEnds,
     ClaimsAreTrue,
+    MovesKeepCopies,
 }
 
 /// Why a promise does not apply. The [module](super) gives the reasons.

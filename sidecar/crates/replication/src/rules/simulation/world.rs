@@ -6,6 +6,7 @@ use super::content::{Content, ITEMS, Kind, key};
 use super::disk::{Disk, Place, Writer};
 use super::faults::{FAULTS, Fault};
 use super::ledger::{Ledger, Promise, Set, Write};
+use super::moves::Moves;
 use super::network::{State, Stream};
 use super::node::{Node, Phase};
 use crate::rules::index::Limits;
@@ -24,6 +25,8 @@ pub struct World<const IS_INLINE: bool> {
     pub active: Option<usize>,
     pub epoch: u64,
     pub ledger: Ledger,
+    /// `None`: no file is moved.
+    pub moves: Option<Moves>,
     limits: Limits,
     deletion_percent: u8,
     /// Whether an item is made more than once. A message is only by a restore.
@@ -40,7 +43,7 @@ pub fn run(seed: u64, is_traced: bool) -> Ledger {
 }
 
 impl<const IS_INLINE: bool> World<IS_INLINE> {
-    fn new(mut random: Rng, kind: Kind, is_traced: bool) -> Self {
+    pub fn new(mut random: Rng, kind: Kind, is_traced: bool) -> Self {
         let (count, voters) = [
             (2, 0),
             (2, 0),
@@ -80,16 +83,18 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             streams: (0..count).map(streams).collect(),
             cut_off: Set::default(),
             active: None,
+            moves: None,
             epoch: 0,
             ledger,
             limits,
         }
     }
 
-    fn run(mut self) -> Ledger {
+    pub fn run(mut self) -> Ledger {
         // Each history has only some kinds of fault, so that those which excuse much do not hide the others.
         let mut faults = vec![Fault::Move];
         faults.extend(FAULTS.iter().filter(|_| self.random.u8(..5) < 2));
+        faults.retain(|fault| self.moves.as_ref().is_none_or(|moves| moves.allows(*fault)));
         let fault_percent = self.random.u8(3..15);
         self.recover();
         for _ in 0..self.random.usize(40..300) {
@@ -147,12 +152,16 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
                 kind: self.kind,
                 write: number,
                 is_truncated: false,
+                first_write: self.moves.is_some().then_some(number),
             }
         })
     }
 
     /// Asterisk writes, moves or deletes an item.
     fn write(&mut self, seat: usize) {
+        if self.moves_instead_of_writing(seat) {
+            return;
+        }
         let (node, item) = (&self.nodes[seat], self.random.usize(..ITEMS));
         let before = node.disk.data.places[item].content;
         let is_again =
