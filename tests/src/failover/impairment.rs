@@ -4,8 +4,7 @@
 //! Client traffic and broadcasts pass undisturbed, so any delay that clients see is due to the system under test. Packet loss is
 //! done with nftables instead.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::VecDeque;
 use std::io::Read;
 use std::os::fd::AsRawFd;
 use std::process::Command;
@@ -15,7 +14,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use nix::sys::socket::{LinkAddr, bind};
+use nix::sys::socket::{LinkAddr, bind, setsockopt, sockopt};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::time::Timespec;
 use socket2::{Domain, Protocol, Socket, Type};
@@ -28,6 +27,8 @@ use crate::progress::output_of;
 const ALL_PROTOCOLS: u16 = 0x0003_u16.to_be();
 /// The maximum frame size on a veth link.
 const FRAME_BYTES: usize = 1 << 16;
+/// A whole window of TCP may arrive while a relay waits for a processor.
+const BUFFER_BYTES: usize = 32 << 20;
 /// How often a relay thread checks whether it should stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest that a frame is held up.
@@ -42,6 +43,8 @@ pub enum Impairment {
     Jitter,
     /// A quarter of the frames are duplicated, and another quarter are reordered by a 60 ms delay.
     Disorder,
+    /// Each frame is delayed by this, from the node and to it.
+    Distance(Duration),
 }
 
 /// An active impairment, which lasts until [`ActiveImpairment::end`].
@@ -55,6 +58,16 @@ pub struct ActiveImpairment {
 impl ActiveImpairment {
     /// Impairs the traffic between the first `nodes` hosts of `lan`.
     pub fn begin(lan: &Lan, nodes: usize, weather: Impairment) -> Result<Self> {
+        Self::begin_at(lan, nodes, &lan.hosts()[..nodes], weather)
+    }
+
+    /// The same, on the links of the hosts `impaired` alone.
+    pub fn begin_at(
+        lan: &Lan,
+        nodes: usize,
+        impaired: &[Host],
+        weather: Impairment,
+    ) -> Result<Self> {
         packages::ensure(&[packages::NETWORK_FAULTS])?;
         // Relayed frames must already have their checksums: nothing downstream fills them in.
         set_offload(lan, "off")?;
@@ -64,7 +77,7 @@ impl ActiveImpairment {
             hosts: lan.hosts().to_vec(),
             legs: Vec::new(),
         };
-        for host in &lan.hosts()[..nodes] {
+        for host in impaired {
             let chance = Xorshift::new(host.mac());
             let leg = SplicedLink::splice(host, lan.bridge(), hardware.clone(), weather, chance);
             storm.legs.push(leg?);
@@ -125,8 +138,7 @@ impl SplicedLink {
             nodes,
             weather,
             chance,
-            waiting: BinaryHeap::new(),
-            carried: 0,
+            waiting: VecDeque::new(),
             is_over: is_over.clone(),
         };
         ip(&["link", "set", &outer, "nomaster"])?;
@@ -148,9 +160,6 @@ impl SplicedLink {
     }
 }
 
-/// A delayed frame, ordered by due time and then by arrival.
-type DelayedFrame = Reverse<(Instant, u64, Vec<u8>)>;
-
 /// The state of a relay thread.
 struct Relay {
     to_node: Socket,
@@ -159,8 +168,8 @@ struct Relay {
     nodes: Vec<[u8; 6]>,
     weather: Impairment,
     chance: Xorshift,
-    waiting: BinaryHeap<DelayedFrame>,
-    carried: u64,
+    /// Delayed frames, by due time and then by arrival.
+    waiting: VecDeque<(Instant, Vec<u8>)>,
     is_over: Arc<AtomicBool>,
 }
 
@@ -177,7 +186,7 @@ impl Relay {
     }
 
     fn wait(&self) -> Result<()> {
-        let due = self.waiting.peek().map(|Reverse((due, ..))| *due);
+        let due = self.waiting.front().map(|(due, _)| *due);
         let wait = due.map_or(POLL_INTERVAL, |due| {
             due.saturating_duration_since(Instant::now())
                 .min(POLL_INTERVAL)
@@ -194,11 +203,18 @@ impl Relay {
     }
 
     /// Relays frames from the bridge to the node, skipping the node's own to avoid a loop.
-    fn relay_in(&self, buffer: &mut [u8]) {
+    fn relay_in(&mut self, buffer: &mut [u8]) {
         while let Ok(length) = (&self.to_switch).read(buffer) {
             let frame = &buffer[..length];
-            if sender(frame).is_some_and(|sender| sender != self.node) {
-                pass(&self.to_node, frame);
+            match (
+                sender(frame).filter(|sender| *sender != self.node),
+                self.weather,
+            ) {
+                (Some(sender), Impairment::Distance(delay)) if self.nodes.contains(&sender) => {
+                    self.hold(frame, delay);
+                }
+                (Some(_), _) => pass(&self.to_node, frame),
+                (None, _) => {}
             }
         }
     }
@@ -215,17 +231,23 @@ impl Relay {
                 continue;
             }
             for delay in self.delays() {
-                self.carried += 1;
-                let due = Instant::now() + delay;
-                self.waiting
-                    .push(Reverse((due, self.carried, frame.to_vec())));
+                self.hold(frame, delay);
             }
         }
+    }
+
+    fn hold(&mut self, frame: &[u8], delay: Duration) {
+        let due = Instant::now() + delay;
+        // With equal delays each frame is the last, and is not searched for.
+        let at = self.waiting.iter().rposition(|(other, _)| *other <= due);
+        self.waiting
+            .insert(at.map_or(0, |at| at + 1), (due, frame.to_vec()));
     }
 
     /// One delay for each copy of the frame to deliver.
     fn delays(&mut self) -> Vec<Duration> {
         match self.weather {
+            Impairment::Distance(delay) => vec![delay],
             Impairment::Jitter => vec![JITTER * self.chance.below(1000) / 1000],
             Impairment::Disorder => match self.chance.below(4) {
                 0 => vec![Duration::ZERO, Duration::ZERO],
@@ -236,12 +258,17 @@ impl Relay {
     }
 
     fn release(&mut self) {
-        while let Some(Reverse((due, ..))) = self.waiting.peek()
-            && *due <= Instant::now()
-        {
-            if let Some(Reverse((.., frame))) = self.waiting.pop() {
-                pass(&self.to_switch, &frame);
-            }
+        let now = Instant::now();
+        while let Some((_, frame)) = self.waiting.pop_front_if(|(due, _)| *due <= now) {
+            let is_outgoing = sender(&frame) == Some(self.node);
+            pass(
+                if is_outgoing {
+                    &self.to_switch
+                } else {
+                    &self.to_node
+                },
+                &frame,
+            );
         }
     }
 
@@ -277,6 +304,8 @@ fn open_link(name: &str) -> Result<Socket> {
         .find_map(|entry| entry.address?.as_link_addr().copied());
     let link: LinkAddr = found.with_context(|| format!("find the link {name}"))?;
     bind(socket.as_raw_fd(), &link).with_context(|| format!("listen on {name}"))?;
+    setsockopt(&socket, sockopt::RcvBufForce, &BUFFER_BYTES)
+        .context("enlarge the packet socket's buffer")?;
     socket
         .set_nonblocking(true)
         .context("set up the packet socket")?;

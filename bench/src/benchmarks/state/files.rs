@@ -21,7 +21,7 @@ use super::hosts::start;
 use crate::benchmarks::measured::{Values, count};
 use crate::soak::Load;
 
-const RSYNC: PackageSet = PackageSet {
+pub(super) const RSYNC: PackageSet = PackageSet {
     purpose: "rsync, to compare with",
     packages: &["rsync"],
 };
@@ -201,7 +201,7 @@ fn call_seconds(hosts: &BareHosts, active: usize) -> Result<f64> {
 }
 
 /// Bytes on a host's link in both directions, heartbeats and headers included.
-fn link_bytes(hosts: &BareHosts, index: usize) -> Result<f64> {
+pub(super) fn link_bytes(hosts: &BareHosts, index: usize) -> Result<f64> {
     let link = &hosts.host(index).outer_link;
     let read = |way: &str| {
         anyhow::Ok(

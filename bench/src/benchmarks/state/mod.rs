@@ -11,6 +11,7 @@ use super::measured::{Definition, Measured, Values, chosen, figure};
 use super::output::Output;
 
 mod astdb;
+mod far;
 mod files;
 mod hosts;
 mod registrations;
@@ -19,7 +20,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 /// This group takes seven minutes, so it runs once.
 const MANY_FILES: &str = "many_files";
 type Group = (&'static str, fn() -> Result<Values>);
-const GROUPS: [Group; 8] = [
+const GROUPS: [Group; 11] = [
     ("phones", registrations::thousand),
     ("phones_10k", registrations::ten_thousand),
     ("astdb", astdb::under_writes),
@@ -27,9 +28,12 @@ const GROUPS: [Group; 8] = [
     ("durable", files::durable),
     ("return", files::after_absence),
     ("failover", hosts::failover),
+    ("far_small", far::small_files),
+    ("far_large", far::large_file),
+    ("far_move", far::moved_folder),
     (MANY_FILES, files::many),
 ];
-const FIGURES: [Definition; 22] = [
+const FIGURES: [Definition; 33] = [
     figure(
         "state.phones.callable",
         "1,000 phones with `qualify_frequency=60`, `kill -9` of the active: called through the successor, with the right device state",
@@ -157,6 +161,72 @@ const FIGURES: [Definition; 22] = [
         "×",
         Goal::Median(1.5),
     ),
+    figure(
+        "state.far_small.s",
+        "a standby 80 ms away, the rate unlimited: first copy of 5,000 files of 4 KiB",
+        "s",
+        Goal::None,
+    ),
+    figure(
+        "state.far_small.rsync_s",
+        "… by `rsync -a`",
+        "s",
+        Goal::None,
+    ),
+    figure(
+        "state.far_small.ratio",
+        "… the one divided by the other",
+        "×",
+        Goal::Median(2.0),
+    ),
+    figure(
+        "state.far_small.records_s",
+        "… longest way of a call record to that standby meanwhile",
+        "s",
+        Goal::Max(2.0),
+    ),
+    figure(
+        "state.far_large.s",
+        "the same link: first copy of one file of 500 MB",
+        "s",
+        Goal::None,
+    ),
+    figure(
+        "state.far_large.rsync_s",
+        "… by `rsync -a`",
+        "s",
+        Goal::None,
+    ),
+    figure(
+        "state.far_large.ratio",
+        "… the one divided by the other",
+        "×",
+        Goal::Median(2.0),
+    ),
+    figure(
+        "state.far_large.records_s",
+        "… longest way of a call record to that standby meanwhile",
+        "s",
+        Goal::Max(2.0),
+    ),
+    figure(
+        "state.far_move.percent",
+        "the same link: a folder of 1 GiB is moved: bytes on the link, as a share of it",
+        "%",
+        Goal::Max(1.0),
+    ),
+    figure(
+        "state.far_move.rsync_percent",
+        "… by `rsync -a --delete`",
+        "%",
+        Goal::None,
+    ),
+    figure(
+        "state.far_move.records_s",
+        "… longest way of a call record to that standby meanwhile",
+        "s",
+        Goal::Max(2.0),
+    ),
 ];
 
 #[derive(Args)]
@@ -172,6 +242,9 @@ pub(crate) struct Arguments {
     /// Measure release 0.1.0, for comparison
     #[arg(long, conflicts_with = "docs")]
     previous_release: bool,
+    /// Divide the data of the groups with a distant standby by this, for a trial
+    #[arg(long, conflicts_with = "docs")]
+    divide: Option<std::num::NonZeroUsize>,
 }
 
 /// Measures, prints the table, and fails when a goal is missed.
@@ -179,6 +252,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     if arguments.previous_release {
         hosts::RELEASE.get_or_init(|| Release::V0_1);
     }
+    far::DIVISOR.get_or_init(|| arguments.divide.map_or(1, Into::into));
     let mut measured = Measured::default();
     for (name, measure) in chosen(&GROUPS, &arguments.only, |group| group.0)? {
         let runs = if *name == MANY_FILES {
@@ -188,7 +262,16 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         };
         measured.repeat(&FIGURES, &format!("state.{name}."), runs, measure);
     }
-    arguments
-        .output
-        .publish("state", &measured.figures(&FIGURES))
+    // The distant standby has a table of its own, so that it can be measured alone.
+    let figures = measured.figures(&FIGURES).into_iter();
+    let (far, near): (Vec<_>, Vec<_>) =
+        figures.partition(|figure| figure.name.starts_with("state.far_"));
+    let [near, far] = [("state", near), ("distance", far)].map(|(page, figures)| {
+        if figures.is_empty() {
+            Ok(())
+        } else {
+            arguments.output.publish(page, &figures)
+        }
+    });
+    near.and(far)
 }
