@@ -191,7 +191,11 @@ impl WriteLoad {
     fn send(&self, method: &str, id: &str, to: &str) -> Result<()> {
         let (own, target) = (self.socket.local_addr()?, self.target);
         let (more, body) = match method {
-            "INVITE" => ("Content-Type: application/sdp\r\n", session(own, 9)),
+            // An INVITE with a key line is not replayed at the new active, where it would set its key a second time.
+            "INVITE" => (
+                "Content-Type: application/sdp\r\n",
+                session(own, 9) + "k=prompt\r\n",
+            ),
             _ => ("", String::new()),
         };
         let text = format!(
