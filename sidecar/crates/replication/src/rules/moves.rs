@@ -220,8 +220,11 @@ impl<V: Value> Replica<V> {
         let (index, entry) = (&self.index, self.index.get(key)?);
         let version = &entry.item.version;
         let is_uncovered = || {
-            entry.item.has_version()
-                && !index.header.position.covers(version)
+            // A deletion that was inferred from a listing has no version: it may be any change that this node has heard of.
+            if !entry.item.has_version() {
+                return entry.to_keep().is_empty() && !index.header.position.includes(&self.heard);
+            }
+            !index.header.position.covers(version)
                 && (self.unheard().next().is_some()
                     || self
                         .data_peers()

@@ -48,7 +48,7 @@ pub struct Replica<V> {
     /// This node knew no versions when it was promoted.
     is_base: bool,
     /// Changes that peers are known to have.
-    heard: Position,
+    pub(super) heard: Position,
     last_subscription: (u64, u64),
     /// Unavailable items that the peers are asked for a last time.
     asked_again: BTreeSet<Key>,

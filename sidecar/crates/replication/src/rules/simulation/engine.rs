@@ -190,7 +190,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
         let text = || format!("{seat} stores {key:?} = {content:?}, and keeps {to_keep:?}");
         self.ledger.note(text);
         if let (Some(Indexed(removed)), None) = (stored, wanted) {
-            self.check_removal(seat, removed);
+            self.check_removal(seat, item, removed);
         }
     }
 

@@ -13,7 +13,7 @@
 //! | `WritesTakeEffect` | A write on a serving or draining node gets a version, unless it meets a pending item, or the first scan since the start, a promotion, a mount or a rollback. No item is absent whose last committed change is a write. The active gives up on no content that a node has |
 //! | `OnlyWritesTravel` | Each version is the first of a write or deletion by that node's Asterisk |
 //! | `NodesEndEqual` | All nodes with data end with the same items and position and nothing pending, and say so |
-//! | `MovesKeepCopies` | No node removes its last copy of a file that was only moved. `moves.rs` has these histories |
+//! | `MovesKeepCopies` | No node removes its last copy of a file that was only moved, unless the tombstone was dropped and the node has not heard the mover since its own start. `moves.rs` has these histories |
 //! | `ExchangeEnds` | Without faults and writes, a round comes in which no node sends or does anything |
 //! | `ClaimsAreTrue` | Whenever `is_level_with_active` or `has_stored` holds, it was true of the committed index and the flushed data when the peer sent its last message |
 //!
