@@ -89,7 +89,7 @@ impl GuardLink {
         self.retry_at = Instant::now() + RETRY;
         self.received.clear();
         let opened = Pinned::target(&self.path)
-            .and_then(UnixStream::connect)
+            .and_then(|socket| UnixStream::connect(socket.path()))
             .and_then(|stream| {
                 stream.set_nonblocking(true)?;
                 watch_input(stream)

@@ -17,7 +17,7 @@ pub(crate) fn listen(path: &Path, mode: u32) -> Result<UnixListener> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(Pinned::entry(path)?)?;
+    let listener = UnixListener::bind(Pinned::entry(path)?.path())?;
     fs::set_permissions(path, Permissions::from_mode(mode))?;
     Ok(listener)
 }

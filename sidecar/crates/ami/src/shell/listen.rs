@@ -74,7 +74,7 @@ pub(super) fn bind(address: SocketAddr) -> Result<StdTcpListener, BindError> {
 pub(super) fn bind_unix(path: &Path) -> Result<StdUnixListener, BindError> {
     let bind = || {
         fs::remove_file(path).or_else(ignore_not_found)?;
-        let listener = StdUnixListener::bind(Pinned::entry(path)?)?;
+        let listener = StdUnixListener::bind(Pinned::entry(path)?.path())?;
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
         listener.set_nonblocking(true)?;
         Ok(listener)

@@ -25,14 +25,14 @@ const END: &[u8] = b"<<<\n";
 
 /// Makes the FIFO at `path`, unless there is one, and opens it.
 pub fn open(path: &Path) -> io::Result<Receiver> {
-    match mknodat(CWD, Pinned::entry(path)?.as_ref(), FileType::Fifo, MODE, 0) {
+    match mknodat(CWD, Pinned::entry(path)?.path(), FileType::Fifo, MODE, 0) {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error.into()),
     }
     // Opening it for writing too avoids EOF when a writer closes. This fails if the path is not a FIFO.
     OpenOptions::new()
         .read_write(true)
-        .open_receiver(Pinned::target(path)?)
+        .open_receiver(Pinned::target(path)?.path())
 }
 
 /// Requests an action for each role request written to the FIFO, until reading fails.

@@ -71,7 +71,7 @@ fn check(path: &Path, devices: &mut BTreeSet<u64>) -> io::Result<()> {
         pinned => pinned?,
     };
     let found = fs::metadata(path)?;
-    let path: &Path = pinned.as_ref();
+    let path = pinned.path();
     rustix::fs::access(path, Access::WRITE_OK)?;
     if !found.is_dir() || !devices.insert(found.dev()) {
         return Ok(());

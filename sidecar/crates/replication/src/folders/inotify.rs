@@ -77,10 +77,10 @@ impl Inotify {
             | WatchFlags::MOVE_SELF
             | WatchFlags::ONLYDIR;
         // Whoever reads the folder reports why it cannot be opened.
-        let Ok(path) = Pinned::target(path) else {
+        let Ok(pinned) = Pinned::target(path) else {
             return true;
         };
-        let watch = add_watch(self.descriptor.get_ref(), path.as_ref(), wanted);
+        let watch = add_watch(self.descriptor.get_ref(), pinned.path(), wanted);
         self.folders
             .extend(watch.ok().map(|watch| (watch, folder.clone())));
         !matches!(watch, Err(Errno::NOSPC | Errno::NOMEM))

@@ -115,7 +115,7 @@ fn entries(root: &Path, folder: &Path, left_out: &mut Vec<Entry>) -> Vec<(PathBu
         let (name, path) = (entry.file_name(), folder.join(entry.file_name()));
         match entry.metadata() {
             _ if is_reserved(&name) || is_temporary(&name) => {
-                left_out.extend(set_aside(seen_as(path)))
+                left_out.extend(set_aside(seen_as(path)));
             }
             Ok(metadata) => entries.push((path, metadata)),
             Err(error) => left_out.extend(unreadable(&path, error)),

@@ -194,7 +194,7 @@ impl Staging {
         let writer = self.writer.take().map_or_else(open, Ok)?;
         let (writer, _) = self.writer.insert(writer);
         writer.put(&message, None, &sources, |path| {
-            self.folder.note_change(path)
+            self.folder.note_change(path);
         })?;
         same_id.extend(self.merges_equal.then_some(audio));
         Ok(ImportOutcome::Restored)

@@ -38,7 +38,7 @@ impl OpenConfined for OpenOptions {
     fn open_confined(&self, path: impl AsRef<Path>) -> io::Result<File> {
         match open_entry(self, path.as_ref(), OFlags::empty()) {
             Err(error) if Errno::from_io_error(&error) == Some(Errno::LOOP) => {
-                self.open(Pinned::target(path)?)
+                self.open(Pinned::target(path)?.path())
             }
             opened => opened,
         }
@@ -54,7 +54,7 @@ fn open_entry(options: &OpenOptions, path: &Path, flags: OFlags) -> io::Result<F
     options
         .clone()
         .custom_flags(flags)
-        .open(Pinned::entry(path)?)
+        .open(Pinned::entry(path)?.path())
 }
 
 /// See [`File::open`].
@@ -73,7 +73,7 @@ pub fn create(path: impl AsRef<Path>) -> io::Result<File> {
 
 /// See [`File::create_new`].
 pub fn create_new(path: impl AsRef<Path>) -> io::Result<File> {
-    File::create_new(Pinned::entry(path)?)
+    File::create_new(Pinned::entry(path)?.path())
 }
 
 /// Opens a file for reading and writing, and makes it if need be.
@@ -114,44 +114,44 @@ pub fn copy(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<u64> {
 
 /// See [`fs::metadata`].
 pub fn metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    fs::metadata(Pinned::target(path)?)
+    fs::metadata(Pinned::target(path)?.path())
 }
 
 /// See [`fs::symlink_metadata`].
 pub fn symlink_metadata(path: impl AsRef<Path>) -> io::Result<Metadata> {
-    fs::symlink_metadata(Pinned::entry(path)?)
+    fs::symlink_metadata(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::read_link`].
 pub fn read_link(path: impl AsRef<Path>) -> io::Result<PathBuf> {
-    fs::read_link(Pinned::entry(path)?)
+    fs::read_link(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::remove_file`].
 pub fn remove_file(path: impl AsRef<Path>) -> io::Result<()> {
-    fs::remove_file(Pinned::entry(path)?)
+    fs::remove_file(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::remove_dir`].
 pub fn remove_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    fs::remove_dir(Pinned::entry(path)?)
+    fs::remove_dir(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::remove_dir_all`].
 pub fn remove_dir_all(path: impl AsRef<Path>) -> io::Result<()> {
-    fs::remove_dir_all(Pinned::entry(path)?)
+    fs::remove_dir_all(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::create_dir`].
 pub fn create_dir(path: impl AsRef<Path>) -> io::Result<()> {
-    fs::create_dir(Pinned::entry(path)?)
+    fs::create_dir(Pinned::entry(path)?.path())
 }
 
 /// [`create_dir`] with these permissions.
 pub fn create_dir_with_mode(path: impl AsRef<Path>, mode: u32) -> io::Result<()> {
     fs::DirBuilder::new()
         .mode(mode)
-        .create(Pinned::entry(path)?)
+        .create(Pinned::entry(path)?.path())
 }
 
 /// See [`fs::create_dir_all`].
@@ -174,38 +174,38 @@ pub fn create_dir_all_with_mode(path: &Path, mode: u32) -> io::Result<()> {
 
 /// See [`fs::rename`].
 pub fn rename(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    fs::rename(Pinned::entry(from)?, Pinned::entry(to)?)
+    fs::rename(Pinned::entry(from)?.path(), Pinned::entry(to)?.path())
 }
 
 /// See [`fs::hard_link`].
 pub fn hard_link(from: impl AsRef<Path>, to: impl AsRef<Path>) -> io::Result<()> {
-    fs::hard_link(Pinned::entry(from)?, Pinned::entry(to)?)
+    fs::hard_link(Pinned::entry(from)?.path(), Pinned::entry(to)?.path())
 }
 
 /// See [`unix::symlink`].
 pub fn symlink(target: impl AsRef<Path>, path: impl AsRef<Path>) -> io::Result<()> {
-    unix::symlink(target, Pinned::entry(path)?)
+    unix::symlink(target, Pinned::entry(path)?.path())
 }
 
 /// See [`fs::set_permissions`].
 pub fn set_permissions(path: impl AsRef<Path>, permissions: Permissions) -> io::Result<()> {
-    fs::set_permissions(Pinned::target(path)?, permissions)
+    fs::set_permissions(Pinned::target(path)?.path(), permissions)
 }
 
 /// See [`unix::chown`].
 pub fn chown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
-    unix::chown(Pinned::target(path)?, uid, gid)
+    unix::chown(Pinned::target(path)?.path(), uid, gid)
 }
 
 /// See [`unix::lchown`].
 pub fn lchown(path: impl AsRef<Path>, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
-    unix::lchown(Pinned::entry(path)?, uid, gid)
+    unix::lchown(Pinned::entry(path)?.path(), uid, gid)
 }
 
 /// See [`fs::read_dir`].
 pub fn read_dir(path: impl AsRef<Path>) -> io::Result<ReadDir> {
     Ok(ReadDir {
-        entries: fs::read_dir(Pinned::target(&path)?)?,
+        entries: fs::read_dir(Pinned::target(&path)?.path())?,
         folder: path.as_ref().to_owned(),
     })
 }

@@ -19,13 +19,12 @@ pub struct Pinned {
     _descriptor: Option<OwnedFd>,
 }
 
-impl AsRef<Path> for Pinned {
-    fn as_ref(&self) -> &Path {
+impl Pinned {
+    /// The path to give to a call. There is no `AsRef`: a function that takes this value may drop it before it uses the path, as tokio's `bind` does.
+    pub fn path(&self) -> &Path {
         &self.path
     }
-}
 
-impl Pinned {
     /// What `path` leads to. It must exist.
     pub fn target(path: impl AsRef<Path>) -> io::Result<Self> {
         Self::checked(path.as_ref(), |confinement, path| {
