@@ -16,6 +16,7 @@ fn as_json(yaml: &str) -> String {
 #[test]
 fn reports() {
     assert_round_trip::<Report>(include_str!("samples/0.1.0/reports.jsonl"));
+    assert_round_trip::<Report>(include_str!("samples/0.2.0/report.json"));
 }
 
 /// Peers compare digests of this text, and exchange their ledgers for as long as those differ.
@@ -41,6 +42,9 @@ fn sidecar_configuration() {
     assert_round_trip::<SidecarConfig>(&as_json(include_str!(
         "samples/0.1.0/sidecar-by-operator.yaml"
     )));
+    let of_server: SidecarConfig =
+        serde_yaml::from_str(include_str!("samples/0.2.0/sidecar.yaml")).unwrap();
+    assert_eq!(of_server.nodes.len(), 3);
 }
 
 #[test]

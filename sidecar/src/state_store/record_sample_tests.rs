@@ -16,6 +16,9 @@ fn fields() {
     assert_round_trip::<Stored<Record>>(include_str!("samples/0.1.0/record-every-field.json"));
     assert_round_trip::<Stored<Ledger>>(LEDGER);
     assert_round_trip::<Stored<TimingRange>>(include_str!("samples/0.2.0/timings.json"));
+    assert_round_trip::<Stored<Record>>(include_str!("samples/0.2.0/record.json"));
+    assert_round_trip::<Stored<Ledger>>(include_str!("samples/0.2.0/ledger.json"));
+    assert_round_trip::<Stored<u64>>(include_str!("samples/0.2.0/session.json"));
 }
 
 #[test]

@@ -7,12 +7,14 @@ use super::journal::Journal;
 
 #[test]
 fn journal() {
-    let (sample, folder) = (
+    for sample in [
         include_str!("samples/0.1.0/calls-1.jsonl"),
-        tempfile::tempdir().unwrap(),
-    );
-    assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
-    std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
-    let batches = Journal::new(folder.path()).read(BootTime(1));
-    assert_eq!(batches.iter().flat_map(|batch| &batch.legs).count(), 1);
+        include_str!("samples/0.2.0/calls-1.jsonl"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        assert_round_trip::<pbx_call_state::leg_store::Batch>(sample);
+        std::fs::write(folder.path().join("calls-1.jsonl"), sample).unwrap();
+        let batches = Journal::new(folder.path()).read(BootTime(1));
+        assert_eq!(batches.iter().flat_map(|batch| &batch.legs).count(), 1);
+    }
 }

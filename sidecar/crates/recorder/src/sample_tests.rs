@@ -39,7 +39,20 @@ fn entries() {
 
 #[test]
 fn recording_replays() {
-    let flight = file::parse(include_bytes!("samples/0.1.0/promoted.pbxflight"), layout()).unwrap();
+    assert_replays(
+        include_bytes!("samples/0.1.0/promoted.pbxflight"),
+        "0.1.0",
+        "pbx-a",
+    );
+    assert_replays(
+        include_bytes!("samples/0.2.0/promoted.pbxflight"),
+        "0.2.0",
+        "pbx-b",
+    );
+}
+
+fn assert_replays(sample: &[u8], release: &str, node: &str) {
+    let flight = file::parse(sample, layout()).unwrap();
     let header = &flight.header;
     assert_eq!(
         [
@@ -48,7 +61,7 @@ fn recording_replays() {
             &header.node,
             &header.trigger
         ],
-        ["0.1.0", "office", "pbx-a", "promoted"]
+        [release, "office", node, "promoted"]
     );
     let replayed = replay::replay(&flight);
     assert!(replayed.steps > 0);

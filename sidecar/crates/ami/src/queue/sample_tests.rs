@@ -17,12 +17,23 @@ fn records() {
 
 #[test]
 fn queue_file() {
+    assert_lists(
+        include_bytes!("samples/0.1.0/ami-queue.redb.gz"),
+        include_str!("samples/0.1.0/ami-queue-listed.json"),
+    );
+    assert_lists(
+        include_bytes!("samples/0.2.0/ami-queue.redb.gz"),
+        include_str!("samples/0.2.0/ami-queue-listed.json"),
+    );
+}
+
+fn assert_lists(compressed: &[u8], expected: &str) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("ami-queue.redb");
-    let mut sample = GzDecoder::new(&include_bytes!("samples/0.1.0/ami-queue.redb.gz")[..]);
+    let mut sample = GzDecoder::new(compressed);
     std::io::copy(&mut sample, &mut File::create(&path).unwrap()).unwrap();
     let store = Store::open(&path).unwrap();
     assert_eq!(store.all().unwrap().len(), 2);
     let listed = store.list(&ListFilter::parse("desk", "").unwrap()).unwrap();
-    assert_serializes(include_str!("samples/0.1.0/ami-queue-listed.json"), &listed);
+    assert_serializes(expected, &listed);
 }

@@ -13,12 +13,13 @@ fn fields() {
 
 #[test]
 fn file() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(
-        folder.path().join("proven.json"),
-        include_str!("samples/0.1.0/proven.json"),
-    )
-    .unwrap();
-    fs::create_dir_all(folder.path().join("b7c98eb860fa/active")).unwrap();
-    assert!(load_other_verified(folder.path(), None).is_some());
+    for (sample, hash) in [
+        (include_str!("samples/0.1.0/proven.json"), "b7c98eb860fa"),
+        (include_str!("samples/0.2.0/proven.json"), "08f29ea370aa"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("proven.json"), sample).unwrap();
+        fs::create_dir_all(folder.path().join(hash).join("active")).unwrap();
+        assert!(load_other_verified(folder.path(), None).is_some());
+    }
 }
