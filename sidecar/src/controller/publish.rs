@@ -83,13 +83,19 @@ impl Controller {
 
     fn call_records_problem(&self) -> Option<Problem> {
         let replication = self.channels.replication.borrow();
-        replication
-            .call_records_error
-            .as_ref()
-            .map(|error| Problem {
-                reason: CALL_RECORDS_FAILED.into(),
-                message: format!("new call records stay on this node: {error}"),
-            })
+        let message = match &replication.call_records_error {
+            Some(error) => format!("new call records stay on this node: {error}"),
+            None if self.metrics.calls.has_dropped_records() => {
+                "in the last hour Asterisk did not take some call records of a failover: \
+                 add them to your records from the sidecar's log (\"a call record was not written\")"
+                    .into()
+            }
+            None => return None,
+        };
+        Some(Problem {
+            reason: CALL_RECORDS_FAILED.into(),
+            message,
+        })
     }
 
     pub(super) fn publish(&mut self) {

@@ -1,10 +1,16 @@
 //! The metrics of calls and subscriptions.
 
-use pbx_support::metrics::{Reason, register};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use pbx_support::metrics::{Reason, count_reason, register};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+
+/// How long the status shows a record that was given up.
+const DROP_SHOWN_FOR: Duration = Duration::from_hours(1);
 
 /// The metrics of calls and subscriptions. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -37,9 +43,27 @@ pub struct CallMetrics {
     pub records_waiting: Gauge,
     /// Those that were given up.
     pub records_dropped: Family<Reason, Counter>,
+    last_drop: Arc<Mutex<Option<Instant>>>,
 }
 
 impl CallMetrics {
+    /// Whether a record was given up in the last hour.
+    pub fn has_dropped_records(&self) -> bool {
+        let last = self
+            .last_drop
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        last.is_some_and(|at| at.elapsed() < DROP_SHOWN_FOR)
+    }
+
+    pub(crate) fn count_dropped_record(&self, reason: &'static str) {
+        count_reason(&self.records_dropped, reason);
+        *self
+            .last_drop
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
     /// Registers the metrics.
     pub fn new(metrics_registry: &mut Registry) -> Self {
         Self {
@@ -103,6 +127,7 @@ impl CallMetrics {
                 "takeover_records_waiting",
                 "CDRs and lines of queue_log for a dead Asterisk's calls that are not written yet",
             ),
+            last_drop: Arc::default(),
             records_dropped: register(
                 metrics_registry,
                 "takeover_records_dropped",

@@ -1,5 +1,5 @@
 //! Has Asterisk write the call detail record of a dead Asterisk's call, through the user's own CDR and CEL back ends, and the lines of `queue_log` that
-//! `app_queue` cannot write. A record waits until an Asterisk has taken it; one that is given up is logged and counted.
+//! `app_queue` cannot write. A record waits until an Asterisk has taken it; one that is given up is logged, counted and shown in the status.
 //!
 //! Asterisk writes records only for channels, and refuses to change their times. So a Local channel is answered and hung up, and the true times go
 //! into the userfield.
@@ -12,7 +12,6 @@ use pbx_call_state::cdr::Cdr;
 use pbx_call_state::leg_store::MAX_LEGS;
 use pbx_call_state::snapshot::QueueLogEntry;
 use pbx_support::clock::now;
-use pbx_support::metrics::count_reason;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -142,7 +141,7 @@ fn give_up(metrics: &CallMetrics, record: &Record, reason: &'static str) {
         ?record,
         "a call record was not written: add it to your records, and see Asterisk's log"
     );
-    count_reason(&metrics.records_dropped, reason);
+    metrics.count_dropped_record(reason);
 }
 
 /// An action without an answer may have been carried out, and a second one would bill the call twice. Asterisk handles a session's actions in order,
@@ -265,7 +264,9 @@ mod tests {
             metrics: metrics.clone(),
         };
         writer.push(record());
+        assert!(!metrics.has_dropped_records());
         writer.push(record());
+        assert!(metrics.has_dropped_records());
         drop(writer);
         let mut unused = managers.iter();
         let connect = || {
