@@ -16,7 +16,11 @@ fn as_json(yaml: &str) -> String {
 #[test]
 fn reports() {
     assert_round_trip::<Report>(include_str!("samples/0.1.0/reports.jsonl"));
-    assert_round_trip::<Report>(include_str!("samples/0.2.0/report.json"));
+    // The route /status adds this field to the report.
+    let mut status: serde_json::Map<String, serde_json::Value> =
+        serde_json::from_str(include_str!("samples/0.2.0/report.json")).unwrap();
+    status.remove("linkTimes");
+    assert_round_trip::<Report>(&serde_json::to_string(&status).unwrap());
 }
 
 /// Peers compare digests of this text, and exchange their ledgers for as long as those differ.
