@@ -234,22 +234,6 @@ fn decompression_bomb_is_refused_before_unpacking() {
     }
 }
 
-#[test]
-fn keys_are_limited_by_their_number_and_not_by_their_size() {
-    let with = |value_bytes: usize, lines: usize, pages: usize| {
-        let line = format!(
-            "{{\"key\":\"/a/b\",\"value\":\"{}\"}}\n",
-            "x".repeat(value_bytes)
-        );
-        let page = line.repeat(lines);
-        let mut files = vec![("astdb/0000.jsonl", &*page); pages];
-        files.push(ALL_ENTRIES[0]);
-        archive(&files)
-    };
-    assert_eq!(read(&with(128 << 10, 26, 10)).unwrap().keys, 260);
-    assert!(refusal(&with(0, 101_000, 1)).contains("too much"));
-}
-
 proptest! {
     /// The checksum covers all data: damage is either refused or harmless.
     #[test]
@@ -279,5 +263,25 @@ proptest! {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&tar).unwrap();
         let _ = read(&gzip.finish().unwrap());
+    }
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn keys_are_limited_by_their_number_and_not_by_their_size() {
+        let with = |value_bytes: usize, lines: usize, pages: usize| {
+            let line = format!(
+                "{{\"key\":\"/a/b\",\"value\":\"{}\"}}\n",
+                "x".repeat(value_bytes)
+            );
+            let page = line.repeat(lines);
+            let mut files = vec![("astdb/0000.jsonl", &*page); pages];
+            files.push(ALL_ENTRIES[0]);
+            archive(&files)
+        };
+        assert_eq!(read(&with(128 << 10, 26, 10)).unwrap().keys, 260);
+        assert!(refusal(&with(0, 101_000, 1)).contains("too much"));
     }
 }

@@ -241,7 +241,7 @@ fn is_second_copy(index: &Index<FileItem>, key: &Key, found: Option<&FileItem>) 
     known.any(|(other, _)| index.may_be_past(other, found))
 }
 
-/// `.NAME.XXXXXX` (`get_tmpname` in rsync's receiver.c).
+/// `.NAME.` and six random characters (`get_tmpname` in rsync's receiver.c).
 fn is_partial_of_rsync(name: &OsStr) -> bool {
     matches!(name.as_encoded_bytes(), [b'.', .., b'.', _, _, _, _, _, _])
 }

@@ -247,6 +247,8 @@ impl FolderStore {
     /// Turns what is due into tasks.
     fn plan(&mut self, replica: &Replica<FileItem>) {
         let (now, index) = (now(), &replica.index);
+        // A running scan may have delayed only one half of a move so far.
+        let may_end_delays = self.schedule.urgent.is_empty() || self.schedule.is_awaited;
         let is_requested = std::mem::take(&mut self.schedule.is_requested);
         let is_promoted = !std::mem::replace(&mut self.schedule.was_active, index.is_active())
             && index.is_active();
@@ -282,11 +284,11 @@ impl FolderStore {
             self.schedule.urgent.extend(retries);
         }
         for root in 0..self.roots.len() {
-            for task in self.roots[root]
-                .past
-                .take_due(root, self.schedule.is_awaited)
-            {
-                self.schedule.urgent.entry(task).or_insert(Origin::Service);
+            if may_end_delays {
+                let past = &mut self.roots[root].past;
+                for task in past.take_due(root, self.schedule.is_awaited) {
+                    self.schedule.urgent.entry(task).or_insert(Origin::Service);
+                }
             }
             if is_requested && self.schedule.polled.contains_key(&root)
                 || is_promoted && self.roots[root].is_shared

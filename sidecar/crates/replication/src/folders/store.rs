@@ -39,6 +39,8 @@ use crate::voicemail::mwi::MwiRefresh;
 const MAX_SKIPPED: usize = 100;
 /// How often the folders of what was set aside are looked at while they have something.
 const KEPT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// This bit of a token asks the peer for a new one. Release 0.2.0 sets it at random, and ignores it.
+const ASKS_FOR_TOKEN: u64 = 1;
 const SHARED_REASON: &str = "the active has the same folder";
 
 pub struct FolderInputs {
@@ -186,11 +188,20 @@ impl FolderStore {
         self.layout.prefix(&Folder::root(root)).into()
     }
 
-    /// A root is another folder now, which the peers may share or not. New tokens make them look too.
-    pub(super) fn check_sharing(&mut self, root: usize) {
-        for (seat, token) in self.peer_tokens.clone() {
-            self.find_token(root, seat, token);
-            self.on_opened(seat);
+    /// A root is another folder now, which the peers may share or not. Their present tokens prove nothing: a copy of their folder has those too.
+    pub(super) fn check_sharing(&mut self) {
+        for seat in self.peer_tokens.clone().into_keys() {
+            self.write_token(seat, random() | ASKS_FOR_TOKEN);
+        }
+    }
+
+    /// Writes a token into each root. A peer that finds it there shares the volume.
+    fn write_token(&mut self, seat: usize, token: u64) {
+        self.own_tokens.insert(seat, token);
+        for root in self.layout.roots.iter().filter(|root| root.path.is_dir()) {
+            if create_dirs(&root.path, Path::new(STAGING_DIR)).is_ok() {
+                let _ = fs::write(token_path(&root.path, self.seat, seat), token.to_string());
+            }
         }
     }
 
@@ -283,20 +294,16 @@ impl Store for FolderStore {
         Ok(())
     }
 
-    /// Writes a new token into each root. A peer that finds it there shares the volume.
     fn on_opened(&mut self, seat: usize) {
-        let token = random();
-        self.own_tokens.insert(seat, token);
-        for root in self.layout.roots.iter().filter(|root| root.path.is_dir()) {
-            if create_dirs(&root.path, Path::new(STAGING_DIR)).is_ok() {
-                let _ = fs::write(token_path(&root.path, self.seat, seat), token.to_string());
-            }
-        }
+        self.write_token(seat, random() & !ASKS_FOR_TOKEN);
     }
 
     fn on_peer_state(&mut self, seat: usize, state: &StoreState) {
         if self.peer_tokens.insert(seat, state.token) == Some(state.token) {
             return;
+        }
+        if state.token & ASKS_FOR_TOKEN != 0 {
+            self.on_opened(seat);
         }
         for root in 0..self.roots.len() {
             self.find_token(root, seat, state.token);

@@ -13,6 +13,7 @@ use pbx_crds::copied_folders::{ALWAYS, CALL_RECORDS, VOICEMAIL};
 use pbx_crds::error_chain::chain;
 use pbx_support::clock::now;
 use pbx_support::fs;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use sha2::{Digest as _, Sha256};
 
 use super::item::FileItem;
@@ -64,6 +65,10 @@ impl Disk {
             ctime: fs::metadata(&path).ok().map(|found| found.ctime()),
             path,
         }
+    }
+
+    fn is_read_only(&self) -> bool {
+        statvfs(&self.path).is_ok_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY))
     }
 
     fn difference(&self, seat: usize) -> Option<Cause> {
@@ -143,16 +148,13 @@ impl Volumes {
         self.below.iter().map(|(path, ..)| path)
     }
 
-    /// What the markers allow. A disk below the root has none if it is new or read-only.
+    /// What the markers allow. A disk below the root has none if it is new, and keeps an old one once it is read-only.
     fn max_origin(&self, expected: Marker) -> Origin {
-        let mut origins = self
-            .disks
-            .iter()
-            .map(|disk| expected.max_origin(disk.marker));
-        let of_root = origins.next().unwrap_or(Origin::Exchange);
-        origins
+        let writable = self.disks[1..].iter().filter(|disk| !disk.is_read_only());
+        writable
+            .map(|disk| expected.max_origin(disk.marker))
             .find(|origin| *origin == Origin::Rollback)
-            .unwrap_or(of_root)
+            .unwrap_or_else(|| expected.max_origin(self.disks[0].marker))
     }
 
     fn mounts_digest(&self) -> u64 {
@@ -319,7 +321,7 @@ impl FolderStore {
         state.past.on_reset(cause, state.max_origin);
         if cause == Cause::OtherFolder && device.is_some() {
             state.is_shared &= before.is_some_and(|before| before.device() == device);
-            self.check_sharing(root);
+            self.check_sharing();
         }
         self.schedule.push(Task::Folder(Folder::root(root)));
     }

@@ -93,6 +93,27 @@ async fn snapshot_under_a_running_node_is_repaired_however_it_is_put_back() {
 }
 
 #[tokio::test]
+async fn copy_of_the_actives_folder_is_not_shared_but_the_folder_itself_is() {
+    let pair = Pair::serving(MONITOR).await;
+    pair.write(0, "a.wav", "a");
+    pair.sync_from(0).await;
+    let of_active = pair.roots[0].display();
+    let exchange = |tool| {
+        format!(
+            "cd ..; mkdir new; {tool} {of_active} new/; mv asterisk away-$$; mv -T new asterisk"
+        )
+    };
+    pair.run(1, &exchange("cp -a")).await;
+    pair.sync_from(1).await;
+    pair.write(0, "b.wav", "b");
+    pair.expect(&[("a.wav", "a"), ("b.wav", "b")]).await;
+    pair.run(1, &exchange("ln -s")).await;
+    for seat in [0, 1] {
+        pair.wait(seat, |node| node.store.roots[0].is_shared).await;
+    }
+}
+
+#[tokio::test]
 async fn older_files_without_the_marker_are_changes() {
     let pair = Pair::changed_since(0, "", "cp -a monitor/2026 .").await;
     pair.run(0, "rm monitor/2026/new.wav; cp -a 2026 monitor")
@@ -226,6 +247,25 @@ mod as_root {
             }),
         )
         .await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs a user namespace"]
+    async fn archive_that_became_read_only_is_no_rollback() {
+        if !is_in_namespace() {
+            return;
+        }
+        let mounted = "mkdir monitor/2025 own; mount --bind own monitor/2025";
+        let mut pair =
+            Pair::changed_since(0, mounted, "mount -o remount,bind,ro monitor/2025").await;
+        pair.kill(0).await;
+        pair.write(0, NEWER[0].0, NEWER[0].1);
+        pair.run(0, "touch -d '5 minutes ago' monitor/2026/after.wav")
+            .await;
+        pair.start(0).await;
+        pair.promote(0).await;
+        pair.expect(&NEWER).await;
+        assert_eq!(pair.problem(0, DataProblem::Reset).await, None);
     }
 
     #[tokio::test]
