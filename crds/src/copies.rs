@@ -73,6 +73,13 @@ pub struct CopyStatus {
     pub message: Option<String>,
 }
 
+impl CopyStatus {
+    /// Whether the node should have this data, and does not have all of it.
+    pub fn is_lacking(&self) -> bool {
+        matches!(self.level, CopyLevel::CatchingUp | CopyLevel::Behind)
+    }
+}
+
 /// How current a copy is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CopyLevel {

@@ -106,6 +106,11 @@ pub fn next_change(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     starts
         .chain(never_ready.map(|pod| pod.created_at + summary::PROGRESS_DEADLINE))
         .chain(proofs)
+        .chain(
+            observed
+                .all_connected()
+                .filter_map(|(_, report)| data::removal::last_scan_ends_at(report)),
+        )
         .chain(data::deadlines(&observed.status))
         .chain([creation])
         .filter(|at| *at > now)

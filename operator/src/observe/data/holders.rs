@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use pbx_crds::Cause;
-use pbx_crds::copies::{CopyLevel, CopyStatus};
+use pbx_crds::copies::CopyStatus;
 use pbx_crds::data_holders::DataHolder;
 use pbx_crds::report::{Report, ReportedRole};
 use pbx_crds::status::{NodeState, NodeStatus};
@@ -106,12 +106,12 @@ fn is_current(standby: &Report, active: &Report, now: Timestamp) -> bool {
         && standby.active.as_ref() == Some(&active.node)
         && is_about_this_active
         && has_levels
-        && !standby.copies.iter().any(is_lacking)
+        && !standby.copies.iter().any(CopyStatus::is_lacking)
 }
 
 fn has_fallen_behind(observed: &Observed, name: &str, now: Timestamp) -> bool {
     match observed.connected(name) {
-        Some(report) => report.copies.iter().any(is_lacking),
+        Some(report) => report.copies.iter().any(CopyStatus::is_lacking),
         None => stored_node(observed, name)
             .filter(|node| node.state == NodeState::Dead)
             .and_then(|node| node.since.as_ref())
@@ -128,17 +128,13 @@ fn was_handed_on_unseen(observed: &Observed, active: &Report) -> bool {
         .peekable();
     stored.active.is_some()
         && stored_node(observed, &active.node)
-            .is_none_or(|node| !node.copies.iter().any(is_lacking))
+            .is_none_or(|node| !node.copies.iter().any(CopyStatus::is_lacking))
         && unseen.peek().is_some()
         && unseen.all(|record| record.from.is_some() && record.cause != Cause::Startup)
 }
 
 fn stored_node<'a>(observed: &'a Observed, name: &str) -> Option<&'a NodeStatus> {
     observed.status.nodes.iter().find(|node| node.name == name)
-}
-
-pub fn is_lacking(copy: &CopyStatus) -> bool {
-    matches!(copy.level, CopyLevel::CatchingUp | CopyLevel::Behind)
 }
 
 /// Replication came with 0.1.0, as did the report's `peers`.

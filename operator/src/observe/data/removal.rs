@@ -1,13 +1,18 @@
 //! Whether a pod may go: the one decision for rollouts, scale-downs and evictions. Pure.
 
-use jiff::Timestamp;
-use pbx_crds::copies::why_behind;
+use jiff::{SignedDuration, Timestamp};
+use pbx_crds::copies::{CopyStatus, why_behind};
+use pbx_crds::report::Report;
+use pbx_crds::switchover::SwitchoverState;
 use pbx_crds::{PbxCluster, PbxClusterStatus, names};
 
 use super::accept_command;
-use super::holders::{Holders, LEVEL_DELAY, is_lacking, replicates};
+use super::holders::{Holders, LEVEL_DELAY, replicates};
 use crate::observe::facts::{Observed, PodFacts};
 use crate::observe::status::active_of;
+
+/// Recordings are closed when their Asterisk ends. The successor hears of them only after the old node's next scan.
+const LAST_SCAN_TIME: SignedDuration = SignedDuration::from_secs(3);
 
 /// Why a pod must stay.
 pub struct Objection {
@@ -117,8 +122,10 @@ pub fn of_former_active(
         .and_then(|report| report.data.as_ref());
     let is_merged = match successor {
         // Release 0.1.0, which reports no timings, has no versions to merge by.
-        Some(data) if own.timings.is_some() => data.merged.contains(&pod.name),
-        _ => !own.copies.iter().any(is_lacking),
+        Some(data) if own.timings.is_some() => {
+            data.merged.contains(&pod.name) && last_scan_ends_at(own).is_none_or(|at| now >= at)
+        }
+        _ => !own.copies.iter().any(CopyStatus::is_lacking),
     };
     if is_merged || observed.data.outlives(pod) {
         return None;
@@ -128,6 +135,12 @@ pub fn of_former_active(
     );
     let is_lasting = now >= own.switchover.as_ref()?.since.0 + LEVEL_DELAY;
     objection(observed, pod, &cause, is_lasting)
+}
+
+/// From when on the successor of this node knows what it still lacks.
+pub fn last_scan_ends_at(report: &Report) -> Option<Timestamp> {
+    let switchover = report.switchover.as_ref()?;
+    (switchover.state == SwitchoverState::Done).then(|| switchover.since.0 + LAST_SCAN_TIME)
 }
 
 /// `None` if the owner gives the pod's data up, or if its release can never send it.

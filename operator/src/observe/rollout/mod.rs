@@ -202,14 +202,17 @@ fn step_of_old_pod(
     active: &str,
     now: Timestamp,
 ) -> Rollout {
-    // Once it were ready again, a preferred node would take the role back.
     if let [last] = old
         && last.name != active
-        && switchover::has_handed_over(observed, last)
-        && observed.has_traffic(Some(active))
     {
-        return removal::of_former_active(observed, active, last, now)
-            .map_or_else(|| replace(last, "it has handed over"), wait_for_data);
+        // Whoever has asked for the move.
+        if let Some(objection) = removal::of_former_active(observed, active, last, now) {
+            return wait_for_data(objection);
+        }
+        // Once it were ready again, a preferred node would take the role back.
+        if switchover::has_handed_over(observed, last) && observed.has_traffic(Some(active)) {
+            return replace(last, "it has handed over");
+        }
     }
     if let Some(pod) = old.iter().find(|pod| !is_ready_or_active(observed, pod)) {
         return rolling(format!("waiting for {} to be ready", pod.name));

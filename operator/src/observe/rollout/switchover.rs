@@ -311,7 +311,16 @@ mod tests {
             Rollout::Stuck { .. }
         ));
         testing::set_merged(&mut observed, "office-1", &["office-0"]);
-        assert_eq!(replaced(&next(&observed, now())), Some("office-0"));
+        assert_eq!(replaced(&next(&observed, now())), None);
+        let scanned = testing::ago(-3);
+        assert_eq!(replaced(&next(&observed, scanned)), Some("office-0"));
+
+        let old = &mut report_mut(&mut observed, "office-0").report;
+        old.switchover.as_mut().unwrap().requested_by = "its owner".into();
+        old.ready = true;
+        assert_eq!(replaced(&next(&observed, scanned)), Some("office-0"));
+        testing::set_merged(&mut observed, "office-1", &[]);
+        assert_eq!(replaced(&next(&observed, scanned)), None);
     }
 
     #[test]
