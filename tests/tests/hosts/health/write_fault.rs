@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use pbx_crds::Cause;
+use pbx_crds::copies::COPY_BEHIND;
 use pbx_crds::health::{CANNOT_WRITE, HealthLevel};
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings, PBX};
@@ -108,6 +109,35 @@ fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
     assert_eq!(
         wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
         mended
+    );
+}
+
+#[test]
+fn role_stays_until_a_standby_has_the_data() {
+    let mut settings = settings("wfBehind");
+    settings.health = serde_yaml::from_str(QUICK_SENSOR).unwrap();
+    let hosts = BareHosts::start_with(settings).unwrap();
+    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+    let standbys = [1, 2].map(|step| (active + step) % 3);
+    let day = |index| spool(&hosts, index).join("monitor/day");
+    for standby in standbys {
+        fs::write(day(standby), "a file in the way of a folder").unwrap();
+    }
+    fs::create_dir(day(active)).unwrap();
+    fs::write(day(active).join("call.wav"), "audio").unwrap();
+    for standby in standbys {
+        wait_until(COPY_BEHIND, WAIT_TIMEOUT, || {
+            let problem = hosts.report(standby)?.problem;
+            Ok(problem.is_some_and(|problem| problem.reason == COPY_BEHIND))
+        })
+        .unwrap();
+    }
+    let _fault = ReadOnly::spool(&hosts, active);
+    wait_problem(&hosts, active, "the role stays: no ready standby");
+    fs::remove_file(day(standbys[1])).unwrap();
+    assert_eq!(
+        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
+        standbys[1]
     );
 }
 

@@ -58,8 +58,17 @@ fn contexts(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
         let is_other = name == "lost+found"
             || name.starts_with(['.', '#', '@'])
             || name.starts_with("pbx-ha-");
-        (!is_other && entry.path().is_dir()).then(|| Path::new(VOICEMAIL).join(name))
+        let is_context = !is_other && entry.path().is_dir() && !is_bare_mount_point(&entry.path());
+        is_context.then(|| Path::new(VOICEMAIL).join(name))
     })
+}
+
+/// Of a volume that only Asterisk's container mounts, the sidecar sees an empty folder of root.
+fn is_bare_mount_point(path: &Path) -> bool {
+    let parent = path.parent().and_then(|parent| fs::metadata(parent).ok());
+    let both = fs::metadata(path).ok().zip(parent);
+    both.is_some_and(|(own, parent)| own.uid() == 0 && own.dev() == parent.dev())
+        && fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Checks the rights to `path`, and its file system unless that is among `devices`.
@@ -152,6 +161,19 @@ mod tests {
                 read(&root, "/srv/faxes")
             });
             thread.join().unwrap()
+        }
+
+        #[test]
+        #[ignore = "needs root"]
+        fn context_of_root_counts_only_with_mailboxes() {
+            let folder = tempfile::tempdir().unwrap();
+            let root = Disk::mount(folder.path().to_owned());
+            root.run(&format!(
+                "mkdir -p .{VOICEMAIL}; chown -R 101 .; mkdir .{VOICEMAIL}/default"
+            ));
+            assert_eq!(read_as_asterisk(&root.0).verdict, Verdict::Good);
+            root.run(&format!("mkdir .{VOICEMAIL}/default/100"));
+            assert_eq!(read_as_asterisk(&root.0).verdict, Verdict::Critical);
         }
 
         #[test]
