@@ -30,7 +30,7 @@ mod tests;
 
 pub use peers::{FromPeer, PeerMessages, ToPeers};
 pub use permission::{ApiAuth, Rule, Settings};
-pub use server::{HeartbeatError, bind, serve};
+pub use server::{HeartbeatError, Listener, bind, serve};
 
 /// Where `libhbclient` connects to; compiled into it.
 pub const SOCKET: &str = "/run/heartbeat/register";

@@ -59,17 +59,26 @@ impl HeartbeatError {
     }
 }
 
+/// The socket, and the path of the FIFO beside it. The socket's own address does not tell its folder, since it is bound through a descriptor.
+#[derive(Debug)]
+pub struct Listener {
+    socket: UnixListener,
+    fifo: PathBuf,
+}
+
 /// Listens on `path`, with its folder made and a stale socket removed. Anyone may connect: `apiauth` says who may sign on.
-pub fn bind(path: &Path) -> Result<UnixListener, HeartbeatError> {
-    listen(path, SOCKET_MODE).map_err(|source| HeartbeatError::Listen {
+pub fn bind(path: &Path) -> Result<Listener, HeartbeatError> {
+    let socket = listen(path, SOCKET_MODE).map_err(|source| HeartbeatError::Listen {
         path: path.to_owned(),
         source,
-    })
+    })?;
+    let fifo = path.with_file_name(fifo::NAME);
+    Ok(Listener { socket, fifo })
 }
 
 /// Serves clients until the view's sender is dropped. Their requests for role changes go to `actions`.
 pub async fn serve(
-    listener: UnixListener,
+    listener: Listener,
     settings: Settings,
     mut view: watch::Receiver<Arc<View>>,
     actions: mpsc::Sender<Request>,
@@ -91,8 +100,8 @@ pub async fn serve(
         outputs: Vec::new(),
         on_dropped,
     };
-    server.open_fifo(&listener);
-    server.tasks.spawn(accept(listener, events));
+    server.open_fifo(&listener.fifo);
+    server.tasks.spawn(accept(listener.socket, events));
     let mut next_beat = Instant::now();
     let mut peers_are_there = true;
     loop {
@@ -161,14 +170,8 @@ struct Server {
 }
 
 impl Server {
-    /// The FIFO is in the folder of the socket.
-    fn open_fifo(&mut self, listener: &UnixListener) {
-        let address = listener.local_addr().ok();
-        let socket = address.as_ref().and_then(|address| address.as_pathname());
-        let Some(path) = socket.map(|socket| socket.with_file_name(fifo::NAME)) else {
-            return;
-        };
-        match fifo::open(&path) {
+    fn open_fifo(&mut self, path: &Path) {
+        match fifo::open(path) {
             Ok(fifo) => drop(self.tasks.spawn(fifo::serve(fifo, self.actions.clone()))),
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "cannot open the FIFO for hb_standby: remove what is there, and start the sidecar again");
