@@ -105,8 +105,37 @@ fn of_removal(
     let mut reports = observed.all_connected();
     let behind = reports.find_map(|(name, report)| why_behind(name, &report.copies));
     let is_lasting = behind.is_some() || active.is_none();
-    let cause = behind.unwrap_or_else(|| "no other pod has received it yet".into());
+    let cause = match (
+        behind,
+        active.filter(|name| !holders.has(name) && !is_active),
+    ) {
+        (Some(behind), Some(active)) => {
+            format!("the active {active} lacks it, and in turn {behind}")
+        }
+        (Some(behind), None) => behind,
+        (None, _) => "no other pod has received it yet".into(),
+    };
     objection(observed, pod, &cause, is_lasting)
+}
+
+/// Why a rollout keeps a standby that cannot receive: after a failover its old copy is better than a new pod's empty one.
+pub fn of_outdated_standby(
+    observed: &Observed,
+    active: Option<&str>,
+    pod: &PodFacts,
+    now: Timestamp,
+) -> Option<Objection> {
+    let report = observed.connected(&pod.name)?;
+    let cause = why_behind(&pod.name, &report.copies)?;
+    let is_needed = report.ready
+        && report.data.as_ref()?.has_items
+        && !observed.data.outlives(pod)
+        && Holders::of(observed, active, now).pods.len() < 2;
+    let (name, namespace) = (&pod.name, &observed.rollout.namespace);
+    is_needed.then(|| Objection {
+        message: format!("a new pod might get no data at all, since {cause}. To go on anyway: kubectl delete pod {name} --namespace {namespace}"),
+        is_lasting: true,
+    })
 }
 
 /// Why `pod`, which has handed over, may not be replaced: what its last calls have saved has not reached the active.

@@ -72,7 +72,7 @@ pub enum Rollout {
 /// What the cluster's owner, and the operator itself, have said about a rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RolloutFacts {
-    namespace: String,
+    pub namespace: String,
     is_paused: bool,
     needs_approval: bool,
     /// The revision that was approved last.
@@ -240,6 +240,7 @@ fn replace_first<'a>(
 ) -> Option<Rollout> {
     let step = |pod| {
         removal::of_replacement(observed, active, pod, now)
+            .or_else(|| removal::of_outdated_standby(observed, active, pod, now))
             .map_or_else(|| replace(pod, why), wait_for_data)
     };
     pods.map(step).min_by_key(|step| !step.is_action())

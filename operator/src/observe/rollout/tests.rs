@@ -68,6 +68,16 @@ fn the_active_stays_until_its_voicemail_is_copied() {
 }
 
 #[test]
+fn a_standby_that_cannot_receive_keeps_the_data_that_it_has() {
+    let mut observed = outdated();
+    set_voicemail_replica_level(&mut observed, "office-1", CopyLevel::Behind);
+    assert_eq!(replaced(&step(&observed)), Some("office-1"));
+    let report = &mut report_mut(&mut observed, "office-1").report;
+    report.data.get_or_insert_default().has_items = true;
+    assert!(matches!(step(&observed), Rollout::Stuck { .. }));
+}
+
+#[test]
 fn a_new_standby_proves_itself_before_the_active_goes() {
     let mut observed = outdated();
     let standby = pod_mut(&mut observed, "office-1");
