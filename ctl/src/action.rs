@@ -20,6 +20,7 @@ use crate::terminal::{self, counted, plain};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The new active reports its calls once each is recovered or given up, which takes up to 5 s.
 const RECOVERY_POLLS: u32 = 70;
+const OLD_DATA: &str = "The successor's data may be outdated: it serves without the newer keys, messages and files until replication works.";
 
 #[derive(Deserialize)]
 struct Accepted {
@@ -170,6 +171,9 @@ impl Move<'_> {
         };
         if let Some(objection) = &forecast.objection {
             bail!("{objection}");
+        }
+        if forecast.may_lack_data {
+            terminal::note(OLD_DATA);
         }
         let calls = |fate| {
             forecast
@@ -338,6 +342,9 @@ fn describe(forecast: &Forecast) -> String {
     }
     if forecast.calls.is_empty() {
         text.push_str("  There are no calls.\n");
+    }
+    if forecast.may_lack_data {
+        let _ = writeln!(text, "{OLD_DATA}");
     }
     if let Some(objection) = &forecast.objection {
         let _ = writeln!(text, "It would be refused: {objection}.");

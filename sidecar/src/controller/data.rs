@@ -7,6 +7,7 @@ use pbx_core::Seat;
 use pbx_crds::copies::{DATA_REASONS, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::error_chain::chain;
+use pbx_crds::health::HealthLevel;
 use pbx_replication::SyncRequest;
 use pbx_support::metrics::Reason;
 use pbx_support::role::RoleState;
@@ -63,6 +64,22 @@ impl Controller {
             }
             is_synced
         }
+    }
+
+    /// Whether a standby has old data, or no stream on which a sync could reach it.
+    pub(super) fn may_lack_data(&self, seat: usize) -> bool {
+        let peer = self.channels.peer_states.borrow()[seat];
+        let is_unheard = self.channels.replication.borrow().position().unheard[seat];
+        // A copy that only waits for the active's scan keeps its rank.
+        let is_ranked_down = self.channels.view.borrow().peer_ranks[seat] > HealthLevel::Good as u8;
+        is_unheard && peer.is_none_or(|peer| !peer.is_legacy)
+            || is_ranked_down && peer.is_some_and(|peer| peer.lacks_data)
+    }
+
+    /// The same of the named successor, or else of the best standby.
+    pub(super) fn successor_may_lack_data(&self, to: Option<Seat>) -> bool {
+        let successor = to.or_else(|| self.best_standby());
+        successor.is_some_and(|seat| self.may_lack_data(seat.0.into()))
     }
 
     pub(super) fn data_report(&self) -> Option<DataReport> {

@@ -79,12 +79,13 @@ impl Controller {
             timeout_seconds: request.timeout.as_secs(),
             objection: objection
                 .or(skipped.map(|reason| format!("the drill would be skipped: {reason}"))),
+            may_lack_data: self.successor_may_lack_data(seat),
             calls: Vec::new(),
         }
     }
 
     /// In the order of the core's `ranking_key`. The core also passes over a standby that cannot reach the API server, which only the core knows.
-    fn best_standby(&self) -> Option<Seat> {
+    pub(super) fn best_standby(&self) -> Option<Seat> {
         let view = self.channels.view.borrow();
         let ready = peer_seats(&self.config, &view).filter(|seat| view.is_peer_ready[*seat]);
         let preferred = self.config.settings.preferred_seat;

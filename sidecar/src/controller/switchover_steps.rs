@@ -306,6 +306,12 @@ impl Controller {
     }
 
     pub(super) fn on_successor_synced(&mut self, is_synced: bool) {
+        // A sync without a named successor waits only for the standbys that keep up.
+        let is_named = self
+            .switchover
+            .progress()
+            .is_some_and(|it| it.request.to.is_some());
+        let is_synced = is_synced && (is_named || !self.successor_may_lack_data(None));
         if let Some(step) = self.switchover.on_synced(now(), is_synced) {
             self.run_switchover_step(step);
         }
@@ -572,14 +578,15 @@ impl Controller {
     }
 
     pub(super) fn drill_conditions(&self) -> DrillConditions {
-        let view = self.channels.view.borrow();
+        let view = *self.channels.view.borrow();
         let mut others = peer_seats(&self.config, &view);
         DrillConditions {
             is_paused: self.live_settings.paused,
             is_switching_over: self.switchover.is_busy(),
             level: self.health.assessment.status.level,
             are_standbys_ready: others.all(|seat| {
-                let is_well = view.peer_ranks[seat] < HealthLevel::Critical as u8;
+                let is_well = view.peer_ranks[seat] < HealthLevel::Critical as u8
+                    && !self.may_lack_data(seat);
                 view.is_peer_ready[seat] && is_well || view.is_peer_up[seat] && self.is_voter(seat)
             }),
         }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use pbx_core::{BootTime, Cause, Seat};
-use pbx_crds::health::{CANNOT_WRITE, HealthLevel};
+use pbx_crds::health::CANNOT_WRITE;
 use pbx_crds::report::Problem;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
 use pbx_health::{WriteDecision, WritePolicy};
@@ -122,14 +122,9 @@ impl Controller {
             return Err("another fault follows the role".into());
         }
         let view = *self.channels.view.borrow();
-        let states = *self.channels.peer_states.borrow();
-        // Old data ranks as Warning too. To serve without the keys and messages is worse than to save no new ones.
-        let has_data = |seat: &usize| {
-            view.peer_ranks[*seat] == HealthLevel::Good as u8
-                || states[*seat].is_some_and(|peer| peer.has_only_a_warning)
-        };
+        // To serve without the keys and messages is worse than to save no new ones.
         let seat = peer_seats(&self.config, &view)
-            .filter(has_data)
+            .filter(|seat| !self.may_lack_data(*seat))
             .filter(|seat| view.is_peer_ready[*seat] && view.peer_ranks[*seat] < self.rank())
             .min_by_key(|seat| view.peer_ranks[*seat])
             .ok_or("no ready standby is healthier and has the data")?;
@@ -151,7 +146,9 @@ impl Controller {
     }
 
     fn begin_write_fault_move(&mut self, request: SwitchoverRequest) {
-        tracing::warn!(who = REQUESTER, strategy = ?request.strategy, "a switchover begins");
+        // `pbxctl why` reads the sensors from this line.
+        let sensors = &self.health.assessment.status.sensors;
+        tracing::error!(who = REQUESTER, strategy = ?request.strategy, ?sensors, "a switchover begins");
         self.begin_if_possible(request);
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use pbx_core::{MAX_NODES, Seat};
 use pbx_crds::address_commands::{ADDRESS_ELSEWHERE, COMMAND_FAILED};
 use pbx_crds::copies::CopyStatus;
-use pbx_crds::health::HealthLevel;
 use pbx_crds::ledger::Ledger;
 use pbx_crds::report::{Report, VOTER};
 use pbx_peer::stream::message::{read_message, write_message};
@@ -32,8 +31,10 @@ pub struct PeerState {
     pub has_failing_commands: bool,
     /// It is active, and knows that the address is elsewhere.
     pub lacks_address: bool,
-    /// Its health is Warning, and it lacks no data.
-    pub has_only_a_warning: bool,
+    /// One of its copies is not current.
+    pub lacks_data: bool,
+    /// It runs 0.1.0, which never tells the position of its data.
+    pub is_legacy: bool,
 }
 
 /// By seat; none until the peer's first report.
@@ -131,8 +132,8 @@ async fn receive_stream(
                     is_paused: report.paused,
                     has_failing_commands: reason == Some(COMMAND_FAILED),
                     lacks_address: reason == Some(ADDRESS_ELSEWHERE),
-                    has_only_a_warning: report.health.level == HealthLevel::Warning
-                        && !report.copies.iter().any(CopyStatus::is_lacking),
+                    lacks_data: report.copies.iter().any(CopyStatus::is_lacking),
+                    is_legacy: report.timings.is_none(),
                 };
                 states.send_if_modified(|states| {
                     states

@@ -481,11 +481,10 @@ impl Facts<'_> {
         {
             problems.push(problem(
                 "Unhealthy",
-                format!(
-                    "the health of {name} is {}, by the sensors {}",
-                    health.level.as_str(),
-                    health.sensors.join(", ")
-                ),
+                match (health.level.as_str(), health.sensors.join(", ").as_str()) {
+                    (level, "") => format!("the health of {name} stays {level} until its sensors have been good for health.recovery"),
+                    (level, sensors) => format!("the health of {name} is {level}, by the sensors {sensors}"),
+                },
             ));
         }
         problems.extend(

@@ -220,7 +220,8 @@ fn failed_sensors(cluster: &Cluster, record: &FailoverRecord) -> Result<Option<S
         return Ok(None);
     };
     let window = Window {
-        since: record.time.0 - NEAR,
+        // A planned move first brings the successor up to date.
+        since: record.time.0 - 3 * NEAR,
         until: Some(record.time.0 + NEAR),
     };
     let lines = Source {

@@ -17,6 +17,9 @@ pub struct Forecast {
     pub timeout_seconds: u64,
     /// Why the switchover would be refused.
     pub objection: Option<String>,
+    /// The successor has old data, or replication does not reach it.
+    #[serde(default)]
+    pub may_lack_data: bool,
     /// The active's calls.
     pub calls: Vec<CallGroup>,
 }

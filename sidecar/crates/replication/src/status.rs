@@ -28,6 +28,7 @@ const SMALL_LIST_LENGTH: usize = 64;
 /// In the order of [`DataKind`].
 const KIND_NAMES: [&str; 4] = ["registrations", "astdb", "voicemail", "files"];
 const DISCONNECTED_MESSAGE: &str = "the active sends nothing: open the heartbeats' port for TCP too (6940), and run the same release on all nodes";
+const UNMERGED_MESSAGE: &str = "this node took over with an outdated copy: keep the other nodes' disks, start those nodes, and open TCP 6940, so that their changes are merged";
 const TOO_SLOW_MESSAGE: &str =
     "changes come faster than they are copied: wait, or look at the network between the nodes";
 
@@ -131,9 +132,18 @@ struct Replica {
     complete_at: Option<BootTime>,
     /// The older of this node's and the active's.
     last_scan: Option<LastScan>,
+    /// On an active whose copy was outdated at its promotion: the seats that it has not heard since.
+    unmerged: Vec<usize>,
 }
 
 impl Replica {
+    /// From when on a copy that was complete counts as cut off from the active. That changes no rank: a former active may have the newest data.
+    fn cut_off_at(&self, standby_since: Option<BootTime>) -> Option<BootTime> {
+        let since = self.complete_at?.max(standby_since?);
+        (self.progress == Progress::Disconnected && !self.findings.unheard.is_empty())
+            .then(|| since.after(STREAM_OPEN_TIMEOUT))
+    }
+
     /// Why nobody knows whether the copy is current. That changes neither rank nor readiness: a planned move has the active scan first.
     fn why_unscanned(&self, now: BootTime) -> Option<String> {
         let LastScan {
@@ -170,6 +180,9 @@ impl Replica {
             .collect();
         if let more @ 1.. = found.count() {
             shown.push(format!("and {more} more"));
+        }
+        if shown.is_empty() && reason == copies::DATA_MAY_BE_OLD && !self.unmerged.is_empty() {
+            return Some(UNMERGED_MESSAGE.into());
         }
         (!shown.is_empty()).then(|| shown.join("; "))
     }
@@ -209,8 +222,10 @@ impl ReplicationStatus {
             }
             _ => {}
         }
+        let changes_stream = [&replica.progress, &progress].contains(&&Progress::Disconnected);
         replica.progress = progress;
         was_outdated
+            || changes_stream
             || replica.is_outdated(now)
             || matches!(replica.progress, Progress::NotReplicated(_))
     }
@@ -221,6 +236,9 @@ impl ReplicationStatus {
         let is_behind = !findings.ahead.is_empty();
         replica.behind_since = is_behind.then(|| replica.behind_since.unwrap_or(now));
         let is_new = replica.findings != findings;
+        replica
+            .unmerged
+            .retain(|seat| findings.unheard.contains(seat));
         replica.findings = findings;
         is_new
     }
@@ -239,6 +257,13 @@ impl ReplicationStatus {
         let (is_active, is_quarantined) = (role == Role::Active, role == Role::Quarantined);
         if std::mem::replace(&mut self.is_quarantined, is_quarantined) && !is_quarantined {
             self.first_beat_deadline = Some(now.after(STREAM_OPEN_TIMEOUT));
+        }
+        if self.is_active != is_active {
+            let is_outdated = self.is_outdated(now);
+            for replica in &mut self.replicas {
+                replica.unmerged.clone_from(&replica.findings.unheard);
+                replica.unmerged.retain(|_| is_outdated);
+            }
         }
         if std::mem::replace(&mut self.is_active, is_active) {
             for replica in &mut self.replicas {
@@ -262,8 +287,12 @@ impl ReplicationStatus {
             .is_none_or(|since| now.since(since) < MAX_LAG);
         let status = |(replica, name): (&Replica, &str)| {
             let unscanned = replica.why_unscanned(now);
+            let cut_off_at = replica.cut_off_at(self.standby_since);
             let (level, message) = match &replica.progress {
                 Progress::NotReplicated(reason) => (CopyLevel::NotCopied, Some(reason.as_str())),
+                _ if cut_off_at.is_some_and(|at| at <= now) => {
+                    (CopyLevel::Behind, Some(DISCONNECTED_MESSAGE))
+                }
                 _ if !replica.is_outdated(now) => match &unscanned {
                     Some(why) => (CopyLevel::Behind, Some(why.as_str())),
                     None => (CopyLevel::Current, None),
@@ -372,6 +401,11 @@ impl ReplicationStatus {
             .map(|at| at.after(MAX_LAG));
         expiries
             .chain([since.after(STREAM_OPEN_TIMEOUT)])
+            .chain(
+                self.replicas
+                    .iter()
+                    .filter_map(|one| one.cut_off_at(Some(since))),
+            )
             .filter(|at| *at > now)
             .min()
     }
@@ -650,6 +684,27 @@ mod tests {
             "DataSkipped files: 0; 1; 2; 3; 4; and 2 more",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn move_without_a_stream_shows_on_both_nodes() {
+        let unheard = Findings {
+            unheard: vec![1],
+            ..Findings::default()
+        };
+        let mut successor = standby();
+        successor.on_findings(at(0), DataKind::Files, unheard);
+        successor.on_role(at(60), Role::Active, true);
+        assert_eq!(successor.problems()[0].reason, copies::DATA_MAY_BE_OLD);
+        let mut demoted = successor.clone();
+        successor.on_findings(at(70), DataKind::Files, Findings::default());
+        assert_eq!(successor.problems(), []);
+
+        demoted.on_role(at(900), Role::Standby, true);
+        assert_eq!(files(&demoted, 904), (CopyLevel::Current, false));
+        assert_eq!(files(&demoted, 905), (CopyLevel::Behind, false));
+        assert!(!demoted.is_outdated(at(905)));
+        assert_eq!(demoted.problems(), []);
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Status, switchovers and maintenance, asked for on a server that stands by.
 
 use pbx_crds::calls::CallsSpec;
+use pbx_crds::copies::why_behind;
 use pbx_tests::bare_hosts::BareHosts;
 use pbx_tests::call::Call;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::ctl::{healthy, pbxctl};
 use pbx_tests::maintenance::{begin_calls, settings};
+use pbx_tests::progress::output_of;
 use serde_json::json;
 
 use crate::calls::fixture::{Office, TIMEOUT};
@@ -167,4 +169,29 @@ fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
         };
         wait_until("the dead server in the status", TIMEOUT, is_shown).unwrap();
     }
+}
+
+#[test]
+fn a_switchover_without_replication_warns_and_leaves_no_copy_current() {
+    let hosts = BareHosts::start_with(settings("ctlstale")).unwrap();
+    let old = hosts.wait_healthy(TIMEOUT).unwrap();
+    let run = |words: &[&str]| pbxctl(&hosts, old, words).unwrap();
+    let warns = || {
+        run(&["switchover", "--dry-run"])
+            .output
+            .contains("may be outdated")
+    };
+    wait_until("no warning", TIMEOUT, || Ok(!warns())).unwrap();
+    let block = "add table inet cut; add chain inet cut in { type filter hook input priority 0; }; \
+                 add rule inet cut in tcp dport 6940 drop; add rule inet cut in tcp sport 6940 drop";
+    output_of(hosts.host(old).command("nft").arg(block)).unwrap();
+    wait_until("the warning", TIMEOUT, || Ok(warns())).unwrap();
+    run(&["drill"]).assert(1, &["StandbyNotReady"]);
+    run(&["switchover"]).assert(0, &["may be outdated"]);
+    wait_until("the level Behind", TIMEOUT, || {
+        Ok(why_behind("old", &hosts.report(old)?.copies).is_some())
+    })
+    .unwrap();
+    let message = hosts.report(old).unwrap().switchover.unwrap().message;
+    assert!(message.contains("not confirmed"), "{message}");
 }

@@ -65,6 +65,7 @@ export interface Forecast {
   strategy: string;
   timeoutSeconds: number;
   objection: string | null;
+  mayLackData?: boolean;
   calls: { kind: string; count: number; fate: string }[];
 }
 

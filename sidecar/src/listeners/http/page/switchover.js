@@ -93,7 +93,9 @@ export async function refreshForecast() {
   const lines = [...fates].map(([fate, calls]) => `${count(calls, "call")} ${(FATES[fate] ?? fate).replace("TIMEOUT", timeout)}.`);
   const cut = fates.get("Cut");
   const title = `From ${forecast.from} to ${forecast.to ?? "the best standby"}, with ${forecast.strategy}`;
-  showForecast(cut ? "bad" : "good", title, lines.length ? lines : ["No call is in progress."], cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
+  if (!lines.length) lines.push("No call is in progress.");
+  if (forecast.mayLackData) lines.push("The successor's data may be outdated.");
+  showForecast(cut || forecast.mayLackData ? "bad" : "good", title, lines, cut ? `Cut ${count(cut, "call")} and switch over` : "Switch over");
 }
 
 function onChoice() {
