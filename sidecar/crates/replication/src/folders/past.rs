@@ -168,6 +168,10 @@ impl FolderStore {
         let keeps_content = both.is_some_and(|(found, stored)| found.has_content_of(stored));
         let mut folder = self.layout.path(task.folder());
         folder.extend(found.or(stored).and_then(FileItem::message_folder));
+        let mut added = self.roots[root].volumes.iter().flat_map(|it| &it.added);
+        if stored.is_none() && added.any(|disk| folder.starts_with(disk)) {
+            return Some(Origin::Unwatched);
+        }
         let is_moved =
             !may_be_past && present == Origin::Service && self.is_moved_here(index, key, found);
         let (has_own_files, state) = (self.has_own_files(root), &mut self.roots[root]);

@@ -212,6 +212,10 @@ impl FolderStore {
                 state.max_origin = Origin::Service;
                 self.renew_marker(&replica.index, root);
             }
+            let volumes = self.roots[root].volumes.as_mut();
+            if volumes.is_some_and(|it| !std::mem::take(&mut it.added).is_empty()) {
+                self.renew_marker(&replica.index, root);
+            }
         }
         Scan::Complete
     }

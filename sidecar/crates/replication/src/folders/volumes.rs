@@ -94,6 +94,9 @@ pub struct Volumes {
     /// Relative to the root.
     mount_points: BTreeSet<PathBuf>,
     mount_watch: mounts::MountWatch,
+    /// Until the end of the scan: new mount points in which no node has a file. All on such a disk is new, whatever its marker says. Files that were moved
+    /// there from the same folder count as deleted, and the disk has their only copy.
+    pub added: BTreeSet<PathBuf>,
     /// Folders below it that a scan found on another disk, and whether a link leads there.
     below: Vec<(PathBuf, Identity, bool)>,
 }
@@ -107,6 +110,7 @@ impl Volumes {
             disks: paths.map(|path| Disk::read(path, seat)).collect(),
             mount_points,
             mount_watch,
+            added: BTreeSet::new(),
             below: Vec::new(),
         }
     }
@@ -150,8 +154,9 @@ impl Volumes {
 
     /// What the markers allow. A disk below the root has none if it is new, and keeps an old one once it is read-only.
     fn max_origin(&self, expected: Marker) -> Origin {
-        let writable = self.disks[1..].iter().filter(|disk| !disk.is_read_only());
-        writable
+        self.disks[1..]
+            .iter()
+            .filter(|disk| !disk.is_read_only() && !self.added.contains(&disk.path))
             .map(|disk| expected.max_origin(disk.marker))
             .find(|origin| *origin == Origin::Rollback)
             .unwrap_or_else(|| expected.max_origin(self.disks[0].marker))
@@ -247,18 +252,35 @@ impl FolderStore {
         if !volumes.mount_watch.has_changed() {
             return;
         }
-        let points = &mounts::below(path) ^ &volumes.mount_points;
-        // A disk on an empty folder adds its files, also those that were moved there from this folder, and so count as deleted.
-        let origins = points.iter().map(|point| {
-            if self.has_items(index, &Folder::root(root).join(point)) {
-                Origin::Exchange
-            } else {
-                Origin::Unwatched
-            }
-        });
-        if let Some(limit) = origins.min() {
-            self.reset_root(index, root, Cause::OtherFolder, limit);
+        let points = mounts::below(path);
+        let changed = &points ^ &volumes.mount_points;
+        if changed.is_empty() {
+            return;
         }
+        if !changed
+            .iter()
+            .all(|point| points.contains(point) && self.is_unused(index, root, point))
+        {
+            return self.reset_root(index, root, Cause::OtherFolder, Origin::Exchange);
+        }
+        // Nothing was hidden. A reset would undo what is deleted or moved meanwhile.
+        let volumes = self.roots[root]
+            .volumes
+            .as_mut()
+            .expect("they were just checked");
+        volumes.mount_points = points;
+        for point in changed {
+            volumes.disks.push(Disk::read(path.join(&point), self.seat));
+            volumes.added.insert(path.join(point));
+        }
+        self.schedule.push(Task::Folder(Folder::root(root)));
+    }
+
+    /// Whether a folder has no items, and should have none.
+    fn is_unused(&self, index: &Index<FileItem>, root: usize, relative: &Path) -> bool {
+        let prefix = self.layout.prefix(&Folder::root(root).join(relative));
+        let mut entries = index.with_prefix(&prefix);
+        entries.all(|(_, entry)| entry.stored().or(entry.wanted()).is_none())
     }
 
     fn has_items(&self, index: &Index<FileItem>, folder: &Folder) -> bool {
@@ -288,16 +310,25 @@ impl FolderStore {
     /// Has a root scanned in full. What differs counts for `limit` at most, and for less if the markers say so.
     fn reset_root(&mut self, index: &Index<FileItem>, root: usize, cause: Cause, limit: Origin) {
         self.create_root(root);
-        let volumes = Volumes::read(&self.layout.roots[root].path, self.seat);
-        let expected = self.expected_marker(index, root);
-        let mut origin = expected.map_or(limit, |marker| volumes.max_origin(marker).min(limit));
+        let (path, before) = (
+            &self.layout.roots[root].path,
+            self.roots[root].volumes.as_ref(),
+        );
+        let mut volumes = Volumes::read(path, self.seat);
         let mounts = index.header.markers.get(&self.mounts_key(root));
         let has_other_mounts = mounts.is_some_and(|known| *known != volumes.mounts_digest());
-        let mut points = volumes.mount_points.iter().zip(&volumes.disks[1..]);
-        let is_added = |(point, disk): (_, &Disk)| {
-            disk.marker.is_none() && !self.has_items(index, &Folder::root(root).join(point))
-        };
-        if cause == Cause::Start && has_other_mounts && !points.any(is_added) {
+        let added = volumes.mount_points.iter().filter(|point| {
+            before.map_or(has_other_mounts, |it| !it.mount_points.contains(*point))
+                && self.is_unused(index, root, point)
+        });
+        let unscanned = before.into_iter().flat_map(|before| before.added.clone());
+        volumes.added = added
+            .map(|point| path.join(point))
+            .chain(unscanned)
+            .collect();
+        let expected = self.expected_marker(index, root);
+        let mut origin = expected.map_or(limit, |marker| volumes.max_origin(marker).min(limit));
+        if cause == Cause::Start && has_other_mounts && volumes.added.is_empty() {
             origin = origin.min(Origin::Exchange);
         }
         // Nothing was ever stored here, so all that is here is new.
@@ -309,7 +340,7 @@ impl FolderStore {
             || origin == Origin::Exchange && self.has_items(index, &Folder::root(root))
         {
             let what = format!(
-                "{} was emptied, replaced or rolled back, or a disk was mounted or unmounted there: it gets its files back from the other nodes",
+                "{} was emptied, replaced or rolled back, or a disk was mounted or unmounted there: it gets its files back from the other nodes, and files that were deleted there go to the trash",
                 self.layout.roots[root].name.display()
             );
             self.reset.set(now(), what);

@@ -270,6 +270,40 @@ mod as_root {
 
     #[tokio::test]
     #[ignore = "needs a user namespace"]
+    async fn archive_disk_with_an_old_marker_keeps_its_files_on_any_node() {
+        if !is_in_namespace() {
+            return;
+        }
+        for (seat, is_running) in [(0, true), (1, true), (1, false)] {
+            let mut pair = Pair::serving(MONITOR).await;
+            pair.write(0, "2025/a.wav", "a");
+            pair.write(0, "b.wav", "b");
+            pair.sync_from(0).await;
+            pair.run(
+                seat,
+                "mkdir disk; cp -a monitor/2025/* monitor/pbx-ha-new disk",
+            )
+            .await;
+            pair.run(0, "rm monitor/2025/*").await;
+            pair.sync_from(0).await;
+            if !is_running {
+                pair.kill(seat).await;
+            }
+            pair.run(
+                seat,
+                "mkdir -p monitor/2025; mount --bind disk monitor/2025",
+            )
+            .await;
+            pair.run(0, "rm monitor/b.wav").await;
+            if !is_running {
+                pair.start(seat).await;
+            }
+            pair.expect(&[("2025/a.wav", "a")]).await;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "needs a user namespace"]
     async fn files_that_were_moved_to_a_new_disk_are_back_when_it_is_mounted() {
         if !is_in_namespace() {
             return;
