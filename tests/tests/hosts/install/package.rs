@@ -180,10 +180,12 @@ fn upgrade(servers: [&Server; 2], voter: &Server) {
     let restart = documented("pbxctl status --wait");
     for server in [voter, servers[1]] {
         server.run(&restart).unwrap();
+        // systemctl returns before the guard has started the sidecar.
+        server.run("pbxctl status --wait").unwrap();
         let old = "ls -l $(pgrep pbx | sed 's|.*|/proc/&/exe|') | grep deleted";
         assert!(server.run(old).is_err());
     }
-    let reload = "old=$(pgrep -x pbx-sidecar); systemctl reload pbx-ha-sidecar; pbxctl status --wait; test ! -e /proc/$old";
+    let reload = "old=$(pgrep -x pbx-sidecar); systemctl reload pbx-ha-sidecar; timeout 10 tail --pid $old --sleep-interval 0.1 -f /dev/null; pbxctl status --wait";
     servers[1].run(reload).unwrap();
     servers[0].run("pbxctl status --wait").unwrap();
 }
