@@ -172,29 +172,6 @@ fn hold_transfer_and_bye_pending_at_crash_complete_after_failover() {
 }
 
 #[test]
-fn direct_media_call_can_be_held_and_ended_after_two_failovers() {
-    let fixture = Fixture::start("direct", "direct_media=yes\n");
-    let [alice, bob, _] = &fixture.phones;
-    let bobs_media = format!(
-        "c=IN IP4 {}",
-        fixture.hosts.host(fixture.hosts.count() + 1).address
-    );
-    establish_call(alice, bob, "101");
-    alice.wait_logged(&bobs_media, 0).unwrap();
-    for _ in 0..2 {
-        let mark = alice.mark().unwrap();
-        fixture.fail_over(1);
-        alice.wait_logged(&bobs_media, mark).unwrap();
-        wait_two_way_audio([alice, bob]);
-    }
-    alice.ask("hold").unwrap();
-    alice.wait_audio(false).unwrap();
-    alice.ask("resume").unwrap();
-    wait_two_way_audio([alice, bob]);
-    fixture.end_call(bob, alice);
-}
-
-#[test]
 fn asterisk_without_hep_modules_serves_and_warns_once() {
     let modules = "[modules]\nautoload=yes\nnoload=res_hep_pjsip.so\n";
     let hosts = BareHosts::start_with(BareSettings {
@@ -414,6 +391,29 @@ mod extended {
         let log = std::fs::read_to_string(hosts.folder(successor).join("sidecar.log")).unwrap();
         assert_eq!(log.matches("the call relay refuses").count(), 1);
         assert_eq!(hosts.actives(), [successor]);
+        fixture.end_call(bob, alice);
+    }
+
+    #[test]
+    fn direct_media_call_can_be_held_and_ended_after_two_failovers() {
+        let fixture = Fixture::start("direct", "direct_media=yes\n");
+        let [alice, bob, _] = &fixture.phones;
+        let bobs_media = format!(
+            "c=IN IP4 {}",
+            fixture.hosts.host(fixture.hosts.count() + 1).address
+        );
+        establish_call(alice, bob, "101");
+        alice.wait_logged(&bobs_media, 0).unwrap();
+        for _ in 0..2 {
+            let mark = alice.mark().unwrap();
+            fixture.fail_over(1);
+            alice.wait_logged(&bobs_media, mark).unwrap();
+            wait_two_way_audio([alice, bob]);
+        }
+        alice.ask("hold").unwrap();
+        alice.wait_audio(false).unwrap();
+        alice.ask("resume").unwrap();
+        wait_two_way_audio([alice, bob]);
         fixture.end_call(bob, alice);
     }
 

@@ -109,40 +109,6 @@ fn dialplan_goes_on_with_its_variables_and_gosub_stack_after_two_failovers() {
 }
 
 #[test]
-fn excluded_variable_stays_behind_and_time_limit_goes_on() {
-    let calls = CallsSpec {
-        exclude_variables: vec!["CARD_*".into()],
-        ..CallsSpec::default()
-    };
-    let office = Office::start("exclude", calls, &FILES);
-    let (mut with_card, mut limited, began) =
-        (office.call("11"), office.call("12"), Instant::now());
-    std::thread::sleep(Duration::from_secs(6));
-    office.fail_over(&mut [&mut with_card, &mut limited], 2);
-    let rows = office.console("core show channels concise");
-    let names = rows.lines().filter_map(|row| row.split('!').next());
-    let variables: String = names
-        .map(|name| office.console(&format!("core show channel {name}")))
-        .collect();
-    assert!(
-        variables.contains("OTHER=kept") && !variables.contains("4711"),
-        "{variables}"
-    );
-    office.phones[0].hang_up().unwrap();
-    with_card.wait_bye(TIMEOUT).unwrap();
-    let seen = office.wait_printed("database show seen", &["/seen/h"]);
-    assert!(!seen.contains("wrong"), "{seen}");
-    let limit = rows
-        .split("L(")
-        .nth(1)
-        .and_then(|rest| rest.split_once(":2000)"));
-    let left_ms: u64 = limit.expect(&rows).0.parse().unwrap();
-    assert!(left_ms <= 8000, "{rows}");
-    limited.wait_bye(TIMEOUT).unwrap();
-    assert!(began.elapsed() > Duration::from_secs(12));
-}
-
-#[test]
 fn queue_calls_recordings_and_conferences_keep_their_state() {
     let office = Office::start("state", CallsSpec::default(), &FILES);
     agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(&office);
@@ -294,4 +260,42 @@ fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
     office.wait_printed("bridge show all", &[" 2 basic "]);
     call.hang_up().unwrap();
     office.wait_printed("database show seen", &[": both|| ", ": both|x,\"y(| "]);
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn excluded_variable_stays_behind_and_time_limit_goes_on() {
+        let calls = CallsSpec {
+            exclude_variables: vec!["CARD_*".into()],
+            ..CallsSpec::default()
+        };
+        let office = Office::start("exclude", calls, &FILES);
+        let (mut with_card, mut limited, began) =
+            (office.call("11"), office.call("12"), Instant::now());
+        std::thread::sleep(Duration::from_secs(6));
+        office.fail_over(&mut [&mut with_card, &mut limited], 2);
+        let rows = office.console("core show channels concise");
+        let names = rows.lines().filter_map(|row| row.split('!').next());
+        let variables: String = names
+            .map(|name| office.console(&format!("core show channel {name}")))
+            .collect();
+        assert!(
+            variables.contains("OTHER=kept") && !variables.contains("4711"),
+            "{variables}"
+        );
+        office.phones[0].hang_up().unwrap();
+        with_card.wait_bye(TIMEOUT).unwrap();
+        let seen = office.wait_printed("database show seen", &["/seen/h"]);
+        assert!(!seen.contains("wrong"), "{seen}");
+        let limit = rows
+            .split("L(")
+            .nth(1)
+            .and_then(|rest| rest.split_once(":2000)"));
+        let left_ms: u64 = limit.expect(&rows).0.parse().unwrap();
+        assert!(left_ms <= 8000, "{rows}");
+        limited.wait_bye(TIMEOUT).unwrap();
+        assert!(began.elapsed() > Duration::from_secs(12));
+    }
 }

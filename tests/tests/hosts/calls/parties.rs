@@ -157,21 +157,25 @@ fn answered_caller_is_rung_through_asked_again_or_given_to_the_fallback_context(
     );
 }
 
-#[test]
-fn redirected_caller_invited_member_and_timeout_extension_go_on() {
-    let office = Office::start("redirect", CallsSpec::default(), &FILES);
-    let mut redirected = office.call("101");
-    let rows = office.console("core show channels concise");
-    let row = rows.lines().find(|row| row.contains("!Dial!")).unwrap();
-    let caller = row.split('!').next().unwrap();
-    let target = [("Context", "default"), ("Exten", "23"), ("Priority", "1")];
-    office.ami("Redirect", &[&[("Channel", caller)], &target[..]].concat());
-    office.console("channel originate PJSIP/100 application ConfBridge room");
-    office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
-    let mut limited = office.call("24");
-    office.fail_over(&mut [&mut redirected, &mut limited], 3);
-    office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
-    press(&redirected, "123");
-    limited.wait_bye(TIMEOUT).unwrap();
-    office.wait_printed("database show seen", &[": 123 ", ": ran "]);
+mod extended {
+    use super::*;
+
+    #[test]
+    fn redirected_caller_invited_member_and_timeout_extension_go_on() {
+        let office = Office::start("redirect", CallsSpec::default(), &FILES);
+        let mut redirected = office.call("101");
+        let rows = office.console("core show channels concise");
+        let row = rows.lines().find(|row| row.contains("!Dial!")).unwrap();
+        let caller = row.split('!').next().unwrap();
+        let target = [("Context", "default"), ("Exten", "23"), ("Priority", "1")];
+        office.ami("Redirect", &[&[("Channel", caller)], &target[..]].concat());
+        office.console("channel originate PJSIP/100 application ConfBridge room");
+        office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
+        let mut limited = office.call("24");
+        office.fail_over(&mut [&mut redirected, &mut limited], 3);
+        office.wait_printed("core show channels concise", &["!Read!", "!ConfBridge!"]);
+        press(&redirected, "123");
+        limited.wait_bye(TIMEOUT).unwrap();
+        office.wait_printed("database show seen", &[": 123 ", ": ran "]);
+    }
 }

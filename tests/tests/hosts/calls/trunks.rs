@@ -47,34 +47,39 @@ fn switchover_leaves_no_stale_binding_at_the_provider() {
     assert_eq!(history[0].calls_before, Some(0), "known to have no calls");
 }
 
-/// Standbys do not load outbound registrations, so the sidecar checks them, except for what only PJSIP's parser finds.
-#[test]
-fn invalid_outbound_registration_is_refused_by_a_standby_or_by_the_active() {
-    let (hosts, provider, active) = start("badtrunk");
-    let standbys: Vec<usize> = (0..hosts.count())
-        .filter(|index| *index != active)
-        .collect();
-    let second = "[second]\ntype=registration\nserver_uri=sip:198.18.65.4\nclient_uri=sip:a@";
-    for (line, reporters, words) in [
-        ("b\nserver_url=x", standbys.clone(), "no option server_url"),
-        (
-            "b\n[itsp](+type=registration)\nexpiration=60s",
-            standbys,
-            "[itsp], since expiration",
-        ),
-        ("[::1", vec![active], "registrations second"),
-    ] {
-        for index in 0..hosts.count() {
-            let invalid = format!("{TRUNK}{second}{line}\n");
-            hosts.write_file(index, "phones.conf", &invalid).unwrap();
+mod extended {
+    use super::*;
+
+    /// Standbys do not load outbound registrations, so the sidecar checks them, except for what only PJSIP's parser finds.
+    #[test]
+    fn invalid_outbound_registration_is_refused_by_a_standby_or_by_the_active() {
+        let (hosts, provider, active) = start("badtrunk");
+        let standbys: Vec<usize> = (0..hosts.count())
+            .filter(|index| *index != active)
+            .collect();
+        let second = "[second]\ntype=registration\nserver_uri=sip:198.18.65.4\nclient_uri=sip:a@";
+        for (line, reporters, words) in [
+            ("b\nserver_url=x", standbys.clone(), "no option server_url"),
+            (
+                "b\n[itsp](+type=registration)\nexpiration=60s",
+                standbys,
+                "[itsp], since expiration",
+            ),
+            ("[::1", vec![active], "registrations second"),
+        ] {
+            for index in 0..hosts.count() {
+                let invalid = format!("{TRUNK}{second}{line}\n");
+                hosts.write_file(index, "phones.conf", &invalid).unwrap();
+            }
+            wait_until(words, WAIT_TIMEOUT, || {
+                let mut problems = reporters
+                    .iter()
+                    .filter_map(|index| hosts.report(*index).ok()?.problem);
+                Ok(problems
+                    .any(|one| one.reason == "ConfigRejected" && one.message.contains(words)))
+            })
+            .unwrap();
         }
-        wait_until(words, WAIT_TIMEOUT, || {
-            let mut problems = reporters
-                .iter()
-                .filter_map(|index| hosts.report(*index).ok()?.problem);
-            Ok(problems.any(|one| one.reason == "ConfigRejected" && one.message.contains(words)))
-        })
-        .unwrap();
+        wait_registered(&hosts, &provider, active);
     }
-    wait_registered(&hosts, &provider, active);
 }

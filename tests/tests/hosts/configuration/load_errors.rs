@@ -148,7 +148,11 @@ fn a_standby_that_boots_with_a_typo_keeps_it_from_the_active() {
     assert_booting_standby_refuses_a_typo("bootypo", StandbyMode::default());
 }
 
-#[test]
-fn cold_standbys_keep_a_typo_from_the_active() {
-    assert_booting_standby_refuses_a_typo("coldtypo", StandbyMode::Cold);
+mod extended {
+    use super::*;
+
+    #[test]
+    fn cold_standbys_keep_a_typo_from_the_active() {
+        assert_booting_standby_refuses_a_typo("coldtypo", StandbyMode::Cold);
+    }
 }

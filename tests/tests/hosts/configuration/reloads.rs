@@ -58,37 +58,6 @@ fn large() -> String {
     large
 }
 
-#[test]
-fn configuration_that_crashes_asterisk_never_reaches_the_active() {
-    let hosts = BareHosts::start_with(settings("badconf")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let (before, asterisk) = (
-        hosts.report(active).unwrap(),
-        hosts.asterisk(active).unwrap().pid,
-    );
-    for index in 0..hosts.count() {
-        let text = "[modules]\nautoload = yes\nrequire = no_such_module.so\n";
-        hosts.write_file(index, "modules.conf", text).unwrap();
-    }
-    let standbys: Vec<usize> = (0..hosts.count())
-        .filter(|index| *index != active)
-        .collect();
-    wait_until("the standbys to refuse it", Duration::from_secs(90), || {
-        Ok(standbys.iter().all(|index| {
-            let problem = hosts.report(*index).ok().and_then(|report| report.problem);
-            problem.is_some_and(|problem| problem.reason == "ConfigRejected")
-        }))
-    })
-    .unwrap();
-    assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
-    let after = hosts.report(active).unwrap();
-    assert_eq!(
-        (after.epoch, after.config_hash),
-        (before.epoch, before.config_hash)
-    );
-    assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
-}
-
 fn write_everywhere(hosts: &BareHosts, name: &str, text: &str) {
     for index in 0..hosts.count() {
         hosts.write_file(index, name, text).unwrap();
@@ -108,34 +77,6 @@ fn wait_problem(hosts: &BareHosts, of: &[usize], reason: &str, words: &str) {
                 reported.reason == reason && reported.message.contains(words)
             })
         }))
-    })
-    .unwrap();
-}
-
-#[test]
-fn syntax_error_is_reported_with_its_line_and_old_dialplan_stays() {
-    let hosts = BareHosts::start_with(settings("refused")).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let line = DIALPLAN.lines().count() + 1;
-    write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
-    let location = format!("extensions.conf:{line}: ");
-    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", &location);
-    write_everywhere(
-        &hosts,
-        "extensions.conf",
-        &format!("{DIALPLAN}#include sales.conf\n"),
-    );
-    wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", "sales.conf");
-    // An Asterisk that starts now still gets the previous dialplan.
-    hosts.kill_asterisk(active).unwrap();
-    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
-    hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let before = hosts.report(successor).unwrap();
-    write_dialplan(&hosts, "mended").unwrap();
-    wait_files(&hosts, successor, &before).unwrap();
-    wait_until("no problem to be left", WAIT_TIMEOUT, || {
-        Ok((0..hosts.count()).all(|index| problem(&hosts, index).is_none()))
     })
     .unwrap();
 }
@@ -405,5 +346,64 @@ mod extended {
         })
         .unwrap();
         assert_eq!(hosts.actives(), [active]);
+    }
+
+    #[test]
+    fn configuration_that_crashes_asterisk_never_reaches_the_active() {
+        let hosts = BareHosts::start_with(settings("badconf")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let (before, asterisk) = (
+            hosts.report(active).unwrap(),
+            hosts.asterisk(active).unwrap().pid,
+        );
+        for index in 0..hosts.count() {
+            let text = "[modules]\nautoload = yes\nrequire = no_such_module.so\n";
+            hosts.write_file(index, "modules.conf", text).unwrap();
+        }
+        let standbys: Vec<usize> = (0..hosts.count())
+            .filter(|index| *index != active)
+            .collect();
+        wait_until("the standbys to refuse it", Duration::from_secs(90), || {
+            Ok(standbys.iter().all(|index| {
+                let problem = hosts.report(*index).ok().and_then(|report| report.problem);
+                problem.is_some_and(|problem| problem.reason == "ConfigRejected")
+            }))
+        })
+        .unwrap();
+        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
+        let after = hosts.report(active).unwrap();
+        assert_eq!(
+            (after.epoch, after.config_hash),
+            (before.epoch, before.config_hash)
+        );
+        assert_eq!(hosts.asterisk(active).unwrap().pid, asterisk);
+    }
+
+    #[test]
+    fn syntax_error_is_reported_with_its_line_and_old_dialplan_stays() {
+        let hosts = BareHosts::start_with(settings("refused")).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let line = DIALPLAN.lines().count() + 1;
+        write_everywhere(&hosts, "extensions.conf", &format!("{DIALPLAN}[sales\n"));
+        let location = format!("extensions.conf:{line}: ");
+        wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", &location);
+        write_everywhere(
+            &hosts,
+            "extensions.conf",
+            &format!("{DIALPLAN}#include sales.conf\n"),
+        );
+        wait_problem(&hosts, &[0, 1, 2], "ConfigRejected", "sales.conf");
+        // An Asterisk that starts now still gets the previous dialplan.
+        hosts.kill_asterisk(active).unwrap();
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        assert_eq!(end_calls(begin_calls(&hosts, successor, 1).unwrap()), 0);
+        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let before = hosts.report(successor).unwrap();
+        write_dialplan(&hosts, "mended").unwrap();
+        wait_files(&hosts, successor, &before).unwrap();
+        wait_until("no problem to be left", WAIT_TIMEOUT, || {
+            Ok((0..hosts.count()).all(|index| problem(&hosts, index).is_none()))
+        })
+        .unwrap();
     }
 }

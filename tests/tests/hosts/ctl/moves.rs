@@ -171,27 +171,31 @@ fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
     }
 }
 
-#[test]
-fn a_switchover_without_replication_warns_and_leaves_no_copy_current() {
-    let hosts = BareHosts::start_with(settings("ctlstale")).unwrap();
-    let old = hosts.wait_healthy(TIMEOUT).unwrap();
-    let run = |words: &[&str]| pbxctl(&hosts, old, words).unwrap();
-    let warns = || {
-        run(&["switchover", "--dry-run"])
-            .output
-            .contains("may be outdated")
-    };
-    wait_until("no warning", TIMEOUT, || Ok(!warns())).unwrap();
-    let block = "add table inet cut; add chain inet cut in { type filter hook input priority 0; }; \
+mod extended {
+    use super::*;
+
+    #[test]
+    fn a_switchover_without_replication_warns_and_leaves_no_copy_current() {
+        let hosts = BareHosts::start_with(settings("ctlstale")).unwrap();
+        let old = hosts.wait_healthy(TIMEOUT).unwrap();
+        let run = |words: &[&str]| pbxctl(&hosts, old, words).unwrap();
+        let warns = || {
+            run(&["switchover", "--dry-run"])
+                .output
+                .contains("may be outdated")
+        };
+        wait_until("no warning", TIMEOUT, || Ok(!warns())).unwrap();
+        let block = "add table inet cut; add chain inet cut in { type filter hook input priority 0; }; \
                  add rule inet cut in tcp dport 6940 drop; add rule inet cut in tcp sport 6940 drop";
-    output_of(hosts.host(old).command("nft").arg(block)).unwrap();
-    wait_until("the warning", TIMEOUT, || Ok(warns())).unwrap();
-    run(&["drill"]).assert(1, &["StandbyNotReady"]);
-    run(&["switchover"]).assert(0, &["may be outdated"]);
-    wait_until("the level Behind", TIMEOUT, || {
-        Ok(why_behind("old", &hosts.report(old)?.copies).is_some())
-    })
-    .unwrap();
-    let message = hosts.report(old).unwrap().switchover.unwrap().message;
-    assert!(message.contains("not confirmed"), "{message}");
+        output_of(hosts.host(old).command("nft").arg(block)).unwrap();
+        wait_until("the warning", TIMEOUT, || Ok(warns())).unwrap();
+        run(&["drill"]).assert(1, &["StandbyNotReady"]);
+        run(&["switchover"]).assert(0, &["may be outdated"]);
+        wait_until("the level Behind", TIMEOUT, || {
+            Ok(why_behind("old", &hosts.report(old)?.copies).is_some())
+        })
+        .unwrap();
+        let message = hosts.report(old).unwrap().switchover.unwrap().message;
+        assert!(message.contains("not confirmed"), "{message}");
+    }
 }

@@ -62,42 +62,6 @@ fn wait_behind(hosts: &BareHosts, standby: usize, names: &str) {
     assert!(waited.is_ok(), "{copies:?}");
 }
 
-/// The active keeps its role only if its sidecar is back within deadtime.
-mod timing {
-    use super::*;
-
-    #[test]
-    fn corrupt_astdb_on_the_active_is_reported_and_standbys_keep_their_keys() {
-        let mut hosts = BareHosts::start_with(settings("corrupt")).unwrap();
-        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let standby = usize::from(active == 0);
-        write_ten_thousand_keys(&hosts, active);
-        corrupt_database(&hosts, active);
-        // A new sidecar reads all rows.
-        hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
-        let mut message = None;
-        let reported = wait_until("the standby to report its copy", WAIT_TIMEOUT, || {
-            let report = hosts.report(standby)?;
-            message = report.problem.map(|problem| problem.message);
-            let is_damaged = hosts.metric(standby, "pbxha_astdb_keys")? < 10_000.0;
-            Ok(is_damaged
-                || names_at(&report.copies, CopyLevel::Behind).as_deref() == Some("astdb"))
-        });
-        assert_eq!(keys(&hosts, standby), 10_000, "keys were deleted");
-        reported.unwrap();
-        let message = message.unwrap();
-        assert!(message.contains("cannot read its database"), "{message}");
-
-        // The manual's remedy.
-        hosts.crash(active).unwrap();
-        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-        fs::remove_file(hosts.astdb(active)).unwrap();
-        hosts.boot(active).unwrap();
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        assert_eq!(keys(&hosts, active), 10_000);
-    }
-}
-
 mod extended {
     use super::*;
 
@@ -269,5 +233,40 @@ mod extended {
         wait_until("the active's values", WAIT_TIMEOUT, || Ok(own("/N/")? == 0)).unwrap();
         hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         assert_eq!(own("/pbx-ha-kept/N/").unwrap(), 1000);
+    }
+
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn corrupt_astdb_on_the_active_is_reported_and_standbys_keep_their_keys() {
+            let mut hosts = BareHosts::start_with(settings("corrupt")).unwrap();
+            let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let standby = usize::from(active == 0);
+            write_ten_thousand_keys(&hosts, active);
+            corrupt_database(&hosts, active);
+            // A new sidecar reads all rows.
+            hosts.sidecar(active).unwrap().signal(Signal::KILL).unwrap();
+            let mut message = None;
+            let reported = wait_until("the standby to report its copy", WAIT_TIMEOUT, || {
+                let report = hosts.report(standby)?;
+                message = report.problem.map(|problem| problem.message);
+                let is_damaged = hosts.metric(standby, "pbxha_astdb_keys")? < 10_000.0;
+                Ok(is_damaged
+                    || names_at(&report.copies, CopyLevel::Behind).as_deref() == Some("astdb"))
+            });
+            assert_eq!(keys(&hosts, standby), 10_000, "keys were deleted");
+            reported.unwrap();
+            let message = message.unwrap();
+            assert!(message.contains("cannot read its database"), "{message}");
+
+            // The manual's remedy.
+            hosts.crash(active).unwrap();
+            wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+            fs::remove_file(hosts.astdb(active)).unwrap();
+            hosts.boot(active).unwrap();
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            assert_eq!(keys(&hosts, active), 10_000);
+        }
     }
 }

@@ -124,30 +124,34 @@ fn pin_changed_by_phone_outlives_a_crash_a_restore_and_new_files_until_they_chan
     wait_pins(&hosts, &ALL, ["2468", "5555"], TRIAL_TIMEOUT);
 }
 
-#[test]
-fn pin_changed_with_externpass_reaches_cold_standbys_and_outlives_all_hosts() {
-    let (mut hosts, first) = start(
-        "coldpins",
-        "externpass = cd /tmp && touch",
-        StandbyMode::Cold,
-    );
-    change_by_phone(&hosts, first);
-    wait_until("the script and the copies", WAIT_TIMEOUT, || {
-        let has_pin = |index, mailbox: &str| {
-            let secret = hosts.voicemail(index).join(mailbox).join("secret.conf");
-            std::fs::read_to_string(secret).is_ok_and(|text| text.contains("= 2468"))
-        };
-        let is_copied =
-            (0..3).all(|index| has_pin(index, "default/100") && has_pin(index, "default/101"));
-        Ok(is_copied && hosts.folder(first).join("root/tmp/2468").exists())
-    })
-    .unwrap();
-    for index in 0..3 {
-        hosts.crash(index).unwrap();
+mod extended {
+    use super::*;
+
+    #[test]
+    fn pin_changed_with_externpass_reaches_cold_standbys_and_outlives_all_hosts() {
+        let (mut hosts, first) = start(
+            "coldpins",
+            "externpass = cd /tmp && touch",
+            StandbyMode::Cold,
+        );
+        change_by_phone(&hosts, first);
+        wait_until("the script and the copies", WAIT_TIMEOUT, || {
+            let has_pin = |index, mailbox: &str| {
+                let secret = hosts.voicemail(index).join(mailbox).join("secret.conf");
+                std::fs::read_to_string(secret).is_ok_and(|text| text.contains("= 2468"))
+            };
+            let is_copied =
+                (0..3).all(|index| has_pin(index, "default/100") && has_pin(index, "default/101"));
+            Ok(is_copied && hosts.folder(first).join("root/tmp/2468").exists())
+        })
+        .unwrap();
+        for index in 0..3 {
+            hosts.crash(index).unwrap();
+        }
+        for index in (0..3).filter(|index| *index != first) {
+            hosts.boot(index).unwrap();
+        }
+        let active = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
+        wait_pins(&hosts, &[active], ["2468", "2468"], WAIT_TIMEOUT);
     }
-    for index in (0..3).filter(|index| *index != first) {
-        hosts.boot(index).unwrap();
-    }
-    let active = wait_for_other(&hosts, first, WAIT_TIMEOUT).unwrap();
-    wait_pins(&hosts, &[active], ["2468", "2468"], WAIT_TIMEOUT);
 }

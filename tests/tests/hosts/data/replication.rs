@@ -498,44 +498,6 @@ fn recording_cut_off_by_a_power_failure_is_repaired_and_copied() {
     assert_eq!(copied[0].1[44..], cut_off[44..]);
 }
 
-mod timing {
-    use super::*;
-
-    #[test]
-    fn registered_phone_is_reachable_within_a_second_of_each_failover() {
-        let hosts = BareHosts::start_with(settings("regs")).unwrap();
-        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let phone = hosts.phone().unwrap();
-        phone.register(hosts.sip(active), 600).unwrap();
-        wait_registrations(&hosts, 1, IMMEDIATE_TIMEOUT);
-        let successor = fail_over(&hosts, active, &phone);
-
-        // It does not register again, and the old active comes back as a standby.
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        wait_registrations(&hosts, 1, WAIT_TIMEOUT);
-        let is_qualified = || {
-            Ok(phone
-                .take_options_senders()
-                .contains(&IpAddr::V4(hosts.host(successor).address)))
-        };
-        wait_until(
-            "the new active to qualify the phone",
-            WAIT_TIMEOUT,
-            is_qualified,
-        )
-        .unwrap();
-        phone.take_options_senders();
-        std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
-        let active: IpAddr = hosts.host(successor).address.into();
-        assert_eq!(
-            phone.take_options_senders(),
-            [active].into(),
-            "no standby sends OPTIONS"
-        );
-        fail_over(&hosts, successor, &phone);
-    }
-}
-
 mod extended {
     use super::*;
 
@@ -601,6 +563,40 @@ mod extended {
             );
             hosts.dial(active, "611").unwrap();
             wait_astdb_keys(&hosts, 10_300, REPLICATION_TIMEOUT);
+        }
+
+        #[test]
+        fn registered_phone_is_reachable_within_a_second_of_each_failover() {
+            let hosts = BareHosts::start_with(settings("regs")).unwrap();
+            let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let phone = hosts.phone().unwrap();
+            phone.register(hosts.sip(active), 600).unwrap();
+            wait_registrations(&hosts, 1, IMMEDIATE_TIMEOUT);
+            let successor = fail_over(&hosts, active, &phone);
+
+            // It does not register again, and the old active comes back as a standby.
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            wait_registrations(&hosts, 1, WAIT_TIMEOUT);
+            let is_qualified = || {
+                Ok(phone
+                    .take_options_senders()
+                    .contains(&IpAddr::V4(hosts.host(successor).address)))
+            };
+            wait_until(
+                "the new active to qualify the phone",
+                WAIT_TIMEOUT,
+                is_qualified,
+            )
+            .unwrap();
+            phone.take_options_senders();
+            std::thread::sleep(Duration::from_secs(2 * QUALIFY + 1));
+            let active: IpAddr = hosts.host(successor).address.into();
+            assert_eq!(
+                phone.take_options_senders(),
+                [active].into(),
+                "no standby sends OPTIONS"
+            );
+            fail_over(&hosts, successor, &phone);
         }
     }
 }

@@ -122,55 +122,59 @@ fn restart(hosts: &BareHosts, index: usize) {
     .unwrap();
 }
 
-/// The active keeps its role only if its sidecar is back within deadtime.
-mod timing {
+mod extended {
     use super::*;
 
-    #[test]
-    fn heartbeat_key_rotates_without_failover_or_link_loss() {
-        let hosts = BareHosts::start("rekey", 3).unwrap();
-        let all = || 0..hosts.count();
-        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let standby = (active + 1) % hosts.count();
-        let last = (active + 2) % hosts.count();
-        let write_all = |name: &str, key: &[u8]| {
-            all().for_each(|index| fs::write(file(&hosts, index, name), key).unwrap());
-        };
+    mod timing {
+        use super::*;
 
-        assert_stable_during(&hosts, active, || {
-            for index in [active, standby] {
-                fs::write(file(&hosts, index, "key-next"), NEW_KEY).unwrap();
-            }
-            let name = hosts.report(last).unwrap().node;
-            wait_until("the last host to be waited for", WAIT_TIMEOUT, || {
-                let rotation = hosts.report(active)?.key_rotation;
-                Ok(rotation.is_some_and(|rotation| rotation.waits_for == [name.clone()]))
-            })
-            .unwrap();
-            fs::write(file(&hosts, last, "key-next"), NEW_KEY).unwrap();
-            wait_key_rotation(&hosts, "the old key to be refused", is_done);
-            for index in all() {
-                fs::rename(file(&hosts, index, "key-next"), file(&hosts, index, "key")).unwrap();
-            }
-            wait_key_rotation(&hosts, "one key again", |rotation| rotation.is_none());
-            // Replace the key in place, without keeping the previous one in a file.
-            write_all("key", &THIRD_KEY);
-            wait_until("the third key to be read", WAIT_TIMEOUT, || {
-                let logs =
-                    all().map(|index| fs::read_to_string(file(&hosts, index, "sidecar.log")));
-                let logs = logs.collect::<Result<Vec<_>, _>>()?;
-                let refused = |log: &String| log.matches("the old one is refused").count();
-                Ok(logs.iter().all(|log| refused(log) == 2))
-            })
-            .unwrap();
-        });
+        #[test]
+        fn heartbeat_key_rotates_without_failover_or_link_loss() {
+            let hosts = BareHosts::start("rekey", 3).unwrap();
+            let all = || 0..hosts.count();
+            let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let standby = (active + 1) % hosts.count();
+            let last = (active + 2) % hosts.count();
+            let write_all = |name: &str, key: &[u8]| {
+                all().for_each(|index| fs::write(file(&hosts, index, name), key).unwrap());
+            };
 
-        // Restart sidecars, including the active's, in the middle of a rotation.
-        write_all("key-next", &OLD_KEY);
-        for index in [active, last] {
-            hosts.sidecar(index).unwrap().signal(Signal::KILL).unwrap();
+            assert_stable_during(&hosts, active, || {
+                for index in [active, standby] {
+                    fs::write(file(&hosts, index, "key-next"), NEW_KEY).unwrap();
+                }
+                let name = hosts.report(last).unwrap().node;
+                wait_until("the last host to be waited for", WAIT_TIMEOUT, || {
+                    let rotation = hosts.report(active)?.key_rotation;
+                    Ok(rotation.is_some_and(|rotation| rotation.waits_for == [name.clone()]))
+                })
+                .unwrap();
+                fs::write(file(&hosts, last, "key-next"), NEW_KEY).unwrap();
+                wait_key_rotation(&hosts, "the old key to be refused", is_done);
+                for index in all() {
+                    fs::rename(file(&hosts, index, "key-next"), file(&hosts, index, "key"))
+                        .unwrap();
+                }
+                wait_key_rotation(&hosts, "one key again", |rotation| rotation.is_none());
+                // Replace the key in place, without keeping the previous one in a file.
+                write_all("key", &THIRD_KEY);
+                wait_until("the third key to be read", WAIT_TIMEOUT, || {
+                    let logs =
+                        all().map(|index| fs::read_to_string(file(&hosts, index, "sidecar.log")));
+                    let logs = logs.collect::<Result<Vec<_>, _>>()?;
+                    let refused = |log: &String| log.matches("the old one is refused").count();
+                    Ok(logs.iter().all(|log| refused(log) == 2))
+                })
+                .unwrap();
+            });
+
+            // Restart sidecars, including the active's, in the middle of a rotation.
+            write_all("key-next", &OLD_KEY);
+            for index in [active, last] {
+                hosts.sidecar(index).unwrap().signal(Signal::KILL).unwrap();
+            }
+            wait_key_rotation(&hosts, "the change to end", is_done);
+            assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
         }
-        wait_key_rotation(&hosts, "the change to end", is_done);
-        assert_eq!(hosts.wait_healthy(WAIT_TIMEOUT).unwrap(), active);
     }
 }

@@ -249,25 +249,6 @@ fn invalid_vips_are_rejected_with_all_errors_and_exit_code_2() {
 mod timing {
     use super::*;
 
-    /// A stall of the machine beside the short freeze would move the role.
-    #[test]
-    fn frozen_node_does_not_answer_after_its_authority_expires() {
-        let mut system = start("flPause");
-        let short = inject_fault(
-            &mut system,
-            Fault::Pause(Freezer::Unified, Duration::from_millis(200)),
-        );
-        assert!(!short.has_moved, "{short:?}");
-        for fault in [
-            Fault::Pause(Freezer::Unified, LONG_FREEZE),
-            Fault::Pause(Freezer::Old, LONG_FREEZE),
-            Fault::Stop(LONG_FREEZE),
-        ] {
-            let long = inject_fault(&mut system, fault);
-            assert!(long.has_moved, "{long:?}");
-        }
-    }
-
     #[test]
     fn vip_moves_on_node_failure_and_two_nodes_never_answer() {
         let mut system = start("flMove");
@@ -308,5 +289,32 @@ mod timing {
         let mut system = start("flFlood");
         let run = inject_fault(&mut system, Fault::Flood);
         assert!(!run.has_moved && run.gap_ms < MAX_KILL_GAP_MS, "{run:?}");
+    }
+}
+
+mod extended {
+    use super::*;
+
+    mod timing {
+        use super::*;
+
+        /// A stall of the machine beside the short freeze would move the role.
+        #[test]
+        fn frozen_node_does_not_answer_after_its_authority_expires() {
+            let mut system = start("flPause");
+            let short = inject_fault(
+                &mut system,
+                Fault::Pause(Freezer::Unified, Duration::from_millis(200)),
+            );
+            assert!(!short.has_moved, "{short:?}");
+            for fault in [
+                Fault::Pause(Freezer::Unified, LONG_FREEZE),
+                Fault::Pause(Freezer::Old, LONG_FREEZE),
+                Fault::Stop(LONG_FREEZE),
+            ] {
+                let long = inject_fault(&mut system, fault);
+                assert!(long.has_moved, "{long:?}");
+            }
+        }
     }
 }

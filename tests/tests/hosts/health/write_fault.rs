@@ -67,29 +67,6 @@ fn start_without_drain(mut settings: BareSettings) -> (BareHosts, usize, Call) {
 }
 
 #[test]
-fn active_with_a_full_disk_drains_by_default() {
-    let mut settings = settings("wfFull");
-    settings.has_small_disks = true;
-    settings.failover.restart_in_place = true;
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let calls = begin_calls(&hosts, active, 1).unwrap();
-    let mut filler = fs::File::create(spool(&hosts, active).join("filler")).unwrap();
-    std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
-    let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
-    wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
-    assert_eq!(
-        last_cause(&hosts.report(successor).unwrap()),
-        Some(Cause::HealthFailed)
-    );
-    assert_eq!(
-        hosts.report(active).unwrap().health.level,
-        HealthLevel::Critical
-    );
-    assert_eq!(end_calls(calls), 0);
-}
-
-#[test]
 fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
     let (hosts, active, call) = start_without_drain(vip_settings("wfStays"));
     let epoch = hosts.report(active).unwrap().epoch;
@@ -112,35 +89,6 @@ fn role_stays_until_another_node_can_write_and_the_last_call_has_ended() {
     );
 }
 
-#[test]
-fn role_stays_until_a_standby_has_the_data() {
-    let mut settings = settings("wfBehind");
-    settings.health = serde_yaml::from_str(QUICK_SENSOR).unwrap();
-    let hosts = BareHosts::start_with(settings).unwrap();
-    let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-    let standbys = [1, 2].map(|step| (active + step) % 3);
-    let day = |index| spool(&hosts, index).join("monitor/day");
-    for standby in standbys {
-        fs::write(day(standby), "a file in the way of a folder").unwrap();
-    }
-    fs::create_dir(day(active)).unwrap();
-    fs::write(day(active).join("call.wav"), "audio").unwrap();
-    for standby in standbys {
-        wait_until(COPY_BEHIND, WAIT_TIMEOUT, || {
-            let problem = hosts.report(standby)?.problem;
-            Ok(problem.is_some_and(|problem| problem.reason == COPY_BEHIND))
-        })
-        .unwrap();
-    }
-    let _fault = ReadOnly::spool(&hosts, active);
-    wait_problem(&hosts, active, "the role stays: no ready standby");
-    fs::remove_file(day(standbys[1])).unwrap();
-    assert_eq!(
-        wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
-        standbys[1]
-    );
-}
-
 mod extended {
     use super::*;
 
@@ -154,5 +102,57 @@ mod extended {
         let done = wait_state(&hosts, active, SwitchoverState::Done).unwrap();
         assert_eq!(done.strategy, SwitchoverStrategy::Move);
         hosts.wait_recovered(active, 1).unwrap();
+    }
+
+    #[test]
+    fn role_stays_until_a_standby_has_the_data() {
+        let mut settings = settings("wfBehind");
+        settings.health = serde_yaml::from_str(QUICK_SENSOR).unwrap();
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let standbys = [1, 2].map(|step| (active + step) % 3);
+        let day = |index| spool(&hosts, index).join("monitor/day");
+        for standby in standbys {
+            fs::write(day(standby), "a file in the way of a folder").unwrap();
+        }
+        fs::create_dir(day(active)).unwrap();
+        fs::write(day(active).join("call.wav"), "audio").unwrap();
+        for standby in standbys {
+            wait_until(COPY_BEHIND, WAIT_TIMEOUT, || {
+                let problem = hosts.report(standby)?.problem;
+                Ok(problem.is_some_and(|problem| problem.reason == COPY_BEHIND))
+            })
+            .unwrap();
+        }
+        let _fault = ReadOnly::spool(&hosts, active);
+        wait_problem(&hosts, active, "the role stays: no ready standby");
+        fs::remove_file(day(standbys[1])).unwrap();
+        assert_eq!(
+            wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap(),
+            standbys[1]
+        );
+    }
+
+    #[test]
+    fn active_with_a_full_disk_drains_by_default() {
+        let mut settings = settings("wfFull");
+        settings.has_small_disks = true;
+        settings.failover.restart_in_place = true;
+        let hosts = BareHosts::start_with(settings).unwrap();
+        let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+        let calls = begin_calls(&hosts, active, 1).unwrap();
+        let mut filler = fs::File::create(spool(&hosts, active).join("filler")).unwrap();
+        std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
+        let successor = wait_for_other(&hosts, active, WAIT_TIMEOUT).unwrap();
+        wait_state(&hosts, active, SwitchoverState::Draining).unwrap();
+        assert_eq!(
+            last_cause(&hosts.report(successor).unwrap()),
+            Some(Cause::HealthFailed)
+        );
+        assert_eq!(
+            hosts.report(active).unwrap().health.level,
+            HealthLevel::Critical
+        );
+        assert_eq!(end_calls(calls), 0);
     }
 }

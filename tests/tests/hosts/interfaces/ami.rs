@@ -21,26 +21,6 @@ use pbx_tests::progress::output_of;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn ami_hub_behaves_like_asterisk_manager() {
-    let mut fixture = AmiHubFixture::start("amidoor").unwrap();
-    check_call_control(&fixture);
-    check_status_actions(&fixture);
-    check_synchronous_originate_blocks_no_client(&fixture);
-    check_agi_client(&fixture);
-    check_action_files(&fixture);
-    check_transaction_reports_channel(&fixture);
-    check_originate_progress_and_failure_reason(&fixture);
-    check_configuration_errors(&fixture);
-    check_tls_and_unix_socket(&fixture);
-    check_malformed_actions(&fixture);
-    check_fail2ban_matches_failed_login(&fixture);
-    check_hub_matches_asterisk(&fixture);
-    check_third_party_clients(&fixture);
-    check_queued_actions_survive_kill(&mut fixture);
-    check_idempotency_across_kill(&mut fixture);
-}
-
-#[test]
 fn ami_clients_stay_connected_through_failover() {
     let hosts = BareHosts::start_with(maintenance::settings("amihub")).unwrap();
     let first = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
@@ -551,4 +531,28 @@ fn check_fail2ban_matches_failed_login(fixture: &AmiHubFixture) {
         .arg(package.join("etc/fail2ban/filter.d/asterisk.conf"));
     let banned = output_of(&mut check).unwrap();
     assert_eq!(banned.lines().last(), Some(&*HUB.address.ip().to_string()));
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn ami_hub_behaves_like_asterisk_manager() {
+        let mut fixture = AmiHubFixture::start("amidoor").unwrap();
+        check_call_control(&fixture);
+        check_status_actions(&fixture);
+        check_synchronous_originate_blocks_no_client(&fixture);
+        check_agi_client(&fixture);
+        check_action_files(&fixture);
+        check_transaction_reports_channel(&fixture);
+        check_originate_progress_and_failure_reason(&fixture);
+        check_configuration_errors(&fixture);
+        check_tls_and_unix_socket(&fixture);
+        check_malformed_actions(&fixture);
+        check_fail2ban_matches_failed_login(&fixture);
+        check_hub_matches_asterisk(&fixture);
+        check_third_party_clients(&fixture);
+        check_queued_actions_survive_kill(&mut fixture);
+        check_idempotency_across_kill(&mut fixture);
+    }
 }

@@ -410,50 +410,6 @@ fn check_sysadm_bridge(hosts: &BareHosts, bridge: usize, remote: usize) {
     );
 }
 
-mod timing {
-    use super::*;
-
-    #[test]
-    fn stalled_clients_do_not_slow_failover_and_use_bounded_memory() {
-        const STALLED_CLIENTS: u32 = 100;
-        /// A few time slices of the scheduler.
-        const NOISE_MS: f64 = 10.0;
-        let hosts = BareHosts::start("crowd", 3).unwrap();
-        // Take the minimum of several runs: a busy machine only ever adds time, and a crowd that delays a failover does so each time.
-        let fastest_ms = || {
-            let runs = (0..3).map(|_| failover_ms(&hosts).unwrap());
-            runs.fold(f64::INFINITY, f64::min)
-        };
-        let baseline_ms = fastest_ms();
-        hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        let memory_kib = |index: usize| hosts.sidecar(index).unwrap().memory_kib("VmRSS").unwrap();
-        let before: Vec<f64> = (0..hosts.count()).map(memory_kib).collect();
-        let stalled_groups: Vec<Child> = (0..hosts.count())
-            .map(|index| start_stalled_clients(&hosts, index, STALLED_CLIENTS))
-            .collect();
-        let loaded_ms = fastest_ms();
-        println!("failover in {baseline_ms:.1} ms without a crowd, {loaded_ms:.1} ms with one");
-        // The noise grows with the load, as the baseline does.
-        assert!(loaded_ms < 2.0 * baseline_ms + NOISE_MS);
-        let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
-        for (index, before) in before.into_iter().enumerate() {
-            let grown = memory_kib(index) - before;
-            println!(
-                "{grown} KiB for {STALLED_CLIENTS} stalled websockets and as many half requests"
-            );
-            assert!(
-                grown < f64::from(2 * STALLED_CLIENTS * 64),
-                "64 KiB for each stalled client"
-            );
-        }
-        for mut stalled in stalled_groups {
-            drop(stalled.stdin.take());
-            assert!(stalled.wait().unwrap().success());
-        }
-        assert_eq!(hosts.actives(), [third]);
-    }
-}
-
 mod extended {
     use super::*;
 
@@ -478,6 +434,51 @@ mod extended {
                     && !log.contains("are different"),
                 "{log}"
             );
+        }
+    }
+
+    mod timing {
+        use super::*;
+
+        #[test]
+        fn stalled_clients_do_not_slow_failover_and_use_bounded_memory() {
+            const STALLED_CLIENTS: u32 = 100;
+            /// A few time slices of the scheduler.
+            const NOISE_MS: f64 = 10.0;
+            let hosts = BareHosts::start("crowd", 3).unwrap();
+            // Take the minimum of several runs: a busy machine only ever adds time, and a crowd that delays a failover does so each time.
+            let fastest_ms = || {
+                let runs = (0..3).map(|_| failover_ms(&hosts).unwrap());
+                runs.fold(f64::INFINITY, f64::min)
+            };
+            let baseline_ms = fastest_ms();
+            hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            let memory_kib =
+                |index: usize| hosts.sidecar(index).unwrap().memory_kib("VmRSS").unwrap();
+            let before: Vec<f64> = (0..hosts.count()).map(memory_kib).collect();
+            let stalled_groups: Vec<Child> = (0..hosts.count())
+                .map(|index| start_stalled_clients(&hosts, index, STALLED_CLIENTS))
+                .collect();
+            let loaded_ms = fastest_ms();
+            println!("failover in {baseline_ms:.1} ms without a crowd, {loaded_ms:.1} ms with one");
+            // The noise grows with the load, as the baseline does.
+            assert!(loaded_ms < 2.0 * baseline_ms + NOISE_MS);
+            let third = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
+            for (index, before) in before.into_iter().enumerate() {
+                let grown = memory_kib(index) - before;
+                println!(
+                    "{grown} KiB for {STALLED_CLIENTS} stalled websockets and as many half requests"
+                );
+                assert!(
+                    grown < f64::from(2 * STALLED_CLIENTS * 64),
+                    "64 KiB for each stalled client"
+                );
+            }
+            for mut stalled in stalled_groups {
+                drop(stalled.stdin.take());
+                assert!(stalled.wait().unwrap().success());
+            }
+            assert_eq!(hosts.actives(), [third]);
         }
     }
 }

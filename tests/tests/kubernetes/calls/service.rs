@@ -14,106 +14,111 @@ use crate::support::test_cluster;
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[test]
-fn calls_through_the_service_survive_failover() {
-    const NAMESPACE: &str = "pbx-calls";
-    let cluster = &test_cluster().cluster;
-    remove_namespace(cluster, NAMESPACE).unwrap();
-    create_namespace(cluster, NAMESPACE).unwrap();
-    let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
-    let example = include_str!("../../../../examples/office.yaml").replace(
-        "\nspec:\n",
-        "\nspec:\n  calls: {recover: true}\n  network: {service: {type: LoadBalancer}}\n",
-    );
-    cluster
-        .apply_text(&["--namespace", NAMESPACE], &example)
-        .unwrap();
-    let wait_healthy = || {
-        watcher
-            .wait_until("a healthy cluster", WAIT_TIMEOUT, |view| {
-                is_healthy(&view.status)
+mod extended {
+    use super::*;
+
+    #[test]
+    fn calls_through_the_service_survive_failover() {
+        const NAMESPACE: &str = "pbx-calls";
+        let cluster = &test_cluster().cluster;
+        remove_namespace(cluster, NAMESPACE).unwrap();
+        create_namespace(cluster, NAMESPACE).unwrap();
+        let watcher = Watcher::start(cluster, NAMESPACE, NAME).unwrap();
+        let example = include_str!("../../../../examples/office.yaml").replace(
+            "\nspec:\n",
+            "\nspec:\n  calls: {recover: true}\n  network: {service: {type: LoadBalancer}}\n",
+        );
+        cluster
+            .apply_text(&["--namespace", NAMESPACE], &example)
+            .unwrap();
+        let wait_healthy = || {
+            watcher
+                .wait_until("a healthy cluster", WAIT_TIMEOUT, |view| {
+                    is_healthy(&view.status)
+                })
+                .unwrap()
+                .status
+                .active
+                .unwrap()
+        };
+        let active = cluster.running_pod(NAMESPACE, &wait_healthy()).unwrap();
+        let service = cluster
+            .kubectl(&[
+                "--namespace",
+                NAMESPACE,
+                "get",
+                "service",
+                NAME,
+                "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
+            ])
+            .unwrap();
+        let (service, node_port) = service.split_once(' ').unwrap();
+        let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
+        let node_port =
+            SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
+        let pod = (
+            test_cluster().active_pod().unwrap().network_namespace(),
+            test_cluster().serving_address().unwrap(),
+        );
+        let other = *cluster
+            .nodes()
+            .iter()
+            .find(|node| **node != active.node)
+            .unwrap();
+        let machine = (cluster.netns_of_node(other), cluster.address_of(other));
+        let mut calls = [
+            ("from a pod", &pod, service),
+            (
+                "from a node, whose source port kube-proxy changes",
+                &machine,
+                service,
+            ),
+            (
+                "to the node port, as a load balancer passes it on",
+                &machine,
+                node_port,
+            ),
+        ]
+        .map(|(route, (netns, address), target)| {
+            let call = Call::begin_with_audio(netns, *address, target, "100").expect(route);
+            wait_until("the echo", SHORT_TIMEOUT, || {
+                Ok(call.take_audio_gap().is_some())
             })
-            .unwrap()
-            .status
-            .active
-            .unwrap()
-    };
-    let active = cluster.running_pod(NAMESPACE, &wait_healthy()).unwrap();
-    let service = cluster
-        .kubectl(&[
+            .expect(route);
+            (route, call)
+        });
+        std::thread::sleep(Duration::from_millis(500));
+        active.processes_of("asterisk").unwrap()[0]
+            .signal(Signal::KILL)
+            .unwrap();
+        for (route, call) in &mut calls {
+            call.wait_reinvite(SHORT_TIMEOUT).expect(route);
+        }
+        std::thread::sleep(Duration::from_secs(2));
+        for (route, call) in &calls {
+            let pause = call.take_audio_gap().unwrap();
+            println!("{route}: the sound paused for {pause:?}");
+            assert!(
+                pause < Duration::from_secs(2),
+                "{route}: the echo has not come back"
+            );
+        }
+        let active = wait_healthy();
+        let delete = [
             "--namespace",
             NAMESPACE,
-            "get",
-            "service",
-            NAME,
-            "--output=jsonpath={.spec.clusterIP} {.spec.ports[0].nodePort}",
-        ])
-        .unwrap();
-    let (service, node_port) = service.split_once(' ').unwrap();
-    let service = SocketAddrV4::new(service.parse().unwrap(), SIP_PORT);
-    let node_port = SocketAddrV4::new(cluster.address_of(active.node), node_port.parse().unwrap());
-    let pod = (
-        test_cluster().active_pod().unwrap().network_namespace(),
-        test_cluster().serving_address().unwrap(),
-    );
-    let other = *cluster
-        .nodes()
-        .iter()
-        .find(|node| **node != active.node)
-        .unwrap();
-    let machine = (cluster.netns_of_node(other), cluster.address_of(other));
-    let mut calls = [
-        ("from a pod", &pod, service),
-        (
-            "from a node, whose source port kube-proxy changes",
-            &machine,
-            service,
-        ),
-        (
-            "to the node port, as a load balancer passes it on",
-            &machine,
-            node_port,
-        ),
-    ]
-    .map(|(route, (netns, address), target)| {
-        let call = Call::begin_with_audio(netns, *address, target, "100").expect(route);
-        wait_until("the echo", SHORT_TIMEOUT, || {
-            Ok(call.take_audio_gap().is_some())
-        })
-        .expect(route);
-        (route, call)
-    });
-    std::thread::sleep(Duration::from_millis(500));
-    active.processes_of("asterisk").unwrap()[0]
-        .signal(Signal::KILL)
-        .unwrap();
-    for (route, call) in &mut calls {
-        call.wait_reinvite(SHORT_TIMEOUT).expect(route);
+            "delete",
+            "pod",
+            &active,
+            "--wait=false",
+        ];
+        cluster.kubectl(&delete).unwrap();
+        for (route, call) in &mut calls {
+            call.wait_reinvite(WAIT_TIMEOUT).expect(route);
+        }
+        for (route, call) in calls {
+            call.hang_up().expect(route);
+        }
+        remove_namespace(cluster, NAMESPACE).unwrap();
     }
-    std::thread::sleep(Duration::from_secs(2));
-    for (route, call) in &calls {
-        let pause = call.take_audio_gap().unwrap();
-        println!("{route}: the sound paused for {pause:?}");
-        assert!(
-            pause < Duration::from_secs(2),
-            "{route}: the echo has not come back"
-        );
-    }
-    let active = wait_healthy();
-    let delete = [
-        "--namespace",
-        NAMESPACE,
-        "delete",
-        "pod",
-        &active,
-        "--wait=false",
-    ];
-    cluster.kubectl(&delete).unwrap();
-    for (route, call) in &mut calls {
-        call.wait_reinvite(WAIT_TIMEOUT).expect(route);
-    }
-    for (route, call) in calls {
-        call.hang_up().expect(route);
-    }
-    remove_namespace(cluster, NAMESPACE).unwrap();
 }

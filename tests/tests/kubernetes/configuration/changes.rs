@@ -33,14 +33,6 @@ fn reason(view: &pbx_tests::watcher::View) -> Option<(String, String)> {
         .map(|condition| (condition.reason.clone(), condition.message.clone()))
 }
 
-#[test]
-fn configuration_change_is_reloaded_without_replacing_pods() {
-    let pbx = ForwardingPbx::open(test_cluster(), false).unwrap();
-    let (outcome, took) = pbx.reload(10).unwrap();
-    println!("the active answers by the new files after {took:?}: {outcome:?}");
-    assert_eq!((outcome.held.failed, outcome.fresh.failed), (0, 0));
-}
-
 fn last_good_hash(office: &TestCluster) -> anyhow::Result<String> {
     let secret = format!("{NAME}-last-good");
     let template = "go-template={{with .data}}{{with .hash}}{{. | base64decode}}{{end}}{{end}}";
@@ -218,5 +210,13 @@ mod extended {
         }
         let default = r#"{"spec":{"network":null}}"#;
         test_cluster().patch("pbxcluster", NAME, default).unwrap();
+    }
+
+    #[test]
+    fn configuration_change_is_reloaded_without_replacing_pods() {
+        let pbx = ForwardingPbx::open(test_cluster(), false).unwrap();
+        let (outcome, took) = pbx.reload(10).unwrap();
+        println!("the active answers by the new files after {took:?}: {outcome:?}");
+        assert_eq!((outcome.held.failed, outcome.fresh.failed), (0, 0));
     }
 }

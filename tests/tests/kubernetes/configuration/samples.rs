@@ -4,9 +4,13 @@ use pbx_tests::maintenance::listeners::{SIP_ONLY, listeners};
 
 use crate::support::test_cluster;
 
-#[test]
-fn the_asterisk_of_a_pod_listens_only_for_sip() {
-    let office = test_cluster();
-    let asterisk = office.asterisk_of(&office.active_pod().unwrap()).unwrap();
-    assert_eq!(listeners(asterisk.pid).unwrap(), SIP_ONLY);
+mod extended {
+    use super::*;
+
+    #[test]
+    fn the_asterisk_of_a_pod_listens_only_for_sip() {
+        let office = test_cluster();
+        let asterisk = office.asterisk_of(&office.active_pod().unwrap()).unwrap();
+        assert_eq!(listeners(asterisk.pid).unwrap(), SIP_ONLY);
+    }
 }

@@ -31,105 +31,6 @@ fn assert_soon(office: &TestCluster, words: &[&str], parts: &[&str]) {
     last.unwrap().assert(0, parts);
 }
 
-#[test]
-fn a_crash_is_explained_and_reported_without_secrets() {
-    let office = test_cluster();
-    office.patch("pbx", "office", PLANTED).unwrap();
-    assert_soon(
-        office,
-        &["check"],
-        &[
-            "the operator reaches office-0, office-1",
-            "from office-1 to office-0 works",
-            "Kubernetes v1.",
-            "you have the rights",
-        ],
-    );
-    let old = office.active_pod().unwrap();
-    office
-        .asterisk_of(&old)
-        .unwrap()
-        .signal(Signal::SEGV)
-        .unwrap();
-    assert_soon(
-        office,
-        &["why"],
-        &[
-            &format!("Asterisk on {} crashed (SIGSEGV)", old.name),
-            "The Service pointed at",
-        ],
-    );
-    pbx(office, &["why", "-o", "json"]).assert(0, &[r#""missing": []"#]);
-    pbx(office, &["history", "-A"]).assert(0, &["pbx/office", "Asterisk crashed (SIGSEGV)"]);
-    assert_soon(
-        office,
-        &["logs", "--since", "5m"],
-        &[
-            "office-0 sidecar",
-            "office-1 sidecar",
-            &format!("{} asterisk", old.name),
-            "hooksesame",
-        ],
-    );
-
-    let folder = tempfile::tempdir().unwrap();
-    let archive = folder.path().join("report.tar.gz");
-    let report = pbx(
-        office,
-        &[
-            "report",
-            archive.to_str().unwrap(),
-            "--since",
-            "5m",
-            "-o",
-            "json",
-        ],
-    );
-    office
-        .patch(
-            "pbx",
-            "office",
-            r#"{"metadata": {"annotations": {"example.com/note": null}}, "spec": {"hooks": null}}"#,
-        )
-        .unwrap();
-    report.assert(
-        0,
-        &[
-            "events.yaml",
-            "operator.txt",
-            "-promoted.pbxflight",
-            r#""missing": []"#,
-        ],
-    );
-    let unpacked = Command::new("zcat").arg(&archive).output().unwrap().stdout;
-    let unpacked = String::from_utf8_lossy(&unpacked);
-    assert!(unpacked.contains("hook failed") && unpacked.contains("name: pager"));
-    let entry = |name: &str, decode: &str| {
-        let template = format!("--template={{{{.data.{name}{decode}}}}}");
-        office
-            .cluster
-            .kubectl(&[
-                "-n",
-                NAMESPACE,
-                "get",
-                "secret",
-                "office-heartbeat",
-                &template,
-            ])
-            .unwrap()
-    };
-    for secret in [
-        "sesame",
-        "last-applied",
-        entry("token", " | base64decode").trim(),
-        entry("token", "").trim(),
-        entry("key", "").trim(),
-    ] {
-        assert_eq!(unpacked.lines().find(|line| line.contains(secret)), None);
-    }
-    office.wait_healthy().unwrap();
-}
-
 mod extended {
     use super::*;
 
@@ -159,6 +60,105 @@ mod extended {
             &["why"],
             &[&format!("The pod {old} was ending"), "started anew"],
         );
+        office.wait_healthy().unwrap();
+    }
+
+    #[test]
+    fn a_crash_is_explained_and_reported_without_secrets() {
+        let office = test_cluster();
+        office.patch("pbx", "office", PLANTED).unwrap();
+        assert_soon(
+            office,
+            &["check"],
+            &[
+                "the operator reaches office-0, office-1",
+                "from office-1 to office-0 works",
+                "Kubernetes v1.",
+                "you have the rights",
+            ],
+        );
+        let old = office.active_pod().unwrap();
+        office
+            .asterisk_of(&old)
+            .unwrap()
+            .signal(Signal::SEGV)
+            .unwrap();
+        assert_soon(
+            office,
+            &["why"],
+            &[
+                &format!("Asterisk on {} crashed (SIGSEGV)", old.name),
+                "The Service pointed at",
+            ],
+        );
+        pbx(office, &["why", "-o", "json"]).assert(0, &[r#""missing": []"#]);
+        pbx(office, &["history", "-A"]).assert(0, &["pbx/office", "Asterisk crashed (SIGSEGV)"]);
+        assert_soon(
+            office,
+            &["logs", "--since", "5m"],
+            &[
+                "office-0 sidecar",
+                "office-1 sidecar",
+                &format!("{} asterisk", old.name),
+                "hooksesame",
+            ],
+        );
+
+        let folder = tempfile::tempdir().unwrap();
+        let archive = folder.path().join("report.tar.gz");
+        let report = pbx(
+            office,
+            &[
+                "report",
+                archive.to_str().unwrap(),
+                "--since",
+                "5m",
+                "-o",
+                "json",
+            ],
+        );
+        office
+        .patch(
+            "pbx",
+            "office",
+            r#"{"metadata": {"annotations": {"example.com/note": null}}, "spec": {"hooks": null}}"#,
+        )
+        .unwrap();
+        report.assert(
+            0,
+            &[
+                "events.yaml",
+                "operator.txt",
+                "-promoted.pbxflight",
+                r#""missing": []"#,
+            ],
+        );
+        let unpacked = Command::new("zcat").arg(&archive).output().unwrap().stdout;
+        let unpacked = String::from_utf8_lossy(&unpacked);
+        assert!(unpacked.contains("hook failed") && unpacked.contains("name: pager"));
+        let entry = |name: &str, decode: &str| {
+            let template = format!("--template={{{{.data.{name}{decode}}}}}");
+            office
+                .cluster
+                .kubectl(&[
+                    "-n",
+                    NAMESPACE,
+                    "get",
+                    "secret",
+                    "office-heartbeat",
+                    &template,
+                ])
+                .unwrap()
+        };
+        for secret in [
+            "sesame",
+            "last-applied",
+            entry("token", " | base64decode").trim(),
+            entry("token", "").trim(),
+            entry("key", "").trim(),
+        ] {
+            assert_eq!(unpacked.lines().find(|line| line.contains(secret)), None);
+        }
         office.wait_healthy().unwrap();
     }
 }

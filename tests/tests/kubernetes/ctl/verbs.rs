@@ -51,49 +51,6 @@ fn the_plugin_finds_token_and_active_by_itself() {
     office.wait_healthy().unwrap();
 }
 
-#[test]
-fn the_port_of_the_page_outlives_the_pod_behind_it() {
-    let office = TestCluster::attach().unwrap();
-    let mut command = plugin_command(&office.cluster).unwrap();
-    let mut ui = command
-        .args(["ui", "--no-browser", "-n", NAMESPACE, "--pbx", NAME])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut url = String::new();
-    BufReader::new(ui.stdout.take().unwrap())
-        .read_line(&mut url)
-        .unwrap();
-    let answering_pod = || {
-        let text = ureq::get(url.trim().replace("/ui/", "/v1/status"))
-            .config()
-            .proxy(None)
-            .timeout_global(Some(TIMEOUT))
-            .build()
-            .call()
-            .ok()?
-            .into_body()
-            .read_to_string()
-            .ok()?;
-        let status: serde_json::Value = serde_json::from_str(&text).ok()?;
-        Some((status["node"].as_str()?.to_owned(), status["uid"].clone()))
-    };
-    let outcome = (|| {
-        let (pod, uid) =
-            answering_pod().ok_or_else(|| anyhow::anyhow!("nothing answers at {url}"))?;
-        office
-            .cluster
-            .kubectl(&["delete", "pod", &pod, "-n", NAMESPACE])?;
-        wait_until("another pod answers", TIMEOUT, || {
-            Ok(answering_pod().is_some_and(|(_, other)| other != uid))
-        })
-    })();
-    ui.kill().unwrap();
-    ui.wait().unwrap();
-    outcome.unwrap();
-    office.wait_healthy().unwrap();
-}
-
 mod extended {
     use super::*;
 
@@ -131,6 +88,49 @@ mod extended {
             run(&["status", "-o", "json"]).json().unwrap()["lastMoves"][0]["epoch"],
             epoch
         );
+        office.wait_healthy().unwrap();
+    }
+
+    #[test]
+    fn the_port_of_the_page_outlives_the_pod_behind_it() {
+        let office = TestCluster::attach().unwrap();
+        let mut command = plugin_command(&office.cluster).unwrap();
+        let mut ui = command
+            .args(["ui", "--no-browser", "-n", NAMESPACE, "--pbx", NAME])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut url = String::new();
+        BufReader::new(ui.stdout.take().unwrap())
+            .read_line(&mut url)
+            .unwrap();
+        let answering_pod = || {
+            let text = ureq::get(url.trim().replace("/ui/", "/v1/status"))
+                .config()
+                .proxy(None)
+                .timeout_global(Some(TIMEOUT))
+                .build()
+                .call()
+                .ok()?
+                .into_body()
+                .read_to_string()
+                .ok()?;
+            let status: serde_json::Value = serde_json::from_str(&text).ok()?;
+            Some((status["node"].as_str()?.to_owned(), status["uid"].clone()))
+        };
+        let outcome = (|| {
+            let (pod, uid) =
+                answering_pod().ok_or_else(|| anyhow::anyhow!("nothing answers at {url}"))?;
+            office
+                .cluster
+                .kubectl(&["delete", "pod", &pod, "-n", NAMESPACE])?;
+            wait_until("another pod answers", TIMEOUT, || {
+                Ok(answering_pod().is_some_and(|(_, other)| other != uid))
+            })
+        })();
+        ui.kill().unwrap();
+        ui.wait().unwrap();
+        outcome.unwrap();
         office.wait_healthy().unwrap();
     }
 }

@@ -11,12 +11,6 @@ const SHORT: Duration = Duration::from_millis(200);
 const LONG: Duration = Duration::from_secs(3);
 
 #[test]
-fn short_cgroup_freeze_causes_no_failover() {
-    let found = freeze_active(test_cluster(), Hold::Freezer, SHORT).unwrap();
-    assert_eq!((found.moved, found.dual), (false, 0));
-}
-
-#[test]
 fn long_cgroup_freeze_fails_over_without_split_brain() {
     let found = freeze_active(test_cluster(), Hold::Freezer, LONG).unwrap();
     assert_eq!((found.moved, found.dual), (true, 0));
@@ -35,5 +29,11 @@ mod extended {
     fn long_sigstop_fails_over_without_split_brain() {
         let found = freeze_active(test_cluster(), Hold::Signal, LONG).unwrap();
         assert_eq!((found.moved, found.dual), (true, 0));
+    }
+
+    #[test]
+    fn short_cgroup_freeze_causes_no_failover() {
+        let found = freeze_active(test_cluster(), Hold::Freezer, SHORT).unwrap();
+        assert_eq!((found.moved, found.dual), (false, 0));
     }
 }

@@ -8,13 +8,6 @@ use pbx_tests::scenario::outages;
 use crate::support::test_cluster;
 
 #[test]
-fn failover_works_without_operator_and_is_counted_when_it_returns() {
-    outages::operator_down(test_cluster()).unwrap();
-    let cause = test_cluster().watcher.view().status.last_cause;
-    assert_eq!(cause, Some(Cause::AsteriskExited));
-}
-
-#[test]
 fn asterisk_killed_without_the_api_is_restarted_in_place() {
     let gap_ms = outages::api_down(test_cluster(), Duration::from_secs(20)).unwrap();
     // The kill is in the middle of the outage.
@@ -45,5 +38,12 @@ mod extended {
     #[test]
     fn lone_active_keeps_its_call_through_a_short_api_outage() {
         outages::api_blip_alone(test_cluster(), Duration::from_secs(5)).unwrap();
+    }
+
+    #[test]
+    fn failover_works_without_operator_and_is_counted_when_it_returns() {
+        outages::operator_down(test_cluster()).unwrap();
+        let cause = test_cluster().watcher.view().status.last_cause;
+        assert_eq!(cause, Some(Cause::AsteriskExited));
     }
 }

@@ -130,40 +130,6 @@ impl Drop for PbxFixture<'_> {
     }
 }
 
-#[test]
-fn unmodified_clients_reach_every_interface_of_a_pod() {
-    linux_ha::ensure().unwrap();
-    let pbx = PbxFixture::open(&test_cluster().cluster);
-    let (first, second) = pbx.roles();
-    check_socket_roles(&pbx, &first, &second);
-
-    let sysadm = start_sysadm(&pbx, &first);
-    check_token_is_required(&pbx, &second);
-    let bearer = format!("Authorization: Bearer {TOKEN}");
-    let curl_args = ["-X", "POST", "-H", &bearer];
-    let begun = pbx.curl(
-        &pbx.endpoints(&second),
-        &curl_args,
-        "/v1/actions/switchover",
-    );
-    println!("{begun}");
-    pbx.wait_active(&second);
-    assert_eq!(pbx.roles(), (second.clone(), first.clone()));
-    check_socket_roles(&pbx, &second, &first);
-    check_fluentd_loggers(&pbx, &first);
-    // The standby's hub forwards to the active's Asterisk.
-    check_ami_client(&pbx, &first);
-    check_sysadm_events(sysadm);
-
-    let pod = pbx.cluster.running_pod(NAMESPACE, &second).unwrap();
-    let asterisk = pod.processes_of("asterisk").unwrap().remove(0);
-    asterisk.signal(Signal::KILL).unwrap();
-    pbx.wait_active(&first);
-    assert_eq!(pbx.roles(), (first.clone(), second.clone()));
-    check_socket_roles(&pbx, &first, &second);
-    check_http_status(&pbx, &first, &second);
-}
-
 fn check_socket_roles(pbx: &PbxFixture, active: &str, standby: &str) {
     for (own, other, held) in [(active, standby, "all"), (standby, active, "none")] {
         let endpoints = pbx.endpoints(own);
@@ -253,4 +219,42 @@ fn check_http_status(pbx: &PbxFixture, active: &str, standby: &str) {
     .unwrap();
     let metrics = pbx.curl(&endpoints, &[], "/metrics");
     assert!(metrics.ends_with("# EOF\n"), "{metrics}");
+}
+
+mod extended {
+    use super::*;
+
+    #[test]
+    fn unmodified_clients_reach_every_interface_of_a_pod() {
+        linux_ha::ensure().unwrap();
+        let pbx = PbxFixture::open(&test_cluster().cluster);
+        let (first, second) = pbx.roles();
+        check_socket_roles(&pbx, &first, &second);
+
+        let sysadm = start_sysadm(&pbx, &first);
+        check_token_is_required(&pbx, &second);
+        let bearer = format!("Authorization: Bearer {TOKEN}");
+        let curl_args = ["-X", "POST", "-H", &bearer];
+        let begun = pbx.curl(
+            &pbx.endpoints(&second),
+            &curl_args,
+            "/v1/actions/switchover",
+        );
+        println!("{begun}");
+        pbx.wait_active(&second);
+        assert_eq!(pbx.roles(), (second.clone(), first.clone()));
+        check_socket_roles(&pbx, &second, &first);
+        check_fluentd_loggers(&pbx, &first);
+        // The standby's hub forwards to the active's Asterisk.
+        check_ami_client(&pbx, &first);
+        check_sysadm_events(sysadm);
+
+        let pod = pbx.cluster.running_pod(NAMESPACE, &second).unwrap();
+        let asterisk = pod.processes_of("asterisk").unwrap().remove(0);
+        asterisk.signal(Signal::KILL).unwrap();
+        pbx.wait_active(&first);
+        assert_eq!(pbx.roles(), (first.clone(), second.clone()));
+        check_socket_roles(&pbx, &first, &second);
+        check_http_status(&pbx, &first, &second);
+    }
 }
