@@ -87,7 +87,9 @@ impl Task {
             let role = *self.role.borrow_and_update();
             if role.is_active {
                 if request.is_some() {
-                    baseline = self.read(None).await.map(|(rows, _)| Baseline {
+                    // A busy Asterisk may keep the file locked. Then every contact counts as changed.
+                    let (rows, _) = self.read(None).await.unwrap_or_default();
+                    baseline = Some(Baseline {
                         expiries: compare(&Expiries::new(), &rows, 0).0,
                         epoch: role.epoch,
                         read_at: Instant::now(),
