@@ -8,17 +8,21 @@ if [ $$ != 1 ]; then
     mkdir -p groups && mount -t cgroup2 none groups
     before=groups$(sed -n 's/^0:://p' /proc/self/cgroup)
     own=$before/pbxha-server-$$
-    mkdir "$own"
-    (echo $BASHPID > "$own/cgroup.procs" && exec unshare --pid --mount --uts --ipc --cgroup --kill-child bash "$0" "$@") < /dev/null &
-    # The server runs until the test closes this input, or dies.
-    cat > /dev/null
-    { kill -9 $! && wait $!; } 2> /dev/null || true
-    for _ in $(seq 100); do find "$own" -depth -type d -delete 2> /dev/null && break; sleep 0.1; done
+    mkdir disk && mount -t tmpfs -o size=2G,mode=755 disk disk
+    # Each line of the input toggles the power. The server is gone when the test closes this input, or dies.
+    while read -r; do
+        mkdir -p "$own"
+        (echo $BASHPID > "$own/cgroup.procs" && exec unshare --pid --mount --uts --ipc --cgroup --kill-child bash "$0" "$@") < /dev/null &
+        read -r || true
+        { kill -9 $! && wait $!; } 2> /dev/null || true
+        for _ in $(seq 100); do find "$own" -depth -type d -delete 2> /dev/null && break; sleep 0.1; done
+        rm -f pid
+    done
     exit
 fi
 read -r outer_pid _ < /proc/self/stat
-mkdir -p root upper work
-mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work" root
+mkdir -p root disk/upper disk/work
+mount -t overlay overlay -o "lowerdir=$2,upperdir=disk/upper,workdir=disk/work" root
 if [ ! -e root/etc/pbxha-test-server ]; then
     touch root/etc/pbxha-test-server
     # The other units would set up this machine's kernel and devices.
@@ -35,5 +39,6 @@ mount -t proc proc root/proc && mount --bind -o ro root/proc/sys root/proc/sys
 mount -t sysfs -o ro sysfs root/sys && mount -t cgroup2 none root/sys/fs/cgroup
 mount -t tmpfs -o mode=755 tmpfs root/dev && cp -a /dev/{null,zero,random,urandom} root/dev
 mkdir root/dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts root/dev/pts && ln -s pts/ptmx root/dev/ptmx
+cat /proc/sys/kernel/random/uuid > root/dev/boot_id && mount --bind root/dev/boot_id root/proc/sys/kernel/random/boot_id
 echo "$outer_pid" > pid
 exec setpriv --bounding-set -sys_time,-sys_module,-sys_boot chroot root env -i container=other /usr/lib/systemd/systemd --unit multi-user.target

@@ -88,11 +88,22 @@ impl Call {
         target: SocketAddrV4,
         extension: &str,
     ) -> Result<Self> {
+        Self::begin_with_audio_as(Caller::default(), namespace, client, target, extension)
+    }
+
+    /// Like [`begin_with_audio`](Self::begin_with_audio), from this caller.
+    pub fn begin_with_audio_as(
+        caller: Caller,
+        namespace: &Path,
+        client: Ipv4Addr,
+        target: SocketAddrV4,
+        extension: &str,
+    ) -> Result<Self> {
         let sound = RtpEndpoint::start(namespace, client)?;
         Self::begin_with(
             Some(sound),
             false,
-            Caller::default(),
+            caller,
             namespace,
             client,
             target,

@@ -9,7 +9,20 @@ use rustix::time::{ClockId, clock_gettime};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 
+/// A moment or a duration in whole milliseconds.
+pub type Ms = u64;
+
+/// The current time in milliseconds.
+pub fn now_ms() -> Ms {
+    Moment::now().ms()
+}
+
 impl Moment {
+    /// In whole milliseconds.
+    pub fn ms(self) -> Ms {
+        self.0 / 1_000_000
+    }
+
     /// The current time.
     pub fn now() -> Self {
         let time = clock_gettime(ClockId::Boottime);

@@ -1,6 +1,7 @@
 //! Fixtures built from real components: a multi-node local Kubernetes without Docker, Debian's Asterisk, images built without a
 //! registry, and network namespaces. On top of them are pbx-ha on hosts ([`bare_hosts`]) and on Kubernetes ([`test_cluster`]), fault scenarios ([`scenario`]),
 //! and clients and observers ([`call`], [`probe`], [`watcher`], [`sidecar_log`]). Used by the test binaries `hosts` and `kubernetes`, the benchmarks and xtask.
+//! [`chaos`] judges an [`office`] at work while [`troubles`] befall its [`site`].
 //! Tests build and install nothing: see [`programs`] and [`prerequisites`]. Everything here blocks; an async test calls it through `spawn_blocking`.
 
 pub mod ami;
@@ -11,6 +12,7 @@ pub mod browser_phone;
 pub mod call;
 pub mod call_capture;
 pub mod call_flows;
+pub mod chaos;
 pub mod clock;
 pub mod cluster;
 pub mod conversations;
@@ -30,6 +32,7 @@ pub mod manual;
 pub mod measure;
 pub mod neighbours;
 pub mod networks;
+pub mod office;
 pub mod phone;
 pub mod plain_asterisk;
 pub mod prerequisites;
@@ -44,12 +47,14 @@ pub mod rtp;
 pub mod scenario;
 pub mod sidecar_log;
 pub mod sipp;
+pub mod site;
 pub mod slow_path;
 pub mod softphone;
 pub mod split_brain;
 pub mod spool;
 pub mod systemd_server;
 pub mod test_cluster;
+pub mod troubles;
 pub mod tutorial;
 pub mod watcher;
 

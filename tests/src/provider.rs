@@ -66,6 +66,12 @@ impl Provider {
         self.requests.load(Ordering::Relaxed)
     }
 
+    /// Whether this address is registered.
+    pub fn knows(&self, address: IpAddr) -> bool {
+        let bindings = self.bindings.lock().expect("nothing panics with the lock");
+        bindings.contains(&address)
+    }
+
     /// Whether `host` is registered, and no other.
     pub fn knows_only(&self, host: &Host) -> bool {
         let bindings = self.bindings.lock().expect("nothing panics with the lock");

@@ -10,6 +10,11 @@ const OVERLAP_WINDOW_MS: f64 = 50.0;
 
 /// How many answers of one node lie between two of another.
 pub fn interleaved_answers<T: Ord + Copy>(answers: impl IntoIterator<Item = (Moment, T)>) -> usize {
+    overlaps(answers).len()
+}
+
+/// When those answers came.
+pub fn overlaps<T: Ord + Copy>(answers: impl IntoIterator<Item = (Moment, T)>) -> Vec<Moment> {
     let mut of_each: BTreeMap<T, Vec<Moment>> = BTreeMap::new();
     for (at, node) in answers {
         of_each.entry(node).or_default().push(at);
@@ -25,7 +30,8 @@ pub fn interleaved_answers<T: Ord + Copy>(answers: impl IntoIterator<Item = (Mom
         .iter()
         .flat_map(|(node, times)| times.iter().map(move |at| (node, *at)));
     each.filter(|(node, at)| is_beside_another(node, *at))
-        .count()
+        .map(|(_, at)| at)
+        .collect()
 }
 
 fn is_between(at: Moment, others: &[Moment]) -> bool {

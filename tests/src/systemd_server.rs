@@ -1,12 +1,14 @@
 //! A fresh Debian server in namespaces, with systemd, dpkg and Debian's Asterisk, and without pbx-ha. `tests/assets/systemd_server.sh` boots it.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::net::SocketAddrV4;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use pbx_crds::names::HTTP_PORT;
 use pbx_crds::report::Report;
 use tempfile::TempDir;
@@ -32,6 +34,8 @@ const INSTALL: &str = "mkdir upper work root
 /// Runs until it is dropped.
 pub struct Server {
     machine: Child,
+    /// Copies the journal into `folder`, while the server is on.
+    journal: Mutex<Option<Child>>,
     folder: TempDir,
     /// Its network namespace.
     pub host: Host,
@@ -79,30 +83,123 @@ impl Server {
             .arg(format!("{}:{}", layer.display(), rootfs.display()));
         let server = Self {
             machine: boot.stdin(Stdio::piped()).spawn().context("boot")?,
+            journal: Mutex::default(),
             folder,
             host: host.clone(),
         };
-        // The file distinguishes the server's root from this machine's, which its first process has for a moment.
-        wait_until("systemd", TIMEOUT, || {
-            let is_up = "test -e /etc/pbxha-test-server && systemctl is-system-running";
-            Ok(server.run(is_up).is_ok())
-        })?;
+        server.power_on()?;
         Ok(server)
+    }
+
+    /// Boots it from its disk, unless it is on.
+    pub fn power_on(&self) -> Result<()> {
+        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        if journal.is_some() {
+            return Ok(());
+        }
+        // overlayfs would mount it read-only, and stay so.
+        self.run_on_disk("echo > room; rm room")
+            .context("the disk is full")?;
+        self.host.heal()?;
+        self.toggle_power()?;
+        let booted = wait_until("systemd", TIMEOUT, || {
+            Ok(self.run("systemctl is-active systemd-journald").is_ok())
+        });
+        let file = File::options()
+            .create(true)
+            .append(true)
+            .open(self.folder.path().join("journal"))?;
+        let mut follow = self
+            .command("exec journalctl --follow --no-tail --output short-precise --no-hostname")?;
+        *journal = Some(
+            follow
+                .stdin(Stdio::null())
+                .stdout(file)
+                .spawn()
+                .context("read the journal")?,
+        );
+        booted
+    }
+
+    /// Cuts its power, if it is on. Its disk keeps all that was written, flushed or not.
+    pub fn power_off(&self) -> Result<()> {
+        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(mut reader) = journal.take() else {
+            return Ok(());
+        };
+        self.host.cut()?;
+        self.toggle_power()?;
+        reader.wait()?;
+        wait_until("the server to be off", TIMEOUT, || Ok(self.pid().is_err()))?;
+        let forget = format!(
+            "ss --kill --tcp --numeric; ip -4 address flush dev eth0 && nft flush ruleset && ip address add {}/24 dev eth0",
+            self.host.address
+        );
+        output_of(self.host.command("sh").args(["-c", &forget])).map(drop)
+    }
+
+    fn toggle_power(&self) -> Result<()> {
+        let mut input = self.machine.stdin.as_ref().context("the input is piped")?;
+        writeln!(input).context("switch the server")
     }
 
     /// Runs a script as root, in /root.
     pub fn run(&self, script: &str) -> Result<String> {
-        output_of(
-            Command::new("nsenter")
-                .args(["--all", "--root", "--wd", "--target", &self.pid()?])
-                .args(["env", "-i", "-C", "/root", "PATH=/usr/sbin:/usr/bin"])
-                .args(["bash", "-ec", script]),
-        )
+        output_of(&mut self.command(script)?)
+    }
+
+    /// The command that does so.
+    pub fn command(&self, script: &str) -> Result<Command> {
+        let mut command = Command::new("nsenter");
+        command
+            .args(["--all", "--root", "--wd", "--target", &self.booted_pid()?])
+            .args(["env", "-i", "-C", "/root", "PATH=/usr/sbin:/usr/bin"])
+            .args(["bash", "-ec", script]);
+        Ok(command)
+    }
+
+    /// Runs a script of this machine in the server's disk, on or off. That is a tmpfs with the folders `upper` and `work` of overlayfs.
+    pub fn run_on_disk(&self, script: &str) -> Result<()> {
+        let (pid, disk) = (
+            self.machine.id().to_string(),
+            self.folder.path().join("disk"),
+        );
+        let run = |script| {
+            let enter = ["--mount", "--target", &pid, "env", "-C"];
+            output_of(
+                Command::new("nsenter")
+                    .args(enter)
+                    .arg(&disk)
+                    .args(["sh", "-ec", script]),
+            )
+        };
+        wait_until("the server's disk", TIMEOUT, || {
+            Ok(run("mountpoint .").is_ok())
+        })?;
+        run(script).map(drop)
+    }
+
+    /// Where this machine sees an absolute path of the server.
+    pub fn path(&self, path: &str) -> Result<PathBuf> {
+        Ok(format!("/proc/{}/root{path}", self.booted_pid()?).into())
     }
 
     /// Where this machine sees a file of the server's /root.
     pub fn home(&self, name: &str) -> Result<PathBuf> {
-        Ok(format!("/proc/{}/root/root/{name}", self.pid()?).into())
+        Ok(self.path("/root")?.join(name))
+    }
+
+    /// Appends to `file` what the server has logged since the last call.
+    pub fn move_journal(&self, file: &Path) -> Result<()> {
+        let mut journal = File::options()
+            .read(true)
+            .write(true)
+            .open(self.folder.path().join("journal"))?;
+        std::io::copy(
+            &mut journal,
+            &mut File::options().create(true).append(true).open(file)?,
+        )?;
+        Ok(journal.set_len(0)?)
     }
 
     /// Copies a file into the server's /root.
@@ -118,6 +215,16 @@ impl Server {
         serde_json::from_str(&http::get(&self.host.path(), address, "/status").ok()?).ok()
     }
 
+    /// The file distinguishes the server's root from this machine's, which its first process has for a moment.
+    fn booted_pid(&self) -> Result<String> {
+        let pid = self.pid().context("the server is off")?;
+        ensure!(
+            Path::new(&format!("/proc/{pid}/root/etc/pbxha-test-server")).exists(),
+            "the server is off"
+        );
+        Ok(pid)
+    }
+
     fn pid(&self) -> Result<String> {
         let text = fs::read_to_string(self.folder.path().join("pid"))?;
         let pid = text.strip_suffix('\n').context("it has not booted yet")?;
@@ -131,6 +238,7 @@ impl Drop for Server {
             let log = self.run("journalctl --no-pager --lines 40 --unit pbx-ha-sidecar");
             eprintln!("{}: {}", self.host.namespace, log.unwrap_or_default());
         }
+        self.power_off().ok();
         // Waiting closes its input, which ends it.
         self.machine.wait().ok();
     }

@@ -8,6 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use pbx_tests::results::exit_code;
 use pbx_tests::tools::cargo;
 
+mod chaos;
 mod citations;
 mod cluster;
 mod demo;
@@ -40,6 +41,8 @@ enum Command {
     Licences,
     /// Run lints, unit tests, and end-to-end tests on hosts and on a local Kubernetes (needs root)
     Test(suite::Arguments),
+    /// Let random troubles befall an office at work, and compare it with a plain Asterisk (needs root)
+    Chaos(chaos::Arguments),
     /// Run everything that needs neither root nor a cluster: format, lints, tidy, licences, unit tests, generated files, chart
     Ci,
     /// Check the rules that neither rustfmt nor clippy knows, and the licences
@@ -80,6 +83,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Dist(arguments) => dist::run(&arguments)?,
         Command::Licences => licences::print()?,
         Command::Test(arguments) => return suite::run(&arguments),
+        Command::Chaos(arguments) => chaos::run(arguments)?,
         Command::Ci => return suite::run(&suite::Arguments::ci()),
         Command::Tidy => {
             tidy::check()?;

@@ -230,6 +230,51 @@ impl Cluster {
             .map(drop)
     }
 
+    /// The process of `etcd`, `kubelet-NODE` or `proxy-NODE`.
+    pub fn daemon(&self, name: &str) -> Result<Process> {
+        let pid = process::running(&self.layout.log(), name);
+        process::find(|process| Some(process.pid) == pid)
+            .pop()
+            .with_context(|| format!("{name} does not run"))
+    }
+
+    /// Restarts each kubelet and kube-proxy that runs. That ends their backoff after an outage, and empties their caches after a restore of etcd.
+    pub fn restart_agents(&self) -> Result<()> {
+        for &node in self
+            .nodes
+            .iter()
+            .filter(|node| node::is_on(&self.layout, **node))
+        {
+            for agent in ["kubelet", "proxy"] {
+                process::kill(&self.layout.log(), &format!("{agent}-{node}"))?;
+            }
+            node::start_agents(&self.layout, node, &self.kube)?;
+        }
+        Ok(())
+    }
+
+    /// Takes a snapshot of etcd's disk.
+    pub fn save_etcd(&self) -> Result<()> {
+        let _stopped = freeze::stop(&[self.daemon(control_plane::ETCD)?])?;
+        self.copy_folder("etcd", "etcd.snapshot")
+    }
+
+    /// Kills etcd and puts that snapshot back. etcd starts again with the API server.
+    pub fn restore_etcd(&self) -> Result<()> {
+        process::kill(&self.layout.log(), control_plane::ETCD)?;
+        self.copy_folder("etcd.snapshot", "etcd")
+    }
+
+    fn copy_folder(&self, from: &str, to: &str) -> Result<()> {
+        fs::remove_dir_all(self.layout.run().join(to)).ok();
+        output_of(
+            Command::new("cp")
+                .args(["-a", from, to])
+                .current_dir(self.layout.run()),
+        )
+        .map(drop)
+    }
+
     fn api_outage_mark(&self) -> PathBuf {
         self.layout.run().join("api-outage")
     }

@@ -185,6 +185,7 @@ pub(crate) fn probe_settings(lan: &Lan, target: SocketAddrV4) -> VipProbeSetting
         observer: observer.path(),
         nodes: nodes.iter().map(Host::path).collect(),
         hardware: nodes.iter().map(Host::mac).collect(),
+        interval: probe::INTERVAL,
         limit: LONGEST,
     }
 }

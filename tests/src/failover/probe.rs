@@ -21,7 +21,7 @@ use crate::clock::Moment;
 use crate::netns::run_in;
 use crate::probe::sip::{answered_number, options};
 
-/// The interval between the client's requests.
+/// The interval that the figures are measured with.
 pub const INTERVAL: Duration = Duration::from_millis(2);
 /// The observer and the nodes probe at half the client's rate.
 const OTHERS_EVERY: usize = 2;
@@ -44,6 +44,8 @@ pub struct VipProbeSettings {
     pub nodes: Vec<PathBuf>,
     /// The nodes' MAC addresses.
     pub hardware: Vec<[u8; 6]>,
+    /// The interval between the client's requests.
+    pub interval: Duration,
     /// The probe's maximum run time.
     pub limit: Duration,
 }
@@ -71,7 +73,9 @@ impl VipProbe {
         let for_worker = Arc::clone(&shared);
         let worker = std::thread::Builder::new()
             .name("asking".into())
-            .spawn(move || Worker::open(&settings, for_worker)?.run(settings.limit))
+            .spawn(move || {
+                Worker::open(&settings, for_worker)?.run(settings.interval, settings.limit)
+            })
             .context("start the probe's thread")?;
         Ok(Self { shared, worker })
     }
@@ -136,13 +140,13 @@ impl Worker {
         })
     }
 
-    fn run(mut self, limit: Duration) -> Result<RequestLog> {
+    fn run(mut self, interval: Duration, limit: Duration) -> Result<RequestLog> {
         let started_at = Instant::now();
         let mut due = started_at;
         while !self.shared.is_ended.load(Ordering::Relaxed) && started_at.elapsed() < limit {
             self.ask();
             // Skip missed requests when late: a catch-up burst would distort the measurement.
-            due = (due + INTERVAL).max(Instant::now());
+            due = (due + interval).max(Instant::now());
             self.receive_until(due)?;
         }
         self.log.ended_at = Moment::now();

@@ -9,7 +9,6 @@ pub mod kubernetes;
 pub mod listeners;
 pub mod sip_port;
 pub mod throttle;
-pub mod write_load;
 
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};

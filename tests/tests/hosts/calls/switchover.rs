@@ -56,6 +56,7 @@ fn start_vip_probe(hosts: &BareHosts) -> VipProbe {
         observer: observer.path(),
         nodes: nodes.iter().map(|node| node.path()).collect(),
         hardware: nodes.iter().map(|node| node.mac()).collect(),
+        interval: pbx_tests::probe::INTERVAL,
         limit: WAIT_TIMEOUT,
     })
     .unwrap()

@@ -7,10 +7,10 @@ use anyhow::Result;
 use pbx_crds::switchover::SwitchoverState;
 use pbx_tests::bare_hosts::{BareHosts, PBX, phone_section};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::maintenance::write_load::{EXTENSIONS, WriteLoad, phones};
 use pbx_tests::maintenance::{
     DIALPLAN, end_calls, settings, vip_settings, wait_for_other, wait_state,
 };
+use pbx_tests::office::write_load::{EXTENSIONS, WriteLoad, phones};
 use pbx_tests::spool::spool;
 
 const WAIT_TIMEOUT: Duration = Duration::from_mins(1);

@@ -59,6 +59,7 @@ fn start_vip_probe(cluster: &Cluster, pods: &[NodeId]) -> VipProbe {
             .map(|node| cluster.netns_of_node(*node))
             .collect(),
         hardware: pods.iter().map(|node| cluster.mac_of(*node)).collect(),
+        interval: pbx_tests::probe::INTERVAL,
         limit: WAIT_TIMEOUT,
     })
     .unwrap()

@@ -6,7 +6,7 @@ mod extended {
 
     use pbx_crds::names::SWITCHOVER_ANNOTATION;
     use pbx_tests::cluster::wait_until;
-    use pbx_tests::maintenance::write_load::{EXTENSIONS, WriteLoad, phones};
+    use pbx_tests::office::write_load::{EXTENSIONS, WriteLoad, phones};
     use pbx_tests::test_cluster::{self, SIP_PORT, is_healthy_and_current};
     use pbx_tests::watcher::Watcher;
     use serde_json::json;

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+use super::data::{Item, Kind, Write};
 use crate::call::{header, session};
+use crate::clock::now_ms;
 use crate::cluster::wait_until;
 use crate::netns::run_in;
 
@@ -49,6 +51,8 @@ pub struct WriteLoad {
     /// Whether each key must exist.
     keys: BTreeMap<usize, bool>,
     contacts: BTreeSet<usize>,
+    /// Each request by its Call-ID.
+    log: BTreeMap<String, Write>,
     /// How many requests were acknowledged in all.
     pub acknowledged: usize,
 }
@@ -69,6 +73,7 @@ impl WriteLoad {
             round: 1000,
             keys: BTreeMap::new(),
             contacts: BTreeSet::new(),
+            log: BTreeMap::new(),
             acknowledged: 0,
         })
     }
@@ -91,6 +96,12 @@ impl WriteLoad {
             is_over.store(true, Ordering::Relaxed);
             result.and(writer.join().expect("the phones do not panic"))
         })
+    }
+
+    /// Writes until `is_over`, and returns all requests.
+    pub(super) fn until(&mut self, is_over: &AtomicBool) -> Result<Vec<Write>> {
+        self.write(&AtomicUsize::new(0), is_over)?;
+        Ok(std::mem::take(&mut self.log).into_values().collect())
     }
 
     /// Waits until the Asterisk of `console` has all that was acknowledged.
@@ -156,17 +167,21 @@ impl WriteLoad {
         self.round += usize::from(kind == 's');
         let (round, old) = (self.round, self.round - KEY_LIFETIME);
         let to = format!("<sip:p{}@{}>", round % PHONES, self.target);
-        match kind {
-            's' => self.send("INVITE", &format!("s{round}"), &to),
+        let (method, stored, number) = match kind {
+            's' => ("INVITE", Kind::Key, round),
             'r' => {
                 self.contacts.remove(&(round - PHONES));
-                self.send("REGISTER", &format!("r{round}"), &to)
+                ("REGISTER", Kind::Registration, round)
             }
-            _ if old % 2 == 0 && self.keys.remove(&old).is_some() => {
-                self.send("INVITE", &format!("d{old}"), &to)
-            }
-            _ => Ok(()),
-        }
+            _ if old % 2 == 0 && self.keys.remove(&old).is_some() => ("INVITE", Kind::Key, old),
+            _ => return Ok(()),
+        };
+        let id = format!("{kind}{number}");
+        self.log.insert(
+            id.clone(),
+            Write::of(Item::new(stored, &number), kind != 'd', || false),
+        );
+        self.send(method, &id, &to)
     }
 
     /// `None` unless the response acknowledges a write.
@@ -184,6 +199,9 @@ impl WriteLoad {
             ("s" | "d", 486) => drop(self.keys.insert(number, kind == "s")),
             ("r", 200) => drop(self.contacts.insert(number)),
             _ => return None,
+        }
+        if let Some(write) = self.log.get_mut(id) {
+            write.acknowledged.get_or_insert_with(now_ms);
         }
         Some(())
     }

@@ -1,0 +1,263 @@
+//! The five checks of a history. They know nothing of how pbx-ha should react to a trouble. No IO.
+
+use std::collections::BTreeSet;
+
+use super::exemptions::{self, Exemption};
+use super::history::{History, length};
+use crate::clock::Ms;
+use crate::split_brain::overlaps;
+use crate::troubles::Trait::{
+    self, ChangesFiles, EndsPod, LosesDisk, OnKubernetes, OpensFence, StopsCopies, StopsDns,
+    StopsNode, StopsVote, StopsWrites, Visible,
+};
+
+/// The slowest failover: a hung Asterisk is replaced within 2 s, and kube-proxy follows within another.
+const ONE_FAILOVER: Ms = 3000;
+/// How long the status may say healthy while no new call is served.
+const OUTAGE_SHOWN: Ms = 5000;
+/// The same while a node is missing or its copy is not kept up.
+pub(super) const STALENESS_SHOWN: Ms = 30_000;
+
+/// Reasons that blame a particular thing, and the troubles of which one must have happened. All others tell a consequence, such as `NotReady`.
+const BLAME: &[(&[&str], &[Trait])] = &[
+    (
+        &["CannotWrite", "CallRecordsFailed", "DataSkipped"],
+        &[StopsWrites, LosesDisk],
+    ),
+    (
+        &["DataReset", "DataLost"],
+        &[StopsWrites, LosesDisk, EndsPod],
+    ),
+    (
+        &["ConfigInvalid", "ConfigRejected", "ConfigIgnored"],
+        &[ChangesFiles, StopsDns],
+    ),
+    (
+        &[
+            "HeartbeatsBlocked",
+            "HearsNobody",
+            "AddressNotOnLink",
+            "AddressNotAdded",
+            "CannotAnnounce",
+        ],
+        &[StopsVote, StopsCopies],
+    ),
+    (
+        &[
+            "FenceChanged",
+            "FenceNotLoaded",
+            "FenceNotRenewed",
+            "FenceUnreachable",
+        ],
+        &[OpensFence],
+    ),
+    (&["GuardMissing"], &[StopsNode, OnKubernetes]),
+    (
+        &[
+            "AddressConflict",
+            "AsteriskIncomplete",
+            "ConfigOverwritten",
+            "InvalidSpec",
+            "KernelSetting",
+            "MissingRight",
+            "PathRefused",
+            "TimingsDiffer",
+        ],
+        &[],
+    ),
+];
+
+/// What is checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// Two nodes never answer.
+    OneActive = 1,
+    /// Nothing acknowledged is lost, doubled or brought back.
+    Data,
+    /// Nothing goes worse than with a plain Asterisk.
+    NeverWorse,
+    /// The status tells the truth.
+    Status,
+    /// After healing, the cluster is whole again.
+    Recovery,
+}
+
+/// Something that a check objects to. Without an exemption it is a violation.
+#[derive(Clone, Debug)]
+pub(super) struct Finding {
+    pub(super) check: Check,
+    pub(super) text: String,
+    pub(super) exemption: Option<&'static Exemption>,
+}
+
+type Objection = (String, Option<&'static Exemption>);
+
+pub(super) fn judge(history: &History) -> Vec<Finding> {
+    let objections = [
+        (Check::OneActive, one_active(history)),
+        (Check::Data, data(history)),
+        (Check::NeverWorse, never_worse(history)),
+        (
+            Check::Status,
+            [false_health(history), false_blame(history)].concat(),
+        ),
+        (
+            Check::Recovery,
+            history
+                .unhealed
+                .iter()
+                .map(|why| (why.clone(), None))
+                .collect(),
+        ),
+    ];
+    let findings = objections.map(|(check, all)| {
+        all.into_iter().map(move |(text, exemption)| Finding {
+            check,
+            text,
+            exemption,
+        })
+    });
+    findings.into_iter().flatten().collect()
+}
+
+fn one_active(history: &History) -> Vec<Objection> {
+    let found = overlaps(history.answers.iter().map(|(at, node)| (*at, node))).into_iter();
+    found
+        .map(|at| {
+            (
+                format!("two nodes answered at {}", history.clock(at.ms())),
+                exemptions::of_overlap(history, at.ms()),
+            )
+        })
+        .collect()
+}
+
+pub(super) fn data(history: &History) -> Vec<Objection> {
+    let mismatches = history.cluster.mismatches.iter();
+    mismatches
+        .map(|one| {
+            let when = one
+                .written
+                .as_ref()
+                .map_or("an earlier round".into(), |span| history.clock(span.end));
+            (
+                format!(
+                    "{:?}: {:?} {} of {when}",
+                    one.how, one.item.kind, one.item.name
+                ),
+                exemptions::of_mismatch(history, one),
+            )
+        })
+        .collect()
+}
+
+/// Data needs no comparison here: the second check allows no loss beyond the exemptions, which ask the control.
+fn never_worse(history: &History) -> Vec<Objection> {
+    let pairs = history
+        .cluster
+        .activity
+        .calls
+        .iter()
+        .zip(&history.control.activity.calls);
+    let lost = pairs.filter(|(here, there)| there.has_lived && !here.has_lived);
+    let mut found: Vec<_> = lost
+        .map(|(call, _)| {
+            (
+                format!("only pbx-ha lost the {}", call.name),
+                exemptions::of_lost_call(history, call),
+            )
+        })
+        .collect();
+    let (gap, plain) = (
+        history.cluster.longest_gap(),
+        length(&history.control.longest_gap()),
+    );
+    if length(&gap) > plain + ONE_FAILOVER * history.events.len().max(1) as Ms {
+        let text = format!(
+            "no new call for {} ms from {}; plain: {plain} ms",
+            length(&gap),
+            history.clock(gap.start)
+        );
+        found.push((text, exemptions::of_outage(history, &gap)));
+    }
+    found
+}
+
+fn false_health(history: &History) -> Vec<Objection> {
+    let mut found: Vec<Objection> = history
+        .stale_copies
+        .iter()
+        .map(|how| (format!("healthy, but {how}"), None))
+        .collect();
+    let healthy_in = |from: Ms, until: Ms| {
+        let mut statuses = history.statuses.iter();
+        statuses
+            .find(|one| one.says_healthy() && from < one.asked && one.answered < until)
+            .map(|one| history.clock(one.asked))
+    };
+    for gap in history.cluster.gaps() {
+        // The office's next call comes up to a second after the PBX is back.
+        if let Some(at) = healthy_in(gap.start + OUTAGE_SHOWN, gap.end.saturating_sub(1000)) {
+            found.push((
+                format!(
+                    "healthy at {at}, with no new call since {}",
+                    history.clock(gap.start)
+                ),
+                exemptions::of_hidden_outage(history),
+            ));
+        }
+    }
+    for event in history.with(Visible) {
+        // Another trouble may have ended this one, as a reboot ends a mount.
+        let mut others = history
+            .with(StopsVote)
+            .chain(history.with(OpensFence))
+            .filter(|other| !std::ptr::eq(*other, event));
+        let may_have_ended =
+            others.any(|other| other.node == event.node || other.trouble.is(Trait::OnAll));
+        if let Some(at) = healthy_in(event.held.start + STALENESS_SHOWN, event.held.end)
+            .filter(|_| !may_have_ended)
+        {
+            found.push((
+                format!("healthy at {at}, during {}", event.trouble.name),
+                None,
+            ));
+        }
+    }
+    found
+}
+
+fn false_blame(history: &History) -> Vec<Objection> {
+    let earlier = history
+        .statuses
+        .iter()
+        .take(1)
+        .flat_map(|status| &status.problems);
+    let mut known: BTreeSet<_> = earlier.map(|problem| &problem.reason).collect();
+    let problems = history.statuses.iter().flat_map(|status| {
+        status
+            .problems
+            .iter()
+            .map(|problem| (status.asked, problem))
+    });
+    let unfounded = problems.filter(|(_, problem)| {
+        let mut blames = BLAME
+            .iter()
+            .filter(|(reasons, _)| reasons.contains(&&*problem.reason));
+        known.insert(&problem.reason)
+            && blames.any(|(_, causes)| !causes.iter().any(|cause| history.has(*cause)))
+    });
+    unfounded
+        .map(|(at, problem)| {
+            (
+                format!(
+                    "blamed at {}: {}: {}",
+                    history.clock(at),
+                    problem.reason,
+                    problem.message
+                ),
+                None,
+            )
+        })
+        .collect()
+}

@@ -1,0 +1,165 @@
+//! All that was seen in one round. No IO.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::schedule::Layout;
+use super::status::Status;
+use crate::clock::{Moment, Ms};
+use crate::office::Activity;
+use crate::office::data::{Inventory, Item, Kind, Write};
+use crate::troubles::{Trait, Trouble};
+
+/// No Asterisk starts again faster.
+const INTERRUPTION: Ms = 400;
+/// Contacts expire, and are replaced, some time after this.
+const CONTACT_LIFETIME: Ms = 45_000;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    /// By the clock of the logs.
+    pub(super) began: jiff::Timestamp,
+    pub(super) layout: Layout,
+    pub(super) events: Vec<Event>,
+    /// The troubles that could not happen, and why.
+    pub(super) skipped: Vec<String>,
+    /// Which node answered OPTIONS when, in order.
+    pub(super) answers: Vec<(Moment, String)>,
+    /// The first is from before the troubles.
+    pub(super) statuses: Vec<Status>,
+    pub(super) cluster: Outcome,
+    pub(super) control: Outcome,
+    /// How standbys differ from the active, long after the status has said healthy.
+    pub(super) stale_copies: Vec<String>,
+    /// Why the cluster did not become whole.
+    pub(super) unhealed: Option<String>,
+}
+
+/// A trouble, from its beginning until it was healed.
+#[derive(Clone, Debug)]
+pub(super) struct Event {
+    pub(super) trouble: &'static Trouble,
+    pub(super) node: usize,
+    pub(super) span: Range<Ms>,
+    /// The part of that in which it was fully in place.
+    pub(super) held: Range<Ms>,
+}
+
+/// How one of the two offices fared.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) activity: Activity,
+    pub(super) mismatches: Vec<Mismatch>,
+}
+
+/// An item that the active has, or lacks, against what was acknowledged.
+#[derive(Clone, Debug)]
+pub(super) struct Mismatch {
+    pub(super) item: Item,
+    pub(super) how: How,
+    /// From the request to its acknowledgement; `None` if that was in an earlier round.
+    pub(super) written: Option<Range<Ms>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum How {
+    Lost,
+    Doubled,
+    Returned,
+}
+
+impl History {
+    pub(super) fn with(&self, wanted: Trait) -> impl Iterator<Item = &Event> {
+        self.events
+            .iter()
+            .filter(move |event| event.trouble.is(wanted))
+    }
+
+    pub(super) fn has(&self, wanted: Trait) -> bool {
+        self.with(wanted).next().is_some()
+    }
+
+    /// Whether a trouble with one of these traits has befallen the node.
+    pub(super) fn befell(&self, node: usize, traits: &[Trait]) -> bool {
+        let mut events = traits.iter().flat_map(|one| self.with(*one));
+        events.any(|event| event.node == node || event.trouble.is(Trait::OnAll))
+    }
+
+    /// From the last answer of one Asterisk to the first of the next.
+    pub(super) fn interruptions(&self) -> impl Iterator<Item = Range<Ms>> {
+        let pairs = self.answers.array_windows();
+        pairs
+            .filter(|[last, next]| last.1 != next.1 || next.0.ms() - last.0.ms() > INTERRUPTION)
+            .map(|[last, next]| last.0.ms()..next.0.ms())
+    }
+
+    pub(super) fn span(&self) -> Range<Ms> {
+        let served = &self.cluster.activity.served;
+        served.first().map_or(0, |at| *at)..served.last().map_or(0, |at| *at)
+    }
+
+    /// For people: the time since the round began.
+    pub(super) fn clock(&self, at: Ms) -> String {
+        format!("{} ms", at.saturating_sub(self.span().start))
+    }
+}
+
+impl Outcome {
+    /// The times between two new calls that were served.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = Range<Ms>> {
+        self.activity
+            .served
+            .array_windows()
+            .map(|&[last, next]| last..next)
+    }
+
+    pub(super) fn longest_gap(&self) -> Range<Ms> {
+        self.gaps().max_by_key(length).unwrap_or_default()
+    }
+
+    /// Notes how `after`, read at `now`, differs from `before` with the acknowledged writes applied.
+    pub(super) fn compare(&mut self, before: &Inventory, after: &Inventory, now: Ms) {
+        let mut writes: Vec<_> = self.activity.writes.iter().collect();
+        writes.sort_by_key(|write| write.sent);
+        let mut items: BTreeMap<&Item, Option<&Write>> = before
+            .0
+            .keys()
+            .chain(after.0.keys())
+            .map(|item| (item, None))
+            .collect();
+        items.extend(writes.into_iter().map(|write| (&write.item, Some(write))));
+        let judge = |(item, write): (&Item, Option<&Write>)| {
+            let (wanted, written) = match write {
+                Some(write) => (
+                    usize::from(write.exists),
+                    Some(write.sent..write.acknowledged?),
+                ),
+                None => (before.count(item), None),
+            };
+            let has_expired = item.kind == Kind::Registration
+                && write.is_none_or(|write| write.sent + CONTACT_LIFETIME < now);
+            let how = match (wanted, after.count(item)) {
+                _ if has_expired => return None,
+                (1.., 0) => How::Lost,
+                (0, 1..) => How::Returned,
+                (_, found) if found > wanted => How::Doubled,
+                _ => return None,
+            };
+            Some(Mismatch {
+                item: item.clone(),
+                how,
+                written,
+            })
+        };
+        self.mismatches = items.into_iter().filter_map(judge).collect();
+    }
+}
+
+pub(super) fn length(span: &Range<Ms>) -> Ms {
+    span.end - span.start
+}
+
+/// Whether `one`, lengthened at its end by `slack`, overlaps `other`.
+pub(super) fn reaches(one: &Range<Ms>, slack: Ms, other: &Range<Ms>) -> bool {
+    one.start <= other.end && other.start <= one.end + slack
+}

@@ -1,0 +1,67 @@
+//! Lets troubles befall an office at work, beside the same office on a plain Asterisk, and judges what happened (docs/chaos.md).
+//!
+//! Reading order: [`schedule`] draws rounds of troubles; [`round`] runs one and writes its [`history`]; [`checks`] judges that, with the
+//! [`exemptions`]; [`report`] and [`timeline`] show the result. [`status`] reads the status, [`usage`] is for the soak test.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result};
+
+mod checks;
+mod exemptions;
+mod history;
+mod report;
+mod round;
+mod schedule;
+mod status;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod usage;
+
+pub use checks::Check;
+pub use report::Report;
+use round::Experiment;
+pub use schedule::{Layout, Schedule, shrink};
+
+/// How a schedule is run.
+#[derive(Debug)]
+pub struct Run {
+    /// At most 7 bytes, and unique to the caller.
+    pub name: String,
+    /// The installation under test. On Kubernetes the chart must be installed.
+    pub layout: Layout,
+    /// Gets the report and the logs.
+    pub folder: PathBuf,
+    /// The run ends after this time, and watches what the programs use.
+    pub soak: Option<Duration>,
+}
+
+impl Run {
+    /// Runs all rounds. After one that the cluster has not recovered from, the next gets a new cluster.
+    pub fn execute(&self, schedule: &Schedule) -> Result<Report> {
+        fs::create_dir_all(&self.folder).context("create the report's folder")?;
+        let (mut report, mut kept, began) = (Report::new(self.layout), None, Instant::now());
+        let mut usage = usage::Usage::default();
+        for round in &schedule.0 {
+            if self.soak.is_some_and(|duration| began.elapsed() > duration) {
+                break;
+            }
+            let mut experiment = kept.take().map_or_else(|| Experiment::start(self), Ok)?;
+            let history = experiment.run(round);
+            experiment.site().save_logs(&self.folder)?;
+            let history = history?;
+            print!("{}", report.add(round, &history));
+            if self.soak.is_some() {
+                usage.sample(experiment.site());
+                report.usage = usage.trends();
+            }
+            fs::write(self.folder.join("report.html"), report.html())
+                .context("write the report")?;
+            kept = history.unhealed.is_none().then_some(experiment);
+        }
+        Ok(report)
+    }
+}

@@ -1,0 +1,335 @@
+//! Runs one round on the cluster and on the control at the same time: the troubles, their healing, and the wait until all is whole.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+
+use super::Run;
+use super::checks::{self, STALENESS_SHOWN};
+use super::history::{Event, History, Outcome};
+use super::schedule::{Layout, Step};
+use super::status::Status;
+use crate::clock::now_ms;
+use crate::cluster::Cluster;
+use crate::office::data::{Inventory, Kind};
+use crate::office::{Office, StopOnDrop, joined};
+use crate::site::{OfficeSite, Pods, Servers, Setup, Site, only};
+use crate::troubles::Trait;
+
+/// The office works for this long before the first trouble, and after the last.
+const MARGIN: Duration = Duration::from_millis(2000);
+/// Beyond the minute for which the sidecars remember a fault, and the two that kubelet may take to deliver a Secret.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(150);
+const COPY_LIMIT: Duration = Duration::from_millis(STALENESS_SHOWN);
+const PAUSE: Duration = Duration::from_millis(700);
+
+/// The cluster and the control.
+pub(super) struct Experiment {
+    layout: Layout,
+    cluster: Subject,
+    control: Subject,
+    /// The last status, in which the cluster was whole.
+    status: Status,
+}
+
+/// An installation with its office, whose calls are up.
+struct Subject {
+    office: Office,
+    /// What the active had after the last round.
+    stored: Inventory,
+    site: Box<dyn OfficeSite>,
+}
+
+impl Subject {
+    fn new(site: Box<dyn OfficeSite>) -> Result<Self> {
+        Ok(Self {
+            office: Office::new(site.network(), site.address())?,
+            stored: Inventory::default(),
+            site,
+        })
+    }
+
+    fn control(name: &str) -> Result<Self> {
+        let mut control = Self::new(Box::new(Servers::start(&format!("{name}p"), Setup::Plain)?))?;
+        control
+            .office
+            .place_calls()
+            .context("call the plain Asterisk")?;
+        Ok(control)
+    }
+}
+
+impl Experiment {
+    pub(super) fn start(run: &Run) -> Result<Self> {
+        let control = Subject::control(&run.name)?;
+        let mut cluster = Subject::new(match run.layout {
+            Layout::Servers { has_voter: true } => {
+                Box::new(Servers::start(&run.name, Setup::WithVoter)?)
+            }
+            Layout::Servers { has_voter: false } => {
+                Box::new(Servers::start(&run.name, Setup::Three)?)
+            }
+            Layout::Kubernetes { has_volumes } => {
+                Box::new(Pods::start(Cluster::attach()?, has_volumes)?)
+            }
+        })?;
+        let status = retry(RECOVERY_LIMIT, || {
+            whole(&*cluster.site, Status::ask(&*cluster.site, 0))
+        });
+        let status = status.and_then(|status| cluster.office.place_calls().map(|()| status));
+        cluster.site.save_logs(&run.folder)?;
+        Ok(Self {
+            layout: run.layout,
+            cluster,
+            control,
+            status: status.context("start the cluster")?,
+        })
+    }
+
+    pub(super) fn site(&self) -> &dyn OfficeSite {
+        &*self.cluster.site
+    }
+
+    pub(super) fn run(&mut self, steps: &[Step]) -> Result<History> {
+        let Self {
+            cluster, control, ..
+        } = self;
+        let answers = cluster.site.probe()?;
+        let scene = Scene {
+            site: &*cluster.site,
+            control: &*control.site,
+            active: active_in(&*cluster.site, &self.status)?,
+            history: Mutex::new(History {
+                layout: self.layout,
+                began: jiff::Timestamp::now(),
+                statuses: vec![self.status.clone()],
+                ..History::default()
+            }),
+        };
+        let (plain, worked) = control.office.work(&control.stored, || {
+            cluster.office.work(&cluster.stored, || scene.play(steps))
+        })?;
+        let (activity, status) = worked?;
+        let mut history = scene.history().clone();
+        history.answers = answers()?;
+        history.answers.sort();
+        (history.cluster.activity, history.control.activity) = (activity, plain);
+        self.inspect_control(&mut history.control)?;
+        let inspected = status.and_then(|status| self.inspect_cluster(status, &mut history));
+        history.unhealed = inspected.err().map(|error| format!("{error:#}"));
+        Ok(history)
+    }
+
+    /// A plain Asterisk may need a person, who restarts it.
+    fn inspect_control(&mut self, outcome: &mut Outcome) -> Result<()> {
+        let Subject {
+            office,
+            stored,
+            site,
+        } = &mut self.control;
+        let found = retry(RECOVERY_LIMIT, || {
+            let found = office.place_calls().and_then(|()| site.inventory(0));
+            if found.is_err() {
+                site.power_off(0)?()?;
+                only::<Servers>(&**site)?.all[0].run("systemctl start asterisk")?;
+            }
+            found
+        })
+        .context("bring the plain Asterisk back")?;
+        outcome.compare(stored, &found, now_ms());
+        *stored = found;
+        Ok(())
+    }
+
+    fn inspect_cluster(&mut self, status: Status, history: &mut History) -> Result<()> {
+        self.status = status;
+        let Subject {
+            office,
+            stored,
+            site,
+        } = &mut self.cluster;
+        let active = active_in(&**site, &self.status)?;
+        let mut last = None;
+        // What is still wrong after the limit is in the history.
+        let settled = retry(COPY_LIMIT, || {
+            let copies = (0..site.asterisks())
+                .map(|node| site.inventory(node))
+                .collect::<Result<Vec<_>>>()?;
+            let found = last.insert(copies[active].clone());
+            history.cluster.compare(stored, found, now_ms());
+            let differences = copies.iter().enumerate().filter_map(|(node, copy)| {
+                let mut items = found
+                    .0
+                    .keys()
+                    .chain(copy.0.keys())
+                    .filter(|item| item.kind != Kind::Registration);
+                let item = items.find(|item| copy.count(item) != found.count(item))?;
+                Some(format!(
+                    "{} has {item:?} {} times, and the active {}",
+                    site.name(node),
+                    copy.count(item),
+                    found.count(item)
+                ))
+            });
+            history.stale_copies = differences.collect();
+            ensure!(
+                history.stale_copies.is_empty()
+                    && checks::data(history)
+                        .iter()
+                        .all(|(_, exemption)| exemption.is_some())
+            );
+            Ok(())
+        });
+        *stored = last.with_context(|| format!("read the nodes' data: {settled:?}"))?;
+        retry(COPY_LIMIT, || office.place_calls()).context("place the office's calls again")
+    }
+}
+
+/// What the threads of a round share.
+struct Scene<'a> {
+    site: &'a dyn OfficeSite,
+    control: &'a dyn OfficeSite,
+    /// When the round began.
+    active: usize,
+    history: Mutex<History>,
+}
+
+impl Scene<'_> {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the status once the cluster is whole again.
+    fn play(&self, steps: &[Step]) -> Result<Status> {
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let _stop = StopOnDrop(&is_over);
+            scope.spawn(|| {
+                for node in (0..self.site.nodes())
+                    .cycle()
+                    .take_while(|_| !is_over.load(Ordering::Relaxed))
+                {
+                    let status = Status::ask(self.site, node);
+                    // The plugin runs several kubectls, which would keep a processor busy.
+                    let pause = Duration::from_millis(2 * (status.answered - status.asked))
+                        .clamp(PAUSE, 3 * PAUSE);
+                    self.history().statuses.push(status);
+                    sleep(pause);
+                }
+            });
+            sleep(MARGIN);
+            let troubles: Vec<_> = steps
+                .iter()
+                .map(|step| scope.spawn(|| self.step(step)))
+                .collect();
+            troubles.into_iter().try_for_each(joined)?;
+            sleep(MARGIN);
+            let healed = now_ms();
+            retry(RECOVERY_LIMIT, || {
+                let status = self
+                    .history()
+                    .statuses
+                    .last()
+                    .filter(|status| status.asked > healed)
+                    .cloned();
+                whole(self.site, status.context("the status does not answer")?)
+            })
+        })
+    }
+
+    /// The control gets what befalls the node that serves, or served when the round began.
+    fn step(&self, step: &Step) -> Result<()> {
+        sleep(Duration::from_millis(step.begins));
+        let serving = self
+            .history()
+            .statuses
+            .iter()
+            .rev()
+            .find_map(|status| active_in(self.site, status).ok());
+        let others = (0..self.site.nodes()).filter(|node| *node != self.active);
+        let by_role = [self.active].into_iter().chain(others).nth(step.role);
+        let node = if step.trouble.is(Trait::OnActive) {
+            serving
+        } else {
+            by_role
+        }
+        .context("there is no such node")?;
+        let is_shared =
+            step.trouble.is(Trait::OnAll) || node == self.active || Some(node) == serving;
+        thread::scope(|scope| {
+            if is_shared && step.trouble.is(Trait::OnPlain) {
+                // A control that misses a trouble only makes the comparison stricter.
+                scope.spawn(|| befall(self.control, 0, step).is_ok());
+            }
+            match befall(self.site, node, step) {
+                Ok((event, healed)) => {
+                    self.history().events.push(event);
+                    healed.with_context(|| format!("heal {step}"))?;
+                }
+                Err(error) => self.history().skipped.push(format!("{step}: {error:#}")),
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Fails if the trouble cannot begin. Otherwise returns also whether it was healed.
+fn befall(site: &dyn Site, node: usize, step: &Step) -> Result<(Event, Result<()>)> {
+    let (trouble, began) = (step.trouble, now_ms());
+    let heal = (trouble.begin)(site, node)?;
+    let held = now_ms()..now_ms() + step.lasts;
+    sleep(Duration::from_millis(step.lasts));
+    let healed = retry(RECOVERY_LIMIT, heal);
+    Ok((
+        Event {
+            trouble,
+            node,
+            span: began..now_ms(),
+            held,
+        },
+        healed,
+    ))
+}
+
+/// Passes a status on if all nodes are ready, there is no problem, and the trunk is registered.
+fn whole(site: &dyn OfficeSite, status: Status) -> Result<Status> {
+    let mut trunk = IpAddr::from(site.address());
+    if let Ok(pods) = only::<Pods>(site) {
+        if status.has("OneMachine") {
+            // The step that docs/troubleshooting.md names.
+            pods.pbx.wait_healthy()?;
+        }
+        trunk = pods.pbx.serving_address()?.into();
+    }
+    ensure!(
+        status.ready && status.says_healthy(),
+        "the status is {}",
+        status.text()
+    );
+    ensure!(
+        site.network().provider.knows(trunk),
+        "the trunk is not registered"
+    );
+    Ok(status)
+}
+
+fn active_in(site: &dyn Site, status: &Status) -> Result<usize> {
+    (0..site.nodes())
+        .find(|node| status.active == Some(site.name(*node)))
+        .context("no node is active")
+}
+
+/// The first success, or the last error.
+fn retry<T>(limit: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(_) if began.elapsed() < limit => sleep((PAUSE / 2).max(began.elapsed() / 10)),
+            result => return result,
+        }
+    }
+}

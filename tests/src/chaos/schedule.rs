@@ -1,0 +1,263 @@
+//! Which troubles happen when: drawn from a seed, written as text, and shrunk. No IO.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use fastrand::Rng;
+
+use crate::clock::Ms;
+use crate::troubles::{Trait, Trouble};
+
+/// The nodes by their roles when a round begins. The third is a voter or another standby.
+const ROLES: [&str; 3] = ["active", "standby", "third"];
+/// Below deadtime, around a failover, beyond the sensors, and now and then beyond all that the status may take.
+const DURATIONS: [Ms; 10] = [
+    300, 1000, 1500, 3000, 3000, 5000, 7000, 7000, 14_000, 36_000,
+];
+/// A second trouble begins within one of these after the first.
+const DELAYS: [Ms; 3] = [300, 1500, 5000];
+
+/// The installation under test.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Layout {
+    /// Three servers.
+    Servers {
+        /// The third only votes.
+        has_voter: bool,
+    },
+    /// Two pods.
+    Kubernetes {
+        /// Their data outlives them.
+        has_volumes: bool,
+    },
+}
+
+impl Default for Layout {
+    fn default() -> Self {
+        Self::Servers { has_voter: false }
+    }
+}
+
+impl Layout {
+    pub(super) fn is_kubernetes(self) -> bool {
+        matches!(self, Self::Kubernetes { .. })
+    }
+
+    pub(super) fn nodes(self) -> usize {
+        3 - usize::from(self.is_kubernetes())
+    }
+
+    pub(super) fn asterisks(self) -> usize {
+        2 + usize::from(self == Self::Servers { has_voter: false })
+    }
+
+    fn can_have(self, trouble: &Trouble) -> bool {
+        !trouble.is(if self.is_kubernetes() {
+            Trait::OnServers
+        } else {
+            Trait::OnKubernetes
+        })
+    }
+}
+
+/// A trouble of a round: `NAME@ROLE:BEGINS-ENDS`, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Step {
+    pub(super) trouble: &'static Trouble,
+    /// An index into [`ROLES`].
+    pub(super) role: usize,
+    pub(super) begins: Ms,
+    pub(super) lasts: Ms,
+}
+
+/// Rounds, separated by `,`, of troubles, joined by `+`. Each round begins with a whole cluster.
+#[derive(Clone, Debug)]
+pub struct Schedule(pub(super) Vec<Vec<Step>>);
+
+impl Schedule {
+    /// Draws `count` troubles, one or two to a round.
+    pub fn draw(seed: u64, count: usize, layout: Layout) -> Self {
+        Self::draw_from(seed, count, layout, |_| true)
+    }
+
+    /// More than fit into `duration`, of those that end no sidecar: a restart would hide a leak.
+    pub fn draw_for_soak(seed: u64, duration: Duration, layout: Layout) -> Self {
+        let ends_sidecar = |trouble: &Trouble| {
+            let is_network = ["partition", "block", "link"]
+                .iter()
+                .any(|start| trouble.name.starts_with(start));
+            trouble.name.ends_with("sidecar")
+                || trouble.name.ends_with("guard")
+                || (trouble.is(Trait::StopsVote) && !is_network)
+        };
+        Self::draw_from(seed, duration.as_secs() as usize, layout, |trouble| {
+            !ends_sidecar(trouble)
+        })
+    }
+
+    /// No trouble comes again before all have come.
+    fn draw_from(
+        seed: u64,
+        count: usize,
+        layout: Layout,
+        is_wanted: impl Fn(&Trouble) -> bool,
+    ) -> Self {
+        let (mut random, mut left, mut rounds) =
+            (Rng::with_seed(seed), Vec::new(), Vec::<Vec<Step>>::new());
+        for _ in 0..count {
+            if left.is_empty() {
+                left.extend(
+                    Trouble::all().filter(|trouble| layout.can_have(trouble) && is_wanted(trouble)),
+                );
+            }
+            let trouble = left.swap_remove(random.usize(..left.len()));
+            let is_on_active = trouble.is(Trait::OnActive) || random.u8(..5) < 3;
+            let nodes = if trouble.is(Trait::StopsVote) {
+                layout.nodes()
+            } else {
+                layout.asterisks()
+            };
+            let step = Step {
+                trouble,
+                role: if is_on_active {
+                    0
+                } else {
+                    random.usize(1..nodes)
+                },
+                begins: 0,
+                lasts: random
+                    .choice(DURATIONS)
+                    .filter(|_| !trouble.is(Trait::Instant))
+                    .unwrap_or(0),
+            };
+            let latest = random.choice(DELAYS).unwrap_or(0);
+            match rounds
+                .last_mut()
+                .filter(|round| round.len() == 1 && random.u8(..4) > 0)
+            {
+                Some(round) => round.push(Step {
+                    begins: random.u64(..=latest),
+                    ..step
+                }),
+                None => rounds.push(vec![step]),
+            }
+        }
+        Self(rounds)
+    }
+
+    /// Fails for a trouble or a node that this layout cannot have.
+    pub fn ensure_fits(&self, layout: Layout) -> Result<()> {
+        for step in self.0.iter().flatten() {
+            ensure!(
+                layout.can_have(step.trouble) && step.role < layout.nodes(),
+                "{step} needs the other value of --on"
+            );
+        }
+        Ok(())
+    }
+
+    /// The command that runs it.
+    pub fn command(&self, layout: Layout) -> String {
+        let on = match layout {
+            Layout::Servers { has_voter: false } => "servers",
+            Layout::Servers { has_voter: true } => "servers --voter",
+            Layout::Kubernetes { has_volumes: false } => "kubernetes",
+            Layout::Kubernetes { has_volumes: true } => "kubernetes --volumes",
+        };
+        format!("cargo xtask chaos --on {on} --schedule {self}")
+    }
+}
+
+/// A part of `schedule`, up to the round `last`, that `fails` and does not without any one of its troubles. `None` if even all of it passes.
+pub fn shrink(
+    schedule: &Schedule,
+    last: usize,
+    mut fails: impl FnMut(&Schedule) -> Result<bool>,
+) -> Result<Option<Schedule>> {
+    // Most violations need only their own round, so the search goes backwards from there.
+    let mut length = 1;
+    let mut fewest = loop {
+        let part = Schedule(schedule.0[(last + 1).saturating_sub(length)..=last].to_vec());
+        if fails(&part)? {
+            break part;
+        } else if length > last {
+            return Ok(None);
+        }
+        length *= 2;
+    };
+    for round in (0..fewest.0.len()).rev() {
+        for step in (0..fewest.0[round].len()).rev() {
+            let mut fewer = fewest.clone();
+            fewer.0[round].remove(step);
+            fewer.0.retain(|round| !round.is_empty());
+            if !fewer.0.is_empty() && fails(&fewer)? {
+                fewest = fewer;
+            }
+        }
+    }
+    Ok(Some(fewest))
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}", self.trouble.name, ROLES[self.role])?;
+        match (self.begins, self.lasts) {
+            (0, 0) => Ok(()),
+            (begins, 0) => write!(f, ":{begins}"),
+            (begins, lasts) => write!(f, ":{begins}-{}", begins + lasts),
+        }
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rounds = self.0.iter().map(|round| {
+            round
+                .iter()
+                .map(Step::to_string)
+                .collect::<Vec<_>>()
+                .join("+")
+        });
+        f.write_str(&rounds.collect::<Vec<_>>().join(","))
+    }
+}
+
+impl FromStr for Step {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (what, times) = text.trim().split_once(':').unwrap_or((text.trim(), "0"));
+        let (name, role) = what.split_once('@').unwrap_or((what, ROLES[0]));
+        let (begins, ends) = times.split_once('-').unwrap_or((times, times));
+        let times = begins
+            .parse::<Ms>()
+            .ok()
+            .zip(ends.parse().ok())
+            .filter(|(begins, ends)| begins <= ends);
+        let (begins, ends) = times.with_context(|| {
+            format!("{text}: write its beginning and end in milliseconds, such as :0-3000")
+        })?;
+        Ok(Self {
+            trouble: Trouble::named(name)?,
+            role: ROLES
+                .iter()
+                .position(|known| *known == role)
+                .with_context(|| format!("{text}: write one of {ROLES:?} after the @"))?,
+            begins,
+            lasts: ends - begins,
+        })
+    }
+}
+
+impl FromStr for Schedule {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let rounds = text
+            .split(',')
+            .map(|round| round.split('+').map(str::parse).collect());
+        rounds.collect::<Result<_>>().map(Self)
+    }
+}

@@ -1,0 +1,62 @@
+//! The status as an administrator sees it, by `pbxctl status` or `kubectl pbx status`.
+
+use pbx_crds::report::Problem;
+use serde::Deserialize;
+
+use crate::clock::{Ms, now_ms};
+use crate::site::Site;
+
+/// These tell of something past, and stay for a stated time or until a person has looked.
+const NOTICES: [&str; 3] = ["DataReset", "DataKeptAside", "DataLost"];
+
+/// One answer. That of a command that failed is empty.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) asked: Ms,
+    pub(super) answered: Ms,
+    pub(super) state: String,
+    pub(super) ready: bool,
+    pub(super) active: Option<String>,
+    pub(super) problems: Vec<Problem>,
+}
+
+impl Status {
+    pub(super) fn ask(site: &dyn Site, node: usize) -> Self {
+        let asked = now_ms();
+        let answer = site
+            .ctl(node, "status -o json")
+            .ok()
+            .and_then(|ran| serde_json::from_str(&ran.output).ok());
+        Self {
+            asked,
+            answered: now_ms(),
+            ..answer.unwrap_or_default()
+        }
+    }
+
+    /// A notice from an earlier round must not excuse the status from noticing the next trouble.
+    pub(super) fn says_healthy(&self) -> bool {
+        matches!(&*self.state, "Healthy" | "Degraded")
+            && self
+                .problems
+                .iter()
+                .all(|problem| NOTICES.contains(&&*problem.reason))
+    }
+
+    pub(super) fn has(&self, reason: &str) -> bool {
+        self.problems.iter().any(|problem| problem.reason == reason)
+    }
+
+    pub(super) fn text(&self) -> String {
+        let problems = self
+            .problems
+            .iter()
+            .map(|problem| format!("{}: {}", problem.reason, problem.message));
+        [self.state.clone()]
+            .into_iter()
+            .chain(problems)
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+}

@@ -1,0 +1,265 @@
+//! The office's PBX on the local Kubernetes, with two nodes behind a Service. The third machine runs none of its pods: it is the phones' router.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, Site, collected_call_records};
+use crate::cluster::pods::RunningPod;
+use crate::cluster::{Cluster, NodeId, NodeState, Process};
+use crate::ctl::{Ran, plugin_command};
+use crate::netns::{Host, Lan};
+use crate::office::setup::{self, OfficeNetwork};
+use crate::probe::{Probe, ProbeSettings};
+use crate::progress::output_of;
+use crate::test_cluster::{self, CONFIG_MAP, NAME, NAMESPACE, SIP_PORT, TestCluster};
+
+/// Within the pods' range, so that kube-proxy keeps the phones' addresses.
+const PHONES: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 0);
+const GATEWAY: Ipv4Addr = Ipv4Addr::new(198, 18, 250, 253);
+const PHONES_LINK: &str = "ph";
+const CLASS: &str = "pbxha-office";
+
+/// The PBX and its phones' network, gone when dropped.
+pub struct Pods {
+    /// The PBX.
+    pub pbx: TestCluster,
+    /// The machine whose kube-proxy the phones depend on.
+    pub router: NodeId,
+    address: Ipv4Addr,
+    network: OfficeNetwork,
+    folder: TempDir,
+    _lan: Lan,
+}
+
+impl Pods {
+    /// Replaces the PBX of a cluster that has the chart installed.
+    pub fn start(cluster: Cluster, has_volumes: bool) -> Result<Self> {
+        remove(&cluster)?;
+        let router = *cluster.nodes().last().context("the cluster has no nodes")?;
+        let lan = Lan::create("phones", PHONES, setup::HOSTS)?;
+        router.host().plug(PHONES_LINK, lan.bridge(), GATEWAY)?;
+        for host in lan.hosts() {
+            host.ip(&format!("route add default via {GATEWAY}"))?;
+        }
+        let mut site = Self {
+            pbx: TestCluster::watch(cluster)?,
+            router,
+            address: Ipv4Addr::UNSPECIFIED,
+            network: OfficeNetwork::start(lan.hosts())?,
+            folder: tempfile::tempdir().context("make a folder")?,
+            _lan: lan,
+        };
+        for &machine in site.pbx.cluster.nodes() {
+            site.add_route(machine)?;
+            site.add_volume()?;
+        }
+        site.apply(has_volumes)?;
+        site.pbx.wait_healthy()?;
+        site.address = *site.pbx.service()?.ip();
+        Ok(site)
+    }
+
+    fn apply(&self, has_volumes: bool) -> Result<()> {
+        let files = setup::files(
+            Ipv4Addr::UNSPECIFIED,
+            &self.network.outside.address.to_string(),
+        )?;
+        let elsewhere = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [self.router.to_string()]});
+        let ports = [
+            ("sip", SIP_PORT, "UDP"),
+            ("sip-tcp", SIP_PORT, "TCP"),
+            ("sips", 5061, "TCP"),
+            ("ami", setup::AMI_PORT, "TCP"),
+        ];
+        let ports = ports.map(
+            |(name, port, protocol)| json!({"name": name, "port": port, "protocol": protocol}),
+        );
+        let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+            {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": files},
+            {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hub-users"}, "stringData": {"users.yaml": setup::hub_users()}},
+            {"apiVersion": "pbxha.dev/v1alpha1", "kind": "PbxCluster", "metadata": {"name": NAME}, "spec": {
+                "asterisk": {
+                    "config": {"configMap": CONFIG_MAP},
+                    "storage": has_volumes.then(|| json!({"size": "1Gi", "storageClassName": CLASS})),
+                    "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [elsewhere]}]}}},
+                },
+                "calls": {"recover": true},
+                "doors": {"ami": {"enabled": true, "usersSecret": "hub-users"}},
+                "network": {"service": {"ports": ports}},
+            }},
+        ]});
+        self.pbx
+            .cluster
+            .apply_text(&["--namespace", NAMESPACE], &objects.to_string())
+    }
+
+    /// Does a provisioner's work: one more empty volume, which any machine can mount.
+    pub fn add_volume(&self) -> Result<()> {
+        let name = format!("office-{}", crate::clock::now_ms());
+        let path = self.folder.path().join(&name);
+        fs::create_dir(&path)
+            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o777)))
+            .context("make a volume")?;
+        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name, "labels": {"class": CLASS}},
+            "spec": {"storageClassName": CLASS, "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": path}}});
+        self.pbx.cluster.apply_text(&[], &volume.to_string())
+    }
+
+    fn add_route(&self, machine: NodeId) -> Result<()> {
+        if machine != self.router {
+            machine.host().ip(&format!(
+                "route replace {PHONES}/24 via {}",
+                self.router.address()
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// The running pod of a node.
+    pub fn pod(&self, node: usize) -> Result<RunningPod> {
+        self.pbx.pod(&self.name(node))
+    }
+
+    /// Runs `kubectl WORDS`, in the PBX's namespace unless they name another.
+    pub fn kubectl(&self, words: &str) -> Result<()> {
+        kubectl(&self.pbx.cluster, words)
+    }
+}
+
+fn kubectl(cluster: &Cluster, words: &str) -> Result<()> {
+    let mut command = cluster.kubectl_command();
+    output_of(
+        command
+            .args(["--namespace", NAMESPACE])
+            .args(words.split(' ')),
+    )
+    .map(drop)
+}
+
+fn remove(cluster: &Cluster) -> Result<()> {
+    cluster.repair()?;
+    test_cluster::remove(cluster)?;
+    kubectl(cluster, "delete pvc --all --timeout=60s")?;
+    kubectl(
+        cluster,
+        &format!("delete pv --selector=class={CLASS} --timeout=60s"),
+    )
+}
+
+impl Drop for Pods {
+    fn drop(&mut self) {
+        self.router
+            .host()
+            .ip(&format!("link del {PHONES_LINK}"))
+            .ok();
+        if let Err(error) = remove(&self.pbx.cluster) {
+            eprintln!("the office's PBX stays: {error:#}");
+        }
+    }
+}
+
+impl Site for Pods {
+    fn name(&self, node: usize) -> String {
+        format!("{NAME}-{node}")
+    }
+
+    fn nodes(&self) -> usize {
+        2
+    }
+
+    fn machine(&self, node: usize) -> Result<Host> {
+        Ok(self.pod(node)?.node.host())
+    }
+
+    fn namespace(&self, node: usize) -> Result<PathBuf> {
+        Ok(self.pod(node)?.network_namespace())
+    }
+
+    fn processes(&self, node: usize) -> Result<Vec<Process>> {
+        Ok(self.pod(node)?.processes())
+    }
+
+    fn power_off(&self, node: usize) -> Result<Heal<'_>> {
+        let (cluster, machine) = (&self.pbx.cluster, self.pod(node)?.node);
+        cluster.crash(machine)?;
+        Ok(Box::new(move || {
+            if cluster.node_state(machine) == NodeState::Off {
+                cluster.start(machine)?;
+            }
+            self.add_route(machine)
+        }))
+    }
+
+    fn ctl(&self, _: usize, words: &str) -> Result<Ran> {
+        let mut plugin = plugin_command(&self.pbx.cluster)?;
+        Ran::of(
+            plugin
+                .current_dir(&self.folder)
+                .args(["--namespace", NAMESPACE])
+                .args(words.split(' ')),
+        )
+    }
+
+    fn write_file(&self, name: &str, text: &str) -> Result<()> {
+        self.pbx.patch(
+            "configmap",
+            CONFIG_MAP,
+            &json!({"data": {name: text}}).to_string(),
+        )
+    }
+}
+
+impl OfficeSite for Pods {
+    fn asterisks(&self) -> usize {
+        self.nodes()
+    }
+
+    fn network(&self) -> &OfficeNetwork {
+        &self.network
+    }
+
+    fn address(&self) -> Ipv4Addr {
+        self.address
+    }
+
+    fn call_records(&self, node: usize) -> Result<String> {
+        collected_call_records(self, node, "/etc/pbx-ha/key/token")
+    }
+
+    fn probe(&self) -> Result<Answers> {
+        let probe = Probe::start(ProbeSettings {
+            namespace: self.router.host().path(),
+            client: self.router.address(),
+            target: SocketAddrV4::new(self.address, SIP_PORT),
+            interval: PROBE_INTERVAL,
+            limit: PROBE_LIMIT,
+        })?;
+        Ok(Box::new(|| {
+            let answers = probe
+                .finish()?
+                .requests
+                .into_iter()
+                .flat_map(|request| request.answers);
+            Ok(answers.map(|(by, at)| (at, by.to_string())).collect())
+        }))
+    }
+
+    fn save_logs(&self, folder: &Path) -> Result<()> {
+        // Links, since the files go on growing. kubelet may remove a folder meanwhile.
+        output_of(
+            Command::new("cp")
+                .arg("-rlf")
+                .args(self.pbx.cluster.pod_log_folders()?)
+                .arg(folder),
+        )
+        .ok();
+        Ok(())
+    }
+}

@@ -1,0 +1,262 @@
+//! The office's PBX on servers with systemd: Debian's Asterisk, which the package, `pbxctl init` and `join` may turn into a cluster.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+use super::{
+    Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, SPOOL, Site, collected_call_records,
+};
+use crate::cluster::Process;
+use crate::ctl::Ran;
+use crate::failover::probe::{VipProbe, VipProbeSettings};
+use crate::failover::{broadcast_neighbour, probe_settings};
+use crate::netns::{Host, Lan, processes_in};
+use crate::office::setup::{self, OfficeNetwork};
+use crate::systemd_server::{self, Server};
+use crate::test_cluster::SIP_PORT;
+
+const NETWORK: Ipv4Addr = Ipv4Addr::new(198, 18, 168, 0);
+const VIP: Ipv4Addr = Ipv4Addr::new(198, 18, 168, 50);
+const INSTALL: &str = "dpkg --install pbx-ha_*.deb";
+
+/// What the servers run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setup {
+    /// One server with Asterisk alone.
+    Plain,
+    /// Two nodes with an Asterisk, and one that only votes.
+    WithVoter,
+    /// Three nodes with an Asterisk.
+    Three,
+}
+
+/// The servers and their network, gone when dropped.
+pub struct Servers {
+    /// One for each node.
+    pub all: Vec<Server>,
+    /// What they run.
+    pub setup: Setup,
+    network: OfficeNetwork,
+    /// The servers' hosts come first.
+    pub lan: Lan,
+    package: Option<PathBuf>,
+    _folder: TempDir,
+}
+
+impl Servers {
+    /// Boots and sets them up. `name` (at most 8 bytes) must be unique to the caller.
+    pub fn start(name: &str, setup: Setup) -> Result<Self> {
+        let count = if setup == Setup::Plain { 1 } else { 3 };
+        // The last host is the probe's observer.
+        let lan = Lan::create(name, NETWORK, count + setup::HOSTS + 1)?;
+        let (own, others) = lan.hosts().split_at(count.into());
+        let folder = tempfile::tempdir().context("make a folder for the package")?;
+        let site = Self {
+            all: own.iter().map(Server::boot).collect::<Result<_>>()?,
+            setup,
+            network: OfficeNetwork::start(others)?,
+            package: (count > 1)
+                .then(|| systemd_server::package(folder.path()))
+                .transpose()?,
+            _folder: folder,
+            lan,
+        };
+        (0..site.nodes()).try_for_each(|node| site.prepare(node))?;
+        let first = &site.all[0];
+        let mut files = setup::files(site.address(), setup::PROVIDER_NAME)?;
+        files.insert(
+            "modules.conf",
+            include_str!("../../../docker/asterisk-modules.conf").to_owned()
+                + "noload = app_voicemail_imap.so\n",
+        );
+        files.extend((count == 1).then(|| ("manager.conf", setup::manager_conf())));
+        for (name, text) in files {
+            fs::write(first.path("/etc/asterisk")?.join(name), text)?;
+        }
+        match setup {
+            // With real-time priority it would take the processors from the cluster that it is compared with.
+            Setup::Plain => drop(first.run("sed -i 's/ -p / /' /usr/lib/systemd/system/asterisk.service; systemctl enable --now asterisk")?),
+            Setup::WithVoter | Setup::Three => site.form_cluster()?,
+        }
+        Ok(site)
+    }
+
+    fn prepare(&self, node: usize) -> Result<()> {
+        let (server, name_server) = (&self.all[node], self.network.outside.address);
+        // overlayfs cannot rename a folder of a lower layer, so the spool is made anew.
+        server.run(&format!(
+            "echo nameserver {name_server} > /etc/resolv.conf; echo 127.0.0.1 localhost $(uname -n) > /etc/hosts
+            cp -a {SPOOL} {SPOOL}.new; rm -r {SPOOL}; mv {SPOOL}.new {SPOOL}"
+        ))?;
+        if let Some(package) = &self.package {
+            server.receive(package)?;
+            server.run(INSTALL)?;
+        }
+        Ok(())
+    }
+
+    fn form_cluster(&self) -> Result<()> {
+        let [a, b, c] =
+            [0, 1, 2].map(|node| format!("{}={}", self.name(node), self.all[node].host.address));
+        let voter = if self.setup == Setup::WithVoter {
+            "--voter"
+        } else {
+            ""
+        };
+        self.all[0].run(&format!(
+            "pbxctl init --yes --vip {VIP} {a} {b} {voter} {c}"
+        ))?;
+        for node in [2, 1] {
+            let file = format!("{}.join", self.name(node));
+            self.all[node].receive(&self.all[0].home(&file)?)?;
+            self.all[node].run(&format!("pbxctl join {file}"))?;
+        }
+        for server in &self.all[..self.asterisks()] {
+            fs::write(server.path("/etc/pbx-ha/ami.yaml")?, setup::hub_users())?;
+            server.run(&format!(
+                "sed -i '/^doors:/a\\  ami: {{listen: \"0.0.0.0:{}\", usersFile: /etc/pbx-ha/ami.yaml}}' /etc/pbx-ha/sidecar.yaml
+                systemctl reload pbx-ha-sidecar",
+                setup::AMI_PORT
+            ))?;
+        }
+        broadcast_neighbour(&self.lan, SocketAddrV4::new(VIP, SIP_PORT))
+    }
+
+    /// The units of a node, Asterisk's first.
+    pub fn units(&self, node: usize) -> &'static str {
+        match self.setup {
+            Setup::Plain => "asterisk",
+            _ if node < self.asterisks() => "pbx-ha-asterisk pbx-ha-sidecar",
+            _ => "pbx-ha-sidecar",
+        }
+    }
+
+    /// Puts a new server with an empty disk in a node's place, by the steps of docs/standalone.md.
+    pub fn replace(&self, node: usize) -> Result<()> {
+        let (server, other) = (&self.all[node], &self.all[usize::from(node == 0)]);
+        other.run("tar -cf /run/pbx-ha.tar -C /etc pbx-ha")?;
+        server.power_off()?;
+        server.run_on_disk("rm -rf upper work")?;
+        server.power_on()?;
+        self.prepare(node)?;
+        server.receive(&other.path("/run/pbx-ha.tar")?)?;
+        let script = format!(
+            "tar -xf pbx-ha.tar -C /etc; sed -i 's/^node:.*/node: {}/' /etc/pbx-ha/sidecar.yaml; chgrp -R asterisk /etc/pbx-ha
+            systemctl mask --now asterisk; systemctl enable --now pbx-ha-sidecar pbx-ha-asterisk",
+            self.name(node)
+        );
+        server.run(&script).map(drop)
+    }
+
+    /// Upgrades a node by the steps of docs/standalone.md. To dpkg the same version is an upgrade like any other.
+    pub fn upgrade(&self, node: usize) -> Result<()> {
+        let script =
+            format!("{INSTALL}; timeout 60 pbxctl status --wait; systemctl restart pbx-ha-sidecar");
+        self.all[node].run(&script).map(drop)
+    }
+}
+
+impl Site for Servers {
+    fn name(&self, node: usize) -> String {
+        format!("pbx-{node}")
+    }
+
+    fn nodes(&self) -> usize {
+        self.all.len()
+    }
+
+    fn machine(&self, node: usize) -> Result<Host> {
+        Ok(self.all[node].host.clone())
+    }
+
+    fn namespace(&self, node: usize) -> Result<PathBuf> {
+        Ok(self.all[node].host.path())
+    }
+
+    fn processes(&self, node: usize) -> Result<Vec<Process>> {
+        processes_in(&self.all[node].host.namespace)
+    }
+
+    fn power_off(&self, node: usize) -> Result<Heal<'_>> {
+        self.all[node].power_off()?;
+        Ok(Box::new(move || self.all[node].power_on()))
+    }
+
+    fn ctl(&self, node: usize, words: &str) -> Result<Ran> {
+        Ran::of(&mut self.all[node].command(&format!("exec timeout 60 pbxctl {words}"))?)
+    }
+
+    fn write_file(&self, name: &str, text: &str) -> Result<()> {
+        let is_plain = self.setup == Setup::Plain;
+        let write = |server: &Server| {
+            let folder = server.path(if is_plain {
+                "/etc/asterisk"
+            } else {
+                "/etc/pbx-ha/asterisk"
+            })?;
+            // As an editor does: on a full disk the old file stays.
+            let new = server.home(name)?;
+            fs::write(&new, text).and_then(|()| fs::rename(new, folder.join(name)))?;
+            if is_plain {
+                super::console(self, 0, "dialplan reload")?;
+            }
+            Ok(())
+        };
+        // A server that is off keeps no other from being edited.
+        let results: Vec<_> = self.all[..self.asterisks()].iter().map(write).collect();
+        results.into_iter().collect()
+    }
+}
+
+impl OfficeSite for Servers {
+    fn asterisks(&self) -> usize {
+        self.nodes() - usize::from(self.setup == Setup::WithVoter)
+    }
+
+    fn network(&self) -> &OfficeNetwork {
+        &self.network
+    }
+
+    fn address(&self) -> Ipv4Addr {
+        if self.setup == Setup::Plain {
+            self.all[0].host.address
+        } else {
+            VIP
+        }
+    }
+
+    fn call_records(&self, node: usize) -> Result<String> {
+        if self.setup == Setup::Plain {
+            let file = self.all[node].path("/var/log/asterisk/cdr-csv/Master.csv")?;
+            return Ok(fs::read_to_string(file).unwrap_or_default());
+        }
+        collected_call_records(self, node, "/etc/pbx-ha/token")
+    }
+
+    fn probe(&self) -> Result<Answers> {
+        let mut settings = probe_settings(&self.lan, SocketAddrV4::new(VIP, SIP_PORT));
+        settings.nodes.truncate(self.asterisks());
+        let probe = VipProbe::start(VipProbeSettings {
+            interval: PROBE_INTERVAL,
+            limit: PROBE_LIMIT,
+            ..settings
+        })?;
+        Ok(Box::new(|| {
+            let answers = probe.finish()?.answers.into_iter();
+            Ok(answers
+                .map(|answer| (answer.at, format!("pbx-{}", answer.by)))
+                .collect())
+        }))
+    }
+
+    fn save_logs(&self, folder: &Path) -> Result<()> {
+        for (node, server) in self.all.iter().enumerate() {
+            server.move_journal(&folder.join(format!("{}.log", self.name(node))))?;
+        }
+        Ok(())
+    }
+}

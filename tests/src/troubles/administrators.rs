@@ -1,0 +1,157 @@
+//! What administrators do. A verb may be refused, or be interrupted by another trouble; the one that undoes it must succeed in the end.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::Trait::{
+    ChangesFiles, EndsPod, Instant, MovesData, OnActive, OnAll, OnKubernetes, OnPlain, OnServers,
+    Planned, StopsCopies, StopsNode, StopsVote, Visible,
+};
+use super::{Trouble, by_dropping, by_scripts};
+use crate::clock::now_ms;
+use crate::office::setup::new_certificate;
+use crate::site::{Heal, Pods, Program, Servers, Site, console, only};
+use crate::test_cluster::NAME;
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("switchover", &[Instant, Planned], |site, node| run(site, node, &["switchover"])),
+    Trouble::new("switchover-move", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Move"])),
+    Trouble::new("switchover-immediate", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Immediate"])),
+    Trouble::new("drill", &[Instant, Planned], |site, node| run(site, node, &["drill"])),
+    Trouble::new("pause", &[OnAll, Planned, StopsNode], |site, node| until(site, node, "pause", "resume".into())),
+    Trouble::new("fence", &[Planned, StopsNode], |site, node| until(site, node, &format!("fence {}", site.name(node)), format!("unfence {}", site.name(node)))),
+    Trouble::new("diagnose", &[Instant, Planned], |site, node| run(site, node, &["check", "why", "history", "logs", "report", "trash", "console -- core show channels"])),
+    Trouble::new("backup-restore", &[Planned, MovesData], back_up),
+    Trouble::new("restore-trash", &[Instant, Planned, MovesData], |site, node| run(site, node, &["trash restore --since 10s"])),
+    Trouble::new("rotate-key", &[Planned], rotate_key),
+    Trouble::new("good-file", &[OnPlain, OnAll, Planned, ChangesFiles], edit_dialplan),
+    Trouble::new("bad-file", &[OnPlain, OnAll, Planned, ChangesFiles], |site, _| Ok(edit(site, "mistyped.conf", "[mistyped\n", "[mistyped]\n".into()))),
+    Trouble::new("renew-certificate", &[OnAll, Planned, ChangesFiles], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text.clone(), text))),
+    Trouble::new("core-reload", &[OnPlain, OnActive, Instant, Planned], |site, node| console(site, node, "core reload").map(by_dropping)),
+    Trouble::new("reload-sidecar", &[OnServers, Instant, Planned], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
+    Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible], stop_service),
+    Trouble::new("upgrade", &[OnServers, OnActive, OnAll, Instant, Planned, StopsNode, StopsVote], upgrade),
+    Trouble::new("rollout", &[OnKubernetes, OnAll, Instant, Planned, EndsPod, StopsNode, StopsVote], roll_out),
+    Trouble::new("scale", &[OnKubernetes, Planned], scale),
+];
+
+fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a>> {
+    for words in commands {
+        let ran = site.ctl(node, &format!("--yes {words}"))?;
+        ensure!(ran.code != 2, "{words}: {}", ran.errors);
+    }
+    Ok(by_dropping(()))
+}
+
+fn until<'a>(site: &'a dyn Site, node: usize, begin: &str, heal: String) -> Result<Heal<'a>> {
+    drop(run(site, node, &[begin])?);
+    Ok(Box::new(move || succeed(site, node, &heal)))
+}
+
+fn succeed(site: &dyn Site, node: usize, words: &str) -> Result<()> {
+    let ran = site.ctl(node, &format!("--yes {words}"))?;
+    ensure!(ran.code == 0, "{words}: {}{}", ran.output, ran.errors);
+    Ok(())
+}
+
+fn back_up(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let file = format!("{}.tar.gz", now_ms());
+    succeed(site, node, &format!("backup --include all {file}"))?;
+    Ok(Box::new(move || {
+        run(site, node, &[&format!("restore {file}")]).map(drop)
+    }))
+}
+
+/// The servers have no ssh, so there it is done by hand, as in `docs/heartbeat_key.md`.
+fn rotate_key(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let Ok(servers) = only::<Servers>(site) else {
+        return Ok(Box::new(move || succeed(site, node, "rotate-key")));
+    };
+    let key = format!("a-made-up-key-{:032}", now_ms());
+    let on_each = |script: &str| {
+        servers
+            .all
+            .iter()
+            .try_for_each(|server| server.run(&format!("cd /etc/pbx-ha; {script}")).map(drop))
+    };
+    let add = format!(
+        "grep -qs {key} key key-next || echo {key} | install -m 640 -g asterisk /dev/stdin key-next"
+    );
+    on_each(&add).ok();
+    let mut is_accepted = false;
+    Ok(Box::new(move || {
+        on_each(&add)?;
+        let mut rotations = servers
+            .all
+            .iter()
+            .map(|server| server.report()?.key_rotation);
+        is_accepted |=
+            rotations.all(|rotation| rotation.is_some_and(|one| one.waits_for.is_empty()));
+        ensure!(is_accepted, "a node still takes the old key");
+        on_each("test ! -e key-next || mv key-next key")
+    }))
+}
+
+/// A server that misses the first text gets the last.
+fn edit<'a>(site: &'a dyn Site, name: &'a str, first: &str, last: String) -> Heal<'a> {
+    site.write_file(name, first).ok();
+    Box::new(move || site.write_file(name, &last))
+}
+
+/// It is over once each Asterisk has the new extension.
+#[allow(clippy::unnecessary_wraps, reason = "as every trouble")]
+fn edit_dialplan(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let extension = now_ms().to_string();
+    let text = format!("[edited]\nexten => {extension},1,Busy()\n");
+    let mut write = edit(site, "edited.conf", &text.clone(), text);
+    Ok(Box::new(move || {
+        write()?;
+        for node in (0..site.nodes()).filter(|node| Program::Guard.on(site, *node).is_ok()) {
+            let dialplan = console(site, node, "dialplan show edited")?;
+            ensure!(
+                dialplan.contains(&extension),
+                "{} has the old dialplan",
+                site.name(node)
+            );
+        }
+        Ok(())
+    }))
+}
+
+fn stop_service(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let units = only::<Servers>(site)?.units(node);
+    by_scripts(
+        site,
+        node,
+        &format!("systemctl stop {units}"),
+        &format!("systemctl start {units}"),
+    )
+}
+
+/// One server after the other, the active last.
+fn upgrade(site: &dyn Site, active: usize) -> Result<Heal<'_>> {
+    let (servers, mut done) = (only::<Servers>(site)?, 0);
+    Ok(Box::new(move || {
+        while done < site.nodes() {
+            servers.upgrade((active + 1 + done) % site.nodes())?;
+            done += 1;
+        }
+        Ok(())
+    }))
+}
+
+fn roll_out(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let patch = json!({"spec": {"asterisk": {"env": [{"name": "REVISION", "value": now_ms().to_string()}]}}});
+    only::<Pods>(site)?
+        .pbx
+        .patch("pbxcluster", NAME, &patch.to_string())
+        .map(by_dropping)
+}
+
+fn scale(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let pods = only::<Pods>(site)?;
+    let scale = |count| pods.kubectl(&format!("scale pbx {NAME} --replicas={count}"));
+    scale(3)?;
+    Ok(Box::new(move || scale(2)))
+}

@@ -1,0 +1,109 @@
+//! Parts of Kubernetes that fail, and objects that are deleted.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use pbx_crds::names;
+use rustix::process::Signal;
+
+use super::Trait::{
+    EndsPod, Instant, LosesDisk, OnKubernetes, Planned, StopsApi, StopsCopies, StopsNode,
+    StopsTraffic, StopsVote,
+};
+use super::{Trouble, by_dropping};
+use crate::cluster::freeze::stop;
+use crate::cluster::{Cluster, Process};
+use crate::maintenance::throttle::Throttle;
+use crate::site::{Heal, Pods, Site, only};
+use crate::test_cluster::{NAME, OPERATOR_NAMESPACE};
+
+/// What docs/backup.md asks for before etcd is restored.
+const LONGEST_HOLD: Duration = Duration::from_millis(15_200);
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("api-down", &[OnKubernetes, StopsApi, StopsTraffic], stop_api),
+    Trouble::new("api-slow", &[OnKubernetes, StopsApi, StopsTraffic], |site, _| Ok(by_dropping(Throttle::begin(cluster(site)?.daemon("etcd")?, 100)))),
+    Trouble::new("api-cut", &[OnKubernetes, StopsApi], cut_api),
+    Trouble::new("etcd-restored", &[OnKubernetes, StopsApi, StopsTraffic], restore_etcd),
+    Trouble::new("freeze-kubelet", &[OnKubernetes, StopsNode], |site, node| freeze_daemon(site, &format!("kubelet-{}", only::<Pods>(site)?.pod(node)?.node))),
+    Trouble::new("freeze-kube-proxy", &[OnKubernetes, StopsTraffic], |site, _| freeze_daemon(site, &format!("proxy-{}", only::<Pods>(site)?.router))),
+    Trouble::new("freeze-operator", &[OnKubernetes], |site, _| stop(&operator(site)?).map(by_dropping)),
+    Trouble::new("kill-operator", &[OnKubernetes, Instant], |site, _| operator(site)?.iter().try_for_each(|one| one.signal(Signal::KILL)).map(by_dropping)),
+    Trouble::new("drain", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], drain),
+    Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod", &site.name(node))),
+    Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod --force", &site.name(node))),
+    Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies], delete_claim),
+    Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi], |site, _| delete(site, "lease", &names::lease(NAME))),
+    Trouble::new("delete-secret", &[OnKubernetes, Instant], |site, _| delete(site, "secret", &names::heartbeat_secret(NAME))),
+    Trouble::new("delete-slice", &[OnKubernetes, Instant], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
+];
+
+fn cluster(site: &dyn Site) -> Result<&Cluster> {
+    Ok(&only::<Pods>(site)?.pbx.cluster)
+}
+
+fn operator(site: &dyn Site) -> Result<Vec<Process>> {
+    let pods = cluster(site)?.running_pods().into_iter();
+    Ok(pods
+        .filter(|pod| pod.namespace == OPERATOR_NAMESPACE)
+        .flat_map(|pod| pod.processes())
+        .collect())
+}
+
+fn freeze_daemon<'a>(site: &'a dyn Site, name: &str) -> Result<Heal<'a>> {
+    stop(&[cluster(site)?.daemon(name)?]).map(by_dropping)
+}
+
+fn stop_api(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let cluster = cluster(site)?;
+    cluster.stop_apiserver()?;
+    Ok(Box::new(|| {
+        cluster
+            .start_apiserver()
+            .and_then(|()| cluster.restart_agents())
+    }))
+}
+
+fn cut_api(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let (cluster, machine) = (cluster(site)?, only::<Pods>(site)?.pod(node)?.node);
+    cluster.cut_api(machine)?;
+    Ok(Box::new(move || cluster.heal_api(machine)))
+}
+
+/// The snapshot is taken at the beginning, and put back at the end.
+fn restore_etcd(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    cluster(site)?.save_etcd()?;
+    Ok(Box::new(move || {
+        let mut start = stop_api(site, node)?;
+        std::thread::sleep(LONGEST_HOLD);
+        cluster(site)?.restore_etcd()?;
+        start()
+    }))
+}
+
+fn drain(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let pods = only::<Pods>(site)?;
+    let machine = pods.pod(node)?.node;
+    pods.kubectl(&format!("cordon {machine}"))?;
+    // The disruption budget may refuse.
+    pods.kubectl(&format!(
+        "drain {machine} --ignore-daemonsets --delete-emptydir-data --timeout=20s"
+    ))
+    .ok();
+    Ok(Box::new(move || {
+        pods.kubectl(&format!("uncordon {machine}"))
+    }))
+}
+
+fn delete<'a>(site: &'a dyn Site, kind: &str, name: &str) -> Result<Heal<'a>> {
+    only::<Pods>(site)?
+        .kubectl(&format!("delete {kind} {name} --wait=false"))
+        .map(by_dropping)
+}
+
+fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    only::<Pods>(site)?.add_volume()?;
+    drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
+    delete(site, "pod", &site.name(node))
+}

@@ -1,0 +1,38 @@
+//! Machines that lose their power, reboot, or are replaced.
+
+use anyhow::{Result, ensure};
+
+use super::Trait::{
+    Instant, LosesDisk, OnAll, OnPlain, OnServers, Planned, StopsCopies, StopsNode, StopsVote,
+    Visible,
+};
+use super::{Trouble, on_all};
+use crate::site::{Heal, OfficeSite as _, Servers, Site, only};
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("power-off", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible], power_off),
+    Trouble::new("all-off", &[OnPlain, OnAll, StopsNode, StopsVote, Visible], |site, node| on_all(site, node, power_off)),
+    Trouble::new("reboot", &[OnServers, OnPlain, Instant, Planned, StopsNode, StopsVote, StopsCopies], reboot),
+    Trouble::new("replace-server", &[OnServers, StopsNode, StopsVote, StopsCopies, LosesDisk, Visible], replace),
+];
+
+fn power_off(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    site.power_off(node)
+}
+
+fn reboot(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let servers = only::<Servers>(site)?;
+    servers.all[node].run(&format!("systemctl stop {}", servers.units(node)))?;
+    site.power_off(node)
+}
+
+fn replace(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let servers = only::<Servers>(site)?;
+    ensure!(
+        node < servers.asterisks(),
+        "a voter has no other of its kind to be copied from"
+    );
+    servers.all[node].power_off()?;
+    Ok(Box::new(move || servers.replace(node)))
+}

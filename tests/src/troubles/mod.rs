@@ -1,0 +1,142 @@
+//! Every trouble that can befall a [`Site`], by name: how it begins, how a person heals it, and what it does to the nodes. Nothing is judged here.
+//! All stay inside the namespaces of the site.
+
+use anyhow::{Context, Result};
+
+use crate::site::{Heal, Site};
+
+mod administrators;
+mod disks;
+mod kubernetes;
+mod machines;
+mod networks;
+mod processes;
+
+/// Begins a trouble at a node. It fails where the trouble cannot happen, as on a machine that is off.
+type Begin = for<'a> fn(&'a dyn Site, usize) -> Result<Heal<'a>>;
+
+/// A trouble.
+#[derive(Debug)]
+pub struct Trouble {
+    /// Its name in schedules.
+    pub name: &'static str,
+    traits: &'static [Trait],
+    /// Begins it.
+    pub begin: Begin,
+}
+
+/// Where a trouble can happen, and what it does by its nature, whatever pbx-ha makes of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trait {
+    /// Only on servers.
+    OnServers,
+    /// Only on Kubernetes.
+    OnKubernetes,
+    /// It can befall a plain Asterisk too.
+    OnPlain,
+    /// It befalls all nodes at once.
+    OnAll,
+    /// It makes sense only on the active.
+    OnActive,
+    /// It is over as soon as it has begun.
+    Instant,
+    /// A person's orderly action.
+    Planned,
+    /// The node cannot serve, or may not.
+    StopsNode,
+    /// The node's vote may not reach the others in time.
+    StopsVote,
+    /// The API server, and so the Lease's vote, may not be reached in time.
+    StopsApi,
+    /// Data may not travel between this node and the others.
+    StopsCopies,
+    /// The node cannot write.
+    StopsWrites,
+    /// A move of the role does not move the traffic.
+    StopsTraffic,
+    /// Names are not resolved.
+    StopsDns,
+    /// Data on the node's disk is gone or hidden.
+    LosesDisk,
+    /// The node's pod ends, and without a volume its data.
+    EndsPod,
+    /// The rules of nftables are flushed.
+    OpensFence,
+    /// Data is moved or put back on purpose.
+    MovesData,
+    /// Asterisk's files change.
+    ChangesFiles,
+    /// While it lasts, the cluster is certainly not healthy.
+    Visible,
+}
+
+impl Trouble {
+    const fn new(name: &'static str, traits: &'static [Trait], begin: Begin) -> Self {
+        Self {
+            name,
+            traits,
+            begin,
+        }
+    }
+
+    /// The trouble of this name. The error lists all names.
+    pub fn named(name: &str) -> Result<&'static Self> {
+        Self::all()
+            .find(|trouble| trouble.name == name)
+            .with_context(|| {
+                let names: Vec<_> = Self::all().map(|trouble| trouble.name).collect();
+                format!(
+                    "there is no trouble {name:?}: choose from {}",
+                    names.join(", ")
+                )
+            })
+    }
+
+    /// All troubles.
+    pub fn all() -> impl Iterator<Item = &'static Self> {
+        [
+            processes::ALL,
+            machines::ALL,
+            networks::ALL,
+            disks::ALL,
+            kubernetes::ALL,
+            administrators::ALL,
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// Whether it has this trait.
+    pub fn is(&self, wanted: Trait) -> bool {
+        self.traits.contains(&wanted)
+    }
+}
+
+/// Heals by dropping what holds the trouble in place, which may be nothing.
+fn by_dropping<'a>(held: impl Send + 'a) -> Heal<'a> {
+    let mut held = Some(held);
+    Box::new(move || {
+        held.take();
+        Ok(())
+    })
+}
+
+/// Begins and heals by a shell script on a server.
+fn by_scripts<'a>(site: &'a dyn Site, node: usize, begin: &str, heal: &str) -> Result<Heal<'a>> {
+    let (server, heal) = (
+        &crate::site::only::<crate::site::Servers>(site)?.all[node],
+        heal.to_owned(),
+    );
+    server.run(begin)?;
+    Ok(Box::new(move || server.run(&heal).map(drop)))
+}
+
+/// Begins a trouble on each node that can have it. They are healed in turn, from the node `first` on.
+fn on_all(site: &dyn Site, first: usize, begin: Begin) -> Result<Heal<'_>> {
+    let nodes = (0..site.nodes()).map(|node| (first + node) % site.nodes());
+    let mut heals: Vec<_> = nodes.filter_map(|node| begin(site, node).ok()).collect();
+    anyhow::ensure!(!heals.is_empty(), "no node can have that trouble now");
+    Ok(Box::new(move || {
+        heals.iter_mut().try_for_each(|heal| heal())
+    }))
+}

@@ -1,0 +1,94 @@
+//! Networks that drop or delay packets, and services that set a machine's network up again.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::Trait::{
+    Instant, OnAll, OnKubernetes, OnPlain, OnServers, OpensFence, StopsCopies, StopsDns, StopsNode,
+    StopsVote, Visible,
+};
+use super::{Trouble, by_dropping, by_scripts, on_all};
+use crate::clock::Moment;
+use crate::failover::impairment::{ActiveImpairment, Impairment};
+use crate::netns::command_in;
+use crate::progress::output_of;
+use crate::site::{Heal, Servers, Site, only};
+
+/// All that nodes send each other.
+const PEERS: &[&str] = &["meta l4proto { tcp, udp } th dport 6940", "tcp sport 6940"];
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("partition", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["input", "output"], PEERS)),
+    Trouble::new("partition-in", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["input"], PEERS)),
+    Trouble::new("partition-out", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["output"], PEERS)),
+    Trouble::new("block-heartbeats", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["input"], &["udp dport 6940"])),
+    Trouble::new("block-streams", &[StopsCopies, Visible], |site, node| drop_packets(site, node, &["input"], &["tcp dport 6940", "tcp sport 6940"])),
+    Trouble::new("block-reports", &[OnKubernetes], |site, node| drop_packets(site, node, &["input"], &["ip saddr & 0.0.0.255 != 0.0.0.1 tcp dport 8081"])),
+    Trouble::new("packet-loss", &[OnPlain], |site, node| drop_packets(site, node, &["input"], &["iifname != lo numgen random mod 20 0"])),
+    Trouble::new("delay", &[OnServers], |site, node| impair(site, node, Impairment::Distance(Duration::from_millis(40)))),
+    Trouble::new("link-down", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
+    Trouble::new("dns-silent", &[OnPlain, OnAll, StopsDns], |site, node| on_all(site, node, |site, node| drop_packets(site, node, &["input"], &["udp sport 53"]))),
+    Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| site.machine(node)?.nft("flush ruleset").map(by_dropping)),
+    Trouble::new("restart-network", &[OnServers, OnPlain, Instant, StopsNode, StopsVote], |site, node| remove_address(site, node, "flush")),
+    Trouble::new("readd-address", &[OnServers, OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
+];
+
+fn drop_packets<'a>(
+    site: &'a dyn Site,
+    node: usize,
+    hooks: &[&str],
+    matches: &[&str],
+) -> Result<Heal<'a>> {
+    let (namespace, table) = (
+        site.namespace(node)?,
+        format!("table inet trouble{}", Moment::now().0),
+    );
+    let rules = matches.join(" drop; ");
+    let chains: Vec<_> = hooks
+        .iter()
+        .map(|hook| {
+            format!("chain {hook} {{ type filter hook {hook} priority 0; {rules} drop; }};")
+        })
+        .collect();
+    output_of(command_in(&namespace, "nft").arg(format!("{table} {{ {} }}", chains.concat())))?;
+    Ok(Box::new(move || {
+        // The rules may have gone with their pod, or with a reboot.
+        output_of(
+            command_in(&site.namespace(node)?, "nft").arg(format!("add {table}; delete {table}")),
+        )
+        .map(drop)
+    }))
+}
+
+fn cut_link(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let machine = site.machine(node)?;
+    machine.cut()?;
+    Ok(Box::new(move || machine.heal()))
+}
+
+fn impair(site: &dyn Site, node: usize, impairment: Impairment) -> Result<Heal<'_>> {
+    let lan = &only::<Servers>(site)?.lan;
+    let mut begun = Some(ActiveImpairment::begin_at(
+        lan,
+        site.nodes(),
+        &lan.hosts()[node..=node],
+        impairment,
+    )?);
+    Ok(Box::new(move || {
+        begun.take().map_or(Ok(()), ActiveImpairment::end)
+    }))
+}
+
+/// A network manager that restarts removes all addresses; a lapsed DHCP lease only the machine's own.
+fn remove_address<'a>(site: &'a dyn Site, node: usize, verb: &str) -> Result<Heal<'a>> {
+    let own = format!("{}/24", site.machine(node)?.address);
+    let remove = format!("ip -4 address {} dev eth0", verb.replace("OWN", &own));
+    by_scripts(
+        site,
+        node,
+        &remove,
+        &format!("ip address replace {own} dev eth0"),
+    )
+}

@@ -1,0 +1,81 @@
+//! Processes that are killed, frozen, out of memory or short of processor time.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+
+use anyhow::Result;
+
+use rustix::process::Signal;
+
+use super::Trait::{Instant, OnPlain, StopsCopies, StopsNode, StopsVote};
+use super::{Trouble, by_dropping};
+use crate::cluster::Process;
+use crate::cluster::freeze::stop;
+use crate::maintenance::throttle::Throttle;
+use crate::progress::output_of;
+use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
+use crate::site::{Heal, Site};
+
+/// A starved process runs for one part of the time in this many.
+const PARTS: u32 = 10;
+
+#[rustfmt::skip]
+pub(super) const ALL: &[Trouble] = &[
+    Trouble::new("kill-asterisk", &[OnPlain, Instant], |site, node| kill(site, node, Asterisk)),
+    Trouble::new("kill-sidecar", &[Instant], |site, node| kill(site, node, Sidecar)),
+    Trouble::new("kill-guard", &[Instant, StopsNode], |site, node| kill(site, node, Guard)),
+    Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote], |site, node| kill(site, node, All)),
+    Trouble::new("freeze-asterisk", &[OnPlain], |site, node| freeze(site, node, Asterisk)),
+    Trouble::new("freeze-sidecar", &[StopsNode, StopsVote, StopsCopies], |site, node| freeze(site, node, Sidecar)),
+    Trouble::new("freeze-guard", &[StopsNode], |site, node| freeze(site, node, Guard)),
+    Trouble::new("freeze-all", &[OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| freeze(site, node, All)),
+    Trouble::new("no-memory-asterisk", &[OnPlain], |site, node| deny_memory(site, node, Asterisk)),
+    Trouble::new("no-memory-sidecar", &[], |site, node| deny_memory(site, node, Sidecar)),
+    Trouble::new("no-memory-guard", &[StopsNode], |site, node| deny_memory(site, node, Guard)),
+    Trouble::new("starve-asterisk", &[OnPlain], |site, node| starve(site, node, Asterisk)),
+    Trouble::new("starve-sidecar", &[], |site, node| starve(site, node, Sidecar)),
+    Trouble::new("starve-guard", &[], |site, node| starve(site, node, Guard)),
+];
+
+fn kill(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
+    for process in program.on(site, node)? {
+        // It may have ended with the one before.
+        process.signal(Signal::KILL).ok();
+    }
+    Ok(by_dropping(()))
+}
+
+fn freeze(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
+    stop(&program.on(site, node)?).map(by_dropping)
+}
+
+fn starve(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
+    let processes = program.on(site, node)?.into_iter();
+    Ok(by_dropping(Vec::from_iter(
+        processes.map(|process| Throttle::begin(process, PARTS)),
+    )))
+}
+
+/// The kernel refuses further memory. What its OOM killer does is among the kills.
+fn deny_memory(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
+    for process in program.on(site, node)? {
+        limit_data(&process, "4096")?;
+    }
+    // Children inherit the limit. A node without processes has none that is limited.
+    Ok(Box::new(move || {
+        All.on(site, node)
+            .iter()
+            .flatten()
+            .try_for_each(|process| limit_data(process, "unlimited"))
+    }))
+}
+
+/// As the process's own user, since root would need `CAP_SYS_RESOURCE`.
+fn limit_data(process: &Process, bytes: &str) -> Result<()> {
+    let owner = std::fs::metadata(format!("/proc/{}", process.pid))?;
+    let mut prlimit = Command::new("prlimit");
+    prlimit.uid(owner.uid()).gid(owner.gid());
+    output_of(prlimit.args([format!("--pid={}", process.pid), format!("--data={bytes}:")]))
+        .map(drop)
+}

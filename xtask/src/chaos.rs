@@ -1,0 +1,103 @@
+//! `cargo xtask chaos`: the arguments of [`pbx_tests::chaos`], which docs/chaos.md describes.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use clap::{Args, ValueEnum};
+use pbx_tests::chaos::{self, Layout, Run, Schedule};
+use pbx_tests::clock::Moment;
+use pbx_tests::cluster::Cluster;
+use pbx_tests::images::Profile;
+use pbx_tests::test_cluster::{self, NODES, repository};
+use pbx_tests::{prerequisites, programs};
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// Where the PBX runs
+    #[arg(long)]
+    on: Platform,
+    /// How many troubles to draw
+    #[arg(long, default_value_t = 20)]
+    troubles: usize,
+    /// Draws the same troubles again [default: a new one]
+    #[arg(long)]
+    seed: Option<u64>,
+    /// These troubles instead, such as kill-asterisk@active,disk-full@standby:0-8000+drill@active:500
+    #[arg(long, conflicts_with_all = ["troubles", "seed", "hours"])]
+    schedule: Option<Schedule>,
+    /// The soak test: for this long, only troubles that the sidecars outlive; what they use must not grow
+    #[arg(long, conflicts_with = "troubles")]
+    hours: Option<f64>,
+    /// On servers: the third one only votes
+    #[arg(long)]
+    voter: bool,
+    /// On Kubernetes: each node has a volume
+    #[arg(long)]
+    volumes: bool,
+    /// After a violation, do not look for the fewest troubles that cause it
+    #[arg(long)]
+    no_shrink: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Platform {
+    Servers,
+    Kubernetes,
+}
+
+pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let layout = match (arguments.on, arguments.voter, arguments.volumes) {
+        (Platform::Servers, has_voter, false) => Layout::Servers { has_voter },
+        (Platform::Kubernetes, false, has_volumes) => Layout::Kubernetes { has_volumes },
+        _ => bail!("--voter goes with servers, and --volumes with kubernetes"),
+    };
+    let soak = arguments
+        .hours
+        .map(|hours| Duration::try_from_secs_f64(hours * 3600.0))
+        .transpose()?;
+    let fresh = Moment::now().0 % 1_000_000;
+    let schedule = arguments.schedule.unwrap_or_else(|| {
+        let seed = arguments.seed.unwrap_or(fresh);
+        println!("--seed {seed}");
+        match soak {
+            Some(duration) => Schedule::draw_for_soak(seed, duration, layout),
+            None => Schedule::draw(seed, arguments.troubles, layout),
+        }
+    });
+    schedule.ensure_fits(layout)?;
+    prerequisites::install()?;
+    if std::env::var_os(programs::VARIABLE).is_none() {
+        programs::build_on_demand();
+    }
+    if arguments.on == Platform::Kubernetes {
+        test_cluster::ready_on(Cluster::up(NODES)?, &programs::folder(Profile::Local)?)?;
+    }
+    let run = Run {
+        name: format!("c{fresh}"),
+        layout,
+        folder: repository().canonicalize()?.join(format!("target/chaos/{fresh}")),
+        soak,
+    };
+    println!("report: {}/report.html", run.folder.display());
+    let report = run.execute(&schedule)?;
+    println!("{report}");
+    if let Some((round, check)) = report.first_violation().filter(|_| !arguments.no_shrink) {
+        let trial = Run {
+            folder: run.folder.join("shrinking"),
+            soak: None,
+            ..run
+        };
+        let fewest = chaos::shrink(&schedule, round, |part| {
+            Ok(trial.execute(part)?.violates(check))
+        })?;
+        match fewest {
+            Some(fewest) => println!(
+                "the fewest troubles that fail:\n  {}",
+                fewest.command(layout)
+            ),
+            None => println!("the first violation did not happen again"),
+        }
+    }
+    ensure!(report.has_passed(), "chaos has found violations");
+    Ok(())
+}
