@@ -1,4 +1,4 @@
-//! The HTTP of one node's sidecar (docs/http.md).
+//! The HTTP of one node's sidecar (docs/reference/http.md).
 
 use std::time::Duration;
 

@@ -48,7 +48,8 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
     }
     output_of(
         Command::new("cp")
-            .args(["--recursive", "--dereference", "docs", "examples"])
+            .args(["--recursive", "--dereference", "--parents"])
+            .args(["bench/results", "decisions", "docs", "examples"])
             .arg(root.join(DOC))
             .current_dir(repository()),
     )?;

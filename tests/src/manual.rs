@@ -6,14 +6,16 @@ use anyhow::{Context, Result, ensure};
 
 use crate::test_cluster::repository;
 
-/// The manual's commands of one program, in the order of their pages.
+/// The manual's commands of one program, in the order of their pages' names.
 pub fn commands_of(program: &str) -> Result<Vec<String>> {
     let mut pages = vec![repository().join("README.md")];
-    for entry in fs::read_dir(repository().join("docs")).context("list docs")? {
-        pages.push(entry.context("list docs")?.path());
+    for folder in ["docs", "docs/reference"] {
+        for entry in fs::read_dir(repository().join(folder)).context("list docs")? {
+            pages.push(entry.context("list docs")?.path());
+        }
     }
     pages.retain(|path| path.is_file());
-    pages.sort();
+    pages.sort_by(|left, right| left.file_name().cmp(&right.file_name()));
     let text: Result<String, _> = pages.iter().map(fs::read_to_string).collect();
     let mut commands = commands_in(&text.context("read the manual")?);
     commands.retain(|line| line.starts_with(&format!("{program} ")));

@@ -13,7 +13,7 @@ use crate::samples::Samples;
 const RULES: &str = "sidecar/crates/core/RULES.md";
 /// The alerts, each of which names a heading of the manual.
 const ALERTS: &str = "charts/pbx-ha/files/alerts.yaml";
-/// The documents checked in addition to all of `docs/`.
+/// The documents checked in addition to the manual, the benchmark results and the decisions.
 const DOCUMENTS: [&str; 7] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -53,7 +53,7 @@ pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<S
 
 fn documents(root: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = DOCUMENTS.map(str::to_owned).to_vec();
-    for folder in ["docs", "docs/benchmarks", "docs/decisions"] {
+    for folder in ["bench/results", "decisions", "docs", "docs/reference"] {
         for entry in fs::read_dir(root.join(folder)).context("list docs")? {
             let path = Path::new(folder).join(entry.context("list docs")?.file_name());
             if path.extension().is_some_and(|kind| kind == "md") {

@@ -17,7 +17,7 @@ pub fn run(check: bool) -> anyhow::Result<()> {
             "charts/pbx-ha/templates/crds/pbxclusters.yaml",
             crd_template()?,
         ),
-        ("docs/reference.md", reference::page(&spec_schema()?)),
+        ("docs/reference/fields.md", reference::page(&spec_schema()?)),
     ];
     for (name, fresh) in files {
         let path = repository().join(name);

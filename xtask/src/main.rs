@@ -54,7 +54,7 @@ enum Command {
     Fuzz(ForwardedArgs),
     /// Run a benchmark
     Bench(ForwardedArgs),
-    /// Write the generated files: the chart's CRD and docs/reference.md
+    /// Write the generated files: the chart's CRD and docs/reference/fields.md
     Generate {
         /// Only check that the files are up to date
         #[arg(long)]

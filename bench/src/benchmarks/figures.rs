@@ -1,4 +1,4 @@
-//! Descriptions and goals of the end-to-end figures. The table in docs/benchmarks/e2e.md is generated from them.
+//! Descriptions and goals of the end-to-end figures. The table in bench/results/e2e.md is generated from them.
 
 use pbx_tests::measure::Goal;
 

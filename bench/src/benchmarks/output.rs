@@ -1,4 +1,4 @@
-//! Where a benchmark's figures go: the terminal, a JSON file, and a page of the manual.
+//! Where a benchmark's figures go: the terminal, a JSON file, and a page in bench/results.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ pub(super) struct Output {
     /// Write the figures to this file as JSON
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Write the table into the benchmark's page in docs/benchmarks, between its markers
+    /// Write the table into the benchmark's page in bench/results, between its markers
     #[arg(long, alias = "readme")]
     docs: bool,
 }
@@ -33,7 +33,7 @@ impl Output {
         if self.docs {
             let [begin, end] =
                 ["begin", "end"].map(|side| format!("<!-- bench:{section}:{side} -->"));
-            let page = format!("docs/benchmarks/{section}.md");
+            let page = format!("bench/results/{section}.md");
             write_table(&page, (&begin, &end), table)?;
         }
         Ok(())

@@ -26,7 +26,7 @@ mod sbom;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The manual, and what it links to or names in commands.
-const COPIED: [&str; 11] = [
+const COPIED: [&str; 13] = [
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
@@ -34,7 +34,9 @@ const COPIED: [&str; 11] = [
     "NOTICE",
     "README.md",
     "SECURITY.md",
+    "bench/results",
     "charts",
+    "decisions",
     "docker",
     "docs",
     "examples",
@@ -105,7 +107,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let step = Step::begin("Images, chart, manual, SBOM and checksums", "5 s");
     write_images(&builds, &folder.join("images"))?;
     let mut copy = Command::new("cp");
-    copy.args(["--recursive", "--dereference"]).args(COPIED);
+    copy.args(["--recursive", "--dereference", "--parents"])
+        .args(COPIED);
     output_of(copy.arg(&folder).current_dir(repository()))?;
     let mut package = Command::new(helm()?);
     package.args(["package", &chart()?, "--destination"]);

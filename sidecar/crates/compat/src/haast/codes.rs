@@ -1,4 +1,4 @@
-//! HAAst's numeric codes and their labels. The published ones keep their meaning; the others are ours. `docs/haast.md` has the table.
+//! HAAst's numeric codes and their labels. The published ones keep their meaning; the others are ours. `docs/reference/haast.md` has the table.
 
 use pbx_crds::Cause;
 use pbx_crds::report::Report;
@@ -105,12 +105,15 @@ mod tests {
 
     #[test]
     fn the_document_lists_every_cause() {
-        let document = include_str!("../../../../../docs/haast.md");
+        let document = include_str!("../../../../../docs/reference/haast.md");
         for known in CAUSES {
             for has_lost in [true, false] {
                 let Code(number, words) = cause(known, has_lost);
                 let row = format!("| {number} | {words} |");
-                assert!(document.contains(&row), "docs/haast.md lacks {row}");
+                assert!(
+                    document.contains(&row),
+                    "docs/reference/haast.md lacks {row}"
+                );
             }
         }
     }

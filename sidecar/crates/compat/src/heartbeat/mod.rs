@@ -2,7 +2,7 @@
 //!
 //! Reading order: [`frame`], [`message`], `string_form`, `netstring` (encoding); [`nodes`], [`changes`], `deadtime` (the cluster in Heartbeat's
 //! terms); `signon`, [`permission`] (authorisation); [`requests`] (queries); [`hub`] (all clients, pure); `routing`, [`peers`] (between clients of
-//! different nodes); `role_requests`, `fifo` (role changes); [`server`], `connection`, `signals` (sockets and processes). `docs/heartbeat_api.md`
+//! different nodes); `role_requests`, `fifo` (role changes); [`server`], `connection`, `signals` (sockets and processes). `docs/reference/heartbeat_api.md`
 //! lists the supported requests and the differences from Heartbeat.
 
 pub mod changes;
