@@ -1,4 +1,4 @@
-//! Renders docs/reference/fields.md from the schema of `spec`. Leaves out the insides of Kubernetes' own types, and the status, which docs/status.md explains.
+//! Renders docs/reference/fields.md from the schema of `spec`. Leaves out the insides of Kubernetes' own types, and the status, which docs/reference/status.md explains.
 
 use serde_json::Value;
 
@@ -7,7 +7,7 @@ const INTRODUCTION: &str = "\
 # PbxCluster reference
 
 Every field of `spec` in a `PbxCluster` (`pbxha.dev/v1alpha1`, short name `pbx`). `kubectl explain pbx.spec` shows the same descriptions.
-[Status](../status.md#fields) has the fields of `status`, and [servers without Kubernetes](../standalone.md) have a file of their own.
+[Status](status.md#fields) has the fields of `status`, and [servers without Kubernetes](../standalone.md) have a file of their own.
 
 A *duration* is written like `800ms`, `30s` or `1h30m`. A required field is required only where its parent is set. Where the column *default* is
 empty, the description says what holds without the field.

@@ -1,4 +1,4 @@
-//! Every way in which a flow with a kill may differ from the same flow without. docs/calls.md states each; nothing else is tolerated.
+//! Every way in which a flow with a kill may differ from the same flow without. docs/reference/calls.md states each; nothing else is tolerated.
 
 use super::flow::Flow;
 use super::model::{Model, PhoneState};

@@ -1,4 +1,4 @@
-//! Sets up two servers and a voter by hand, as docs/standalone.md says: its files, its commands and the example units, under a real systemd. Then
+//! Sets up two servers and a voter by hand, as docs/reference/standalone.md says: its files, its commands and the example units, under a real systemd. Then
 //! they move to the package. `install::package` has the ordinary test of the units.
 
 mod extended {
@@ -10,7 +10,7 @@ mod extended {
     use pbx_tests::netns::{HOST_LINK, Host, Lan};
     use pbx_tests::systemd_server::{self, Server, TIMEOUT, wait_healthy};
 
-    const PAGE: &str = include_str!("../../../../docs/standalone.md");
+    const PAGE: &str = include_str!("../../../../docs/reference/standalone.md");
     const VIP: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(198, 18, 67, 50), 5060);
 
     /// The commands of the steps by hand that begin with one of `starts`.

@@ -1,6 +1,6 @@
 //! What a module of Asterisk keeps in memory and reads from the database only when it loads, and the AMI actions that change it. Pure.
 //!
-//! All other keys are read at each use. The manual's page `asterisk_state.md` lists every family.
+//! All other keys are read at each use. The manual's page `reference/asterisk_state.md` lists every family.
 
 use pbx_syntax::arguments::escape;
 
