@@ -189,12 +189,15 @@ mod extended {
         assert_eq!(differing(&source, &spool(&hosts, corrupt), &files), 0);
 
         filler.set_len(0).unwrap();
-        wait_until(
-            "the keys",
-            WAIT_TIMEOUT,
-            || Ok(keys(&hosts, full) == 20_000),
-        )
-        .unwrap();
+        // `database show` holds Asterisk's lock while it prints, and so would hold up the writes that are awaited.
+        let count = "database query \"SELECT count(*) FROM astdb WHERE key LIKE '/N/%'\"";
+        let mut output = String::new();
+        let waited = wait_until("the keys", WAIT_TIMEOUT, || {
+            output = hosts.console(full, count)?;
+            Ok(output.split_whitespace().any(|word| word == "20000"))
+        });
+        assert!(waited.is_ok(), "{waited:?}: {output}");
+        assert_eq!(keys(&hosts, full), 20_000);
         wait_until("the files", WAIT_TIMEOUT, || {
             Ok(differing(&source, &spool(&hosts, full), &files) == 0)
         })
