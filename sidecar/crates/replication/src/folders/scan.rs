@@ -97,6 +97,21 @@ impl FolderStore {
         })
     }
 
+    /// Reports a folder with too many files ahead of its scan, which renews or ends the report.
+    pub(super) fn check_file_count(&mut self, folder: &Folder) {
+        if let Ok(path) = self.layout.enter(folder, false)
+            && !self.skipped.contains_key(&path)
+            && let Ok(entries) = fs::read_dir(&path)
+            && entries.map_while(Result::ok).nth(MAX_ITEMS).is_some()
+        {
+            let why = too_many_message(&path);
+            if self.skipped.is_empty() {
+                tracing::error!(why, "too many files");
+            }
+            self.skip(&path, why);
+        }
+    }
+
     /// Returns the tasks for its subfolders, and for the entries that differ from the index.
     fn scan_folder(
         &mut self,
@@ -115,11 +130,7 @@ impl FolderStore {
                 for entry in found {
                     let entry = entry.map_err(io_error_at(&path))?;
                     if entries.len() == MAX_ITEMS {
-                        let why = format!(
-                            "{} has more than {MAX_ITEMS} files: move old ones elsewhere",
-                            path.display()
-                        );
-                        return Err(ScanError::TooMany(why));
+                        return Err(ScanError::TooMany(too_many_message(&path)));
                     }
                     entries.insert(
                         entry.file_name(),
@@ -342,6 +353,11 @@ pub(super) fn is_gone(error: &DiskError) -> bool {
     let is_gone =
         |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory);
     matches!(error, DiskError::Io { source, .. } if is_gone(source))
+}
+
+fn too_many_message(folder: &Path) -> String {
+    let folder = folder.display();
+    format!("{folder} has more than {MAX_ITEMS} files: move old ones elsewhere")
 }
 
 pub(super) fn check_limit(

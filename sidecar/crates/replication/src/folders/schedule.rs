@@ -34,6 +34,8 @@ const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Beyond this, whole folders are scanned instead of their files, and further retries are left to the full scan.
 pub const MAX_TASKS: usize = 5000;
+/// How often the files of an overflowed folder are counted.
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why changes of a root are not taken in at once. Each follows the root's name.
 pub const NO_WATCHES: &str = "is polled, since it cannot be watched: raise fs.inotify.max_user_watches and fs.inotify.max_user_instances";
@@ -66,6 +68,9 @@ pub struct Schedule {
     urgent: Tasks,
     /// The urgent files that were named one by one, the latest last. They do not wait for the files of a large new folder.
     named: Vec<Task>,
+    /// Folders whose files did not fit into `named`. Their scans wait for all urgent files: for as long as those come faster than they are flushed.
+    overflowed: BTreeSet<Folder>,
+    count_at: BootTime,
     /// The rest of a periodic scan.
     background: Tasks,
     /// Each with the origin at its first attempt.
@@ -106,7 +111,10 @@ impl Schedule {
 
     pub fn push(&mut self, task: Task) {
         let task = match task {
-            Task::File(folder, _) if self.named.len() >= MAX_TASKS => Task::Folder(folder),
+            Task::File(folder, _) if self.named.len() >= MAX_TASKS => {
+                self.overflowed.insert(folder.clone());
+                Task::Folder(folder)
+            }
             task => task,
         };
         if matches!(task, Task::File(..)) && !self.urgent.contains_key(&task) {
@@ -119,6 +127,17 @@ impl Schedule {
         let named = std::iter::from_fn(|| self.named.pop())
             .find_map(|task| self.urgent.remove_entry(&task));
         named.or_else(|| self.urgent.pop_last())
+    }
+
+    /// The overflowed folders that still wait, if it is time to count their files.
+    fn folders_to_count(&mut self, now: BootTime) -> BTreeSet<Folder> {
+        if now < self.count_at {
+            return BTreeSet::new();
+        }
+        self.count_at = now.after(COUNT_INTERVAL);
+        self.overflowed
+            .retain(|folder| self.urgent.contains_key(&Task::Folder(folder.clone())));
+        self.overflowed.clone()
     }
 
     /// Changes of this folder may raise no event, so its root is polled.
@@ -165,6 +184,11 @@ impl Schedule {
 impl FolderStore {
     pub(super) fn scan_some(&mut self, replica: &mut Replica<FileItem>) -> Scan {
         self.plan(replica);
+        for folder in self.schedule.folders_to_count(now()) {
+            if !self.roots[folder.root].is_shared || replica.index.is_active() {
+                self.check_file_count(&folder);
+            }
+        }
         let (started_at, present) = (Instant::now(), replica.origin());
         self.schedule.present = present;
         while started_at.elapsed() < SLICE {
@@ -365,5 +389,28 @@ impl FolderStore {
                 }
             },
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn folder_that_fills_faster_than_it_is_scanned_is_counted_until_its_scan() {
+        let (mut schedule, folder) = (Schedule::default(), Folder::root(0));
+        let mut files = (0..).map(|name: u32| Task::File(folder.clone(), name.to_string().into()));
+        let mut at = BootTime(0);
+        for arrivals in [MAX_TASKS + 1, 2, 0] {
+            for file in files.by_ref().take(arrivals) {
+                schedule.push(file);
+            }
+            assert!(matches!(schedule.pop_urgent(), Some((Task::File(..), _))));
+            assert_eq!(schedule.folders_to_count(at), [folder.clone()].into());
+            assert!(schedule.folders_to_count(at).is_empty());
+            at = at.after(COUNT_INTERVAL);
+        }
+        while schedule.pop_urgent().is_some() {}
+        assert!(schedule.folders_to_count(at).is_empty());
     }
 }
