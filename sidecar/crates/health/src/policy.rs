@@ -19,6 +19,10 @@ const MAX_HANG_BACKOFF: Duration = Duration::from_secs(10);
 /// The first delay before restarting a standby's Asterisk that has loaded less than it once did from the same files. Doubles each time.
 const MIN_REPAIR_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_REPAIR_BACKOFF: Duration = Duration::from_mins(10);
+/// How long an active without a successor may hang before it is restarted. It may only be short of processor time, and still carry its calls.
+const HANG_PATIENCE: Duration = Duration::from_secs(10);
+/// The reason counted meanwhile.
+const MAY_RECOVER: &str = "MayRecover";
 /// The reason counted while a restart is held back.
 const HUNG_AGAIN: &str = "HungAgain";
 /// This long after the last hang, the backoff is reset.
@@ -62,6 +66,8 @@ pub enum Decision {
 pub struct HealthPolicy {
     requested_at: Option<BootTime>,
     suppressed: Option<&'static str>,
+    /// When the present hang was noticed.
+    hangs_since: Option<BootTime>,
     hangs: u32,
     hung_at: Option<BootTime>,
     repairs: u32,
@@ -71,6 +77,9 @@ pub struct HealthPolicy {
 impl HealthPolicy {
     /// The action that is due, if any.
     pub fn decide(&mut self, now: BootTime, input: &PolicyInput<'_>) -> Option<Decision> {
+        let hangs = input.assessment.is_hung && input.is_booted;
+        self.hangs_since = hangs.then(|| self.hangs_since.unwrap_or(now));
+        let may_recover = self.hangs_since.is_some_and(|since| now.since(since) < HANG_PATIENCE);
         if input.is_boot_overdue && !input.is_paused {
             return self.request_handover(now, Cause::HealthFailed);
         }
@@ -95,6 +104,7 @@ impl HealthPolicy {
         match (is_hung, input.is_active) {
             // The backoff applies to restarts, not to a handover to a healthy node.
             (true, true) if input.has_successor => self.request_handover(now, Cause::AsteriskHung),
+            (true, true) if may_recover => self.suppress(MAY_RECOVER),
             (true, is_active) => self.on_hung(now, is_active),
             (false, true) => self.request_handover(now, Cause::HealthFailed),
             (false, false)
@@ -119,6 +129,8 @@ impl HealthPolicy {
         let retry = self
             .requested_at
             .map(|at| at.after(HANDOVER_RETRY_INTERVAL));
+        let patience = self.hangs_since.filter(|_| self.suppressed == Some(MAY_RECOVER));
+        let restart = restart.or(patience.map(|since| since.after(HANG_PATIENCE)));
         // Take the later deadline: the earlier one may already have passed.
         self.repair_at.or(restart.into_iter().chain(retry).max())
     }
@@ -293,9 +305,24 @@ mod tests {
     }
 
     #[test]
-    fn repeated_hangs_restart_with_backoff() {
-        let hung = assessment(HealthLevel::Failure, true);
-        let mut alone = input(&hung);
+    fn hung_active_without_a_successor_gets_ten_seconds_to_answer_again() {
+        let (hung, good) = (assessment(HealthLevel::Failure, true), Assessment::default());
+        let alone = |assessment| PolicyInput { has_successor: false, ..input(assessment) };
+        let mut policy = HealthPolicy::default();
+        let waits = Some(Decision::Suppress("MayRecover"));
+        assert_eq!(policy.decide(NOW, &alone(&hung)), waits);
+        assert_eq!(policy.decide(at(9), &alone(&good)), None);
+        assert_eq!(policy.decide(at(11), &alone(&hung)), waits);
+        assert_eq!(policy.next_deadline(), Some(at(21)));
+        let restart = Some(Decision::HandOver(Cause::AsteriskHung));
+        assert_eq!(policy.decide(at(21), &alone(&hung)), restart);
+    }
+
+    #[test]
+    fn repeated_starts_without_sip_restart_with_backoff() {
+        let good = Assessment::default();
+        let mut alone = input(&good);
+        alone.readiness = SipReadiness::NoSip;
         alone.has_successor = false;
         let mut policy = HealthPolicy::default();
         assert!(policy.decide(NOW, &alone).is_some());
