@@ -280,6 +280,7 @@ async fn run(mut inputs: Inputs, batching: Batching) {
             changed = inputs.asterisk.changed() => {
                 let process = inputs.asterisk.borrow_and_update().clone();
                 call_task.on_asterisk_change(process);
+                call_task.on_traffic(&inputs.traffic);
                 if changed.is_err() { return }
             }
             Some(handover) = inputs.handovers.recv() => call_task.on_handover(handover),
@@ -384,8 +385,10 @@ impl CallTask {
         self.traffic_watch
             .set_watching(is_active && traffic != Traffic::Here);
         self.tracker.set_clock(unix_time().as_secs());
+        // Nor has the traffic anywhere to go while Asterisk boots, which may take longer than a phone is waited for.
+        let awaits_asterisk = self.settings.recover && self.connection.is_none();
         self.tracker
-            .set_waiting_for_traffic(now(), traffic == Traffic::Awaited);
+            .set_waiting_for_traffic(now(), traffic == Traffic::Awaited || awaits_asterisk);
     }
 
     fn on_asterisk_change(&mut self, process: Option<AsteriskProcess>) {
