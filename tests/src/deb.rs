@@ -43,9 +43,7 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
             0o755,
         )?;
     }
-    for (source, target) in FILES {
-        copy(&repository().join(source), &root.join(target), 0o644)?;
-    }
+    copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
     output_of(
         Command::new("cp")
             .args(["--recursive", "--dereference", "--parents"])
@@ -53,7 +51,9 @@ pub fn build(programs: &Path, architecture: &str, licences: &Path, out: &Path) -
             .arg(root.join(DOC))
             .current_dir(repository()),
     )?;
-    copy(licences, &root.join(DOC).join("third-party.txt"), 0o644)?;
+    for (source, target) in FILES {
+        copy(&repository().join(source), &root.join(target), 0o644)?;
+    }
     let changelog = format!(
         "pbx-ha ({version}) stable; urgency=medium\n\n  * See /usr/share/doc/pbx-ha/CHANGELOG.md.\n\n -- {maintainer}  {date}\n"
     );

@@ -75,7 +75,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let run = Run {
         name: format!("c{fresh}"),
         layout,
-        folder: repository().canonicalize()?.join(format!("target/chaos/{fresh}")),
+        folder: repository()
+            .canonicalize()?
+            .join(format!("target/chaos/{fresh}")),
         soak,
     };
     println!("report: {}/report.html", run.folder.display());

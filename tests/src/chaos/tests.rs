@@ -1,1 +1,232 @@
-//! x
+//! The judge on made-up histories, and schedules.
+
+use std::ops::Range;
+
+use pbx_crds::report::Problem;
+
+use super::history::{Event, History};
+use super::status::Status;
+use super::*;
+use crate::clock::{Moment, Ms};
+use crate::office::CallOutcome;
+use crate::office::data::{Inventory, Item, Kind, Write};
+use crate::troubles::Trouble;
+
+const TAKEOVER: Ms = 10_000;
+
+fn answer(at: Ms, node: &str) -> (Moment, String) {
+    (Moment(at * 1_000_000), node.into())
+}
+
+/// A minute with a takeover in which nothing goes wrong. Each trouble befalls the next node.
+fn history(troubles: &[&str]) -> History {
+    let mut history = History {
+        statuses: vec![status(0, &[])],
+        ..History::default()
+    };
+    for (node, name) in troubles.iter().enumerate() {
+        let span = TAKEOVER..50_000;
+        history.events.push(Event {
+            trouble: Trouble::named(name).unwrap(),
+            node,
+            held: span.clone(),
+            span,
+        });
+    }
+    let times = (0..60_000).step_by(20);
+    history.answers = times
+        .clone()
+        .map(|at| answer(at, if at < TAKEOVER { "a" } else { "b" }))
+        .collect();
+    history.cluster.activity.served = times.collect();
+    history.cluster.activity.calls = vec![CallOutcome {
+        name: "call",
+        has_connection: false,
+        has_lived: true,
+    }];
+    history.control = history.cluster.clone();
+    assert_eq!(violations(&history), []);
+    history
+}
+
+fn status(at: Ms, reasons: &[&str]) -> Status {
+    let problems = reasons.iter().map(|reason| Problem {
+        reason: (*reason).into(),
+        message: String::new(),
+    });
+    Status {
+        asked: at,
+        answered: at,
+        state: "Degraded".into(),
+        problems: problems.collect(),
+        ..Status::default()
+    }
+}
+
+fn violations(history: &History) -> Vec<Check> {
+    let findings = checks::judge(history).into_iter();
+    findings
+        .filter(|finding| finding.exemption.is_none())
+        .map(|finding| finding.check)
+        .collect()
+}
+
+fn refuse(outcome: &mut history::Outcome, span: Range<Ms>) {
+    outcome.activity.served.retain(|at| !span.contains(at));
+}
+
+#[test]
+fn second_node_that_answers_is_a_violation_unless_its_rules_were_just_flushed() {
+    for (trouble, at, expected) in [
+        ("partition", 50_510, 1),
+        ("restart-firewall", 50_510, 0),
+        ("restart-firewall", 52_010, 1),
+    ] {
+        let mut history = history(&[trouble]);
+        history.answers.push(answer(at, "a"));
+        history.answers.sort();
+        assert_eq!(
+            violations(&history),
+            [Check::OneActive].repeat(expected),
+            "{trouble}"
+        );
+    }
+}
+
+#[test]
+fn only_a_crash_has_a_window_and_only_for_what_no_disk_has() {
+    for (trouble, kind, age, exists, found, expected) in [
+        ("kill-asterisk", Kind::Key, 1000, true, 0, 0),
+        ("kill-asterisk", Kind::Key, 2500, true, 0, 1),
+        ("switchover", Kind::Key, 50, true, 0, 1),
+        ("power-off", Kind::Message, 1000, true, 0, 1),
+        ("replace-server", Kind::Message, 1000, true, 0, 0),
+        ("power-off", Kind::CallRecord, 1000, true, 2, 1),
+        ("power-off", Kind::Message, 5000, false, 1, 1),
+    ] {
+        let (mut history, item, at) =
+            (history(&[trouble]), Item::new(kind, "1000"), TAKEOVER - age);
+        let after = Inventory([(item.clone(), vec![String::new(); found])].into());
+        history.cluster.activity.writes.push(Write {
+            item,
+            exists,
+            sent: at,
+            acknowledged: Some(at),
+        });
+        history
+            .cluster
+            .compare(&Inventory::default(), &after, 60_000);
+        assert_eq!(
+            violations(&history),
+            [Check::Data].repeat(expected),
+            "{trouble} {kind:?} {age}"
+        );
+    }
+}
+
+#[test]
+fn lost_call_and_outage_are_violations_unless_plain_has_them_or_the_quorum_is_gone() {
+    for (troubles, expected) in [
+        (&["partition"][..], 2),
+        (&["partition", "power-off"], 0),
+        (&["upgrade"], 2),
+    ] {
+        let mut history = history(troubles);
+        history.cluster.activity.calls[0].has_lived = false;
+        refuse(&mut history.cluster, TAKEOVER..20_000);
+        assert_eq!(
+            violations(&history),
+            [Check::NeverWorse].repeat(expected),
+            "{troubles:?}"
+        );
+        history.control = history.cluster.clone();
+        assert_eq!(violations(&history), []);
+    }
+}
+
+#[test]
+fn status_may_neither_hide_a_trouble_nor_blame_another() {
+    for (at, reason, expected) in [
+        (12_000, "DataReset", 0),
+        (17_000, "DataReset", 1),
+        (45_000, "DataReset", 1),
+        (45_000, "CannotWrite", 0),
+        (45_000, "ConfigRejected", 1),
+    ] {
+        let mut history = history(&["disk-full"]);
+        refuse(&mut history.cluster, TAKEOVER..20_000);
+        history.control = history.cluster.clone();
+        history.statuses.push(status(at, &[reason]));
+        assert_eq!(
+            violations(&history),
+            [Check::Status].repeat(expected),
+            "{reason} at {at}"
+        );
+    }
+}
+
+#[test]
+fn exemption_that_is_used_too_often_fails_the_run() {
+    let (mut report, mut history) = (
+        Report::new(Layout::default()),
+        history(&["partition", "power-off"]),
+    );
+    history.cluster.activity.calls[0].has_lived = false;
+    let verdicts = [(); 6].map(|()| {
+        report.add(&[], &history);
+        report.has_passed()
+    });
+    assert_eq!(verdicts, [true, true, true, false, false, false]);
+}
+
+#[test]
+fn the_manual_states_each_exemption() {
+    let page = include_str!("../../../docs/chaos.md");
+    for one in exemptions::ALL {
+        assert!(
+            page.contains(&format!("| {} | {}", one.name, one.sentence)),
+            "{one:?}"
+        );
+    }
+}
+
+#[test]
+fn drawn_schedule_fits_its_layout_and_can_be_typed_again() {
+    for layout in [Layout::default(), Layout::Kubernetes { has_volumes: true }] {
+        let text = Schedule::draw(7, 200, layout).to_string();
+        let typed: Schedule = text.parse().unwrap();
+        typed.ensure_fits(layout).unwrap();
+        assert_eq!((typed.0.concat().len(), typed.to_string()), (200, text));
+    }
+    for wrong in ["", "drill@nobody", "drill:9-1", "earthquake"] {
+        assert!(wrong.parse::<Schedule>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn shrinking_keeps_only_the_troubles_that_the_failure_needs() {
+    let schedule = "drill,pause+reboot,delay,fence+upgrade,drill"
+        .parse()
+        .unwrap();
+    let needs = |names: [&str; 2]| {
+        shrink(&schedule, 3, |part| {
+            Ok(names.iter().all(|name| part.to_string().contains(name)))
+        })
+        .unwrap()
+    };
+    assert_eq!(
+        needs(["reboot", "fence"]).unwrap().to_string(),
+        "reboot@active,fence@active"
+    );
+    assert!(needs(["reboot", "scale"]).is_none());
+}
+
+#[test]
+fn a_leak_is_growth_and_a_cache_that_fills_is_not() {
+    let samples = (0..40).map(|round: u64| [round.min(8) * 9000, round, 9, 100]);
+    let trends = usage::Usage([("a".into(), samples.collect())].into()).trends();
+    assert_eq!(
+        trends.iter().map(|trend| trend.1).collect::<Vec<_>>(),
+        [false, true, false, false]
+    );
+}
