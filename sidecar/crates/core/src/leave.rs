@@ -81,11 +81,14 @@ impl Node {
         self.depart(now);
     }
 
-    /// Marks a peer as leaving. The active dismisses it once other votes cover the deadline.
+    /// Marks a peer as leaving. The active dismisses it once other votes cover the deadline; with two nodes, only once it has the long hold.
     pub(crate) fn on_leave(&mut self, now: BootTime, leave: &Message, effects: &mut Vec<Effect>) {
         self.peers[usize::from(leave.from.0)].is_leaving = true;
         let remaining_authority = self.authority_without(now, leave.from);
-        if !self.is_serving() || !self.covers_deadline(remaining_authority) {
+        if !self.is_serving()
+            || !self.covers_deadline(remaining_authority)
+            || self.awaits_long_hold(now)
+        {
             return;
         }
         let epoch = self.bid.expect("a serving node has a bid").epoch;

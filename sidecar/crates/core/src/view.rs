@@ -56,7 +56,7 @@ pub struct View {
     pub holds_witness: bool,
     /// The node serves without a quorum (`onQuorumLoss: Continue`), so another node may serve too.
     pub is_without_quorum: bool,
-    /// The node has depended on the witness long enough to use the long hold.
+    /// The node uses the long hold: it has depended on the witness for long, or no other node stays.
     pub is_alone: bool,
     /// Since when a quorum has confirmed its bid; zero without one.
     pub confirmed: Confirmed,

@@ -11,10 +11,10 @@ use crate::rule::{Rule, holds};
 use crate::{BootTime, Holder, LeaseContent};
 
 impl Node {
-    /// Whether to use the long hold: after depending on the witness for 5 T, or at once if all other seats are empty. In that case no node
-    /// could take over sooner (a newcomer must fill a seat and finish its quarantine), and a rollout is keeping the API server busy.
+    /// Whether to use the long hold: after depending on the witness for 5 T, or at once if all other seats are empty or the other node of two
+    /// leaves. Then no node could take over sooner (a newcomer must fill a seat and finish its quarantine), and a rollout is keeping the API server busy.
     pub(crate) fn is_alone(&self, now: BootTime) -> bool {
-        let alone_after = if self.is_only_occupant() {
+        let alone_after = if self.is_only_occupant() || self.is_only_peer_leaving() {
             Duration::ZERO
         } else {
             self.settings.timing.deadtime * 5
@@ -22,6 +22,18 @@ impl Node {
         self.witness
             .wanted_since
             .is_some_and(|since| now >= since.after(alone_after))
+    }
+
+    /// Whether the other node of two must go on voting: with the short hold alone, half a second without the API server ends the service.
+    pub(crate) fn awaits_long_hold(&self, now: BootTime) -> bool {
+        // A hold is renewed after a third of its time, so less than half is left only if renewals fail.
+        let needed_until = now.after(self.settings.timing.witness_hold_alone / 2);
+        let is_held_long = self.bid.is_some_and(|bid| bid.witness_until > needed_until);
+        self.is_only_peer_leaving() && !is_held_long
+    }
+
+    fn is_only_peer_leaving(&self) -> bool {
+        self.node_count() == 2 && self.peer_seats().all(|seat| self.peer(seat).is_leaving)
     }
 
     fn is_only_occupant(&self) -> bool {

@@ -242,7 +242,7 @@ impl Scenario {
         }
     }
 
-    /// The last node leaves in order; the operator changes the number; a shell finds another map in the Lease.
+    /// A node leaves in order (for a resize, the last one); the operator changes the number; a shell finds another map in the Lease.
     fn resize_actions(&self, state: &State, actions: &mut Vec<Action>) {
         let Some(seats) = state.lease.map(|lease| lease.content.seats) else {
             return;
@@ -254,7 +254,8 @@ impl Scenario {
             };
             let is_last = it.seat.0 == 2 && seats.count == 3;
             let leaves = matches!(view.role, Role::Leaving | Role::Left);
-            if is_last && !leaves && state.fault_counts.leaves < self.limits.leaves {
+            let may_leave = is_last || self.limits.resizes == 0;
+            if may_leave && !leaves && state.fault_counts.leaves < self.limits.leaves {
                 actions.push(Action::Leave { pod });
             }
             if state.fault_counts.resizes > 0

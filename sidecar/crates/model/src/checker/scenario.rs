@@ -105,7 +105,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 22] = [
+pub const SCENARIOS: [Scenario; 23] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -233,6 +233,16 @@ pub const SCENARIOS: [Scenario; 22] = [
         limits: FaultCounts {
             replacements: 1,
             crashes: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "leave",
+        limits: FaultCounts {
+            leaves: 2,
+            restarts: 1,
+            replacements: 1,
             ..NO_FAULTS
         },
         ..BASE
