@@ -13,7 +13,7 @@ pub use crate::files::ConfigSource;
 use crate::health::HealthSpec;
 use crate::network::{FenceSpec, HealthCheckSpec, NetworkMode, RouteSpec, VipSpec};
 use crate::network_policy::NetworkPolicySpec;
-use crate::node_values::NodeValuesSpec;
+use crate::node_values_spec::NodeValuesSpec;
 use crate::rollout::RolloutSpec;
 pub use crate::service::{PortSpec, Protocol, ServiceSpec, ServiceType, TrafficPolicy};
 use crate::status::PbxClusterStatus;

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::report::Problem;
+use crate::problem::Problem;
 
 /// The reason of a problem, and of Redundant being False: a standby's copy is too old.
 pub const COPY_BEHIND: &str = "CopyBehind";

@@ -5,6 +5,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use crate::network_routing::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
 use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 
@@ -42,20 +43,6 @@ pub struct VipSpec {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub routed: bool,
 }
-
-/// A health URL for load balancers and DNS services.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct HealthCheckSpec {
-    /// The TCP port at which every path answers 200 on the active and 503 elsewhere: 1024 or above, since the sidecar may not bind lower ones.
-    #[schemars(range(min = 1024, max = 65535))]
-    pub port: u16,
-}
-
-/// A kernel route to each routed address while the node serves, for a routing daemon to export.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct RouteSpec {}
 
 /// The traffic that a standby's machine does not answer, beside that to the floating addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -7,6 +7,7 @@ use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataReport;
 use crate::health::{HealthLevel, HealthStatus};
 use crate::ledger::Ledger;
+pub use crate::problem::{ASTERISK_INCOMPLETE, Problem};
 use crate::status::{AsteriskState, AsteriskStatus, LinkState, LinkStatus};
 use crate::switchover::SwitchoverStatus;
 use crate::timing::Timings;
@@ -161,9 +162,6 @@ pub const CONFIG_OVERWRITTEN: &str = "ConfigOverwritten";
 /// Problem reason, a warning: a changed voicemail PIN may not be in effect.
 pub const PIN_NOT_APPLIED: &str = "PinNotApplied";
 
-/// Problem reason, a warning: Asterisk lacks a module, or is too old, for a feature that is in use.
-pub const ASTERISK_INCOMPLETE: &str = "AsteriskIncomplete";
-
 /// Problem reason: no traffic is routed to the active.
 pub const TRAFFIC_FAILED: &str = "TrafficFailed";
 
@@ -199,17 +197,6 @@ pub const HEARS_NOBODY: &str = "HearsNobody";
 
 /// Problem reason: a live sidecar does not answer the operator.
 pub const SIDECAR_UNREACHABLE: &str = "SidecarUnreachable";
-
-/// Something that a person may have to mend.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Problem {
-    /// Stable, `CamelCase`: AsteriskCrashLoop, ConfigInvalid, TrafficFailed, WithoutQuorum, LinkTooSlow, HeartbeatsBlocked, HearsNobody,
-    /// HeartbeatKeyDiffers.
-    pub reason: String,
-    /// A sentence that names the object, the fault and the remedy.
-    pub message: String,
-}
 
 #[cfg(test)]
 mod tests {

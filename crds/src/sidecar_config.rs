@@ -11,7 +11,7 @@ use crate::cluster::{FailoverSpec, PortSpec, StandbyMode, TrunkPolicy};
 use crate::duration::ShortDuration;
 use crate::health::HealthSpec;
 use crate::names;
-use crate::node_values::NodeValuesSpec;
+use crate::node_values_spec::NodeValuesSpec;
 use crate::sidecar_doors::DoorsConfig;
 pub use crate::sidecar_network::{FenceConfig, FencedPorts, NetworkConfig, VipConfig};
 use crate::switchover::{DrillSpec, HookSpec, LiveSettings};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::address_commands::CommandsConfig;
 use crate::duration::ShortDuration;
-use crate::network::{HealthCheckSpec, RouteSpec};
+use crate::network_routing::{HealthCheckSpec, RouteSpec};
 use crate::service::Protocol;
 
 /// How traffic reaches a host while it is active, and only then.

@@ -10,7 +10,7 @@ use crate::asterisk_exit::AsteriskExit;
 use crate::copies::{CopyStatus, DataProblemStatus};
 use crate::data_holders::DataStatus;
 use crate::health::{HealthLevel, HealthStatus};
-use crate::report::{ASTERISK_INCOMPLETE, Problem};
+use crate::problem::{ASTERISK_INCOMPLETE, Problem};
 use crate::rollout::UpgradeState;
 use crate::switchover::SwitchoverStatus;
 

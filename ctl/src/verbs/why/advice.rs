@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use pbx_crds::Cause;
 
-use super::story::{Evidence, Outage};
+use super::evidence::{Evidence, Outage};
 use crate::verbs::history::is_crash;
 
 /// How much of the logs before and after a move is worth reading.

@@ -1,7 +1,8 @@
-//! `why [EPOCH]`: the story of a move. This file gathers the evidence, from the ledger, the [`flights`] of the two nodes, their reports and their logs;
+//! `why [EPOCH]`: the story of a move. This file gathers the [`evidence`], from the ledger, the [`flights`] of the two nodes, their reports and their logs;
 //! [`story`] makes the sentences, and [`advice`] says what to do. Whatever cannot be had is named, and the ledger alone is enough.
 
 mod advice;
+mod evidence;
 pub mod flights;
 mod story;
 
@@ -21,7 +22,8 @@ use pbx_crds::switchover::FailoverMode;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::story::{Evidence, Outage, Story};
+use self::evidence::{Evidence, Outage};
+use self::story::Story;
 use super::history::{self, Statuses};
 use super::logs::source::{Part, Source, Window};
 use super::status::overview::is_without_traffic;

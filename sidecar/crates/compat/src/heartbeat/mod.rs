@@ -1,6 +1,6 @@
 //! Linux-HA Heartbeat's client interface: what programs linked with `libhbclient`, and `cl_status`, find at its socket.
 //!
-//! Reading order: [`frame`], [`message`], `string_form`, `netstring` (encoding); [`nodes`], [`changes`], `deadtime` (the cluster in Heartbeat's
+//! Reading order: [`frame`], [`message`], `field`, `string_form`, `netstring` (encoding); [`nodes`], [`changes`], `deadtime` (the cluster in Heartbeat's
 //! terms); `signon`, [`permission`] (authorisation); [`requests`] (queries); [`hub`] (all clients, pure); `routing`, [`peers`] (between clients of
 //! different nodes); `role_requests`, `fifo` (role changes); [`server`], `connection`, `signals` (sockets and processes). `docs/heartbeat_api.md`
 //! lists the supported requests and the differences from Heartbeat.
@@ -8,6 +8,7 @@
 pub mod changes;
 mod connection;
 mod deadtime;
+mod field;
 mod fifo;
 pub mod frame;
 pub mod hub;

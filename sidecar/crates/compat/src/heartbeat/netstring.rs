@@ -1,6 +1,6 @@
 //! Messages with lengths: `###`, then `<n>:(<kind>)<name>=<value>,` each with n = 4 + both lengths, then `%%%`, without NUL.
 
-use super::message::{Field, Kind, MAX_FIELDS, MessageError};
+use super::field::{Field, Kind, MAX_FIELDS, MessageError};
 
 /// Begins a message in this form.
 pub const START: &[u8] = b"###\n";

@@ -1,6 +1,6 @@
 //! Messages as lines: `>>>`, then `name=value` each, then `<<<` and NUL. A kind other than text is marked `(digit)` before the name.
 
-use super::message::{Field, Kind, MAX_FIELDS, MessageError};
+use super::field::{Field, Kind, MAX_FIELDS, MessageError};
 
 /// Begins a message in this form.
 pub const START: &[u8] = b">>>\n";

@@ -5,8 +5,8 @@ use pbx_core::{
 };
 
 use super::pod::{HashedPod, Pod};
-use super::scenario::{InitialState, Scenario};
-use super::state::{FaultCounts, State};
+use super::scenario::{FaultCounts, InitialState, Scenario};
+use super::state::State;
 use super::{Action, Process};
 
 /// Longer than it takes to be alone for five T, and to renew for long.

@@ -16,8 +16,10 @@ use pbx_core::{CallId, Input, Role, Seat};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 pub use pod::{HashedPod, NOW, Order, Pod, Process};
-pub use scenario::{InitialState, LONGER_TIMING, NO_FAULTS, SCENARIOS, Scenario, TIMING};
-pub use state::{Call, FaultCounts, Packet, State};
+pub use scenario::{
+    FaultCounts, InitialState, LONGER_TIMING, NO_FAULTS, SCENARIOS, Scenario, TIMING,
+};
+pub use state::{Call, Packet, State};
 
 /// One transition. Numbers are indices into the state's lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,12 +2,10 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use pbx_core::{
-    ApiAnswer, ApiCall, Body, CallId, LeaseView, MAX_NODES, Message, Node, Role, shift_back,
-};
+use pbx_core::{ApiAnswer, ApiCall, Body, CallId, LeaseView, Message, Node, Role, shift_back};
 
 use super::pod::{HashedPod, NOW, Pod};
-use super::scenario::Scenario;
+use super::scenario::{FaultCounts, Scenario, Ticks};
 
 /// Everything at one moment. All clocks show [`NOW`].
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -48,37 +46,6 @@ pub struct Call {
     pub call: ApiCall,
     /// The answer, held up by a pause.
     pub answer: Option<ApiAnswer>,
-}
-
-/// How often each fault has happened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct FaultCounts {
-    /// Machines that stopped.
-    pub crashes: u8,
-    /// Sidecars that came back with their record.
-    pub restarts: u8,
-    /// Sidecars that came back without it.
-    pub restarts_without_record: u8,
-    /// Pods that stood still.
-    pub pauses: u8,
-    /// Machines that stood still, clock and all.
-    pub clock_stops: u8,
-    /// Asterisks that died by themselves.
-    pub asterisk_crashes: u8,
-    /// Switchovers that were ordered.
-    pub switchovers: u8,
-    /// Messages that arrived twice.
-    pub duplicates: u8,
-    /// Pods replaced by force.
-    pub replacements: u8,
-    /// Leases made anew.
-    pub lease_losses: u8,
-    /// Pods that were ordered to leave.
-    pub leaves: u8,
-    /// Changes of the number of seats.
-    pub resizes: u8,
-    /// Sidecars that started with the other timings.
-    pub timing_changes: u8,
 }
 
 impl State {
@@ -231,6 +198,3 @@ impl State {
         }
     }
 }
-
-/// The clock step of each seat.
-pub type Ticks = [std::time::Duration; MAX_NODES];

@@ -10,8 +10,8 @@ use pbx_core::{
 use pbx_guard::deadline::{Deadline, Verdict};
 
 use super::pod::{HashedPod, NOW, Order, Pod, Process};
-use super::scenario::{STEP, Scenario};
-use super::state::{Call, State, Ticks};
+use super::scenario::{STEP, Scenario, Ticks};
+use super::state::{Call, State};
 
 impl Scenario {
     /// Applies one input to a pod's node, with all its immediate consequences.

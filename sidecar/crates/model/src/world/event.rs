@@ -3,8 +3,6 @@
 use pbx_core::{ApiAnswer, ApiCall, CallId, Message};
 use pbx_guard::protocol::{Command, Event as GuardEvent};
 
-use super::faults::Fault;
-
 /// A scheduled event.
 #[allow(
     missing_docs,
@@ -99,4 +97,118 @@ pub struct NetworkConditions {
     pub network_us: (u64, u64),
     /// How long a call to the API takes, there and back.
     pub api_us: (u64, u64),
+}
+
+/// One fault. Durations in nanoseconds of the world.
+#[allow(
+    missing_docs,
+    reason = "the names of fields and plain variants say what they are"
+)]
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// The machine stops and comes back, without its tmpfs.
+    Crash {
+        seat: u8,
+        for_ns: u64,
+    },
+    /// The same for the active's machine.
+    CrashActive {
+        for_ns: u64,
+    },
+    /// The sidecar's process dies.
+    SidecarCrash {
+        seat: u8,
+        keeps_record: bool,
+    },
+    /// The sidecar dies between two effects of one step.
+    SidecarCrashMidStep {
+        seat: u8,
+    },
+    /// All of the pod's processes are paused; the kernel keeps running.
+    Pause {
+        seat: u8,
+        for_ns: u64,
+    },
+    PauseActive {
+        for_ns: u64,
+    },
+    /// The whole machine stands still: processes, clock and the kernel's timers.
+    StopClock {
+        seat: u8,
+        for_ns: u64,
+    },
+    StopClockOfActive {
+        for_ns: u64,
+    },
+    /// The guard alone stands still: orders reach it late.
+    PauseGuard {
+        seat: u8,
+        for_ns: u64,
+    },
+    /// The sidecar's connection to its guard breaks, and is made anew.
+    LoseGuard {
+        seat: u8,
+    },
+    /// One way.
+    Cut {
+        from: u8,
+        to: u8,
+        for_ns: u64,
+    },
+    CutBoth {
+        one: u8,
+        other: u8,
+        for_ns: u64,
+    },
+    /// The active is cut from peers and API.
+    IsolateActive {
+        for_ns: u64,
+    },
+    ApiCut {
+        seat: u8,
+        for_ns: u64,
+    },
+    ApiDown {
+        for_ns: u64,
+    },
+    AsteriskDies {
+        seat: u8,
+    },
+    ActiveAsteriskDies,
+    Switchover,
+    Lossy {
+        for_ns: u64,
+    },
+    /// An orderly replacement: Leave, and the next pod.
+    Roll {
+        seat: u8,
+    },
+    /// The pod object is deleted by force: a new pod comes while the old one goes on, with or without the API.
+    ForceReplace {
+        seat: u8,
+        keeps_api: bool,
+        /// How long the old pod keeps running.
+        for_ns: u64,
+    },
+    /// The machine is off until its pod is deleted, and a new one made elsewhere; then it comes back.
+    Evict {
+        seat: u8,
+        for_ns: u64,
+        /// The old pod returns with the machine, which kubelet should never allow.
+        old_pod_returns: bool,
+    },
+    /// A person asks for another number of nodes.
+    Resize {
+        nodes: u8,
+    },
+    /// Sidecars that start from now on have these timings, in milliseconds.
+    ChangeTimings {
+        keepalive: u64,
+        warntime: u64,
+        deadtime: u64,
+    },
+    /// The Lease is lost; the operator recreates it after this time, from the copy of the map in the status.
+    LeaseDeleted {
+        for_ns: u64,
+    },
 }

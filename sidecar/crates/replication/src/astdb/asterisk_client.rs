@@ -10,8 +10,9 @@ use pbx_crds::error_chain::chain;
 use pbx_support::clock::coalescing_timer::timeout;
 use pbx_support::clock::now;
 
+use super::action::Action;
 use super::queries::{self, QueryResult, ReadPosition, Write};
-use super::runtime_state::{Action, stasis_device};
+use super::runtime_state::stasis_device;
 
 /// A page takes some milliseconds.
 const AMI_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,6 +4,7 @@
 //! [`marker`] (whether it is the same database), [`runtime_state`] and [`queue_members`] (what Asterisk keeps in memory), all pure; [`asterisk_client`] and
 //! [`database_file`] (the I/O); [`store`], which joins them; [`archive`] for backups. Not here: registrations ([`crate::registrations`]).
 
+mod action;
 mod archive;
 mod asterisk_client;
 mod database_file;

@@ -4,7 +4,7 @@
 //! `app_queue` writes the value anew with each member that comes, goes or pauses, and reads it when it starts:
 //! `interface;penalty;paused;name;state interface;reason of the pause;wrap-up time`, members joined by `|`.
 
-use super::runtime_state::Action;
+use super::action::Action;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Member<'a> {

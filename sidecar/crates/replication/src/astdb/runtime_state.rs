@@ -4,16 +4,10 @@
 
 use pbx_syntax::arguments::escape;
 
+use super::action::Action;
 use super::queue_members;
 
 const QUEUE_MEMBERS: &str = "/Queue/PersistentMembers/";
-
-/// An action of AMI.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Action {
-    pub name: &'static str,
-    pub headers: Vec<(&'static str, String)>,
-}
 
 /// The actions that make a running Asterisk follow the change of `key` from `before` to `value`; `None` is a key that does not exist.
 ///

@@ -13,12 +13,13 @@ use pbx_support::clock::now;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
+use super::action::Action;
 use super::asterisk_client::{AsteriskClient, ClientError};
 use super::families::KEPT_FAMILY;
 use super::marker::{Lineage, Marker};
 use super::queries::{MARKER_KEY, MAX_KEY_BYTES, MAX_VALUE_BYTES, ReadPosition, Write};
 use super::reader::Reader;
-use super::runtime_state::{Action, actions, loaded_part};
+use super::runtime_state::{actions, loaded_part};
 use super::{FileStamp, KeyValue, MAX_KEYS, database_file, key_text};
 use crate::engine::{Notice, Scan, Store};
 use crate::rules::{Entry, Index, Key, Origin, Replica, StoreState};

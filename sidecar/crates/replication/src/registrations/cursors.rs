@@ -10,10 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change_log::ChangeLog;
 use super::merge::{Gap, OfferPart};
-use super::registration::Registration;
-
-/// Registrations per batch; even with the longest fields they fit into a message.
-pub const BATCH_SIZE: usize = 64;
+use super::registration::{BATCH_SIZE, Registration};
 
 /// One message of the active's replication stream, or of a standby's offer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

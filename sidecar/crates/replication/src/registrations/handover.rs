@@ -14,8 +14,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::asterisk_client::FAMILY;
-use super::cursors::{BATCH_SIZE, Batch};
-use super::registration::Registration;
+use super::cursors::Batch;
+use super::registration::{BATCH_SIZE, Registration};
 use crate::astdb::{AstDbReplica, FileStamp};
 use crate::link::{PeerLink, write_batch};
 use crate::sync;

@@ -18,8 +18,7 @@ use pbx_support::role::RoleState;
 use serde::{Deserialize, Serialize};
 
 use super::change_log::{ChangeLog, Entry, MAX_REGISTRATIONS, ROUNDING_SECONDS};
-use super::cursors::BATCH_SIZE;
-use super::registration::{Registration, aor_of, is_connection_bound};
+use super::registration::{BATCH_SIZE, Registration, aor_of, is_connection_bound};
 
 /// Milliseconds of this node's boot clock; negative before the boot.
 type Moment = i64;

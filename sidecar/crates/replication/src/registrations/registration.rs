@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// Registrations per batch; even with the longest fields they fit into a message.
+pub const BATCH_SIZE: usize = 64;
+
 /// In seconds since 1970; the only field that means something on one machine alone.
 const EXPIRY_FIELD: &str = "expiration_time";
 /// How often Asterisk qualifies the phone with OPTIONS.
