@@ -1,43 +1,21 @@
-//! Runs the actions requested by clients: one job at a time, with every change of its state broadcast.
-//!
-//! ```text
-//!  request ──► Pending ──► Running ──► Finished        a step's code: 0 done, 1 refused by the core, 2 not done in time
-//! ```
+//! Carries out what people ask for: clients' actions, forecasts, and requests in the resource or the request file.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use k8s_openapi::jiff::Timestamp;
-use pbx_api::{Action, Job, JobState, Refusal, Request, Step, Strategy};
+use pbx_api::forecast::Forecast;
+use pbx_api::{Action, Refusal, Request, Strategy};
 use pbx_asterisk::supervisor::Phase;
-use pbx_core::{BootTime, Cause};
+use pbx_core::Cause;
 use pbx_crds::switchover::SwitchoverStrategy;
-use tokio::sync::{broadcast, mpsc};
 
-use super::job_completion::{ActiveNode, JobOutcome, Observed, WaitFor};
-use super::{Controller, now};
+use super::job_completion::{JobOutcome, WaitFor};
+use super::jobs::DONE;
+use super::{Controller, forecast, now};
 use crate::daemon::ToCore;
+use crate::kubernetes::resource::DesiredState;
+use crate::switchover::request::{self, ManualRequest};
 use crate::switchover::state_machine::SwitchoverError;
+use crate::switchover::{ForecastQuestion, ForecastRequest, drills};
 
-const DONE: i32 = 0;
-const REFUSED: i32 = 1;
-const TIMED_OUT: i32 = 2;
 const FENCED: &str = "it is kept out until it is unfenced";
-
-/// The ends of the queues to the listeners, and the job under way.
-pub struct Jobs {
-    requests: mpsc::Receiver<Request>,
-    updates: broadcast::Sender<Arc<Job>>,
-    next_id: Arc<AtomicU64>,
-    running: Option<RunningJob>,
-    /// The changes of this turn of the controller's loop.
-    unsent: Vec<Arc<Job>>,
-}
-
-struct RunningJob {
-    job: Job,
-    wait_for: WaitFor,
-}
 
 /// The immediate result of starting an action.
 enum ActionStart {
@@ -45,93 +23,6 @@ enum ActionStart {
     Pending(WaitFor),
     /// The action has finished.
     Done(&'static str),
-}
-
-impl Jobs {
-    /// Receives `requests` and broadcasts jobs on `updates`, with IDs from `next_id`.
-    pub fn new(
-        requests: mpsc::Receiver<Request>,
-        updates: broadcast::Sender<Arc<Job>>,
-        next_id: Arc<AtomicU64>,
-    ) -> Self {
-        Self {
-            requests,
-            updates,
-            next_id,
-            running: None,
-            unsent: Vec::new(),
-        }
-    }
-
-    /// The next request; stays pending once the listeners are gone. Cancel-safe.
-    pub(super) async fn next_request(&mut self) -> Request {
-        match self.requests.recv().await {
-            Some(request) => request,
-            None => std::future::pending().await,
-        }
-    }
-
-    /// When the job under way must have ended.
-    pub(super) fn next_deadline(&self) -> Option<BootTime> {
-        self.running.as_ref()?.wait_for.deadline()
-    }
-
-    fn begin(&mut self, request: Request, command: String, wait_for: WaitFor) {
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let mut job = Job {
-            id,
-            action: request.action,
-            who: request.who,
-            state: JobState::Pending,
-            steps: vec![Step {
-                command,
-                log: String::new(),
-                return_code: None,
-            }],
-            started_at: None,
-            finished_at: None,
-        };
-        // Reply before the job's first broadcast. The requester may be gone.
-        let _ = request.reply.send(Ok(id));
-        self.publish(&job);
-        job.state = JobState::Running { current: 0 };
-        job.started_at = Some(Timestamp::now());
-        self.publish(&job);
-        self.running = Some(RunningJob { job, wait_for });
-    }
-
-    fn end(&mut self, outcome: &JobOutcome) {
-        match outcome {
-            JobOutcome::Done(log) => self.finish(DONE, log),
-            JobOutcome::Refused(log) => self.finish(REFUSED, log),
-            JobOutcome::TimedOut(log) => self.finish(TIMED_OUT, log),
-        }
-    }
-
-    fn finish(&mut self, return_code: i32, log: &str) {
-        let Some(RunningJob { mut job, .. }) = self.running.take() else {
-            return;
-        };
-        tracing::info!(job = job.id, return_code, log, "an action ended");
-        job.state = JobState::Finished;
-        job.finished_at = Some(Timestamp::now());
-        for step in &mut job.steps {
-            log.clone_into(&mut step.log);
-            step.return_code = Some(return_code);
-        }
-        self.publish(&job);
-    }
-
-    fn publish(&mut self, job: &Job) {
-        self.unsent.push(Arc::new(job.clone()));
-    }
-
-    /// Follows the report, so that a client that sees a job's end finds its effect in the status. Having no subscribers is fine.
-    pub(super) fn broadcast(&mut self) {
-        for job in self.unsent.drain(..) {
-            let _ = self.updates.send(job);
-        }
-    }
 }
 
 impl Controller {
@@ -149,49 +40,17 @@ impl Controller {
 
     /// Ends the current job once its awaited condition is met or has timed out.
     pub(super) fn tick_job(&mut self) {
-        let Some(RunningJob { wait_for, .. }) = &mut self.jobs.running else {
-            return;
-        };
-        let view = *self.channels.view.borrow();
-        let own = self.config.settings.seat;
-        let name = view.active.map(|seat| self.config.name_of(seat));
-        let active = match &name {
-            None => ActiveNode::Nobody,
-            Some(_) if view.active == Some(own) => ActiveNode::Own,
-            Some(name) => ActiveNode::Other(name),
-        };
-        let progress = self
-            .switchover
-            .progress()
-            .filter(|_| !self.switchover.is_busy());
-        let observed = Observed {
-            now: now(),
-            active,
-            epoch: view.epoch,
-            finished_switchover: progress.map(|ended| (ended.state, ended.message.as_str())),
-        };
-        if let Some(outcome) = wait_for.check(observed) {
+        if let Some(outcome) = self.jobs.outcome(&self.context, &self.switchover) {
             self.end_job(outcome);
-        }
-    }
-
-    /// Ends a reload job, with the reason if the reload failed.
-    pub(super) fn end_reload_job(&mut self, failure: Option<&str>) {
-        let is_awaited = self
-            .jobs
-            .running
-            .as_ref()
-            .is_some_and(|running| running.wait_for == WaitFor::Reload);
-        if is_awaited {
-            let code = failure.map_or(DONE, |_| REFUSED);
-            self.jobs.finish(code, failure.unwrap_or("reloaded"));
         }
     }
 
     /// Ends the job. If its handover was for a fence action, the node is fenced now.
     fn end_job(&mut self, outcome: JobOutcome) {
-        let running = self.jobs.running.as_ref();
-        let is_fence = running.is_some_and(|running| running.job.action == Action::Fence);
+        let is_fence = self
+            .jobs
+            .running()
+            .is_some_and(|job| job.action == Action::Fence);
         let outcome = match outcome {
             JobOutcome::Done(log) if is_fence => match self.set_fenced(true) {
                 Ok(()) => JobOutcome::Done(log),
@@ -212,9 +71,9 @@ impl Controller {
             self.tick_job();
             return Ok(ActionStart::Done("called off"));
         }
-        if *action == Action::Fence && self.supervisor.phase() == Phase::Draining {
+        if *action == Action::Fence && self.asterisk.supervisor.phase() == Phase::Draining {
             self.set_fenced(true)?;
-            self.send(ToCore::EndDrain);
+            self.context.send(ToCore::EndDrain);
             self.switchover.on_fenced();
             // The job of that switchover ends, before this one takes its place.
             self.jobs.finish(
@@ -223,8 +82,8 @@ impl Controller {
             );
             return Ok(ActionStart::Done(FENCED));
         }
-        if let Some(running) = &self.jobs.running {
-            return Err(Refusal::Busy(running.job.id));
+        if let Some(running) = self.jobs.running() {
+            return Err(Refusal::Busy(running.id));
         }
         match action {
             Action::Demote => self.begin_switchover_action(None, None, who),
@@ -265,7 +124,7 @@ impl Controller {
 
     /// The dispatcher requests this only while no node is active.
     fn begin_promotion(&mut self) -> Result<ActionStart, Refusal> {
-        if self.lockout.is_set() {
+        if self.asterisk.lockout.is_set() {
             return Err(fenced_refusal());
         }
         self.allow_manual_takeover();
@@ -273,17 +132,17 @@ impl Controller {
     }
 
     fn begin_pause(&mut self, is_paused: bool) -> Result<ActionStart, Refusal> {
-        if self.config.resource_namespace().is_some() {
+        if self.context.config.resource_namespace().is_some() {
             let message = "spec.paused of the PbxCluster says so: change it there";
             return Err(Refusal::NotPossible(message.into()));
         }
-        self.set_paused(is_paused);
+        self.settings.set_paused(is_paused);
         Ok(ActionStart::Done("this node alone: each has its own word"))
     }
 
     fn begin_reload(&mut self) -> Result<ActionStart, Refusal> {
-        let is_idle = self.supervisor.phase() == Phase::Booted;
-        if !is_idle || self.asterisk_config.settled().is_none() {
+        let is_idle = self.asterisk.supervisor.phase() == Phase::Booted;
+        if !is_idle || self.asterisk.config.settled().is_none() {
             let message = "Asterisk is not fully booted, or is reloading";
             return Err(Refusal::NotPossible(message.into()));
         }
@@ -293,7 +152,7 @@ impl Controller {
 
     /// An active hands over first, and is not fenced if no node can take over.
     fn begin_fence(&mut self, who: &str) -> Result<ActionStart, Refusal> {
-        if self.active_epoch.is_some() {
+        if self.context.is_active() {
             return self.begin_switchover_action(None, None, who);
         }
         self.set_fenced(true)?;
@@ -301,28 +160,154 @@ impl Controller {
     }
 
     fn set_fenced(&mut self, is_fenced: bool) -> Result<(), Refusal> {
-        let written = self.lockout.set(is_fenced);
+        let written = self.asterisk.lockout.set(is_fenced);
         written.map_err(|error| Refusal::NotPossible(error.to_string()))?;
-        self.supervisor.set_halted(is_fenced);
+        self.asterisk.supervisor.set_halted(is_fenced);
         if is_fenced {
-            self.send(ToCore::StopStandby);
+            self.context.send(ToCore::StopStandby);
         }
         Ok(())
     }
 
     fn begin_process_action(&mut self, action: &Action) -> Result<ActionStart, Refusal> {
-        if self.active_epoch.is_some() {
+        if self.context.is_active() {
             let message = "it serves: switch over first";
             return Err(Refusal::NotPossible(message.into()));
         }
-        if self.lockout.is_set() {
+        if self.asterisk.lockout.is_set() {
             return Err(fenced_refusal());
         }
-        self.supervisor.set_halted(*action == Action::StopAsterisk);
+        self.asterisk
+            .supervisor
+            .set_halted(*action == Action::StopAsterisk);
         if *action != Action::StartAsterisk {
-            self.send(ToCore::StopStandby);
+            self.context.send(ToCore::StopStandby);
         }
         Ok(ActionStart::Done("ordered"))
+    }
+
+    /// Applies the settings, ports and request read from the resource.
+    pub(super) fn on_desired_state(&mut self, desired: DesiredState) {
+        if desired.live_settings != *self.settings.live() {
+            self.settings.apply(
+                &self.context,
+                &self.asterisk,
+                &mut self.health,
+                desired.live_settings,
+            );
+        }
+        self.traffic.endpoints.on_ports(Some(desired.ports));
+        if let Some(value) = self.settings.manual_requests.on_annotation(desired.request) {
+            self.on_manual_request(&value);
+        }
+    }
+
+    /// Handles a new value of the resource's switchover annotation.
+    fn on_manual_request(&mut self, value: &str) {
+        let is_active = self.context.is_active();
+        let parsed = match request::parse(value) {
+            Ok(parsed) => parsed,
+            Err(error) => {
+                if is_active {
+                    tracing::warn!(%error, "cannot parse the switchover request");
+                    let switchover_request =
+                        self.settings
+                            .switchover_request(None, None, Cause::Switchover, value);
+                    let objection = SwitchoverError::Malformed(error.to_string());
+                    self.switchover
+                        .record_refusal(switchover_request, &objection);
+                }
+                return;
+            }
+        };
+        match parsed {
+            ManualRequest::Switchover { to, .. } if !is_active => {
+                if to.as_deref() == Some(&self.context.config.node) {
+                    self.allow_manual_takeover();
+                }
+            }
+            _ if !is_active => {}
+            ManualRequest::Switchover { to, strategy } => {
+                let _ = self.begin_switchover(to.as_deref(), strategy, Cause::Switchover, value);
+            }
+            ManualRequest::Drill => {
+                let _ = self.begin_drill(value);
+            }
+            ManualRequest::Cancel => {
+                let _ = self.switchover.cancel();
+            }
+        }
+    }
+
+    /// Handles a request from the request file, which can also pause and resume.
+    pub(super) fn on_request_file(&mut self, value: &str) {
+        match value {
+            "pause" => self.settings.set_paused(true),
+            "resume" => self.settings.set_paused(false),
+            other => self.on_manual_request(other),
+        }
+    }
+
+    /// Lets a held-back or waiting node take over when an administrator names it while no node is active.
+    fn allow_manual_takeover(&mut self) {
+        self.data_wait.overrule();
+        if self.settings.is_held_back() && self.context.view().active.is_none() {
+            tracing::info!("manual takeover allowed");
+            self.settings.manual_requests.allow_takeover(now());
+        }
+    }
+
+    pub(super) fn on_forecast_request(&self, request: ForecastRequest) {
+        let forecast = self.forecast(&request.question);
+        forecast::reply_with_calls(&self.context, &self.asterisk, request, forecast);
+    }
+
+    /// Without the calls.
+    fn forecast(&self, question: &ForecastQuestion) -> Forecast {
+        let strategy = question
+            .strategy
+            .or(question.is_drill.then(|| self.settings.drill_strategy()));
+        let named = question
+            .to
+            .as_deref()
+            .map(|name| self.context.seat_of(name))
+            .transpose();
+        let seat = named.clone().ok().flatten();
+        let request = self
+            .settings
+            .switchover_request(seat, strategy, Cause::Switchover, "");
+        let objection = match named {
+            Err(error) => Some(error.to_string()),
+            Ok(Some(seat)) if seat == self.context.config.settings.seat => {
+                Some(format!("{} is active already", self.context.config.node))
+            }
+            Ok(Some(seat)) if self.context.is_voter(seat.0.into()) => {
+                Some(format!("{} only votes", self.context.config.name_of(seat)))
+            }
+            Ok(Some(seat)) if !self.context.has_successor(Some(seat)) => Some(format!(
+                "{} is not ready to take over",
+                self.context.config.name_of(seat)
+            )),
+            Ok(seat) => self
+                .switchover
+                .objection(&request, &self.switchover_preconditions(seat))
+                .map(|error| error.to_string()),
+        };
+        let skipped = drills::skip_reason(self.drill_conditions()).filter(|_| question.is_drill);
+        Forecast {
+            from: self.context.config.node.clone(),
+            to: question.to.clone().or_else(|| {
+                self.context
+                    .best_standby()
+                    .map(|seat| self.context.config.name_of(seat))
+            }),
+            strategy: request.strategy,
+            timeout_seconds: request.timeout.as_secs(),
+            objection: objection
+                .or(skipped.map(|reason| format!("the drill would be skipped: {reason}"))),
+            may_lack_data: self.context.successor_may_lack_data(seat),
+            calls: Vec::new(),
+        }
     }
 }
 

@@ -15,12 +15,14 @@ use pbx_guard::protocol::ExitKind;
 use pbx_guard::seed::not_copied;
 use rustix::process::Signal;
 
-use super::Controller;
+use super::asterisk_lifecycle::AsteriskLifecycle;
+use super::context::Context;
+use crate::state_store::history::History;
 
 /// The findings, and what is known of the run that is ending.
 #[derive(Default)]
 pub(super) struct AsteriskDiagnosis {
-    pub(super) last_exit: Option<AsteriskExit>,
+    last_exit: Option<AsteriskExit>,
     /// As of the last boot or reload. It is kept while Asterisk restarts, so that one lack causes one Event.
     missing: Vec<String>,
     /// The image's files that the container `seed` could not copy, with the cure.
@@ -31,47 +33,48 @@ pub(super) struct AsteriskDiagnosis {
     is_draining: bool,
 }
 
-impl Controller {
+impl AsteriskDiagnosis {
+    pub(super) fn last_exit(&self) -> Option<&AsteriskExit> {
+        self.last_exit.as_ref()
+    }
+
     /// For the report, which adds the state.
-    pub(super) fn asterisk_status(&self) -> AsteriskStatus {
-        let booted = self.asterisk.booted();
-        let missing = self
-            .diagnosis
-            .not_copied
-            .iter()
-            .chain(&self.diagnosis.missing);
+    pub(super) fn status(&self, asterisk: &AsteriskLifecycle) -> AsteriskStatus {
+        let booted = asterisk.booted();
+        let missing = self.not_copied.iter().chain(&self.missing);
         AsteriskStatus {
             version: booted.and_then(|booted| booted.version.clone()),
-            last_exit: self.diagnosis.last_exit.clone(),
+            last_exit: self.last_exit.clone(),
             missing: missing.cloned().collect(),
             ..AsteriskStatus::default()
         }
     }
 
     /// Follows the guard's news up to the end of a run.
-    pub(super) fn diagnose_exit(&mut self, note: GuardNote) {
+    pub(super) fn on_guard(&mut self, context: &Context, history: &mut History, note: GuardNote) {
         match note {
-            GuardNote::Draining => self.diagnosis.is_draining = true,
+            GuardNote::Draining => self.is_draining = true,
             GuardNote::Ending => {
-                self.diagnosis.served_epoch = self.active_epoch;
-                self.forget_pending_exit();
+                self.served_epoch = context.active_epoch;
+                forget_pending_exit(context, history);
             }
             GuardNote::Exited {
                 requested, status, ..
             } => {
-                let served = self.diagnosis.served_epoch.take().or(self.active_epoch);
-                let was_draining = std::mem::take(&mut self.diagnosis.is_draining);
+                let served = self.served_epoch.take().or(context.active_epoch);
+                let was_draining = std::mem::take(&mut self.is_draining);
                 if !(requested || (was_draining && status == ExitKind::Code(0))) {
-                    let log = LogChannel::new(&self.config.file.asterisk.config_dir).last_lines();
-                    self.record_exit(exit_of(status, log), served);
+                    let log =
+                        LogChannel::new(&context.config.file.asterisk.config_dir).last_lines();
+                    self.record_exit(history, exit_of(status, log), served);
                 }
             }
             GuardNote::Started | GuardNote::Idle => {
-                self.diagnosis.served_epoch = None;
-                self.diagnosis.is_draining = false;
+                self.served_epoch = None;
+                self.is_draining = false;
                 // The sidecar starts before `seed`, and the guard after it.
-                let note = not_copied::read(&self.config.file.asterisk.defaults_dir);
-                self.diagnosis.not_copied = note.map(|files| {
+                let note = not_copied::read(&context.config.file.asterisk.defaults_dir);
+                self.not_copied = note.map(|files| {
                     format!(
                         "the container seed could not copy these files of the image: {files}; add their group to \
                          spec.asterisk.podSecurityContext.supplementalGroups, or make them readable for all"
@@ -82,55 +85,58 @@ impl Controller {
         }
     }
 
-    /// The active's Asterisk is ending: an earlier exit, after which it was restarted in place, is not the cause of what follows.
-    pub(super) fn forget_pending_exit(&mut self) {
-        if self.active_epoch.is_some() {
-            self.history.set_pending_exit(None);
-        }
-    }
-
-    fn record_exit(&mut self, exit: AsteriskExit, served: Option<Epoch>) {
+    fn record_exit(&mut self, history: &mut History, exit: AsteriskExit, served: Option<Epoch>) {
         if let Some(epoch) = served {
             let pending = (epoch.0.cast_signed(), exit.clone());
-            self.history.set_pending_exit(Some(pending));
+            history.set_pending_exit(Some(pending));
         }
-        self.diagnosis.last_exit = Some(exit);
-    }
-
-    /// Completes the history once it has the change that this node's exit caused.
-    pub(super) fn tick_exit(&mut self) {
-        if let Some(part) = self.history.attach_exit() {
-            self.send_to_peers_repeatedly(part);
-        }
+        self.last_exit = Some(exit);
     }
 
     pub(super) fn lacks_call_tracking(&self) -> bool {
-        requirements::untracked_calls(&self.diagnosis.missing).is_some()
+        requirements::untracked_calls(&self.missing).is_some()
     }
 
     /// Asterisk is fully booted, or has read its files again.
-    pub(super) fn check_requirements(&mut self, inventory: Option<&Inventory>) {
-        let (Some(inventory), Some(built_config), Some(booted)) = (
-            inventory,
-            self.asterisk_config.current(),
-            self.asterisk.booted(),
-        ) else {
+    pub(super) fn check_requirements(
+        &mut self,
+        context: &Context,
+        asterisk: &AsteriskLifecycle,
+        inventory: Option<&Inventory>,
+    ) {
+        let (Some(inventory), Some(built_config), Some(booted)) =
+            (inventory, asterisk.config.current(), asterisk.booted())
+        else {
             return;
         };
         let version = booted.version.as_deref().unwrap_or_default();
-        let settings = self.config.asterisk_settings();
+        let settings = context.config.asterisk_settings();
         let mut missing = requirements::missing(&settings, built_config, version, inventory);
-        missing.extend(self.config.file.calls.contexts().filter_map(|(field, context)| {
+        missing.extend(context.config.file.calls.contexts().filter_map(|(field, context)| {
             let dialplan = Dialplan::read(&built_config.snapshot.config_dir).ok()?;
             dialplan.lacks(context).then(|| {
                 format!("the dialplan has no context [{context}], which {field} names: add it, with an extension s")
             })
         }));
-        let known = &self.diagnosis.missing;
+        let known = &self.missing;
         for lack in missing.iter().filter(|lack| !known.contains(lack)) {
             tracing::warn!(lack, "Asterisk lacks something that a feature needs");
         }
-        self.diagnosis.missing = missing;
+        self.missing = missing;
+    }
+}
+
+/// The active's Asterisk is ending: an earlier exit, after which it was restarted in place, is not the cause of what follows.
+pub(super) fn forget_pending_exit(context: &Context, history: &mut History) {
+    if context.is_active() {
+        history.set_pending_exit(None);
+    }
+}
+
+/// Completes the history once it has the change that this node's exit caused.
+pub(super) fn tick_exit(context: &Context, history: &mut History) {
+    if let Some(part) = history.attach_exit() {
+        context.send_to_peers_repeatedly(part);
     }
 }
 

@@ -1,35 +1,44 @@
-//! Manages Asterisk's configuration, boot, trunks and graceful shutdown.
+//! Manages Asterisk's configuration, boot and trunks. Each visible field is a concern with its own module and private state.
 
-use std::time::Duration;
+use std::net::IpAddr;
 
-use pbx_asterisk::bind_addresses::ADDRESS_POLL_INTERVAL;
-use pbx_asterisk::config::ConfigError;
-use pbx_asterisk::faults::Fault;
-use pbx_asterisk::flush::{self, Commit};
-use pbx_asterisk::rollout::RunEnd;
-use pbx_asterisk::supervisor::SupervisorAction;
+use pbx_asterisk::bind_addresses::{ADDRESS_POLL_INTERVAL, BindAddresses};
+use pbx_asterisk::config::{drain_blocker, only_fenced_ports};
+use pbx_asterisk::supervisor::{Phase, Supervisor, SupervisorAction};
 use pbx_asterisk::{BootedAsterisk, BuiltConfig};
-use pbx_core::BootTime;
 use pbx_crds::asterisk_exit::AsteriskExit;
-use pbx_crds::error_chain::chain;
 use pbx_crds::report::Problem;
-use pbx_driver::GuardNote;
-use pbx_guard::protocol::ExitKind;
-use rustix::process::Signal;
 use tokio::task::{AbortHandle, spawn_local};
 
-use super::shutdown::DeliveryConditions;
-use super::{Controller, TaskEvent, now};
+use super::asterisk_writes::AsteriskWrites;
+use super::config_state::ConfigState;
+use super::context::Context;
+use super::graceful_stop::GracefulStop;
+use super::last_good::{FallbackConfig, LastGood};
+use super::load_checks::LoadChecks;
+use super::restart_in_place::RestartInPlace;
+use super::traffic::TrafficState;
+use super::traffic_wait::TrafficWait;
+use super::vip_events::Vips;
+use super::{TaskEvent, now};
+use crate::config::ValidatedConfig;
 use crate::daemon::ToCore;
+use crate::switchover::lockout::Lockout;
 
 /// From this many quick exits in a row, a crash loop is reported.
 const CRASH_LOOP_EXITS: u32 = 3;
-/// Deleting a pod loads kubelet, the API server and kube-proxy. The move needs all three and is not urgent, so it waits until most of that work is done.
-const POD_DELETION_DELAY: Duration = Duration::from_millis(500);
 
 /// The controller's view of the Asterisk process, and its tasks that talk to it.
-#[derive(Default)]
 pub(super) struct AsteriskLifecycle {
+    pub(super) supervisor: Supervisor,
+    pub(super) lockout: Lockout,
+    pub(super) config: ConfigState,
+    pub(super) load_checks: LoadChecks,
+    pub(super) graceful_stop: GracefulStop,
+    pub(super) restart_in_place: RestartInPlace,
+    pub(super) writes: AsteriskWrites,
+    pub(super) last_good: LastGood,
+    bind_addresses: BindAddresses,
     booted: Option<BootedAsterisk>,
     boot_task: Option<AbortHandle>,
     was_booted: bool,
@@ -42,6 +51,29 @@ pub(super) struct AsteriskLifecycle {
 }
 
 impl AsteriskLifecycle {
+    pub(super) fn new(config: &ValidatedConfig, needs_traffic_read: bool, is_cold: bool) -> Self {
+        let lockout = Lockout::load(&config.file.record_dir);
+        let mut supervisor = Supervisor::new(needs_traffic_read, is_cold);
+        supervisor.set_halted(lockout.is_set());
+        Self {
+            supervisor,
+            lockout,
+            config: ConfigState::new(&config.node),
+            load_checks: LoadChecks::default(),
+            graceful_stop: GracefulStop::default(),
+            restart_in_place: RestartInPlace::default(),
+            writes: AsteriskWrites::default(),
+            last_good: LastGood::default(),
+            bind_addresses: BindAddresses::default(),
+            booted: None,
+            boot_task: None,
+            was_booted: false,
+            crash_loop: None,
+            trunks_task: None,
+            may_lack_trunks: false,
+        }
+    }
+
     /// The running Asterisk, once it is fully booted.
     pub(super) fn booted(&self) -> Option<&BootedAsterisk> {
         self.booted.as_ref()
@@ -70,7 +102,7 @@ impl AsteriskLifecycle {
     }
 
     /// `quick_exits` counts Asterisk's consecutive exits within seconds of a start.
-    fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
+    pub(super) fn on_exited(&mut self, node: &str, quick_exits: u32, exit: Option<&AsteriskExit>) {
         let exit = exit.filter(|_| quick_exits >= CRASH_LOOP_EXITS);
         self.crash_loop = exit.map(|exit| Problem {
             reason: "AsteriskCrashLoop".into(),
@@ -79,7 +111,7 @@ impl AsteriskLifecycle {
     }
 
     /// Forgets the running Asterisk and stops waiting for its boot.
-    fn clear_boot(&mut self) {
+    pub(super) fn clear_boot(&mut self) {
         self.booted = None;
         if let Some(task) = self.boot_task.take() {
             task.abort();
@@ -92,172 +124,36 @@ impl AsteriskLifecycle {
             task.abort();
         }
     }
-}
-
-impl Controller {
-    /// Builds the first configuration. Called once the guard is connected: in a pod, the image's defaults are copied before the guard's container starts.
-    fn configure(&mut self, is_running: bool) {
-        if self.channels.last_good.is_fetching() {
-            return;
-        }
-        let built = pbx_asterisk::configure(&self.config.asterisk_settings());
-        if is_running
-            && let Some(verified) =
-                pbx_asterisk::load_other_verified(&self.config.file.asterisk, built.as_ref().ok())
-        {
-            return self.resume_config(verified, built);
-        }
-        match built {
-            Ok(built_config) if built_config.snapshot.invalid_files.is_empty() => {
-                let snapshot = &built_config.snapshot;
-                if is_running && snapshot.has_values() && snapshot.is_other_standby_linked() {
-                    // Asterisk never worked with its files, perhaps because of a value that has now been corrected.
-                    self.send(ToCore::StopStandby);
-                }
-                self.set_initial_config(built_config, None);
-            }
-            Ok(invalid) => self.fetch_last_good(Some(invalid)),
-            Err(error) => {
-                tracing::error!(
-                    reason = error.reason(),
-                    error = %chain(&error),
-                    "Asterisk's configuration cannot be built"
-                );
-                self.asterisk_config.on_build_failed(&error);
-                self.fetch_last_good(None);
-            }
-        }
-    }
-
-    /// Goes on with the configuration of the running Asterisk. Changed files and changed values get their trial.
-    fn resume_config(&mut self, running: BuiltConfig, mut built: Result<BuiltConfig, ConfigError>) {
-        let settings = self.config.asterisk_settings();
-        let is_usable =
-            |built: &BuiltConfig| built.snapshot.newly_invalid(&running.snapshot).is_none();
-        let are_files_usable = built.as_ref().is_ok_and(is_usable);
-        let rebuilt = running.with_values_of(&settings);
-        if rebuilt.is_some() && are_files_usable {
-            // Built again, since a snapshot that was not in use has made room for the other.
-            built = pbx_asterisk::configure(&settings);
-        }
-        let (running, with_new_values) = match rebuilt {
-            Some(same) if same.snapshot.path == running.snapshot.path => (same, None),
-            other => (running, other),
-        };
-        self.load_checks.trust_config();
-        self.set_initial_config(running, None);
-        self.on_config_built(built);
-        if let Some(with_new_values) = with_new_values.filter(|_| !are_files_usable) {
-            self.asterisk_config.on_new_values(now(), with_new_values);
-        }
-    }
 
     /// Sets the configuration that Asterisk starts with; a restarted sidecar leaves the existing link unchanged. If the configuration is a fallback,
     /// `problem` says what is wrong with the user's files.
     pub(super) fn set_initial_config(
         &mut self,
+        context: &Context,
+        vips: &Vips,
         built_config: BuiltConfig,
         problem: Option<Problem>,
     ) {
         if !built_config.is_linked() {
             built_config.link(false);
         }
-        self.asterisk_config.begin(built_config, problem);
-        self.update_bind_addresses();
-        self.allow_asterisk_start();
+        self.config.begin(built_config, problem);
+        self.update_bind_addresses(context);
+        self.allow_start(vips);
     }
 
     /// Lets Asterisk start once its configuration and the floating addresses are ready.
-    pub(super) fn allow_asterisk_start(&mut self) {
-        if self.asterisk_config.current().is_some() && self.is_network_ready() {
+    pub(super) fn allow_start(&mut self, vips: &Vips) {
+        if self.config.current().is_some() && vips.is_ready() {
             self.supervisor.on_config();
         }
     }
 
-    pub(super) fn on_guard(&mut self, note: GuardNote) {
-        if self.config.file.vote_only {
-            return;
-        }
-        self.serving.on_guard(true);
-        self.supervisor.on_guard(true);
-        if self.asterisk_config.current().is_none() {
-            self.configure(matches!(note, GuardNote::Started));
-        }
-        self.diagnose_exit(note);
-        match note {
-            GuardNote::Started => {
-                self.serving.on_started();
-                self.metrics.asterisk_starts.inc();
-                self.clear_boot();
-                let SupervisorAction::Boot = self.supervisor.on_started() else {
-                    return;
-                };
-                self.boot();
-            }
-            GuardNote::Draining => {
-                self.supervisor.on_draining();
-                self.sent_condition = None;
-            }
-            GuardNote::Ending => {
-                self.clear_boot();
-                self.serving.on_ending(self.active_epoch.is_some());
-                self.supervisor.on_exiting();
-                self.sent_condition = None;
-            }
-            GuardNote::Exited {
-                requested: asked,
-                status,
-                quick_exits,
-            } => {
-                tracing::info!(asked, ?status, quick_exits, "Asterisk ended");
-                let has_served = self.serving.take_served() || self.active_epoch.is_some();
-                if has_served && !asked && is_own_fault(status) {
-                    self.record_fault(Fault::Ended);
-                }
-                self.clear_boot();
-                self.supervisor.on_exited(now(), quick_exits);
-                self.sent_condition = None;
-                self.expect_start();
-                self.switchover.on_exited();
-                // The trial reports its own exits. A cold standby has no next boot that would end a crash loop.
-                if self.asterisk_config.on_trial().is_none() {
-                    let exit = self.diagnosis.last_exit.as_ref();
-                    self.asterisk
-                        .on_exited(&self.config.node, quick_exits, exit);
-                }
-                self.on_run_ended(match (asked, is_own_fault(status)) {
-                    (true, _) => RunEnd::Stopped,
-                    (false, true) => RunEnd::Failed,
-                    (false, false) => RunEnd::Killed,
-                });
-            }
-            GuardNote::Idle => {
-                self.expect_start();
-                self.clear_boot();
-                self.supervisor.on_exited(now(), 0);
-                self.sent_condition = None;
-            }
-            GuardNote::Terminating { grace_ends } => self.on_terminating(Some(grace_ends)),
-        }
-    }
-
-    /// The guard is gone, and Asterisk with it: the kernel has ended it, or will at its deadline.
-    pub(super) fn on_guard_lost(&mut self) {
-        tracing::warn!("the guard of Asterisk is gone: waiting for it");
-        self.forget_pending_exit();
-        self.clear_boot();
-        self.serving.on_guard(false);
-        self.supervisor.on_guard(false);
-        self.on_run_ended(RunEnd::Killed);
-        self.sent_condition = None;
-    }
-
-    pub(super) fn boot(&mut self) {
-        let Some(built_config) = self.asterisk_config.current().cloned() else {
+    pub(super) fn boot(&mut self, context: &Context) {
+        let Some(built_config) = self.config.current().cloned() else {
             return;
         };
-        let task_events = self.task_events.clone();
-        let task = spawn_local(async move {
+        let task = context.spawn(async move {
             let boot = built_config.boot();
             tokio::pin!(boot);
             let in_time = tokio::time::timeout(pbx_asterisk::SLOW_BOOT, &mut boot).await;
@@ -270,96 +166,23 @@ impl Controller {
                 );
                 boot.await
             };
-            let _ = task_events.send(TaskEvent::Booted(booted)).await;
+            TaskEvent::Booted(booted)
         });
-        self.asterisk.boot_task = Some(task.abort_handle());
-    }
-
-    pub(super) fn clear_boot(&mut self) {
-        self.asterisk.clear_boot();
-        self.clear_asterisk_process();
-    }
-
-    /// Begins the shutdown, which must finish by `grace_ends` if that is known.
-    pub(super) fn on_terminating(&mut self, grace_ends: Option<BootTime>) {
-        if self.shutdown.is_started() {
-            return;
-        }
-        tracing::info!("the pod is terminating: handing over and leaving");
-        // First, since a node that is shutting down starts no switchover.
-        if let Some(grace_ends) = grace_ends {
-            self.switch_over_before_shutdown(grace_ends);
-        }
-        self.shutdown.on_requested();
-        self.supervisor.on_leaving();
-    }
-
-    /// Leaves once no planned move keeps calls here any more; the guard ends them all before the grace period is over.
-    pub(super) fn tick_shutdown(&mut self) {
-        if !self.shutdown.on_tick(self.switchover.is_busy()) {
-            return;
-        }
-        let (delay, sync) = (self.pod_deletion_delay(), self.sync(None));
-        let is_handover = self.active_epoch.is_some() && self.has_successor(None);
-        if is_handover {
-            self.shutdown.on_handover();
-        }
-        let (unregister, task_events) = (self.unregister_trunks(), self.task_events.clone());
-        let (asterisk, flushed) = (
-            self.serving_asterisk(),
-            self.flush_asterisk(Commit::EachWrite),
-        );
-        spawn_local(async move {
-            delay.await;
-            if is_handover {
-                sync.await;
-            } else if let Some((built_config, _)) = asterisk {
-                flush::write_cdr_batch(&built_config).await;
-            }
-            unregister.await;
-            flushed.await;
-            let _ = task_events.send(TaskEvent::ReadyToLeave).await;
-        });
-    }
-
-    /// Hands the last changes of a node that ends to the active.
-    pub(super) fn tick_delivery(&mut self) {
-        if self.shutdown.begins_delivery(self.delivery_conditions()) {
-            let (sync, task_events) = (self.sync(None), self.task_events.clone());
-            spawn_local(async move {
-                sync.await;
-                let _ = task_events.send(TaskEvent::Delivered).await;
-            });
-        }
-    }
-
-    pub(super) fn delivery_conditions(&self) -> DeliveryConditions {
-        let view = self.channels.view.borrow();
-        let own = self.config.settings.seat;
-        DeliveryConditions {
-            is_writing: view.is_writing,
-            has_recipient: view.active.is_some_and(|seat| seat != own)
-                && !self.config.file.vote_only,
-        }
-    }
-
-    /// Lets a pod's active wait until the load of its deletion has passed.
-    pub(super) fn pod_deletion_delay(&self) -> impl Future<Output = ()> + use<> {
-        let waits = self.active_epoch.is_some() && self.endpoints.is_some();
-        async move {
-            if waits {
-                tokio::time::sleep(POD_DELETION_DELAY).await;
-            }
-        }
+        self.boot_task = Some(task);
     }
 
     /// Unregisters the trunks, if this node serves.
-    pub(super) fn unregister_trunks(&mut self) -> impl Future<Output = ()> + use<> {
+    pub(super) fn unregister_trunks(
+        &mut self,
+        context: &Context,
+        traffic_wait: &TrafficWait,
+    ) -> impl Future<Output = ()> + use<> {
         self.abort_trunks_task();
         // The successor registers only with its first packet, which the provider can send while this registration lasts. A draining Asterisk would
         // go on refreshing it.
-        let keeps_registrations = self.traffic_wait.is_enabled() && self.drain_blocker().is_some();
-        let asterisk = self.serving_asterisk().filter(|_| !keeps_registrations);
+        let keeps_registrations =
+            traffic_wait.is_enabled() && self.drain_blocker(context).is_some();
+        let asterisk = self.serving(context).filter(|_| !keeps_registrations);
         async move {
             if let Some((built_config, booted)) = asterisk {
                 built_config.unregister_trunks(&booted).await;
@@ -367,92 +190,154 @@ impl Controller {
         }
     }
 
-    pub(super) fn tick_asterisk(&mut self) {
-        self.tick_unfenced_standby();
+    pub(super) fn tick(&mut self, context: &Context, traffic: &TrafficState) {
+        traffic
+            .vips
+            .tick_unfenced_standby(context, &mut self.supervisor);
         match self.supervisor.on_tick(now()) {
-            Some(SupervisorAction::ReadTraffic) => self.read_traffic(),
+            Some(SupervisorAction::ReadTraffic) => traffic.endpoints.read(context),
             Some(SupervisorAction::StartStandby) if !self.bind_addresses.allow_start(now()) => {
                 self.supervisor
                     .delay_start(now().after(ADDRESS_POLL_INTERVAL));
             }
             Some(SupervisorAction::StartStandby) => {
-                if let Some(built_config) = self.asterisk_config.current() {
+                if let Some(built_config) = self.config.current() {
                     built_config.link(false);
                 }
-                self.send(ToCore::StartStandby);
+                context.send(ToCore::StartStandby);
             }
             Some(SupervisorAction::Boot) | None => {}
         }
     }
 
     /// Registers the trunks after an abandoned move. A reload would not: it skips registrations whose configuration is unchanged.
-    pub(super) fn reregister_trunks(&mut self) {
+    pub(super) fn reregister_trunks(&mut self, context: &Context) {
         self.abort_trunks_task();
-        if let Some((built_config, booted)) = self.serving_asterisk() {
+        if let Some((built_config, booted)) = self.serving(context) {
             let task = spawn_local(async move { built_config.reregister_trunks(&booted).await });
-            self.asterisk.trunks_task = Some(task.abort_handle());
+            self.trunks_task = Some(task.abort_handle());
         }
     }
 
     /// Once, after this process took over an Asterisk that serves.
-    pub(super) fn register_lost_trunks(&mut self) {
-        if !self.asterisk.may_lack_trunks || self.traffic_wait.holds_trunks() {
+    pub(super) fn register_lost_trunks(&mut self, context: &Context, traffic_wait: &TrafficWait) {
+        if !self.may_lack_trunks || traffic_wait.holds_trunks() {
             return;
         }
-        if let Some((built_config, booted)) = self.serving_asterisk() {
-            self.asterisk.may_lack_trunks = false;
+        if let Some((built_config, booted)) = self.serving(context) {
+            self.may_lack_trunks = false;
             self.abort_trunks_task();
             let task = spawn_local(async move { built_config.register_lost_trunks(&booted).await });
-            self.asterisk.trunks_task = Some(task.abort_handle());
+            self.trunks_task = Some(task.abort_handle());
         }
     }
 
-    pub(super) fn serving_asterisk(&self) -> Option<(BuiltConfig, BootedAsterisk)> {
-        self.active_epoch?;
-        let built_config = self.asterisk_config.current().cloned();
-        built_config.zip(self.asterisk.booted().cloned())
-    }
-
-    /// Stops registering trunks, as when a move begins.
-    pub(super) fn abort_trunks_task(&mut self) {
-        self.asterisk.abort_trunks_task();
+    pub(super) fn serving(&self, context: &Context) -> Option<(BuiltConfig, BootedAsterisk)> {
+        context.active_epoch?;
+        let built_config = self.config.current().cloned();
+        built_config.zip(self.booted().cloned())
     }
 
     /// Gives Asterisk the active's files, unless the trunks wait for the traffic.
-    pub(super) fn enable_trunks(&self) {
-        if let Some(built_config) = self.asterisk_config.current()
-            && !self.traffic_wait.holds_trunks()
+    pub(super) fn enable_trunks(&self, context: &Context, traffic_wait: &TrafficWait) {
+        if let Some(built_config) = self.config.current()
+            && !traffic_wait.holds_trunks()
         {
             built_config.link(true);
         }
-        self.register_trunks();
+        self.register_trunks(context, traffic_wait);
     }
 
     /// Also makes sure that the active's `queue_log` is not paused.
-    pub(super) fn register_trunks(&self) {
-        if let Some((built_config, booted)) = self.serving_asterisk() {
+    pub(super) fn register_trunks(&self, context: &Context, traffic_wait: &TrafficWait) {
+        if let Some((built_config, booted)) = self.serving(context) {
             spawn_local(built_config.clone().resume_queue_log());
-            if self.traffic_wait.holds_trunks() {
+            if traffic_wait.holds_trunks() {
                 return;
             }
             spawn_local(built_config.clone().register_trunks());
             spawn_local(
-                built_config.qualify_static_contacts(booted, self.config.file.asterisk.trunks),
+                built_config.qualify_static_contacts(booted, context.config.file.asterisk.trunks),
             );
         }
     }
-}
 
-/// Whether the exit was Asterisk's own fault. A requested stop is not, nor is a kill by a user, by the OOM killer or at the deadline.
-fn is_own_fault(status: ExitKind) -> bool {
-    const EXTERNAL_SIGNALS: [i32; 3] = [
-        Signal::KILL.as_raw(),
-        Signal::TERM.as_raw(),
-        Signal::INT.as_raw(),
-    ];
-    match status {
-        ExitKind::Code(code) => code != 0,
-        ExitKind::Signal(signal) => !EXTERNAL_SIGNALS.contains(&signal),
-        ExitKind::SpawnError(_) => true,
+    /// Asterisk reads the present configuration from now on: as an active, or as a standby.
+    pub(super) fn link_config(&mut self, context: &Context, is_active: bool) {
+        if let Some(built_config) = self.config.current() {
+            built_config.link(is_active);
+        }
+        self.update_bind_addresses(context);
+    }
+
+    /// The present configuration says which addresses Asterisk is bound to.
+    fn update_bind_addresses(&mut self, context: &Context) {
+        if let Some(built_config) = self.config.current() {
+            self.bind_addresses = BindAddresses::of(&built_config.snapshot.transports);
+            context.send(ToCore::BindAddresses(self.bind_addresses.clone()));
+        }
+    }
+
+    /// The problem of ports of the present configuration that nothing fences.
+    pub(super) fn unfenced_problem(&self, context: &Context) -> Option<Problem> {
+        let fenced = only_fenced_ports(&context.config.file)?;
+        let built_config = self.config.current()?;
+        built_config.snapshot.unfenced_ports(fenced)
+    }
+
+    /// A cold standby runs Asterisk only to try files.
+    pub(super) fn stop_cold_standby(&self, context: &Context) {
+        if self.supervisor.is_cold() {
+            context.send(ToCore::StopStandby);
+        }
+    }
+
+    /// Ends the Asterisk on trial. The supervisor starts the next one, unless this standby is cold or must stay stopped.
+    pub(super) fn return_to_previous_config(&mut self, context: &Context) {
+        let is_active = context.is_active();
+        self.link_config(context, is_active);
+        if !is_active && self.supervisor.phase() != Phase::Stopped {
+            context.send(ToCore::StopStandby);
+        }
+    }
+
+    /// Restarts the standby's Asterisk with the linked configuration.
+    pub(super) fn restart_standby(&self, context: &Context) {
+        match self.supervisor.phase() {
+            Phase::Stopped if self.supervisor.is_cold() => context.send(ToCore::StartStandby),
+            // The supervisor starts Asterisk when that is allowed.
+            Phase::Stopped => {}
+            _ => context.send(ToCore::StopStandby),
+        }
+    }
+
+    /// Why a draining Asterisk would lose its calls to the floating addresses, if it would.
+    pub(super) fn drain_blocker(&self, context: &Context) -> Option<String> {
+        let plan = context.config.vip_plan.as_ref()?;
+        if !plan.ports.is_empty() {
+            let why = "network.fence.ports close this host's own address as well: leave them out";
+            return Some(why.to_owned());
+        }
+        let vips: Vec<IpAddr> = plan.addresses.iter().map(|address| address.ip).collect();
+        let built_config = self.config.current()?;
+        let blocker = drain_blocker(&built_config.snapshot, &vips);
+        blocker.unwrap_or_else(|error| Some(error.to_string()))
+    }
+
+    pub(super) fn on_last_good(
+        &mut self,
+        context: &Context,
+        vips: &Vips,
+        fallback: Option<FallbackConfig>,
+    ) {
+        let Some((built_config, problem)) =
+            self.last_good.on_fetched(context, &self.config, fallback)
+        else {
+            return;
+        };
+        if problem.is_some() {
+            self.load_checks.trust_config();
+        }
+        self.set_initial_config(context, vips, built_config, problem);
     }
 }

@@ -10,46 +10,54 @@ use pbx_crds::report::Problem;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use super::{Controller, TaskEvent};
+use super::TaskEvent;
+use super::config_state::ConfigState;
+use super::context::Context;
 
 /// The inputs of both tasks, and their problems.
 #[derive(Default)]
 pub(super) struct AsteriskWrites {
     snapshot: watch::Sender<Option<Arc<Snapshot>>>,
     pin_inputs: watch::Sender<Option<PinInputs>>,
-    pub(super) overwritten: Option<Problem>,
-    pub(super) pin_problem: Option<Problem>,
+    overwritten: Option<Problem>,
+    pin_problem: Option<Problem>,
 }
 
 impl AsteriskWrites {
     pub(super) fn problem(&self) -> Option<&Problem> {
         self.pin_problem.as_ref().or(self.overwritten.as_ref())
     }
-}
 
-impl Controller {
-    pub(super) fn watch_asterisk_writes(&self) {
+    pub(super) fn set_overwritten(&mut self, problem: Option<Problem>) {
+        self.overwritten = problem;
+    }
+
+    pub(super) fn set_pin_problem(&mut self, problem: Option<Problem>) {
+        self.pin_problem = problem;
+    }
+
+    pub(super) fn watch(&self, context: &Context) {
         spawn_local(config_watch::watch_snapshot(
-            self.config.node.clone(),
-            self.asterisk_writes.snapshot.subscribe(),
-            self.task_events.clone(),
+            context.config.node.clone(),
+            self.snapshot.subscribe(),
+            context.task_events.clone(),
             TaskEvent::ConfigOverwritten,
         ));
         spawn_local(voicemail_pins::run(
-            self.config.file.asterisk.voicemail_folder(),
-            self.asterisk_writes.pin_inputs.subscribe(),
-            self.channels.asterisk.subscribe(),
-            self.task_events.clone(),
+            context.config.file.asterisk.voicemail_folder(),
+            self.pin_inputs.subscribe(),
+            context.channels.asterisk.subscribe(),
+            context.task_events.clone(),
             TaskEvent::PinProblem,
         ));
     }
 
     /// Gives the tasks the current configuration and role.
-    pub(super) fn tick_asterisk_writes(&self) {
-        let Some(built_config) = self.asterisk_config.current() else {
+    pub(super) fn tick(&self, context: &Context, configs: &ConfigState) {
+        let Some(built_config) = configs.current() else {
             return;
         };
-        let (snapshot, writes) = (&built_config.snapshot, &self.asterisk_writes);
+        let (snapshot, writes) = (&built_config.snapshot, &self);
         let known = writes.snapshot.borrow().clone();
         let is_new = known.is_none_or(|known| known.hash != snapshot.hash);
         if is_new {
@@ -57,7 +65,7 @@ impl Controller {
                 .snapshot
                 .send_replace(Some(Arc::new(snapshot.clone())));
         }
-        let may_write = self.active_epoch.is_some() && self.asterisk_config.settled().is_some();
+        let may_write = context.is_active() && configs.settled().is_some();
         let could_write = writes
             .pin_inputs
             .borrow()

@@ -1,102 +1,33 @@
-//! Answers what a switchover would do, by the checks of a real one. Nothing is changed or counted.
+//! Completes the forecast of a switchover with what would become of the calls. Nothing is changed or counted.
 
 use pbx_api::forecast::{CallGroup, Fate, Forecast};
 use pbx_asterisk::drain;
 use pbx_call_state::leg_store::Relayed;
-use pbx_call_state::tracker::{CallSummary, CallsOfKind};
-use pbx_core::{Cause, Seat};
+use pbx_call_state::tracker::CallsOfKind;
 use pbx_crds::switchover::SwitchoverStrategy;
-use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 
-use super::Controller;
-use super::quorum_diagnosis::peer_seats;
-use crate::switchover::{ForecastQuestion, ForecastRequest, drills};
+use super::asterisk_lifecycle::AsteriskLifecycle;
+use super::context::Context;
+use crate::switchover::ForecastRequest;
 
-impl Controller {
-    pub(super) fn on_forecast_request(&self, request: ForecastRequest) {
-        let mut forecast = self.forecast(&request.question);
-        let (summary, booted) = (self.call_summary(), self.asterisk.booted().cloned());
-        spawn_local(async move {
-            let answered = summary.await.by_kind;
-            let all = match booted {
-                Some(booted) => drain::count(&booted.ami).await.unwrap_or_default(),
-                None => 0,
-            };
-            forecast.calls = call_groups(forecast.strategy, answered, all);
-            // The client may have gone.
-            let _ = request.reply.send(forecast);
-        });
-    }
-
-    /// Empty if calls are not tracked.
-    pub(super) fn call_summary(&self) -> impl Future<Output = CallSummary> + use<> {
-        let count_requests = self.channels.call_count_requests.clone();
-        async move {
-            let (reply, summary) = oneshot::channel();
-            let _ = count_requests.send(reply).await;
-            summary.await.unwrap_or_default()
-        }
-    }
-
-    /// Without the calls.
-    fn forecast(&self, question: &ForecastQuestion) -> Forecast {
-        let strategy = question
-            .strategy
-            .or(question.is_drill.then(|| self.drill_strategy()));
-        let named = question
-            .to
-            .as_deref()
-            .map(|name| self.seat_of(name))
-            .transpose();
-        let seat = named.clone().ok().flatten();
-        let request = self.build_switchover_request(seat, strategy, Cause::Switchover, "");
-        let objection = match named {
-            Err(error) => Some(error.to_string()),
-            Ok(Some(seat)) if seat == self.config.settings.seat => {
-                Some(format!("{} is active already", self.config.node))
-            }
-            Ok(Some(seat)) if self.is_voter(seat.0.into()) => {
-                Some(format!("{} only votes", self.config.name_of(seat)))
-            }
-            Ok(Some(seat)) if !self.has_successor(Some(seat)) => Some(format!(
-                "{} is not ready to take over",
-                self.config.name_of(seat)
-            )),
-            Ok(seat) => self
-                .switchover
-                .objection(&request, &self.switchover_preconditions(seat))
-                .map(|error| error.to_string()),
+pub(super) fn reply_with_calls(
+    context: &Context,
+    asterisk: &AsteriskLifecycle,
+    request: ForecastRequest,
+    mut forecast: Forecast,
+) {
+    let (summary, booted) = (context.call_summary(), asterisk.booted().cloned());
+    spawn_local(async move {
+        let answered = summary.await.by_kind;
+        let all = match booted {
+            Some(booted) => drain::count(&booted.ami).await.unwrap_or_default(),
+            None => 0,
         };
-        let skipped = drills::skip_reason(self.drill_conditions()).filter(|_| question.is_drill);
-        Forecast {
-            from: self.config.node.clone(),
-            to: question
-                .to
-                .clone()
-                .or_else(|| self.best_standby().map(|seat| self.config.name_of(seat))),
-            strategy: request.strategy,
-            timeout_seconds: request.timeout.as_secs(),
-            objection: objection
-                .or(skipped.map(|reason| format!("the drill would be skipped: {reason}"))),
-            may_lack_data: self.successor_may_lack_data(seat),
-            calls: Vec::new(),
-        }
-    }
-
-    /// In the order of the core's `ranking_key`. The core also passes over a standby that cannot reach the API server, which only the core knows.
-    pub(super) fn best_standby(&self) -> Option<Seat> {
-        let view = self.channels.view.borrow();
-        let ready = peer_seats(&self.config, &view).filter(|seat| view.is_peer_ready[*seat]);
-        let preferred = self.config.settings.preferred_seat;
-        ready.map(|seat| Seat(seat as u8)).min_by_key(|seat| {
-            (
-                view.peer_ranks[usize::from(seat.0)],
-                preferred != Some(*seat),
-                *seat,
-            )
-        })
-    }
+        forecast.calls = call_groups(forecast.strategy, answered, all);
+        // The client may have gone.
+        let _ = request.reply.send(forecast);
+    });
 }
 
 /// `all` is Asterisk's own count, which includes the calls that are not tracked.

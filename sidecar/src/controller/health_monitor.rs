@@ -1,28 +1,24 @@
-//! The controller's side of health: gives the sensors their context, and acts on the health level.
+//! The controller's side of health: gives the sensors their context, and assesses their readings.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::AsteriskProcess;
-use pbx_asterisk::faults::Fault;
 use pbx_asterisk::flush::Commit;
-use pbx_asterisk::rollout::RunEnd;
-use pbx_asterisk::supervisor::Phase;
-use pbx_core::{Cause, Command, Epoch, Input};
 use pbx_crds::health::HealthSpec;
-use pbx_crds::switchover::HookEvent;
 use pbx_health::{
     Assessment, Decision, HealthMonitor, HealthPolicy, PolicyInput, Reading, Scoreboard,
     SensorContext,
 };
-use pbx_support::metrics::{Reason, count_reason};
+use pbx_support::metrics::Reason;
 use tokio::sync::mpsc;
-use tokio::task::spawn_local;
 
-use super::{Controller, TaskEvent, now};
+use super::asterisk_lifecycle::AsteriskLifecycle;
+use super::config_state::ConfigState;
+use super::context::Context;
+use super::{TaskEvent, data, now};
 use crate::config::ValidatedConfig;
-use crate::daemon::ToCore;
 use crate::metrics::Metrics;
 
 /// How long a node at level Failure waits for its standbys to be up to date. They get the rest after the move.
@@ -33,7 +29,7 @@ pub(super) struct HealthState {
     sensors: HealthMonitor,
     scoreboard: Scoreboard,
     policy: HealthPolicy,
-    pub(super) assessment: Assessment,
+    assessment: Assessment,
     boot_count: u64,
     /// The core was asked for a move for health, and has not answered yet.
     is_switchover_requested: bool,
@@ -77,149 +73,122 @@ impl HealthState {
             is_preparing_move: false,
         }
     }
-}
 
-impl Controller {
+    pub(super) fn assessment(&self) -> &Assessment {
+        &self.assessment
+    }
+
+    pub(super) fn decide(&mut self, situation: &PolicyInput<'_>) -> Option<Decision> {
+        self.policy.decide(now(), situation)
+    }
+
+    pub(super) fn on_refused(&mut self, reason: &'static str) -> Option<Decision> {
+        self.policy.on_refused(reason)
+    }
+
+    pub(super) fn on_move_requested(&mut self) {
+        self.is_switchover_requested = true;
+    }
+
+    pub(super) fn is_switchover_requested(&self) -> bool {
+        self.is_switchover_requested
+    }
+
+    /// The core has answered. Returns whether it had been asked for a move for health.
+    pub(super) fn take_move_request(&mut self) -> bool {
+        std::mem::take(&mut self.is_switchover_requested)
+    }
+
+    /// The last writes are saved. Returns whether a move still waited for that.
+    pub(super) fn take_prepared_move(&mut self) -> bool {
+        std::mem::take(&mut self.is_preparing_move)
+    }
+
     /// Replaces the sensors after their settings changed.
-    pub(super) fn restart_sensors(&mut self) {
+    pub(super) fn restart_sensors(
+        &mut self,
+        context: &Context,
+        asterisk: &AsteriskLifecycle,
+        spec: &HealthSpec,
+    ) {
         let health = HealthState::start(
-            &self.live_settings.health,
-            &self.config,
-            &self.metrics,
-            &self.task_events,
+            spec,
+            &context.config,
+            &context.metrics,
+            &context.task_events,
         );
-        self.health = HealthState {
-            boot_count: self.health.boot_count,
+        *self = HealthState {
+            boot_count: self.boot_count,
             ..health
         };
-        self.update_sensor_role();
-        if self.asterisk.booted().is_some() {
-            self.publish_asterisk_process();
+        self.update_sensor_role(context);
+        if asterisk.booted().is_some() {
+            self.publish_asterisk_process(context, &asterisk.config);
         }
     }
 
     pub(super) fn on_sensor(&mut self, name: &str, reading: Reading) {
         tracing::debug!(sensor = name, verdict = ?reading.verdict, text = reading.text, "sensor");
-        self.health.scoreboard.on_reading(now(), name, reading);
+        self.scoreboard.on_reading(now(), name, reading);
     }
 
     /// Asterisk is fully booted: the sensors start probing it.
-    pub(super) fn publish_asterisk_process(&mut self) {
-        let Some(built_config) = self.asterisk_config.current().cloned() else {
+    pub(super) fn publish_asterisk_process(&mut self, context: &Context, configs: &ConfigState) {
+        let Some(built_config) = configs.current().cloned() else {
             return;
         };
-        self.health.boot_count += 1;
+        self.boot_count += 1;
         let process = AsteriskProcess {
-            number: self.health.boot_count,
+            number: self.boot_count,
             built_config: Arc::new(built_config),
         };
-        self.channels.asterisk.send_replace(Some(process.clone()));
-        self.health.scoreboard.on_asterisk_restart(now());
-        self.health
-            .sensors
+        context
+            .channels
+            .asterisk
+            .send_replace(Some(process.clone()));
+        self.scoreboard.on_asterisk_restart(now());
+        self.sensors
             .update_context(|context| context.asterisk = Some(process));
     }
 
     /// Asterisk is stopping or draining: the sensors stop probing it.
-    pub(super) fn clear_asterisk_process(&mut self) {
-        self.channels.asterisk.send_replace(None);
-        self.health
-            .sensors
+    pub(super) fn clear_asterisk_process(&mut self, context: &Context) {
+        context.channels.asterisk.send_replace(None);
+        self.sensors
             .update_context(|context| context.asterisk = None);
     }
 
-    pub(super) fn update_sensor_role(&mut self) {
-        let is_active = self.active_epoch.is_some();
-        self.health
-            .sensors
+    pub(super) fn update_sensor_role(&mut self, context: &Context) {
+        let is_active = context.is_active();
+        self.sensors
             .update_context(|context| context.is_active = is_active);
     }
 
     pub(super) fn update_sensor_reloading(&mut self, is_reloading: bool) {
-        self.health
-            .sensors
+        self.sensors
             .update_context(|context| context.is_reloading = is_reloading);
     }
 
-    /// Reassesses health and acts on the level.
-    pub(super) fn tick_health(&mut self) {
-        let before = self.health.assessment.status.level;
-        self.health.assessment = self.health.scoreboard.assess(now());
-        let level = self.health.assessment.status.level;
-        self.update_health_metrics();
-        if before != level {
-            self.notify_health_change();
-        }
-        let is_following = self.fault_follows_role();
-        let situation = PolicyInput {
-            is_active: self.active_epoch.is_some(),
-            is_booted: self.supervisor.phase() == Phase::Booted
-                && !self.shutdown.is_started()
-                && !self.switchover.is_handing_over(),
-            is_paused: self.live_settings.paused,
-            has_successor: !self.is_held_back()
-                && !is_following
-                && self.has_healthier_peer(self.rank()),
-            readiness: self.serving.sip_readiness(),
-            was_fully_loaded: self.has_passed_readiness(),
-            is_boot_overdue: self.serving.is_overdue(),
-            assessment: &self.health.assessment,
-        };
-        let can_prepare = situation.is_booted && situation.has_successor;
-        match self.health.policy.decide(now(), &situation) {
-            Some(Decision::HandOver(Cause::HealthFailed)) if can_prepare => {
-                self.prepare_health_move();
-            }
-            Some(decision) => self.apply_health_decision(decision),
-            None => {}
-        }
-    }
-
     /// This Asterisk still answers, so it may have acknowledged writes that a kill would lose.
-    fn prepare_health_move(&mut self) {
-        if std::mem::replace(&mut self.health.is_preparing_move, true) {
+    pub(super) fn prepare_move(&mut self, context: &Context, asterisk: &AsteriskLifecycle) {
+        if std::mem::replace(&mut self.is_preparing_move, true) {
             return;
         }
-        let (sync, flushed) = (self.sync(None), self.flush_asterisk(Commit::EachWrite));
-        let (epoch, task_events) = (self.active_epoch, self.task_events.clone());
-        spawn_local(async move {
+        let (sync, flushed) = (
+            data::sync(context, asterisk, None),
+            data::flush_asterisk(context, asterisk, Commit::EachWrite),
+        );
+        let epoch = context.active_epoch;
+        context.spawn(async move {
             let _ = tokio::time::timeout(SYNC_TIMEOUT, sync).await;
             flushed.await;
-            let _ = task_events.send(TaskEvent::ReadyForHealthMove(epoch)).await;
+            TaskEvent::ReadyForHealthMove(epoch)
         });
     }
 
-    pub(super) fn on_ready_for_health_move(&mut self, epoch: Option<Epoch>) {
-        let is_awaited = std::mem::take(&mut self.health.is_preparing_move);
-        if is_awaited && epoch == self.active_epoch && !self.switchover.is_handing_over() {
-            self.apply_health_decision(Decision::HandOver(Cause::HealthFailed));
-        }
-    }
-
-    /// Handles a move that the core refused. Returns whether the move was requested for health.
-    pub(super) fn on_health_refused(&mut self, reason: &'static str) -> bool {
-        let is_ours = std::mem::take(&mut self.health.is_switchover_requested);
-        self.serving.clear_pending_fault(is_ours);
-        if is_ours && self.fault_follows_role() {
-            // The fault persists: record it again, so that the role stays here.
-            self.record_fault(Fault::Sick);
-        }
-        if is_ours && let Some(decision) = self.health.policy.on_refused(reason) {
-            self.apply_health_decision(decision);
-        }
-        is_ours
-    }
-
-    /// A move that is not made is counted, in the ledger and by its reason.
-    pub(super) fn count_suppressed(&mut self, reason: &'static str) {
-        count_reason(&self.metrics.suppressed, reason);
-        self.history.on_suppressed();
-        self.update_ledger_metrics();
-    }
-
     /// When a level falls, or a refused move is asked for again.
-    pub(super) fn health_deadline(&self) -> Option<pbx_core::BootTime> {
-        let health = &self.health;
+    pub(super) fn next_deadline(&self) -> Option<pbx_core::BootTime> {
+        let health = &self;
         let deadlines = [
             health.scoreboard.next_deadline(),
             health.policy.next_deadline(),
@@ -228,61 +197,27 @@ impl Controller {
         deadlines.into_iter().flatten().filter(|at| *at > now).min()
     }
 
-    fn apply_health_decision(&mut self, decision: Decision) {
-        match decision {
-            Decision::HandOver(cause) => {
-                tracing::error!(
-                    ?cause,
-                    score = self.health.assessment.score,
-                    sensors = ?self.health.assessment.status.sensors,
-                    "this node is unhealthy: handing over if another node is healthier"
-                );
-                self.health.is_switchover_requested = true;
-                // The core compares the ranks.
-                self.send_condition();
-                self.serving.set_pending_fault(cause);
-                self.send_input(&Input::Command(Command::Switchover { to: None, cause }));
-            }
-            Decision::RestartStandby => {
-                tracing::error!(
-                    "the standby's Asterisk is unresponsive or has lost a transport or module: restarting it"
-                );
-                self.asterisk_config.end_trial(RunEnd::Failed);
-                self.send(ToCore::StopStandby);
-            }
-            Decision::Suppress(reason) => {
-                tracing::warn!(reason, "health failover suppressed");
-                self.count_suppressed(reason);
-            }
-        }
+    fn update_metrics(&self, context: &Context) {
+        let Assessment { score, status, .. } = &self.assessment;
+        context.metrics.health.score.set(i64::from(*score));
+        context.metrics.health.level.set(status.level as i64);
     }
 
-    fn notify_health_change(&mut self) {
-        let status = &self.health.assessment.status;
-        tracing::warn!(health = status.level.as_str(), sensors = ?status.sensors, "health changed");
-        let why = status.sensors.join(", ");
-        self.notify_hooks(HookEvent::HealthChange, Some(why), None);
-    }
-
-    fn update_health_metrics(&self) {
-        let Assessment { score, status, .. } = &self.health.assessment;
-        self.metrics.health.score.set(i64::from(*score));
-        self.metrics.health.level.set(status.level as i64);
-    }
-
-    pub(super) fn on_restarted_in_place(&mut self, reason: &'static str) {
-        self.health.is_switchover_requested = false;
-        self.metrics
+    pub(super) fn on_restarted_in_place(&mut self, context: &Context, reason: &'static str) {
+        self.is_switchover_requested = false;
+        context
+            .metrics
             .suppressed
             .get_or_create(&Reason { reason })
             .inc();
     }
 
-    pub(super) fn is_moving_for_health(&self) -> bool {
-        self.health.is_switchover_requested || self.write_fault_move().is_some()
-    }
-
-    pub(super) fn clear_health_switchover(&mut self) {
-        self.health.is_switchover_requested = false;
+    /// Returns whether the level has changed.
+    pub(super) fn reassess(&mut self, context: &Context) -> bool {
+        let before = self.assessment.status.level;
+        self.assessment = self.scoreboard.assess(now());
+        let level = self.assessment.status.level;
+        self.update_metrics(context);
+        before != level
     }
 }

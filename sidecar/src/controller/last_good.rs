@@ -6,28 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use pbx_asterisk::config::{ConfigError, Snapshot, decompress, record_verified};
-use pbx_asterisk::sip_readiness::SipReadiness;
-use pbx_asterisk::supervisor::Phase;
+use pbx_asterisk::config::{ConfigError, decompress, record_verified};
 use pbx_asterisk::{BuiltConfig, unpack_received};
 use pbx_crds::last_good;
 use pbx_crds::report::Problem;
 use pbx_support::clock::coalescing_timer::sleep;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 
-use super::{Controller, TaskEvent};
+use super::TaskEvent;
+use super::config_state::ConfigState;
+use super::context::Context;
 use crate::config::ValidatedConfig;
 use crate::kubernetes::last_good as secret;
-use crate::peer_streams::configuration::FetchReply;
 
 /// Interval for asking the peers again while this node has no configuration.
 const FETCH_RETRY: Duration = Duration::from_secs(3);
 
-/// Exchanges configurations with the peers, through the peer streams.
-pub struct LastGood {
-    in_use: watch::Sender<Option<Arc<Snapshot>>>,
-    fetch_requests: mpsc::Sender<FetchReply>,
+/// The search for a first configuration.
+#[derive(Default)]
+pub(super) struct LastGood {
     /// A request to the peers is pending.
     is_fetching: bool,
     /// The local build, which Asterisk partly refuses; used as a last resort.
@@ -42,74 +40,43 @@ pub struct FallbackConfig {
 }
 
 impl LastGood {
-    /// The network thread holds the other ends of these channels.
-    pub fn new(
-        in_use: watch::Sender<Option<Arc<Snapshot>>>,
-        fetch_requests: mpsc::Sender<FetchReply>,
-    ) -> Self {
-        Self {
-            in_use,
-            fetch_requests,
-            is_fetching: false,
-            invalid_local: None,
-        }
-    }
-
     /// Whether the first start is still waiting for the peers' answer.
     pub(super) fn is_fetching(&self) -> bool {
         self.is_fetching
     }
-}
 
-impl Controller {
     /// The first configuration has a file that Asterisk would refuse, or cannot be built at all.
-    pub(super) fn fetch_last_good(&mut self, invalid_local: Option<BuiltConfig>) {
-        self.channels.last_good.invalid_local = invalid_local;
-        self.fetch_from_peers(Duration::ZERO);
+    pub(super) fn fetch(&mut self, context: &Context, invalid_local: Option<BuiltConfig>) {
+        self.invalid_local = invalid_local;
+        self.fetch_from_peers(context, Duration::ZERO);
     }
 
-    fn fetch_from_peers(&mut self, wait: Duration) {
-        self.channels.last_good.is_fetching = true;
-        let (config, task_events) = (self.config.clone(), self.task_events.clone());
-        let of_peers = self.config_of_peers();
-        spawn_local(async move {
+    fn fetch_from_peers(&mut self, context: &Context, wait: Duration) {
+        self.is_fetching = true;
+        let config = context.config.clone();
+        let of_peers = config_of_peers(context);
+        context.spawn(async move {
             sleep(wait).await;
             let fallback = match of_peers.await {
                 None if config.resource_namespace().is_some() => saved(&config).await,
                 fallback => fallback,
             };
-            let _ = task_events
-                .send(TaskEvent::LastGood(fallback.map(Box::new)))
-                .await;
+            TaskEvent::LastGood(fallback.map(Box::new))
         });
     }
 
-    /// Fetches the configuration of the first peer that offers one.
-    pub(super) fn config_of_peers(&self) -> impl Future<Output = Option<FallbackConfig>> + use<> {
-        let fetch_requests = self.channels.last_good.fetch_requests.clone();
-        let config = self.config.clone();
-        async move {
-            let (reply, answer) = oneshot::channel();
-            let _ = fetch_requests.send(reply).await;
-            let (seat, bundle) = answer.await.ok()??;
-            let unpacked = unpack_received(&config.asterisk_settings(), bundle).await;
-            let unpacked = unpacked.inspect_err(|error: &ConfigError| {
-                tracing::warn!(seat, %error, "a peer's configuration cannot be used");
-            });
-            Some(FallbackConfig {
-                from: format!("of {}", config.names[seat]),
-                built_config: unpacked.ok()?,
-            })
-        }
-    }
-
-    /// Handles the result of the search for a last good configuration.
-    pub(super) fn on_last_good(&mut self, fallback: Option<FallbackConfig>) {
-        self.channels.last_good.is_fetching = false;
-        let invalid_local = self.channels.last_good.invalid_local.take();
-        if self.asterisk_config.current().is_some() {
+    /// Handles the result of the search for a last good configuration. Returns the one to start with, and for a fallback what is wrong with the user's files.
+    pub(super) fn on_fetched(
+        &mut self,
+        context: &Context,
+        configs: &ConfigState,
+        fallback: Option<FallbackConfig>,
+    ) -> Option<(BuiltConfig, Option<Problem>)> {
+        self.is_fetching = false;
+        let invalid_local = self.invalid_local.take();
+        if configs.current().is_some() {
             // The files were fixed meanwhile.
-            return;
+            return None;
         }
         match (fallback, invalid_local) {
             (Some(fallback), invalid_local) => {
@@ -122,7 +89,7 @@ impl Controller {
                 let refused = invalid_local
                     .as_ref()
                     .and_then(|one| one.snapshot.invalid_files.first());
-                let why = match (refused, self.asterisk_config.problem()) {
+                let why = match (refused, configs.problem()) {
                     (Some(refused), _) => &refused.why,
                     (None, Some(problem)) => &problem.message,
                     (None, None) => "the files are refused",
@@ -131,40 +98,49 @@ impl Controller {
                     reason: "ConfigRejected".into(),
                     message: format!(
                         "{why}; until that is mended, {} runs with the last good configuration, {hash} {}",
-                        self.config.node, fallback.from
+                        context.config.node, fallback.from
                     ),
                 };
-                self.load_checks.trust_config();
-                self.set_initial_config(fallback.built_config, Some(problem));
+                Some((fallback.built_config, Some(problem)))
             }
-            (None, Some(invalid_local)) => self.set_initial_config(invalid_local, None),
-            (None, None) => self.fetch_from_peers(FETCH_RETRY),
+            (None, Some(invalid_local)) => Some((invalid_local, None)),
+            (None, None) => {
+                self.fetch_from_peers(context, FETCH_RETRY);
+                None
+            }
         }
     }
+}
 
-    /// The running configuration, if Asterisk lacks no transport or module and refuses none of the files.
-    pub(super) fn good_configuration(&self) -> Option<&BuiltConfig> {
-        let is_good = self.supervisor.phase() == Phase::Booted
-            && self.serving.sip_readiness() == SipReadiness::Complete
-            && self.load_checks.is_config_trusted();
-        let built_config = self.asterisk_config.settled().filter(|_| is_good)?;
-        built_config
-            .snapshot
-            .invalid_files
-            .is_empty()
-            .then_some(built_config)
+/// Fetches the configuration of the first peer that offers one.
+pub(super) fn config_of_peers(
+    context: &Context,
+) -> impl Future<Output = Option<FallbackConfig>> + use<> {
+    let fetch_requests = context.channels.config_fetches.clone();
+    let config = context.config.clone();
+    async move {
+        let (reply, answer) = oneshot::channel();
+        let _ = fetch_requests.send(reply).await;
+        let (seat, bundle) = answer.await.ok()??;
+        let unpacked = unpack_received(&config.asterisk_settings(), bundle).await;
+        let unpacked = unpacked.inspect_err(|error: &ConfigError| {
+            tracing::warn!(seat, %error, "a peer's configuration cannot be used");
+        });
+        Some(FallbackConfig {
+            from: format!("of {}", config.names[seat]),
+            built_config: unpacked.ok()?,
+        })
     }
+}
 
-    /// Publishes to the network thread the snapshot that this node can offer to a peer.
-    pub(super) fn offer_configuration(&self) {
-        let Some(built_config) = self.good_configuration() else {
-            return;
-        };
-        let snapshot = &built_config.snapshot;
-        self.channels.last_good.in_use.send_if_modified(|known| {
-            let is_new = known
-                .as_ref()
-                .is_none_or(|known| known.hash != snapshot.hash);
+/// Publishes to the network thread the snapshot that this node can offer to a peer.
+pub(super) fn offer_configuration(context: &Context, good: Option<&BuiltConfig>) {
+    let Some(built_config) = good else {
+        return;
+    };
+    let snapshot = &built_config.snapshot;
+    context.channels.config_in_use.send_if_modified(|known| {
+            let is_new = known.as_ref().is_none_or(|known| known.hash != snapshot.hash);
             if is_new {
                 if let Err(error) = record_verified(snapshot) {
                     tracing::warn!(%error, "cannot record the configuration in use: a restarted sidecar would apply changed files without a trial");
@@ -173,7 +149,6 @@ impl Controller {
             }
             is_new
         });
-    }
 }
 
 /// The configuration saved in the Secret.

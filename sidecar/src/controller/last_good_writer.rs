@@ -4,14 +4,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use pbx_asterisk::BuiltConfig;
 use pbx_asterisk::config::{ConfigError, Snapshot, compress, pack};
 use pbx_core::BootTime;
 use pbx_crds::error_chain::chain;
 use pbx_crds::last_good::{self, LIMIT_BYTES};
 use pbx_crds::report::{CONFIG_NOT_KEPT, Problem};
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_blocking;
 
-use super::{Controller, TaskEvent, now};
+use super::api_server::ApiServer;
+use super::config_state::ConfigState;
+use super::context::Context;
+use super::{TaskEvent, now};
 use crate::kubernetes::last_good::{self as secret, SavedConfig};
 
 /// How long a configuration must serve before it is saved: a bad one fails sooner, and a promotion has more urgent API calls.
@@ -65,7 +69,7 @@ impl LastGoodWriter {
         }
     }
 
-    fn on_finished(&mut self, now: BootTime, hash: String, outcome: SaveOutcome) {
+    pub(super) fn on_finished(&mut self, now: BootTime, hash: String, outcome: SaveOutcome) {
         self.is_writing = false;
         match outcome {
             SaveOutcome::Failed => {
@@ -93,52 +97,40 @@ impl LastGoodWriter {
         let due = self.due.as_ref().filter(|_| !self.is_writing);
         due.map(|(_, at, _)| *at)
     }
-}
 
-impl Controller {
     /// Saves the active's configuration when that is due.
-    pub(super) fn tick_last_good_writer(&mut self) {
-        let Some(objects) = self
-            .objects
-            .as_ref()
-            .filter(|_| self.config.resource_namespace().is_some())
+    pub(super) fn tick(&mut self, context: &Context, api: &ApiServer, good: Option<&BuiltConfig>) {
+        let Some(objects) = api
+            .objects()
+            .filter(|_| context.config.resource_namespace().is_some())
         else {
             return;
         };
-        let serving = self.active_epoch.and_then(|_| self.good_configuration());
-        let serving = serving.filter(|one| !self.last_good_writer.is_settled(&one.snapshot.hash));
+        let serving = context.active_epoch.and(good);
+        let serving = serving.filter(|one| !self.is_settled(&one.snapshot.hash));
         let (serving, client) = (
             serving.map(|one| one.snapshot.clone()),
             objects.client.clone(),
         );
         let hash = serving.as_ref().map(|snapshot| snapshot.hash.as_str());
-        if !self.last_good_writer.on_tick(now(), hash) {
+        if !self.on_tick(now(), hash) {
             return;
         }
         let snapshot = serving.expect("a configuration is due to be saved");
-        let (config, task_events) = (self.config.clone(), self.task_events.clone());
-        spawn_local(async move {
+        let config = context.config.clone();
+        context.spawn(async move {
             let hash = snapshot.hash.clone();
             let namespace = config.resource_namespace().unwrap_or_default();
             let outcome = save(client, namespace, &config.file.cluster, snapshot).await;
-            let _ = task_events
-                .send(TaskEvent::LastGoodSaved(hash, outcome))
-                .await;
+            TaskEvent::LastGoodSaved(hash, outcome)
         });
     }
 
-    pub(super) fn on_last_good_saved(&mut self, hash: String, outcome: SaveOutcome) {
-        self.last_good_writer.on_finished(now(), hash, outcome);
-    }
-
     /// The problem to report if the active's configuration is too large to save.
-    pub(super) fn last_good_problem(&self) -> Option<Problem> {
-        let hash = &self.asterisk_config.current()?.snapshot.hash;
-        let is_concerned = self.active_epoch.is_some() && self.last_good_writer.is_settled(hash);
-        let bytes = self
-            .last_good_writer
-            .oversize_bytes
-            .filter(|_| is_concerned)?;
+    pub(super) fn problem(&self, context: &Context, configs: &ConfigState) -> Option<Problem> {
+        let hash = &configs.current()?.snapshot.hash;
+        let is_concerned = context.is_active() && self.is_settled(hash);
+        let bytes = self.oversize_bytes.filter(|_| is_concerned)?;
         Some(Problem {
             reason: CONFIG_NOT_KEPT.into(),
             message: format!(

@@ -4,18 +4,20 @@
 //! asks its peers for theirs, and tries its own against that before it announces or offers it. A cold standby cannot know, and does so only when
 //! the active waits for that very configuration.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot};
 use pbx_asterisk::rollout::ANNOUNCE_INTERVAL;
+use pbx_asterisk::supervisor::Supervisor;
 use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
 use pbx_core::BootTime;
 use pbx_crds::report::Problem;
 use serde::{Deserialize, Serialize};
-use tokio::task::{AbortHandle, spawn_local};
+use tokio::task::AbortHandle;
 
-use super::{Controller, TaskEvent, now};
+use super::config_state::ConfigState;
+use super::context::Context;
+use super::{TaskEvent, last_good, now};
 use crate::daemon::ToCore;
 
 /// Peers offer nothing while their Asterisk boots or is faulty, so they are asked again: soon at first, then ever more rarely.
@@ -115,7 +117,7 @@ impl LoadChecks {
     }
 
     /// Keeps only `load`, and the report on `previous`, to which a failed trial or reload returns.
-    fn insert(&mut self, load: Load, previous: Option<&BuiltConfig>) {
+    pub(super) fn insert(&mut self, load: Load, previous: Option<&BuiltConfig>) {
         for remark in &load.report.messages() {
             tracing::warn!(remark, "Asterisk does not take a part of the configuration");
         }
@@ -124,44 +126,62 @@ impl LoadChecks {
             .retain(|known| known.hash != load.hash && Some(&known.hash) == previous);
         self.loads.push(load);
     }
-}
 
-impl Controller {
+    /// The report on the running Asterisk's start has come.
+    pub(super) fn on_started(&mut self, load: Load, previous: Option<&BuiltConfig>) {
+        self.is_pending = false;
+        self.insert(load, previous);
+    }
+
+    /// The pause before the peers are asked again, while they are being asked.
+    pub(super) fn next_pause(&self) -> Option<Duration> {
+        let Trust::AskingPeers(pause) = self.trust else {
+            return None;
+        };
+        Some((pause * 2).clamp(FIRST_RETRY, LONGEST_RETRY))
+    }
+
     /// No Asterisk runs, so the next lines of its log are of a start.
-    pub(super) fn expect_start(&mut self) {
-        LogChannel::new(&self.config.file.asterisk.config_dir).mark_load();
-        self.load_checks.has_seen_stop = true;
-        self.load_checks.is_pending = false;
+    pub(super) fn expect_start(&mut self, context: &Context) {
+        LogChannel::new(&context.config.file.asterisk.config_dir).mark_load();
+        self.has_seen_stop = true;
+        self.is_pending = false;
     }
 
     /// Asterisk is fully booted.
-    pub(super) fn check_start(&mut self, booted: &BootedAsterisk) {
-        let Some(config) = self.asterisk_config.current() else {
+    pub(super) fn check_start(
+        &mut self,
+        context: &Context,
+        configs: &ConfigState,
+        booted: &BootedAsterisk,
+    ) {
+        let Some(config) = configs.current() else {
             return;
         };
         let (snapshot, booted) = (config.snapshot.clone(), booted.clone());
-        let user_dirs = self.config.file.asterisk.user_dirs.clone();
-        let (is_baseline, task_events) = (self.load_checks.has_seen_stop, self.task_events.clone());
-        self.load_checks.is_pending = true;
-        spawn_local(async move {
+        let user_dirs = context.config.file.asterisk.user_dirs.clone();
+        let is_baseline = self.has_seen_stop;
+        self.is_pending = true;
+        context.spawn(async move {
             let report = trial::load_report(&booted.ami, snapshot.clone(), user_dirs).await;
             let event = LoadEvent::Started(booted, Load::new(&snapshot, report, is_baseline));
-            let _ = task_events.send(TaskEvent::LoadChecked(event.into())).await;
+            TaskEvent::LoadChecked(event.into())
         });
     }
 
     /// To be awaited after the reload from `before` to `config`. Yields the errors that are new.
     pub(super) fn check_reload(
         &self,
+        context: &Context,
         booted: &BootedAsterisk,
         before: &BuiltConfig,
         config: &BuiltConfig,
     ) -> impl Future<Output = Vec<String>> + use<> {
-        let earlier = self.load_checks.of(before).map(|load| load.report.clone());
+        let earlier = self.of(before).map(|load| load.report.clone());
         let earlier = earlier.unwrap_or_default();
         let (old, new) = (before.snapshot.clone(), config.snapshot.clone());
-        let user_dirs = self.config.file.asterisk.user_dirs.clone();
-        let (ami, task_events) = (booted.ami.clone(), self.task_events.clone());
+        let user_dirs = context.config.file.asterisk.user_dirs.clone();
+        let (ami, task_events) = (booted.ami.clone(), context.task_events.clone());
         async move {
             let mut report = trial::load_report(&ami, new.clone(), user_dirs).await;
             report.keep_unchanged(&earlier, &old, &new);
@@ -172,145 +192,110 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_load_event(&mut self, event: LoadEvent) {
-        match event {
-            LoadEvent::Started(booted, load) => {
-                let running = self.asterisk.booted();
-                if running.is_some_and(|running| Arc::ptr_eq(&running.ami, &booted.ami)) {
-                    self.load_checks.is_pending = false;
-                    self.load_checks
-                        .insert(load, self.asterisk_config.previous());
-                    self.check_trial(&booted);
-                }
-            }
-            LoadEvent::Reloaded(load) => self
-                .load_checks
-                .insert(load, self.asterisk_config.previous()),
-            LoadEvent::OfPeers(config) => self.on_config_of_peers(config.map(|config| *config)),
-        }
-    }
-
-    /// Gives the verdict on the files on trial. `fault` is what Asterisk lacks of them.
-    pub(super) fn on_trial_checked(&mut self, fault: Option<String>) {
-        let Some((before, config)) = self.asterisk_config.on_trial() else {
-            return;
-        };
-        let baseline = self.load_checks.of(before).filter(|load| load.is_baseline);
-        let loads = baseline.zip(self.load_checks.of(config));
-        let new_errors = loads.map(|(baseline, load)| load.report.new_errors(&baseline.report));
-        let refusal = trial::refusal(&config.snapshot, &new_errors.unwrap_or_default(), fault);
-        self.serving.on_trial_checked(refusal);
-    }
-
     /// Whether it is known what Asterisk logs at a start with the current configuration.
-    pub(super) fn has_baseline(&self) -> bool {
-        self.current_load().is_some_and(|load| load.is_baseline)
+    pub(super) fn has_baseline(&self, configs: &ConfigState) -> bool {
+        self.current_load(configs)
+            .is_some_and(|load| load.is_baseline)
     }
 
     /// The parts of the current configuration that have no effect.
-    pub(super) fn ignored_problem(&self) -> Option<Problem> {
-        let of_asterisk = match self.current_load() {
+    pub(super) fn ignored_problem(
+        &self,
+        context: &Context,
+        configs: &ConfigState,
+    ) -> Option<Problem> {
+        let of_asterisk = match self.current_load(configs) {
             Some(load) => load.problem.clone(),
-            None => self
-                .asterisk_config
-                .current()
-                .and_then(|built| built.snapshot.problem()),
+            None => configs.current().and_then(|built| built.snapshot.problem()),
         };
         of_asterisk.or_else(|| {
             Some(Problem {
                 reason: pbx_crds::report::CONFIG_IGNORED.into(),
-                message: self.config.unknown_fields.clone()?,
+                message: context.config.unknown_fields.clone()?,
             })
         })
     }
 
-    fn current_load(&self) -> Option<&Load> {
-        self.load_checks.of(self.asterisk_config.current()?)
+    fn current_load(&self, configs: &ConfigState) -> Option<&Load> {
+        self.of(configs.current()?)
     }
 
     /// Decides whether this node's first configuration needs a trial after all.
-    pub(super) fn tick_first_config(&mut self) {
-        if self.load_checks.is_config_trusted() || self.asterisk_config.current().is_none() {
+    pub(super) fn tick_first_config(&mut self, context: &Context, configs: &ConfigState) {
+        if self.is_config_trusted() || configs.current().is_none() {
             return;
         }
-        let errors = self.current_load().map(|load| &load.report.errors);
+        let errors = self.current_load(configs).map(|load| &load.report.errors);
         let has_errors = errors.map(|errors| errors.iter().flatten().next().is_some());
-        if self.active_epoch.is_some() || has_errors == Some(false) {
-            return self.load_checks.trust_config();
+        if context.is_active() || has_errors == Some(false) {
+            return self.trust_config();
         }
-        let has_active = self.channels.view.borrow().active.is_some();
-        if has_active && has_errors.is_some() && self.load_checks.trust == Trust::Untried {
-            self.ask_peers(Duration::ZERO);
+        let has_active = context.view().active.is_some();
+        if has_active && has_errors.is_some() && self.trust == Trust::Untried {
+            self.ask_peers(context, Duration::ZERO);
         }
     }
 
     /// On the active, tells the standbys of changed files that wait for a trial.
-    pub(super) fn announce_awaited_config(&mut self) {
-        let hash = self.asterisk_config.candidate_hash();
-        let Some(hash) = hash.filter(|_| self.active_epoch.is_some()) else {
+    pub(super) fn announce_awaited_config(&mut self, context: &Context, configs: &ConfigState) {
+        let hash = configs.candidate_hash();
+        let Some(hash) = hash.filter(|_| context.is_active()) else {
             return;
         };
-        let last = self.load_checks.awaited_at;
+        let last = self.awaited_at;
         if last.is_some_and(|at| now().since(at) < ANNOUNCE_INTERVAL) {
             return;
         }
-        self.load_checks.awaited_at = Some(now());
+        self.awaited_at = Some(now());
         let message = ConfigAwaited {
             awaited_config: hash.to_owned(),
         };
         let json = serde_json::to_vec(&message).expect("a string serializes to JSON");
-        for seat in self.other_seats() {
-            self.send(ToCore::SendLedger(seat, vec![json.clone()]));
+        for seat in context.other_seats() {
+            context.send(ToCore::SendLedger(seat, vec![json.clone()]));
         }
     }
 
     /// Handles the active's [`ConfigAwaited`]; returns false if `json` is something else.
-    pub(super) fn on_awaited_message(&mut self, json: &[u8]) -> bool {
+    pub(super) fn on_awaited_message(
+        &mut self,
+        context: &Context,
+        configs: &ConfigState,
+        supervisor: &Supervisor,
+        json: &[u8],
+    ) -> bool {
         let Ok(message) = serde_json::from_slice::<ConfigAwaited>(json) else {
             return false;
         };
-        let own = self.asterisk_config.settled();
+        let own = configs.settled();
         let is_own = own.is_some_and(|own| own.snapshot.hash == message.awaited_config);
-        if is_own && self.supervisor.is_cold() && self.load_checks.trust == Trust::Untried {
-            self.ask_peers(Duration::ZERO);
+        if is_own && supervisor.is_cold() && self.trust == Trust::Untried {
+            self.ask_peers(context, Duration::ZERO);
         }
         true
     }
 
-    fn ask_peers(&mut self, pause: Duration) {
-        self.load_checks.trust = Trust::AskingPeers(pause);
-        let (of_peers, task_events) = (self.config_of_peers(), self.task_events.clone());
-        let task = spawn_local(async move {
+    pub(super) fn ask_peers(&mut self, context: &Context, pause: Duration) {
+        self.trust = Trust::AskingPeers(pause);
+        let of_peers = last_good::config_of_peers(context);
+        let task = context.spawn(async move {
             tokio::time::sleep(pause).await;
             let config = of_peers.await.map(|found| Box::new(found.built_config));
             let event = LoadEvent::OfPeers(config);
-            let _ = task_events.send(TaskEvent::LoadChecked(event.into())).await;
+            TaskEvent::LoadChecked(event.into())
         });
-        self.load_checks.fetch_task = Some(task.abort_handle());
+        self.fetch_task = Some(task);
     }
 
-    fn on_config_of_peers(&mut self, earlier: Option<BuiltConfig>) {
-        let Trust::AskingPeers(pause) = self.load_checks.trust else {
-            return;
-        };
-        let Some((earlier, own)) = earlier.zip(self.asterisk_config.settled()) else {
-            return self.ask_peers((pause * 2).clamp(FIRST_RETRY, LONGEST_RETRY));
-        };
-        let hash = &earlier.snapshot.hash;
-        if own.snapshot.hash != *hash && self.active_epoch.is_none() {
-            tracing::info!(
-                hash,
-                "the other nodes run another configuration: this node's own gets a trial"
-            );
-            self.asterisk_config.begin(earlier, None);
-            self.link_config(false);
-            if !self.supervisor.is_cold() {
-                self.restart_standby();
-            }
-        }
-        self.load_checks.trust_config();
-        // Built again, since a snapshot that was not in use has made room for the peer's.
-        self.on_config_built(pbx_asterisk::configure(&self.config.asterisk_settings()));
+    /// The errors of a start with `config` that one with `before` did not have, if both are known.
+    pub(super) fn new_errors(
+        &self,
+        before: &BuiltConfig,
+        config: &BuiltConfig,
+    ) -> Option<Vec<String>> {
+        let baseline = self.of(before).filter(|load| load.is_baseline);
+        let loads = baseline.zip(self.of(config));
+        loads.map(|(baseline, load)| load.report.new_errors(&baseline.report))
     }
 }
 

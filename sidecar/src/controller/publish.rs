@@ -1,94 +1,112 @@
 //! Publishes this node's condition to the core, its report to clients, and its history to the metrics.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
+use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
-use pbx_core::{Condition, Input, Role};
+use pbx_core::{BootTime, Condition, Input, LeaseView, Role, Seat};
 use pbx_crds::cluster::StandbyMode;
 use pbx_crds::copies::{CALL_RECORDS_FAILED, COPY_BEHIND, PATH_REFUSED, why_behind};
-use pbx_crds::health::HealthStatus;
+use pbx_crds::health::{HealthLevel, HealthStatus};
 use pbx_crds::report::{Problem, Report};
 use pbx_crds::status::AsteriskStatus;
-use pbx_support::metrics::Reason;
+use pbx_crds::switchover::{HookEvent, SwitchoverStatus};
 
+use super::hooks::HookPayload;
+use super::quorum_diagnosis::QuorumDiagnosis;
+use super::redundancy::Redundancy;
 use super::report::{
     ReportInputs, build_report, key_mismatch_problem, no_quorum_problem, slow_link_problem,
     timings_problem,
 };
-use super::{Controller, now};
+use super::{Controller, data, now};
 use crate::config::ValidatedConfig;
 use crate::daemon::CoreView;
 use crate::state_store::history::History;
+use crate::switchover::status::StatusReporter;
+
+/// Worse than any health level, but better than a node that answers no SIP.
+const PARTIAL_RANK: u8 = HealthLevel::Failure as u8 + 1;
+
+/// What was last published, so that only changes are.
+#[derive(Default)]
+pub(super) struct Published {
+    /// The condition last sent to the core, which forgets readiness whenever Asterisk exits.
+    sent_condition: Option<Condition>,
+    quorum_diagnosis: QuorumDiagnosis,
+    redundancy: Redundancy,
+    switchover_reporter: StatusReporter,
+}
+
+impl Published {
+    pub(super) fn forget_condition(&mut self) {
+        self.sent_condition = None;
+    }
+
+    pub(super) fn on_lease(&mut self, own: Seat, lease: &LeaseView) {
+        self.quorum_diagnosis.on_lease(own, lease);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<BootTime> {
+        self.redundancy.next_deadline()
+    }
+}
 
 impl Controller {
     pub(super) fn send_condition(&mut self) {
         let condition = Condition {
-            is_ready: self.is_ready() && !self.awaits_newer_data,
-            is_api_reachable: self.is_api_reachable,
+            is_ready: self.is_ready() && !self.data_wait.is_waiting(),
+            is_api_reachable: self.api.is_reachable(),
             rank: self.rank(),
-            is_held_back: self.is_held_back()
-                || self.fault_follows_role()
+            is_held_back: self.settings.is_held_back()
+                || self.serving.fault_follows_role(&self.context)
                 || self.restarts_in_place(),
         };
-        if self.sent_condition != Some(condition) {
-            self.sent_condition = Some(condition);
-            self.send_input(&Input::Condition(condition));
+        if self.published.sent_condition != Some(condition) {
+            self.published.sent_condition = Some(condition);
+            self.context.send_input(&Input::Condition(condition));
         }
     }
 
     /// On the active, updates the redundancy gauge and notifies hooks when redundancy is lost or restored.
     pub(super) fn tick_redundancy(&mut self) {
-        let is_active = self.active_epoch.is_some();
+        let is_active = self.context.is_active();
         // An active that needs the witness gets no votes from its standbys: it may receive their heartbeats, but they do not receive its own.
-        let is_redundant = self.has_successor(None) && !self.channels.view.borrow().holds_witness;
-        self.metrics
+        let is_redundant = self.context.has_successor(None) && !self.context.view().holds_witness;
+        self.context
+            .metrics
             .redundant
             .set(i64::from(is_active && is_redundant));
-        if let Some(event) = self.redundancy.on_tick(now(), is_active, is_redundant) {
+        if let Some(event) = self
+            .published
+            .redundancy
+            .on_tick(now(), is_active, is_redundant)
+        {
             tracing::warn!(event = event.as_str(), "redundancy changed");
             self.notify_hooks(event, None, None);
         }
     }
 
-    pub(super) fn update_ledger_metrics(&self) {
-        self.metrics
-            .ledger_digest
-            .store(self.history.digest(), Ordering::Relaxed);
-        // A cause whose last record has left the history must not keep its count.
-        self.metrics.role_changes.clear();
-        for record in self.history.ledger().entries.values() {
-            let gauge = self.metrics.role_changes.get_or_create(&Reason {
-                reason: record.cause.as_str(),
-            });
-            let count = self
-                .history
-                .ledger()
-                .entries
-                .values()
-                .filter(|other| other.cause == record.cause)
-                .count();
-            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
-        }
-    }
-
     fn update_role_metrics(&self, view: &CoreView) {
-        self.metrics
+        self.context
+            .metrics
             .active
             .set(i64::from(view.role == Role::Active));
-        self.metrics.epoch.set(view.epoch.cast_signed());
-        self.metrics.paused.set(self.live_settings.paused.into());
+        self.context.metrics.epoch.set(view.epoch.cast_signed());
+        self.context
+            .metrics
+            .paused
+            .set(self.settings.live().paused.into());
     }
 
     fn call_records_problem(&self) -> Option<Problem> {
-        let replication = self.channels.replication.borrow();
+        let replication = self.context.replication();
         let message = match &replication.call_records_error {
             Some(error) => format!("new call records stay on this node: {error}"),
-            None if self.metrics.calls.has_dropped_records() => {
+            None if self.context.metrics.calls.has_dropped_records() => {
                 "in the last hour Asterisk did not take some call records of a failover: \
-                 add them to your records from the sidecar's log (\"a call record was not written\")"
-                    .into()
+                 add them to your records from the sidecar's log (\"a call record was not written\")".into()
             }
             None => return None,
         };
@@ -99,106 +117,160 @@ impl Controller {
     }
 
     pub(super) fn publish(&mut self) {
-        let view = *self.channels.view.borrow_and_update();
+        let view = *self.context.channels.view.borrow_and_update();
         if !view.has_started {
             return;
         }
         self.update_role_metrics(&view);
-        self.quorum_diagnosis.on_view(&view);
-        let can_win_election =
-            self.quorum_diagnosis
-                .can_win_election(&self.config, &view, self.is_api_reachable);
-        let silent_peers =
-            self.quorum_diagnosis
-                .problem(&self.config, &view, self.is_api_reachable);
-        let slow = slow_link_problem(&self.config, &view);
-        let timings = timings_problem(&self.config, &view);
-        let no_quorum = no_quorum_problem(&view);
-        let key_mismatch = key_mismatch_problem(&self.config, &view);
-        let traffic = self.traffic_wait.problem(&self.config.node);
         let switchover = self.switchover_status();
-        let has_asterisk = !self.config.file.vote_only;
-        let serving = self.serving_problem().filter(|_| has_asterisk);
-        let [elsewhere, check_failed] = self.address_problems();
-        let ignored = self.ignored_problem();
-        let unfenced = self.unfenced_problem();
-        let not_saved = self.last_good_problem();
-        let mut replication = self.channels.replication.borrow().status(now());
+        let (context, config) = (&self.context, &self.context.config);
+        let configs = &self.asterisk.config;
+        let quorum = &mut self.published.quorum_diagnosis;
+        quorum.on_view(&view);
+        let can_win_election = quorum.can_win_election(config, &view, self.api.is_reachable());
+        let silent_peers = quorum.problem(config, &view, self.api.is_reachable());
+        let slow = slow_link_problem(config, &view);
+        let timings = timings_problem(config, &view);
+        let no_quorum = no_quorum_problem(&view);
+        let key_mismatch = key_mismatch_problem(config, &view);
+        let traffic = self.traffic.wait.problem(&config.node);
+        let has_asterisk = !config.file.vote_only;
+        let serving = self.serving.problem(context, &self.asterisk.graceful_stop);
+        let serving = serving.filter(|_| has_asterisk);
+        let [elsewhere, check_failed] = self.traffic.address.problems(context);
+        let load_checks = &self.asterisk.load_checks;
+        let ignored = load_checks.ignored_problem(context, configs);
+        let unfenced = self.asterisk.unfenced_problem(context);
+        let not_saved = self.last_good_writer.problem(context, configs);
+        let mut replication = context.replication().status(now());
         replication.retain(|_| has_asterisk);
-        let behind = why_behind(&self.config.node, &replication).map(|message| Problem {
+        let behind = why_behind(&config.node, &replication).map(|message| Problem {
             reason: COPY_BEHIND.into(),
             message,
         });
         let of_files = self.call_records_problem().or_else(refused_path_problem);
-        let cannot_write = self.write_problem();
-        let data_problems = self.data_problems();
+        let cannot_write = self.write_fault.problem(context, &self.health);
+        let data_problems = data::data_problems(context);
         let of_data = data_problems.first();
-        let of_data = of_data.map(|problem| problem.to_problem(&self.config.node));
-        let asterisk = self.asterisk_status();
-        let incomplete = asterisk.problem(&self.config.node);
+        let of_data = of_data.map(|problem| problem.to_problem(&config.node));
+        let asterisk = self.diagnosis.status(&self.asterisk);
+        let incomplete = asterisk.problem(&config.node);
         let inputs = ReportInputs {
             view,
             replication: &replication,
             data_problems: &data_problems,
-            data: self.data_report(),
-            is_catching_up: self.channels.replication.borrow().is_catching_up(now()),
-            phase: self.supervisor.phase(),
-            is_ready: self.is_ready() && !self.awaits_first_check(),
+            data: data::data_report(context),
+            is_catching_up: context.replication().is_catching_up(now()),
+            phase: self.asterisk.supervisor.phase(),
+            is_ready: self.is_ready() && !self.traffic.address.awaits_first_check(),
             sip_readiness: self.serving.sip_readiness(),
-            refuses_calls: self.graceful_stop.refuses_calls(),
+            refuses_calls: self.asterisk.graceful_stop.refuses_calls(),
             can_win_election,
             is_terminating: self.shutdown.is_started(),
-            is_paused: self.live_settings.paused,
-            is_fenced: self.lockout.is_set(),
+            is_paused: self.settings.live().paused,
+            is_fenced: self.asterisk.lockout.is_set(),
             asterisk: &asterisk,
-            config_hash: self
-                .asterisk_config
-                .effective(self.active_epoch.is_some())
+            config_hash: configs
+                .effective(context.is_active())
                 .map(|built_config| built_config.snapshot.hash.as_str()),
             problem: self
                 .asterisk
                 .crash_loop()
-                .or(self.asterisk_config.fatal_problem())
-                .or_else(|| self.endpoints.as_ref()?.problem())
-                .or(self.lockout.problem())
-                .or_else(|| self.vip.as_ref()?.fence_problem())
+                .or(configs.fatal_problem())
+                .or(self.traffic.endpoints.problem())
+                .or(self.asterisk.lockout.problem())
+                .or_else(|| self.traffic.vips.fence_problem())
                 .or(serving.as_ref())
-                .or_else(|| self.vip.as_ref()?.problem())
+                .or_else(|| self.traffic.vips.problem())
                 .or(elsewhere.as_ref())
                 .or(no_quorum.as_ref())
                 .or(traffic.as_ref())
                 .or(cannot_write.as_ref().filter(|_| view.is_writing))
                 .or(key_mismatch.as_ref())
                 .or(silent_peers.as_ref())
-                .or(self.asterisk_config.problem())
+                .or(configs.problem())
                 .or(check_failed.as_ref())
                 .or(unfenced.as_ref())
-                .or(self.drills.problem())
+                .or(self.settings.drills.problem())
                 .or(behind.as_ref())
                 .or(cannot_write.as_ref())
                 .or(of_files.as_ref())
                 .or(slow.as_ref())
                 .or(timings.as_ref())
-                .or(self.asterisk_writes.problem())
+                .or(self.asterisk.writes.problem())
                 .or(ignored.as_ref())
                 .or(not_saved.as_ref())
                 .or(of_data.as_ref())
                 .or(incomplete.as_ref())
-                .or_else(|| self.vip.as_ref()?.warning()),
-            health: &self.health.assessment.status,
+                .or_else(|| self.traffic.vips.warning()),
+            health: &self.health.assessment().status,
             switchover: switchover.as_ref(),
-            is_cold: self.config.file.asterisk.standby == StandbyMode::Cold,
+            is_cold: config.file.asterisk.standby == StandbyMode::Cold,
             ledger: self.history.ledger(),
         };
-        let config = self.config.clone();
-        self.channels.report.send_if_modified(|before| {
-            let report = build_report(&config, &inputs, Some(before));
+        context.channels.report.send_if_modified(|before| {
+            let report = build_report(config, &inputs, Some(before));
             let is_new = **before != report;
             if is_new {
                 *before = Arc::new(report);
             }
             is_new
         });
+    }
+
+    /// The rank by which the core compares nodes; lower is better.
+    pub(super) fn rank(&self) -> u8 {
+        match self.serving.sip_readiness() {
+            _ if self.serving.is_overdue() => Condition::LAST_RESORT,
+            SipReadiness::NoSip => Condition::LAST_RESORT,
+            SipReadiness::Partial => PARTIAL_RANK,
+            SipReadiness::Complete
+                if self.context.replication().is_outdated(now())
+                    || self.traffic.address.has_failing_commands(&self.context) =>
+            {
+                self.health
+                    .assessment()
+                    .status
+                    .level
+                    .max(HealthLevel::Warning) as u8
+            }
+            SipReadiness::Complete => self.health.assessment().status.level as u8,
+        }
+    }
+
+    /// Notifies the hooks of `event`.
+    pub(super) fn notify_hooks(
+        &self,
+        event: HookEvent,
+        cause: Option<String>,
+        from: Option<String>,
+    ) {
+        let payload = HookPayload {
+            event: event.as_str(),
+            cluster: self.context.config.file.cluster.clone(),
+            node: self.context.config.node.clone(),
+            time: Timestamp::now(),
+            epoch: self.context.view().epoch,
+            cause,
+            from,
+            health: self.health.assessment().status.level.as_str(),
+        };
+        self.settings.hooks().notify(event, payload);
+    }
+
+    /// The status of the current or last move.
+    fn switchover_status(&mut self) -> Option<SwitchoverStatus> {
+        let progress = self.switchover.progress()?;
+        let to = progress
+            .request
+            .to
+            .map(|seat| self.context.config.name_of(seat));
+        let wall_time = Timestamp::now();
+        Some(
+            self.published
+                .switchover_reporter
+                .status(now(), wall_time, progress, to),
+        )
     }
 }
 

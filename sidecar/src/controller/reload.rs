@@ -1,20 +1,21 @@
 //! Applies a changed configuration: a standby tries it, and the active follows once a standby has proven it.
 //! [`ConfigState`](super::config_state::ConfigState) decides each step.
 
-use pbx_asterisk::bind_addresses::BindAddresses;
-use pbx_asterisk::config::{ConfigError, only_fenced_ports};
+use std::sync::Arc;
+
+use pbx_asterisk::config::ConfigError;
 use pbx_asterisk::rollout::{ReloadOutcome, RolloutInputs, RunEnd};
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_asterisk::{BuiltConfig, RELOAD_TIMEOUT, trial};
 use pbx_core::Seat;
-use pbx_crds::report::Problem;
+use pbx_crds::error_chain::chain;
 use pbx_crds::switchover::SwitchoverStrategy;
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_local;
 
 use super::config_state::ConfigAction;
-use super::{Controller, TaskEvent, now};
+use super::load_checks::LoadEvent;
+use super::{Controller, TaskEvent, now, serving};
 use crate::daemon::ToCore;
 
 /// A standby's announcement of the configuration that its Asterisk runs successfully.
@@ -30,12 +31,12 @@ impl Controller {
     pub(super) fn on_config_built(&mut self, built: Result<BuiltConfig, ConfigError>) {
         match built {
             Ok(built) => {
-                let action = self.asterisk_config.on_built(now(), built);
+                let action = self.asterisk.config.on_built(now(), built);
                 self.apply_config_action(action);
             }
             Err(error) => {
                 tracing::error!(reason = error.reason(), %error, "the changed configuration cannot be built: nothing is applied");
-                self.asterisk_config.on_build_failed(&error);
+                self.asterisk.config.on_build_failed(&error);
             }
         }
     }
@@ -44,10 +45,16 @@ impl Controller {
     pub(super) fn on_config_message(&mut self, json: &[u8]) -> bool {
         let message = serde_json::from_slice::<ConfigVerified>(json);
         let Ok(message) = message else {
-            return self.on_awaited_message(json);
+            return self.asterisk.load_checks.on_awaited_message(
+                &self.context,
+                &self.asterisk.config,
+                &self.asterisk.supervisor,
+                json,
+            );
         };
-        if self.config.names.contains(&message.node) {
-            self.asterisk_config
+        if self.context.config.names.contains(&message.node) {
+            self.asterisk
+                .config
                 .on_peer_verified(now(), &message.node, &message.config_hash);
         }
         true
@@ -55,52 +62,60 @@ impl Controller {
 
     /// Runs the rollout step that is due.
     pub(super) fn tick_rollout(&mut self) {
-        self.tick_first_config();
-        self.announce_awaited_config();
+        self.asterisk
+            .load_checks
+            .tick_first_config(&self.context, &self.asterisk.config);
+        self.asterisk
+            .load_checks
+            .announce_awaited_config(&self.context, &self.asterisk.config);
         self.announce_config();
         let state = self.rollout_state();
         let action = self
-            .asterisk_config
+            .asterisk
+            .config
             .on_tick(now(), state, self.serving.trial_fault());
         self.apply_config_action(action);
     }
 
     /// Asterisk has ended. A trial that ends with it puts the previous files back at once, before the next Asterisk is started.
     pub(super) fn on_run_ended(&mut self, end: RunEnd) {
-        self.asterisk_config.on_exited(end);
-        if self.asterisk_config.is_on_trial() {
+        self.asterisk.config.on_exited(end);
+        if self.asterisk.config.is_on_trial() {
             self.tick_rollout();
         }
     }
 
     /// Asterisk has read its files again, or could not.
     pub(super) fn on_reloaded(&mut self, outcome: &ReloadOutcome) {
-        self.update_sensor_reloading(false);
-        self.end_reload_job(outcome.failure());
-        self.recheck_readiness();
-        let is_serving = self.active_epoch.is_some() && self.asterisk.booted().is_some();
-        let action = self.asterisk_config.on_reload_finished(outcome, is_serving);
+        self.health.update_sensor_reloading(false);
+        self.jobs.end_reload(outcome.failure());
+        serving::recheck_readiness(&self.context, &self.asterisk);
+        let is_serving = self.context.is_active() && self.asterisk.booted().is_some();
+        let action = self.asterisk.config.on_reload_finished(outcome, is_serving);
         self.apply_config_action(action);
     }
 
     pub(super) fn reload(&mut self) {
-        let Some(built_config) = self.asterisk_config.current().cloned() else {
+        let Some(built_config) = self.asterisk.config.current().cloned() else {
             return;
         };
         let Some(booted) = self.asterisk.booted().cloned() else {
             return;
         };
-        self.asterisk_config.on_reload_started();
+        self.asterisk.config.on_reload_started();
         let before = self
-            .asterisk_config
+            .asterisk
+            .config
             .effective(true)
             .unwrap_or(&built_config)
             .clone();
-        self.update_sensor_reloading(true);
+        self.health.update_sensor_reloading(true);
         built_config.snapshot.log_channel().mark_load();
-        let check = self.check_reload(&booted, &before, &built_config);
-        let task_events = self.task_events.clone();
-        spawn_local(async move {
+        let check =
+            self.asterisk
+                .load_checks
+                .check_reload(&self.context, &booted, &before, &built_config);
+        self.context.spawn(async move {
             let reload = built_config.reload_all(&before);
             let outcome = match tokio::time::timeout(RELOAD_TIMEOUT, reload).await {
                 Ok(ReloadOutcome::Read) => {
@@ -115,64 +130,46 @@ impl Controller {
                 Ok(outcome) => outcome,
                 Err(_) => ReloadOutcome::Refused(format!("no answer within {RELOAD_TIMEOUT:?}")),
             };
-            let _ = task_events.send(TaskEvent::Reloaded(outcome)).await;
+            TaskEvent::Reloaded(outcome)
         });
     }
 
-    /// Asterisk reads the present configuration from now on: as an active, or as a standby.
-    pub(super) fn link_config(&mut self, is_active: bool) {
-        if let Some(built_config) = self.asterisk_config.current() {
-            built_config.link(is_active);
-        }
-        self.update_bind_addresses();
-    }
-
-    /// The present configuration says which addresses Asterisk is bound to.
-    pub(super) fn update_bind_addresses(&mut self) {
-        if let Some(built_config) = self.asterisk_config.current() {
-            self.bind_addresses = BindAddresses::of(&built_config.snapshot.transports);
-            self.send(ToCore::BindAddresses(self.bind_addresses.clone()));
-        }
-    }
-
-    /// The problem of ports of the present configuration that nothing fences.
-    pub(super) fn unfenced_problem(&self) -> Option<Problem> {
-        let fenced = only_fenced_ports(&self.config.file)?;
-        let built_config = self.asterisk_config.current()?;
-        built_config.snapshot.unfenced_ports(fenced)
-    }
-
     fn rollout_state(&self) -> RolloutInputs {
-        let phase = self.supervisor.phase();
-        let own = self.config.settings.seat;
-        let active = self.channels.view.borrow().active;
+        let phase = self.asterisk.supervisor.phase();
+        let own = self.context.config.settings.seat;
+        let active = self.context.view().active;
         let is_before = |seat: &u8| Some(Seat(*seat)) != active;
         let has_no_sip = self.serving.sip_readiness() == SipReadiness::NoSip;
         let is_trial_check_pending =
-            self.asterisk_config.on_trial().is_some() && self.serving.is_trial_check_pending();
-        let (is_active, is_cold) = (self.active_epoch.is_some(), self.supervisor.is_cold());
+            self.asterisk.config.on_trial().is_some() && self.serving.is_trial_check_pending();
+        let (is_active, is_cold) = (self.context.is_active(), self.asterisk.supervisor.is_cold());
         // A cold standby's Asterisk is being stopped after a trial.
-        let is_wanted = is_active || !is_cold || self.asterisk_config.is_on_trial();
+        let is_wanted = is_active || !is_cold || self.asterisk.config.is_on_trial();
         RolloutInputs {
             is_active,
             is_booted: phase == Phase::Booted
                 && is_wanted
                 && !is_trial_check_pending
-                && !self.load_checks.is_pending(),
+                && !self.asterisk.load_checks.is_pending(),
             is_stopped: phase == Phase::Stopped
-                && (self.supervisor.is_cold() || !self.asterisk.is_viable()),
-            is_blocked: !is_active && (self.supervisor.is_blocked() || !self.is_network_ready()),
+                && (self.asterisk.supervisor.is_cold() || !self.asterisk.is_viable()),
+            is_blocked: !is_active
+                && (self.asterisk.supervisor.is_blocked() || !self.traffic.vips.is_ready()),
             is_start_pending: !is_cold && matches!(phase, Phase::Stopped | Phase::StartRequested),
-            is_unhealthy: self.health.assessment.status.level
+            is_unhealthy: self.health.assessment().status.level
                 == pbx_crds::health::HealthLevel::Failure
                 || self.serving.trial_fault().is_some(),
             has_no_sip,
             is_busy: self.switchover.is_busy()
                 || self.shutdown.is_started()
-                || self.graceful_stop.refuses_calls()
-                || self.asterisk_config.is_reloading()
-                || self.load_checks.is_asking_peers(),
-            lacks_baseline: (is_cold || phase == Phase::Booted) && !self.has_baseline(),
+                || self.asterisk.graceful_stop.refuses_calls()
+                || self.asterisk.config.is_reloading()
+                || self.asterisk.load_checks.is_asking_peers(),
+            lacks_baseline: (is_cold || phase == Phase::Booted)
+                && !self
+                    .asterisk
+                    .load_checks
+                    .has_baseline(&self.asterisk.config),
             standbys_before: if has_no_sip {
                 0
             } else {
@@ -181,46 +178,39 @@ impl Controller {
         }
     }
 
-    /// A cold standby runs Asterisk only to try files.
-    fn stop_cold_standby(&mut self) {
-        if self.supervisor.is_cold() {
-            self.send(ToCore::StopStandby);
-        }
-    }
-
     fn apply_config_action(&mut self, action: Option<ConfigAction>) {
         match action {
             None => {}
             Some(ConfigAction::AllowStart) => {
-                self.link_config(false);
-                self.allow_asterisk_start();
+                self.asterisk.link_config(&self.context, false);
+                self.asterisk.allow_start(&self.traffic.vips);
             }
             Some(ConfigAction::StartTrial) => {
-                self.link_config(false);
+                self.asterisk.link_config(&self.context, false);
                 self.serving.begin_trial();
-                self.restart_standby();
+                self.asterisk.restart_standby(&self.context);
             }
-            Some(ConfigAction::EndBaseline) => self.stop_cold_standby(),
+            Some(ConfigAction::EndBaseline) => self.asterisk.stop_cold_standby(&self.context),
             Some(ConfigAction::Accept) => {
                 tracing::info!("the new configuration passed its trial on this standby");
-                self.load_checks.trust_config();
+                self.asterisk.load_checks.trust_config();
                 self.announce_config();
-                self.stop_cold_standby();
+                self.asterisk.stop_cold_standby(&self.context);
             }
-            Some(ConfigAction::RollBack) => self.return_to_previous_config(),
+            Some(ConfigAction::RollBack) => self.asterisk.return_to_previous_config(&self.context),
             Some(ConfigAction::Interrupt) => {
                 self.serving.forget_trial();
-                self.return_to_previous_config();
+                self.asterisk.return_to_previous_config(&self.context);
             }
             Some(ConfigAction::Reload) => {
-                self.link_config(true);
+                self.asterisk.link_config(&self.context, true);
                 self.reload();
             }
             Some(ConfigAction::UseAtNextStart) => {
-                self.link_config(true);
+                self.asterisk.link_config(&self.context, true);
             }
             Some(ConfigAction::Switchover { hash, can_wait }) => {
-                let strategy = can_wait.then(|| match self.drain_blocker() {
+                let strategy = can_wait.then(|| match self.asterisk.drain_blocker(&self.context) {
                     None => SwitchoverStrategy::Drain,
                     Some(_) => SwitchoverStrategy::WhenIdle,
                 });
@@ -229,49 +219,154 @@ impl Controller {
         }
     }
 
-    /// Ends the Asterisk on trial. The supervisor starts the next one, unless this standby is cold or must stay stopped.
-    fn return_to_previous_config(&mut self) {
-        let is_active = self.active_epoch.is_some();
-        self.link_config(is_active);
-        if !is_active && self.supervisor.phase() != Phase::Stopped {
-            self.send(ToCore::StopStandby);
-        }
-    }
-
-    /// Restarts the standby's Asterisk with the linked configuration.
-    pub(super) fn restart_standby(&mut self) {
-        match self.supervisor.phase() {
-            Phase::Stopped if self.supervisor.is_cold() => self.send(ToCore::StartStandby),
-            // The supervisor starts Asterisk when that is allowed.
-            Phase::Stopped => {}
-            _ => self.send(ToCore::StopStandby),
-        }
-    }
-
     /// Announces the configuration that this standby runs successfully; the active and the other standbys wait for that. The active announces nothing.
     fn announce_config(&mut self) {
-        let active = self.channels.view.borrow().active;
-        let Some(active) = active.filter(|seat| *seat != self.config.settings.seat) else {
+        let active = self.context.view().active;
+        let Some(active) = active.filter(|seat| *seat != self.context.config.settings.seat) else {
             return;
         };
         // A configuration with which Asterisk answers no SIP is not proven, however long it runs.
-        let is_working = (self.supervisor.phase() == Phase::Booted || self.supervisor.is_cold())
+        let is_working = (self.asterisk.supervisor.phase() == Phase::Booted
+            || self.asterisk.supervisor.is_cold())
             && self.serving.sip_readiness() != SipReadiness::NoSip
-            && self.load_checks.is_config_trusted();
+            && self.asterisk.load_checks.is_config_trusted();
         let Some(config_hash) = self
-            .asterisk_config
+            .asterisk
+            .config
             .due_announcement(now(), active, is_working)
         else {
             return;
         };
         let message = ConfigVerified {
-            node: self.config.node.clone(),
+            node: self.context.config.node.clone(),
             config_hash,
         };
         let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
-        for seat in self.other_seats() {
-            self.send(ToCore::SendLedger(seat, vec![json.clone()]));
+        for seat in self.context.other_seats() {
+            self.context
+                .send(ToCore::SendLedger(seat, vec![json.clone()]));
         }
+    }
+
+    /// Builds the first configuration. Called once the guard is connected: in a pod, the image's defaults are copied before the guard's container starts.
+    pub(super) fn configure(&mut self, is_running: bool) {
+        if self.asterisk.last_good.is_fetching() {
+            return;
+        }
+        let built = pbx_asterisk::configure(&self.context.config.asterisk_settings());
+        if is_running
+            && let Some(verified) = pbx_asterisk::load_other_verified(
+                &self.context.config.file.asterisk,
+                built.as_ref().ok(),
+            )
+        {
+            return self.resume_config(verified, built);
+        }
+        match built {
+            Ok(built_config) if built_config.snapshot.invalid_files.is_empty() => {
+                let snapshot = &built_config.snapshot;
+                if is_running && snapshot.has_values() && snapshot.is_other_standby_linked() {
+                    // Asterisk never worked with its files, perhaps because of a value that has now been corrected.
+                    self.context.send(ToCore::StopStandby);
+                }
+                self.asterisk.set_initial_config(
+                    &self.context,
+                    &self.traffic.vips,
+                    built_config,
+                    None,
+                );
+            }
+            Ok(invalid) => self.asterisk.last_good.fetch(&self.context, Some(invalid)),
+            Err(error) => {
+                tracing::error!(
+                    reason = error.reason(),
+                    error = %chain(&error),
+                    "Asterisk's configuration cannot be built"
+                );
+                self.asterisk.config.on_build_failed(&error);
+                self.asterisk.last_good.fetch(&self.context, None);
+            }
+        }
+    }
+
+    /// Goes on with the configuration of the running Asterisk. Changed files and changed values get their trial.
+    fn resume_config(&mut self, running: BuiltConfig, mut built: Result<BuiltConfig, ConfigError>) {
+        let settings = self.context.config.asterisk_settings();
+        let is_usable =
+            |built: &BuiltConfig| built.snapshot.newly_invalid(&running.snapshot).is_none();
+        let are_files_usable = built.as_ref().is_ok_and(is_usable);
+        let rebuilt = running.with_values_of(&settings);
+        if rebuilt.is_some() && are_files_usable {
+            // Built again, since a snapshot that was not in use has made room for the other.
+            built = pbx_asterisk::configure(&settings);
+        }
+        let (running, with_new_values) = match rebuilt {
+            Some(same) if same.snapshot.path == running.snapshot.path => (same, None),
+            other => (running, other),
+        };
+        self.asterisk.load_checks.trust_config();
+        self.asterisk
+            .set_initial_config(&self.context, &self.traffic.vips, running, None);
+        self.on_config_built(built);
+        if let Some(with_new_values) = with_new_values.filter(|_| !are_files_usable) {
+            self.asterisk.config.on_new_values(now(), with_new_values);
+        }
+    }
+
+    pub(super) fn on_load_event(&mut self, event: LoadEvent) {
+        match event {
+            LoadEvent::Started(booted, load) => {
+                let running = self.asterisk.booted();
+                if running.is_some_and(|running| Arc::ptr_eq(&running.ami, &booted.ami)) {
+                    self.asterisk
+                        .load_checks
+                        .on_started(load, self.asterisk.config.previous());
+                    self.serving
+                        .check_trial(&self.context, &self.asterisk.config, &booted);
+                }
+            }
+            LoadEvent::Reloaded(load) => self
+                .asterisk
+                .load_checks
+                .insert(load, self.asterisk.config.previous()),
+            LoadEvent::OfPeers(config) => self.on_config_of_peers(config.map(|config| *config)),
+        }
+    }
+
+    /// Gives the verdict on the files on trial. `fault` is what Asterisk lacks of them.
+    pub(super) fn on_trial_checked(&mut self, fault: Option<String>) {
+        let Some((before, config)) = self.asterisk.config.on_trial() else {
+            return;
+        };
+        let new_errors = self.asterisk.load_checks.new_errors(before, config);
+        let refusal = trial::refusal(&config.snapshot, &new_errors.unwrap_or_default(), fault);
+        self.serving.on_trial_checked(refusal);
+    }
+
+    fn on_config_of_peers(&mut self, earlier: Option<BuiltConfig>) {
+        let Some(pause) = self.asterisk.load_checks.next_pause() else {
+            return;
+        };
+        let Some((earlier, own)) = earlier.zip(self.asterisk.config.settled()) else {
+            return self.asterisk.load_checks.ask_peers(&self.context, pause);
+        };
+        let hash = &earlier.snapshot.hash;
+        if own.snapshot.hash != *hash && !self.context.is_active() {
+            tracing::info!(
+                hash,
+                "the other nodes run another configuration: this node's own gets a trial"
+            );
+            self.asterisk.config.begin(earlier, None);
+            self.asterisk.link_config(&self.context, false);
+            if !self.asterisk.supervisor.is_cold() {
+                self.asterisk.restart_standby(&self.context);
+            }
+        }
+        self.asterisk.load_checks.trust_config();
+        // Built again, since a snapshot that was not in use has made room for the peer's.
+        self.on_config_built(pbx_asterisk::configure(
+            &self.context.config.asterisk_settings(),
+        ));
     }
 }
 

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
-use super::{Controller, now};
-
 /// A second death within this time moves the role.
 const WINDOW: Duration = Duration::from_mins(5);
 /// How long the restarted Asterisk may take to boot. Without the flag the core allows a second.
@@ -37,7 +35,7 @@ impl RestartInPlace {
         due.into_iter().find(|at| *at > now)
     }
 
-    fn keeps_role(&self, now: BootTime) -> bool {
+    pub(super) fn keeps_role(&self, now: BootTime) -> bool {
         let may_boot = |since| self.is_booting && now.since(since) < BOOT_TIMEOUT;
         self.is_window_over(now) || self.restarted_at.is_some_and(may_boot)
     }
@@ -45,28 +43,6 @@ impl RestartInPlace {
     fn is_window_over(&self, now: BootTime) -> bool {
         self.restarted_at
             .is_none_or(|since| now.since(since) >= WINDOW)
-    }
-}
-
-impl Controller {
-    /// Whether an Asterisk that dies now is to be started again here.
-    pub(super) fn restarts_in_place(&self) -> bool {
-        let preferred = self.config.settings.preferred_seat;
-        // The role is about to return to the preferred node anyway.
-        let is_failback_due = preferred.is_some_and(|seat| {
-            seat != self.config.settings.seat
-                && self.channels.view.borrow().is_peer_ready[usize::from(seat.0)]
-        });
-        let has_traffic_failed = !self.is_network_ready()
-            || self
-                .endpoints
-                .as_ref()
-                .is_some_and(|it| it.problem().is_some());
-        self.config.file.failover.restart_in_place
-            && self.active_epoch.is_some()
-            && self.supervisor.has_guard()
-            && self.restart_in_place.keeps_role(now())
-            && !(is_failback_due || has_traffic_failed || self.is_moving_for_health())
     }
 }
 

@@ -8,29 +8,24 @@ use pbx_asterisk::faults::{Fault, Faults};
 use pbx_asterisk::serving_watchdog::{ServingPhase, ServingWatchdog};
 use pbx_asterisk::sip_readiness::{Inventory, ReadinessCheck, SipReadiness};
 use pbx_asterisk::supervisor::Phase;
-use pbx_asterisk::{BootedAsterisk, read_inventory, trial};
-use pbx_core::{BootTime, Cause, Condition};
+use pbx_asterisk::{BootedAsterisk, BuiltConfig, read_inventory, trial};
+use pbx_core::{BootTime, Cause};
 use pbx_crds::error_chain::chain;
-use pbx_crds::health::HealthLevel;
 use pbx_crds::report::{GUARD_MISSING, Problem};
-use pbx_support::clock::coalescing_timer::sleep;
 use serde::{Deserialize, Serialize};
-use tokio::task::{spawn_blocking, spawn_local};
+use tokio::task::spawn_blocking;
 
-use super::{Controller, TaskEvent, now, restart_in_place};
+use super::asterisk_lifecycle::AsteriskLifecycle;
+use super::config_state::ConfigState;
+use super::context::Context;
+use super::graceful_stop::GracefulStop;
+use super::shutdown::Shutdown;
+use super::{TaskEvent, now, restart_in_place};
 use crate::config::ValidatedConfig;
-use crate::daemon::ToCore;
+use crate::switchover::state_machine::Switchover;
 
-/// Worse than any health level, but better than a node that answers no SIP.
-const PARTIAL_RANK: u8 = HealthLevel::Failure as u8 + 1;
 /// A guard may start a little later than its sidecar without being reported missing.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(5);
-/// When a fault is sent to the peers. It is repeated because a datagram may be lost.
-const SEND_DELAYS: [Duration; 3] = [
-    Duration::ZERO,
-    Duration::from_millis(300),
-    Duration::from_secs(1),
-];
 
 /// Notifies the peers that this node's Asterisk failed while active.
 #[derive(Debug, Serialize, Deserialize)]
@@ -183,35 +178,59 @@ impl ServingState {
         let since = self.guard_missing_since;
         since.is_some_and(|since| now().since(since) >= GUARD_TIMEOUT)
     }
-}
 
-impl Controller {
+    /// The running configuration, if Asterisk lacks no transport or module and refuses none of the files.
+    pub(super) fn good_configuration<'a>(
+        &self,
+        asterisk: &'a AsteriskLifecycle,
+    ) -> Option<&'a BuiltConfig> {
+        let is_good = asterisk.supervisor.phase() == Phase::Booted
+            && self.sip_readiness() == SipReadiness::Complete
+            && asterisk.load_checks.is_config_trusted();
+        let built_config = asterisk.config.settled().filter(|_| is_good)?;
+        built_config
+            .snapshot
+            .invalid_files
+            .is_empty()
+            .then_some(built_config)
+    }
+
     /// Asterisk is fully booted, or has read its files again.
-    pub(super) fn on_inventory(&mut self, inventory: Option<Inventory>) {
-        self.serving.inventory.clone_from(&inventory);
-        let (Some(inventory), Some(built_config)) = (inventory, self.asterisk_config.current())
-        else {
-            return self.serving.readiness = ReadinessCheck::default();
+    pub(super) fn on_inventory(
+        &mut self,
+        context: &Context,
+        configs: &ConfigState,
+        inventory: Option<Inventory>,
+    ) {
+        self.inventory.clone_from(&inventory);
+        let (Some(inventory), Some(built_config)) = (inventory, configs.current()) else {
+            return self.readiness = ReadinessCheck::default();
         };
         let snapshot = &built_config.snapshot;
-        let readiness = inventory.check(&snapshot.transports, self.last_complete_inventory());
-        if let Some(problem) = readiness.problem(&self.config.node) {
+        let readiness =
+            inventory.check(&snapshot.transports, self.last_complete_inventory(configs));
+        if let Some(problem) = readiness.problem(&context.config.node) {
             tracing::error!(reason = problem.reason, "{}", problem.message);
         } else {
-            self.serving.last_complete = Some((snapshot.hash.clone(), inventory));
+            self.last_complete = Some((snapshot.hash.clone(), inventory));
         }
-        self.serving.readiness = readiness;
+        self.readiness = readiness;
     }
 
     /// Checks a fully booted Asterisk on trial against the changed files.
-    pub(super) fn check_trial(&self, booted: &BootedAsterisk) {
-        let Some((before, built_config)) = self.asterisk_config.on_trial() else {
+    pub(super) fn check_trial(
+        &self,
+        context: &Context,
+        configs: &ConfigState,
+        booted: &BootedAsterisk,
+    ) {
+        let Some((before, built_config)) = configs.on_trial() else {
             return;
         };
         let (old, new) = (before.snapshot.clone(), built_config.snapshot.clone());
-        let inventory_before = self.serving.trial.inventory_before.clone();
-        let (booted, task_events) = (booted.clone(), self.task_events.clone());
-        spawn_local(async move {
+        let inventory_before = self.trial.inventory_before.clone();
+        let booted = booted.clone();
+        context.spawn(async move {
             let read = spawn_blocking(move || expected_objects(&old, &new));
             let expected = read.await.expect("reading two snapshots does not panic");
             let expected = expected.unwrap_or_else(|error| {
@@ -224,160 +243,128 @@ impl Controller {
                 tracing::warn!(error = %chain(&error), "cannot query Asterisk to check the changed files");
                 None
             });
-            let _ = task_events.send(TaskEvent::TrialChecked(fault)).await;
+            TaskEvent::TrialChecked(fault)
         });
     }
 
     /// Whether Asterisk has passed the check on this node with the current files.
-    pub(super) fn has_passed_readiness(&self) -> bool {
-        self.last_complete_inventory().is_some()
+    pub(super) fn has_passed_readiness(&self, configs: &ConfigState) -> bool {
+        self.last_complete_inventory(configs).is_some()
     }
 
-    fn last_complete_inventory(&self) -> Option<&Inventory> {
-        let (hash, inventory) = self.serving.last_complete.as_ref()?;
-        let built_config = self.asterisk_config.current()?;
+    fn last_complete_inventory(&self, configs: &ConfigState) -> Option<&Inventory> {
+        let (hash, inventory) = self.last_complete.as_ref()?;
+        let built_config = configs.current()?;
         (built_config.snapshot.hash == *hash).then_some(inventory)
     }
 
     /// A boot of Asterisk was finished.
     pub(super) fn record_boot(&mut self) {
-        self.serving.watchdog.on_booted(now());
-    }
-
-    /// Checks transports and modules again after a reload.
-    pub(super) fn recheck_readiness(&self) {
-        let Some(booted) = self.asterisk.booted().cloned() else {
-            return;
-        };
-        let task_events = self.task_events.clone();
-        spawn_local(async move {
-            let inventory = read_inventory(&booted.ami).await;
-            let _ = task_events.send(TaskEvent::InventoryRead(inventory)).await;
-        });
-    }
-
-    /// The rank by which the core compares nodes; lower is better.
-    pub(super) fn rank(&self) -> u8 {
-        match self.serving.sip_readiness() {
-            _ if self.serving.is_overdue() => Condition::LAST_RESORT,
-            SipReadiness::NoSip => Condition::LAST_RESORT,
-            SipReadiness::Partial => PARTIAL_RANK,
-            SipReadiness::Complete
-                if self.channels.replication.borrow().is_outdated(now())
-                    || self.has_failing_commands() =>
-            {
-                self.health
-                    .assessment
-                    .status
-                    .level
-                    .max(HealthLevel::Warning) as u8
-            }
-            SipReadiness::Complete => self.health.assessment.status.level as u8,
-        }
+        self.watchdog.on_booted(now());
     }
 
     /// Records whether this active is serving, from the guard's reports.
-    pub(super) fn tick_serving(&mut self) {
-        let is_expected = self.active_epoch.is_some()
-            && !self.shutdown.is_started()
-            && !self.switchover.is_handing_over();
-        let serving_phase = match self.supervisor.phase() {
+    pub(super) fn tick(
+        &mut self,
+        context: &Context,
+        asterisk: &AsteriskLifecycle,
+        switchover: &Switchover,
+        shutdown: &Shutdown,
+    ) {
+        let is_expected =
+            context.is_active() && !shutdown.is_started() && !switchover.is_handing_over();
+        let serving_phase = match asterisk.supervisor.phase() {
             _ if !is_expected => ServingPhase::Serving,
-            _ if !self.supervisor.has_guard() => ServingPhase::GuardMissing,
+            _ if !asterisk.supervisor.has_guard() => ServingPhase::GuardMissing,
             Phase::Booted | Phase::Draining => ServingPhase::Serving,
             // It has calls, which a move for health would cut.
-            _ if self.graceful_stop.refuses_calls() => ServingPhase::Serving,
+            _ if asterisk.graceful_stop.refuses_calls() => ServingPhase::Serving,
             _ => ServingPhase::Booting,
         };
-        self.serving.watchdog.on_phase(now(), serving_phase);
+        self.watchdog.on_phase(now(), serving_phase);
     }
 
     /// The next deadline of the watchdog, of a recorded fault, or for a missing guard.
-    pub(super) fn serving_deadline(&self) -> Option<BootTime> {
+    pub(super) fn next_deadline(&self, graceful_stop: &GracefulStop) -> Option<BootTime> {
         let at = now();
-        let missing_since = self.serving.guard_missing_since;
+        let missing_since = self.guard_missing_since;
         let guard_missing_at = missing_since.map(|since| since.after(GUARD_TIMEOUT));
         let due = [
-            self.serving.watchdog.next_deadline(at),
-            self.serving.faults.next_deadline(),
-            self.graceful_stop.next_deadline(),
+            self.watchdog.next_deadline(at),
+            self.faults.next_deadline(),
+            graceful_stop.next_deadline(),
             guard_missing_at,
         ];
         due.into_iter().flatten().filter(|due| *due > at).min()
     }
 
     /// Records that Asterisk failed while active, and notifies the peers.
-    pub(super) fn record_fault(&mut self, fault: Fault) {
+    pub(super) fn record_fault(&mut self, context: &Context, fault: Fault) {
         tracing::warn!(?fault, "the active's Asterisk failed");
-        self.serving
-            .faults
-            .on_fault(now(), &self.config.node, fault);
+        self.faults.on_fault(now(), &context.config.node, fault);
         let message = FaultMessage {
-            fault_of: self.config.node.clone(),
+            fault_of: context.config.node.clone(),
             fault,
         };
         let json = serde_json::to_vec(&message).expect("two strings serialize to JSON");
-        self.send_to_peers_repeatedly(json);
-    }
-
-    /// Sends a notice, or a part of the ledger, that nobody would ask for again.
-    pub(super) fn send_to_peers_repeatedly(&self, json: Vec<u8>) {
-        let (seats, to_core) = (self.other_seats(), self.channels.to_core.clone());
-        spawn_local(async move {
-            let started_at = now();
-            for after in SEND_DELAYS {
-                sleep(started_at.after(after).since(now())).await;
-                for seat in &seats {
-                    // A full queue is tolerated, because the message is repeated.
-                    let _ = to_core.try_send(ToCore::SendLedger(*seat, vec![json.clone()]));
-                }
-            }
-        });
+        context.send_to_peers_repeatedly(json);
     }
 
     /// Records the blamed fault once the move or in-place restart has happened. Recorded earlier, the fault could block that same move.
-    pub(super) fn record_pending_fault(&mut self) {
-        if let Some(fault) = self.serving.pending_fault.take() {
-            self.record_fault(fault);
+    pub(super) fn record_pending_fault(&mut self, context: &Context) {
+        if let Some(fault) = self.pending_fault.take() {
+            self.record_fault(context, fault);
         }
     }
 
     /// Handles a peer's `FaultMessage` message; returns false if `json` is something else.
-    pub(super) fn on_fault_message(&mut self, json: &[u8]) -> bool {
+    pub(super) fn on_fault_message(&mut self, context: &Context, json: &[u8]) -> bool {
         let message = serde_json::from_slice::<FaultMessage>(json);
         let Ok(message) = message else { return false };
-        if self.config.names.contains(&message.fault_of) {
-            self.serving
-                .faults
+        if context.config.names.contains(&message.fault_of) {
+            self.faults
                 .on_fault(now(), &message.fault_of, message.fault);
         }
         true
     }
 
     /// Whether a fault follows the role, so that another move would not help.
-    pub(super) fn fault_follows_role(&mut self) -> bool {
-        self.active_epoch.is_some() && self.serving.faults.follows_role(now())
+    pub(super) fn fault_follows_role(&mut self, context: &Context) -> bool {
+        context.is_active() && self.faults.follows_role(now())
     }
 
     /// The problem that keeps this node from serving, fully or in part.
-    pub(super) fn serving_problem(&self) -> Option<Problem> {
-        if self.serving.is_guard_missing() {
+    pub(super) fn problem(
+        &self,
+        context: &Context,
+        graceful_stop: &GracefulStop,
+    ) -> Option<Problem> {
+        if self.is_guard_missing() {
             return Some(Problem {
                 reason: GUARD_MISSING.into(),
                 message: format!(
                     "the guard of Asterisk on {} does not run, so neither does Asterisk: start it, or see its log",
-                    self.config.node
+                    context.config.node
                 ),
             });
         }
-        let follows = self
-            .active_epoch
-            .and_then(|_| self.serving.faults.problem());
-        let stopping = self.graceful_stop.problem(&self.config.node);
+        let follows = context.active_epoch.and_then(|_| self.faults.problem());
+        let stopping = graceful_stop.problem(&context.config.node);
         stopping
             .or(follows)
-            .or_else(|| self.serving.readiness.problem(&self.config.node))
+            .or_else(|| self.readiness.problem(&context.config.node))
     }
+}
+
+/// Checks transports and modules again after a reload.
+pub(super) fn recheck_readiness(context: &Context, asterisk: &AsteriskLifecycle) {
+    let Some(booted) = asterisk.booted().cloned() else {
+        return;
+    };
+    context.spawn(async move {
+        let inventory = read_inventory(&booted.ami).await;
+        TaskEvent::InventoryRead(inventory)
+    });
 }
 
 #[cfg(test)]

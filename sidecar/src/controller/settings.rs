@@ -1,39 +1,59 @@
 //! Settings that may change at run time. They apply at once and never restart a process.
 
 use k8s_openapi::jiff::Timestamp;
-use pbx_crds::switchover::LiveSettings;
+use pbx_core::{Cause, Seat};
+use pbx_crds::switchover::{LiveSettings, SwitchoverStrategy};
 
-use super::Controller;
+use super::asterisk_lifecycle::AsteriskLifecycle;
+use super::context::Context;
+use super::health_monitor::HealthState;
+use super::hooks::Hooks;
+use super::manual_requests::ManualRequests;
+use super::now;
 use super::quorum_diagnosis::peer_seats;
-use crate::controller::hooks::Hooks;
-use crate::kubernetes::resource::DesiredState;
+use crate::metrics::Metrics;
+use crate::switchover::drills::Drills;
+use crate::switchover::state_machine::SwitchoverRequest;
 
-impl Controller {
-    /// Applies the settings, ports and request read from the resource.
-    pub(super) fn on_desired_state(&mut self, desired: DesiredState) {
-        if desired.live_settings != self.live_settings {
-            self.apply_settings(desired.live_settings);
+pub(super) struct Settings {
+    live: LiveSettings,
+    /// A server takes a pause over from its peers once, after its start.
+    may_adopt_pause: bool,
+    hooks: Hooks,
+    pub(super) manual_requests: ManualRequests,
+    pub(super) drills: Drills,
+}
+
+impl Settings {
+    pub(super) fn start(live: LiveSettings, may_adopt_pause: bool, metrics: &Metrics) -> Self {
+        Self {
+            hooks: Hooks::start(live.hooks.clone(), metrics.clone()),
+            live,
+            may_adopt_pause,
+            manual_requests: ManualRequests::default(),
+            drills: Drills::default(),
         }
-        self.on_ports(Some(desired.ports));
-        if let Some(value) = self.manual_requests.on_annotation(desired.request) {
-            self.on_manual_request(&value);
-        }
+    }
+
+    pub(super) fn live(&self) -> &LiveSettings {
+        &self.live
+    }
+
+    pub(super) fn hooks(&self) -> &Hooks {
+        &self.hooks
     }
 
     /// Pauses or resumes this node only. For hosts, which have no resource with `spec.paused`.
     pub(super) fn set_paused(&mut self, is_paused: bool) {
         self.may_adopt_pause = false;
-        let live = LiveSettings {
-            paused: is_paused,
-            ..self.live_settings.clone()
-        };
-        self.apply_settings(live);
+        self.live.paused = is_paused;
+        tracing::info!(paused = is_paused, mode = ?self.live.mode, "settings changed");
     }
 
     /// A server that starts while all others are paused is paused too: a reboot is part of the maintenance.
-    pub(super) fn adopt_pause(&mut self) {
-        let states = *self.channels.peer_states.borrow();
-        let peers = peer_seats(&self.config, &self.channels.view.borrow());
+    pub(super) fn adopt_pause(&mut self, context: &Context) {
+        let states = *context.channels.peer_states.borrow();
+        let peers = peer_seats(&context.config, &context.view());
         let paused: Option<Vec<bool>> = peers.map(|seat| Some(states[seat]?.is_paused)).collect();
         if let Some(paused) = paused
             && std::mem::take(&mut self.may_adopt_pause)
@@ -45,21 +65,57 @@ impl Controller {
 
     /// Applies the schedule of the present settings.
     pub(super) fn apply_schedule(&mut self) {
-        let schedule = self.live_settings.drills.schedule.as_deref();
+        let schedule = self.live.drills.schedule.as_deref();
         self.drills.apply(schedule, Timestamp::now());
     }
 
-    fn apply_settings(&mut self, live: LiveSettings) {
+    pub(super) fn apply(
+        &mut self,
+        context: &Context,
+        asterisk: &AsteriskLifecycle,
+        health: &mut HealthState,
+        live: LiveSettings,
+    ) {
         tracing::info!(paused = live.paused, mode = ?live.mode, "settings changed");
-        let before = std::mem::replace(&mut self.live_settings, live);
-        if before.health != self.live_settings.health {
-            self.restart_sensors();
+        let before = std::mem::replace(&mut self.live, live);
+        if before.health != self.live.health {
+            health.restart_sensors(context, asterisk, &self.live.health);
         }
-        if before.hooks != self.live_settings.hooks {
-            self.hooks = Hooks::start(self.live_settings.hooks.clone(), self.metrics.clone());
+        if before.hooks != self.live.hooks {
+            self.hooks = Hooks::start(self.live.hooks.clone(), context.metrics.clone());
         }
-        if before.drills.schedule != self.live_settings.drills.schedule {
+        if before.drills.schedule != self.live.drills.schedule {
             self.apply_schedule();
+        }
+    }
+
+    pub(super) fn drill_strategy(&self) -> SwitchoverStrategy {
+        match (self.live.drills.strategy, self.live.switchover.strategy) {
+            (Some(drill_strategy), _) => drill_strategy,
+            (None, SwitchoverStrategy::Move) => SwitchoverStrategy::Move,
+            (None, _) => SwitchoverStrategy::WhenIdle,
+        }
+    }
+
+    /// Whether automatic failover is disabled.
+    pub(super) fn is_held_back(&self) -> bool {
+        self.manual_requests.is_held_back(now(), &self.live)
+    }
+
+    pub(super) fn switchover_request(
+        &self,
+        to: Option<Seat>,
+        strategy: Option<SwitchoverStrategy>,
+        cause: Cause,
+        who: &str,
+    ) -> SwitchoverRequest {
+        let defaults = &self.live.switchover;
+        SwitchoverRequest {
+            to,
+            cause,
+            strategy: strategy.unwrap_or(defaults.strategy),
+            timeout: defaults.timeout.get(),
+            requested_by: who.to_owned(),
         }
     }
 }

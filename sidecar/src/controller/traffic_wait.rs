@@ -8,7 +8,10 @@ use pbx_calls::Traffic;
 use pbx_core::{BootTime, Epoch};
 use pbx_crds::report::{Problem, TRAFFIC_MISSING, TRAFFIC_PENDING};
 
-use super::{Controller, now};
+use super::address_calls::AddressCalls;
+use super::context::Context;
+use super::now;
+use crate::state_store::history::History;
 
 /// What an active knows of its traffic. Pure.
 #[derive(Debug)]
@@ -34,6 +37,13 @@ enum State {
         has_lost_calls: bool,
     },
     Here,
+}
+
+/// What the trunks need when a wait ends.
+#[derive(Clone, Copy)]
+pub(super) enum TrunkStep {
+    Enable,
+    Refresh,
 }
 
 impl TrafficWait {
@@ -138,93 +148,74 @@ impl TrafficWait {
             message,
         })
     }
-}
 
-impl Controller {
     /// This node serves. A restarted sidecar `resumes` the wait of its predecessor.
-    pub(super) fn begin_traffic_wait(&mut self, epoch: Epoch, resumes: bool) {
-        if resumes && self.traffic_wait.is_enabled() {
-            self.history.on_resumed(epoch.0.cast_signed());
+    pub(super) fn begin(&mut self, history: &mut History, epoch: Epoch, resumes: bool) {
+        if resumes && self.is_enabled() {
+            history.on_resumed(epoch.0.cast_signed());
         }
         let waited = || {
-            let record = self.history.promotion_of(epoch.0.cast_signed())?;
+            let record = history.promotion_of(epoch.0.cast_signed())?;
             let waited = Timestamp::now()
                 .duration_since(record.time.0)
                 .unsigned_abs();
-            (record.traffic_ms.is_none() && waited < self.traffic_wait.timeout?).then_some(waited)
+            (record.traffic_ms.is_none() && waited < self.timeout?).then_some(waited)
         };
         let waited = if resumes {
             waited()
         } else {
             Some(Duration::ZERO)
         };
-        self.traffic_wait
-            .on_active(waited.map(|waited| now().before(waited)));
-    }
-
-    /// The first packet has come.
-    pub(super) fn on_traffic_arrived(&mut self) {
-        if let (Some(took), Some(epoch)) = (self.traffic_wait.on_packet(now()), self.active_epoch) {
-            tracing::info!(?took, "the traffic has arrived");
-            self.history.on_traffic_moved(epoch.0.cast_signed(), took);
-            self.update_ledger_metrics();
-        }
-        self.end_traffic_wait();
-    }
-
-    /// The address is known to be here.
-    pub(super) fn end_traffic_wait(&mut self) {
-        self.leave_traffic_wait(State::Here);
+        self.on_active(waited.map(|waited| now().before(waited)));
     }
 
     /// An address that had gone elsewhere is on its way back. Trunks may have registered from another address meanwhile.
-    pub(super) fn await_traffic_again(&mut self) {
-        let wait = &mut self.traffic_wait;
-        if wait.is_enabled() && matches!(wait.state, State::Here | State::Overdue { .. }) {
-            wait.state = State::Again(now());
+    pub(super) fn begin_again(&mut self) {
+        if self.is_enabled() && matches!(self.state, State::Here | State::Overdue { .. }) {
+            self.state = State::Again(now());
         }
     }
 
-    /// Ends the wait at its limit, and tells the calls' thread.
-    pub(super) fn tick_traffic_wait(&mut self) {
-        if self
-            .traffic_wait
-            .repeats
-            .pop_if(|at| *at <= now())
-            .is_some()
-        {
-            self.refresh_trunks();
-        }
-        if self.traffic_wait.limit().is_some_and(|at| at <= now()) {
-            self.traffic_wait.is_late |= self.traffic_wait.holds_trunks() && self.lacks_address();
-            tracing::info!("no traffic has come within network.waitForTraffic: going on");
-            self.leave_traffic_wait(State::Overdue {
-                has_lost_calls: false,
-            });
-        }
-        let traffic = self.traffic_wait.traffic();
-        self.channels
-            .traffic
-            .send_if_modified(|known| std::mem::replace(known, traffic) != traffic);
-    }
-
-    fn leave_traffic_wait(&mut self, next: State) {
-        let before = self.traffic_wait.state;
+    fn leave(&mut self, next: State) -> Option<TrunkStep> {
+        let before = self.state;
         if matches!(before, State::Standby | State::Here) {
-            return;
+            return None;
         }
-        self.traffic_wait.state = next;
+        self.state = next;
         match before {
-            State::First(_) => self.enable_trunks(),
-            _ => self.refresh_trunks(),
+            State::First(_) => Some(TrunkStep::Enable),
+            _ => Some(TrunkStep::Refresh),
         }
     }
 
-    /// A planned move may have unregistered them.
-    fn refresh_trunks(&mut self) {
-        if !self.switchover.is_moving() && !self.shutdown.is_started() {
-            self.reregister_trunks();
+    pub(super) fn end(&mut self) -> Option<TrunkStep> {
+        self.leave(State::Here)
+    }
+
+    pub(super) fn record_arrival(&mut self, context: &Context, history: &mut History) {
+        if let (Some(took), Some(epoch)) = (self.on_packet(now()), context.active_epoch) {
+            tracing::info!(?took, "the traffic has arrived");
+            history.on_traffic_moved(epoch.0.cast_signed(), took);
+            context.update_ledger_metrics(history);
         }
+    }
+
+    /// Whether the trunks are to be registered again now.
+    pub(super) fn take_due_repeat(&mut self) -> bool {
+        self.repeats.pop_if(|at| *at <= now()).is_some()
+    }
+
+    pub(super) fn end_at_limit(
+        &mut self,
+        context: &Context,
+        address: &AddressCalls,
+    ) -> Option<TrunkStep> {
+        self.limit().filter(|at| *at <= now())?;
+        self.is_late |= self.holds_trunks() && address.lacks_address(context);
+        tracing::info!("no traffic has come within network.waitForTraffic: going on");
+        self.leave(State::Overdue {
+            has_lost_calls: false,
+        })
     }
 }
 

@@ -3,18 +3,19 @@
 
 use std::time::Duration;
 
-use pbx_core::{BootTime, Cause, Seat};
+use pbx_core::{BootTime, Cause};
 use pbx_crds::health::CANNOT_WRITE;
 use pbx_crds::report::Problem;
-use pbx_crds::switchover::{SwitchoverState, SwitchoverStrategy};
-use pbx_health::{WriteDecision, WritePolicy};
+use pbx_crds::switchover::SwitchoverState;
+use pbx_health::{WriteDecision, WriteFault, WritePolicy};
 
-use super::quorum_diagnosis::peer_seats;
-use super::{Controller, now};
-use crate::switchover::state_machine::{COUNT_INTERVAL, SwitchoverRequest};
+use super::context::Context;
+use super::health_monitor::HealthState;
+use super::now;
+use crate::switchover::state_machine::{COUNT_INTERVAL, Switchover, SwitchoverRequest};
 
 /// The requester in the switchover's status.
-const REQUESTER: &str = "Asterisk cannot write";
+pub(super) const REQUESTER: &str = "Asterisk cannot write";
 /// A move that began without calls is called off by the next one, so this never cuts any.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -34,121 +35,70 @@ impl WriteFaultState {
     pub(super) fn next_deadline(&self) -> Option<BootTime> {
         self.check_at
     }
-}
 
-impl Controller {
-    /// Hands over if that is due.
-    pub(super) fn tick_write_fault(&mut self) {
-        let is_moving = self.write_fault_move() == Some(SwitchoverState::Moving);
-        let state = &mut self.write_fault;
-        if !std::mem::replace(&mut state.was_moving, is_moving) && is_moving {
-            state.policy.on_move(now());
-        }
-        if self.active_epoch.is_none() || self.health.assessment.write_fault.is_none() {
-            state.policy.forget_successor();
-            (state.obstacle, state.when_idle, state.check_at) = (None, None, None);
-        } else if state.check_at.is_none_or(|at| at <= now()) {
-            (state.when_idle, state.check_at) = (None, Some(now().after(COUNT_INTERVAL)));
-            self.write_fault.obstacle = self.hand_over_for_write_fault().err();
-        }
+    pub(super) fn set_obstacle(&mut self, obstacle: Option<String>) {
+        self.obstacle = obstacle;
     }
 
-    /// Begins the move that waits for the end of calls, or calls it off for a call that has begun during its sync.
-    pub(super) fn on_calls_with_write_fault(&mut self, calls: u32) {
-        if calls > 0 && self.write_fault_move() == Some(SwitchoverState::Waiting) {
-            let _ = self.switchover.cancel();
-        } else if let Some(request) = self.write_fault.when_idle.take_if(|_| calls == 0) {
-            self.begin_write_fault_move(request);
-        }
+    pub(super) fn take_idle_move(&mut self, calls: u32) -> Option<SwitchoverRequest> {
+        self.when_idle.take_if(|_| calls == 0)
     }
 
-    /// The state of such a move, while one is under way.
-    pub(super) fn write_fault_move(&self) -> Option<SwitchoverState> {
-        let progress = self.switchover.progress()?;
-        let is_ours = self.switchover.is_busy() && progress.request.cause == Cause::HealthFailed;
-        is_ours.then_some(progress.state)
+    pub(super) fn forget_successor(&mut self) {
+        self.policy.forget_successor();
+    }
+
+    pub(super) fn decide(&mut self, fault: &WriteFault, seat: usize) -> WriteDecision {
+        self.policy.decide(now(), fault, seat)
     }
 
     /// The problem to report while this node cannot write, in any role.
-    pub(super) fn write_problem(&self) -> Option<Problem> {
-        let fault = self.health.assessment.write_fault.as_ref()?;
-        let obstacle = self.write_fault.obstacle.as_ref();
+    pub(super) fn problem(&self, context: &Context, health: &HealthState) -> Option<Problem> {
+        let fault = health.assessment().write_fault.as_ref()?;
+        let obstacle = self.obstacle.as_ref();
         let obstacle = obstacle.map_or_else(String::new, |why| format!("; the role stays: {why}"));
         Some(Problem {
             reason: CANNOT_WRITE.into(),
             message: format!(
                 "Asterisk on {} cannot write ({}): free or repair the disk, or give Asterisk's user the right to write there{obstacle}",
-                self.config.node, fault.text
+                context.config.node, fault.text
             ),
         })
     }
 
-    /// The error says why the role stays.
-    fn hand_over_for_write_fault(&mut self) -> Result<(), String> {
-        let fault = self.health.assessment.write_fault.clone();
-        let Some(fault) = fault.filter(|_| self.write_fault_move().is_none()) else {
-            return Ok(());
-        };
-        let (seat, request) = self
-            .plan_write_fault_move()
-            .inspect_err(|_| self.write_fault.policy.forget_successor())?;
-        match self.write_fault.policy.decide(now(), &fault, seat) {
-            WriteDecision::WatchSuccessor => {}
-            WriteDecision::BackOff => {
-                return Err(
-                    "this node began such a move a short time ago, and waits before the next"
-                        .into(),
-                );
-            }
-            WriteDecision::Move if request.strategy == SwitchoverStrategy::WhenIdle => {
-                self.write_fault.when_idle = Some(SwitchoverRequest {
-                    timeout: IDLE_TIMEOUT,
-                    ..request
-                });
-                self.count_calls();
-                return Err("it moves once no call is left, since neither Drain nor Move is possible; a switchover moves it now, and cuts the calls".into());
-            }
-            WriteDecision::Move => self.begin_write_fault_move(request),
+    /// Returns whether a handover is to be tried.
+    pub(super) fn tick(
+        &mut self,
+        context: &Context,
+        health: &HealthState,
+        switchover: &Switchover,
+    ) -> bool {
+        let is_moving = move_state(switchover) == Some(SwitchoverState::Moving);
+
+        if !std::mem::replace(&mut self.was_moving, is_moving) && is_moving {
+            self.policy.on_move(now());
         }
-        Ok(())
+        if !context.is_active() || health.assessment().write_fault.is_none() {
+            self.policy.forget_successor();
+            (self.obstacle, self.when_idle, self.check_at) = (None, None, None);
+        } else if self.check_at.is_none_or(|at| at <= now()) {
+            (self.when_idle, self.check_at) = (None, Some(now().after(COUNT_INTERVAL)));
+            return true;
+        }
+        false
     }
 
-    /// The successor's seat and the move to it. A standby with the same fault has no better rank.
-    fn plan_write_fault_move(&mut self) -> Result<(usize, SwitchoverRequest), String> {
-        if self.is_held_back() && !self.live_settings.paused {
-            return Err("failover.mode is Manual: ask for a switchover".into());
-        }
-        if self.fault_follows_role() {
-            return Err("another fault follows the role".into());
-        }
-        let view = *self.channels.view.borrow();
-        // To serve without the keys and messages is worse than to save no new ones.
-        let seat = peer_seats(&self.config, &view)
-            .filter(|seat| !self.may_lack_data(*seat))
-            .filter(|seat| view.is_peer_ready[*seat] && view.peer_ranks[*seat] < self.rank())
-            .min_by_key(|seat| view.peer_ranks[*seat])
-            .ok_or("no ready standby is healthier and has the data")?;
-        let to = Some(Seat(seat as u8));
-        let preconditions = self.switchover_preconditions(to);
-        // Drain keeps the calls that cannot be recovered too.
-        let prefers_move = self.live_settings.switchover.strategy == SwitchoverStrategy::Move;
-        let strategy = match (&preconditions.drain_blocker, preconditions.recovers_calls) {
-            (None, can_move) if !(can_move && prefers_move) => SwitchoverStrategy::Drain,
-            (_, true) => SwitchoverStrategy::Move,
-            (_, false) => SwitchoverStrategy::WhenIdle,
-        };
-        let request =
-            self.build_switchover_request(to, Some(strategy), Cause::HealthFailed, REQUESTER);
-        match self.switchover.objection(&request, &preconditions) {
-            Some(objection) => Err(objection.to_string()),
-            None => Ok((seat, request)),
-        }
+    pub(super) fn move_when_idle(&mut self, request: SwitchoverRequest) {
+        self.when_idle = Some(SwitchoverRequest {
+            timeout: IDLE_TIMEOUT,
+            ..request
+        });
     }
+}
 
-    fn begin_write_fault_move(&mut self, request: SwitchoverRequest) {
-        // `pbxctl why` reads the sensors from this line.
-        let sensors = &self.health.assessment.status.sensors;
-        tracing::error!(who = REQUESTER, strategy = ?request.strategy, ?sensors, "a switchover begins");
-        self.begin_if_possible(request);
-    }
+/// The state of such a move, while one is under way.
+pub(super) fn move_state(switchover: &Switchover) -> Option<SwitchoverState> {
+    let progress = switchover.progress()?;
+    let is_ours = switchover.is_busy() && progress.request.cause == Cause::HealthFailed;
+    is_ours.then_some(progress.state)
 }

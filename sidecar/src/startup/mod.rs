@@ -21,7 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use crate::config::ValidatedConfig;
-use crate::controller::{Controller, Jobs, KubeObjects, LastGood, VipState};
+use crate::controller::{Controller, Jobs, KubeObjects, VipState};
 use crate::daemon::{Daemon, ToCore};
 use crate::kubernetes::endpoint_slice::SliceClient;
 use crate::kubernetes::witness::{Voter, WitnessLease};
@@ -57,10 +57,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         snapshots: snapshots_tx,
         keys: watch::Sender::new(stream_keys(&config.keys)),
     };
-    let (view, role) = (
-        core_channels.view.subscribe(),
-        core_channels.role.subscribe(),
-    );
+    let view = core_channels.view.subscribe();
+    let role = core_channels.role.subscribe();
     let is_writing = core_channels.is_writing.subscribe();
     let keys = core_channels.keys.subscribe();
     let announcers = Announcers::default();
@@ -90,7 +88,8 @@ pub fn run(config: Arc<ValidatedConfig>) -> anyhow::Result<()> {
         handover_notices: handover_tx,
         call_count_requests: count_tx,
         forecast_requests,
-        last_good: LastGood::new(in_use_tx, fetch_tx),
+        config_in_use: in_use_tx,
+        config_fetches: fetch_tx,
         to_core,
         from_core,
         view,

@@ -1,0 +1,277 @@
+//! Moves the role away from an Asterisk that is unhealthy, cannot write, or was told to stop gracefully.
+
+use pbx_asterisk::faults::Fault;
+use pbx_asterisk::rollout::RunEnd;
+use pbx_asterisk::supervisor::Phase;
+use pbx_core::{Cause, Command, Epoch, Seat};
+use pbx_crds::switchover::{HookEvent, SwitchoverState, SwitchoverStrategy};
+use pbx_health::{Decision, PolicyInput, WriteDecision};
+
+use super::quorum_diagnosis::peer_seats;
+use super::{Controller, graceful_stop, now, switchover_tasks, write_fault};
+use crate::daemon::ToCore;
+use crate::switchover::state_machine::SwitchoverRequest;
+
+impl Controller {
+    /// Reassesses health and acts on the level.
+    pub(super) fn tick_health(&mut self) {
+        if self.health.reassess(&self.context) {
+            self.notify_health_change();
+        }
+        let is_following = self.serving.fault_follows_role(&self.context);
+        let situation = PolicyInput {
+            is_active: self.context.is_active(),
+            is_booted: self.asterisk.supervisor.phase() == Phase::Booted
+                && !self.shutdown.is_started()
+                && !self.switchover.is_handing_over(),
+            is_paused: self.settings.live().paused,
+            has_successor: !self.settings.is_held_back()
+                && !is_following
+                && self.context.has_healthier_peer(self.rank()),
+            readiness: self.serving.sip_readiness(),
+            was_fully_loaded: self.serving.has_passed_readiness(&self.asterisk.config),
+            is_boot_overdue: self.serving.is_overdue(),
+            assessment: &self.health.assessment().clone(),
+        };
+        let can_prepare = situation.is_booted && situation.has_successor;
+        match self.health.decide(&situation) {
+            Some(Decision::HandOver(Cause::HealthFailed)) if can_prepare => {
+                self.health.prepare_move(&self.context, &self.asterisk);
+            }
+            Some(decision) => self.apply_health_decision(decision),
+            None => {}
+        }
+    }
+
+    pub(super) fn on_ready_for_health_move(&mut self, epoch: Option<Epoch>) {
+        let is_awaited = self.health.take_prepared_move();
+        if is_awaited && epoch == self.context.active_epoch && !self.switchover.is_handing_over() {
+            self.apply_health_decision(Decision::HandOver(Cause::HealthFailed));
+        }
+    }
+
+    /// Handles a move that the core refused. Returns whether the move was requested for health.
+    pub(super) fn on_health_refused(&mut self, reason: &'static str) -> bool {
+        let is_ours = self.health.take_move_request();
+        self.serving.clear_pending_fault(is_ours);
+        if is_ours && self.serving.fault_follows_role(&self.context) {
+            // The fault persists: record it again, so that the role stays here.
+            self.serving.record_fault(&self.context, Fault::Sick);
+        }
+        if is_ours && let Some(decision) = self.health.on_refused(reason) {
+            self.apply_health_decision(decision);
+        }
+        is_ours
+    }
+
+    fn apply_health_decision(&mut self, decision: Decision) {
+        match decision {
+            Decision::HandOver(cause) => {
+                tracing::error!(
+                    ?cause,
+                    score = self.health.assessment().score,
+                    sensors = ?self.health.assessment().status.sensors,
+                    "this node is unhealthy: handing over if another node is healthier"
+                );
+                self.health.on_move_requested();
+                // The core compares the ranks.
+                self.send_condition();
+                self.serving.set_pending_fault(cause);
+                self.context
+                    .command(Command::Switchover { to: None, cause });
+            }
+            Decision::RestartStandby => {
+                tracing::error!(
+                    "the standby's Asterisk is unresponsive or has lost a transport or module: restarting it"
+                );
+                self.asterisk.config.end_trial(RunEnd::Failed);
+                self.context.send(ToCore::StopStandby);
+            }
+            Decision::Suppress(reason) => {
+                tracing::warn!(reason, "health failover suppressed");
+                self.context.count_suppressed(&mut self.history, reason);
+            }
+        }
+    }
+
+    fn notify_health_change(&mut self) {
+        let status = &self.health.assessment().status;
+        tracing::warn!(health = status.level.as_str(), sensors = ?status.sensors, "health changed");
+        let why = status.sensors.join(", ");
+        self.notify_hooks(HookEvent::HealthChange, Some(why), None);
+    }
+
+    fn is_moving_for_health(&self) -> bool {
+        self.health.is_switchover_requested() || write_fault::move_state(&self.switchover).is_some()
+    }
+
+    /// Whether an Asterisk that dies now is to be started again here.
+    pub(super) fn restarts_in_place(&self) -> bool {
+        let preferred = self.context.config.settings.preferred_seat;
+        // The role is about to return to the preferred node anyway.
+        let is_failback_due = preferred.is_some_and(|seat| {
+            seat != self.context.config.settings.seat
+                && self.context.view().is_peer_ready[usize::from(seat.0)]
+        });
+
+        self.context.config.file.failover.restart_in_place
+            && self.context.is_active()
+            && self.asterisk.supervisor.has_guard()
+            && self.asterisk.restart_in_place.keeps_role(now())
+            && !(is_failback_due || self.traffic.has_failed() || self.is_moving_for_health())
+    }
+
+    /// Watches the running Asterisk, and hands over if that is due.
+    pub(super) fn tick_graceful_stop(&mut self) {
+        self.asterisk.graceful_stop.update_task(
+            &self.context,
+            &self.asterisk.config,
+            &self.asterisk.supervisor,
+        );
+        let at = now();
+        if let Some(are_calls_known) = self.asterisk.graceful_stop.due_handover(at) {
+            let result = self.hand_over_keeping_calls(are_calls_known);
+            self.asterisk
+                .graceful_stop
+                .on_handover_tried(at, result.err());
+        }
+    }
+
+    /// Begins a move that keeps the calls, unless this node is a standby or is moving already. The error says why there is none.
+    fn hand_over_keeping_calls(&mut self, are_calls_known: bool) -> Result<(), String> {
+        if !self.context.is_active() || self.switchover.is_moving() {
+            return Ok(());
+        }
+        if self.settings.is_held_back() && !self.settings.live().paused {
+            return Err("failover.mode is Manual: ask for a switchover".to_owned());
+        }
+        let preconditions = self.switchover_preconditions(None);
+        let can_move = preconditions.recovers_calls && are_calls_known;
+        // Without AMI the trunks cannot be unregistered, and a draining Asterisk would go on refreshing them.
+        let built_config = self.asterisk.config.current();
+        let prefers_move = self.settings.live().switchover.strategy == SwitchoverStrategy::Move
+            || built_config.is_some_and(|built| !built.snapshot.trunks.registrations.is_empty());
+        let strategy = match &preconditions.drain_blocker {
+            None if !(can_move && prefers_move) => SwitchoverStrategy::Drain,
+            Some(why) if !can_move => {
+                let of_move = if preconditions.recovers_calls {
+                    "Move is too late"
+                } else {
+                    "Move needs calls.recover"
+                };
+                return Err(format!("{of_move}, and Drain is not possible ({why})"));
+            }
+            _ => SwitchoverStrategy::Move,
+        };
+        let request = self.settings.switchover_request(
+            None,
+            Some(strategy),
+            Cause::Switchover,
+            graceful_stop::REQUESTER,
+        );
+        let begun = self
+            .switchover
+            .begin_instead_of_waiting(now(), request, &preconditions);
+        if let Some(step) = begun.map_err(|error| error.to_string())? {
+            tracing::info!(
+                who = graceful_stop::REQUESTER,
+                ?strategy,
+                "a switchover begins"
+            );
+            self.run_switchover_step(step);
+        }
+        Ok(())
+    }
+
+    /// Hands over if that is due.
+    pub(super) fn tick_write_fault(&mut self) {
+        if self
+            .write_fault
+            .tick(&self.context, &self.health, &self.switchover)
+        {
+            let obstacle = self.hand_over_for_write_fault().err();
+            self.write_fault.set_obstacle(obstacle);
+        }
+    }
+
+    /// Begins the move that waits for the end of calls, or calls it off for a call that has begun during its sync.
+    pub(super) fn on_calls_with_write_fault(&mut self, calls: u32) {
+        if calls > 0 && write_fault::move_state(&self.switchover) == Some(SwitchoverState::Waiting)
+        {
+            let _ = self.switchover.cancel();
+        } else if let Some(request) = self.write_fault.take_idle_move(calls) {
+            self.begin_write_fault_move(request);
+        }
+    }
+
+    /// The error says why the role stays.
+    fn hand_over_for_write_fault(&mut self) -> Result<(), String> {
+        let fault = self.health.assessment().write_fault.clone();
+        let Some(fault) = fault.filter(|_| write_fault::move_state(&self.switchover).is_none())
+        else {
+            return Ok(());
+        };
+        let (seat, request) = self
+            .plan_write_fault_move()
+            .inspect_err(|_| self.write_fault.forget_successor())?;
+        match self.write_fault.decide(&fault, seat) {
+            WriteDecision::WatchSuccessor => {}
+            WriteDecision::BackOff => {
+                return Err(
+                    "this node began such a move a short time ago, and waits before the next"
+                        .into(),
+                );
+            }
+            WriteDecision::Move if request.strategy == SwitchoverStrategy::WhenIdle => {
+                self.write_fault.move_when_idle(request);
+                switchover_tasks::count_calls(&self.context, &self.asterisk);
+                return Err("it moves once no call is left, since neither Drain nor Move is possible; a switchover moves it now, and cuts the calls".into());
+            }
+            WriteDecision::Move => self.begin_write_fault_move(request),
+        }
+        Ok(())
+    }
+
+    /// The successor's seat and the move to it. A standby with the same fault has no better rank.
+    fn plan_write_fault_move(&mut self) -> Result<(usize, SwitchoverRequest), String> {
+        if self.settings.is_held_back() && !self.settings.live().paused {
+            return Err("failover.mode is Manual: ask for a switchover".into());
+        }
+        if self.serving.fault_follows_role(&self.context) {
+            return Err("another fault follows the role".into());
+        }
+        let view = *self.context.view();
+        // To serve without the keys and messages is worse than to save no new ones.
+        let seat = peer_seats(&self.context.config, &view)
+            .filter(|seat| !self.context.may_lack_data(*seat))
+            .filter(|seat| view.is_peer_ready[*seat] && view.peer_ranks[*seat] < self.rank())
+            .min_by_key(|seat| view.peer_ranks[*seat])
+            .ok_or("no ready standby is healthier and has the data")?;
+        let to = Some(Seat(seat as u8));
+        let preconditions = self.switchover_preconditions(to);
+        // Drain keeps the calls that cannot be recovered too.
+        let prefers_move = self.settings.live().switchover.strategy == SwitchoverStrategy::Move;
+        let strategy = match (&preconditions.drain_blocker, preconditions.recovers_calls) {
+            (None, can_move) if !(can_move && prefers_move) => SwitchoverStrategy::Drain,
+            (_, true) => SwitchoverStrategy::Move,
+            (_, false) => SwitchoverStrategy::WhenIdle,
+        };
+        let request = self.settings.switchover_request(
+            to,
+            Some(strategy),
+            Cause::HealthFailed,
+            write_fault::REQUESTER,
+        );
+        match self.switchover.objection(&request, &preconditions) {
+            Some(objection) => Err(objection.to_string()),
+            None => Ok((seat, request)),
+        }
+    }
+
+    fn begin_write_fault_move(&mut self, request: SwitchoverRequest) {
+        // `pbxctl why` reads the sensors from this line.
+        let sensors = &self.health.assessment().status.sensors;
+        tracing::error!(who = write_fault::REQUESTER, strategy = ?request.strategy, ?sensors, "a switchover begins");
+        self.begin_if_possible(request);
+    }
+}
