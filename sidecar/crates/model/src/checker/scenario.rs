@@ -4,7 +4,39 @@ use std::time::Duration;
 
 use pbx_core::{MAX_NODES, OnQuorumLoss, Rule, Timing};
 
-use super::state::{FaultCounts, Ticks};
+/// The clock step of each seat.
+pub type Ticks = [Duration; MAX_NODES];
+
+/// How often each fault has happened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct FaultCounts {
+    /// Machines that stopped.
+    pub crashes: u8,
+    /// Sidecars that came back with their record.
+    pub restarts: u8,
+    /// Sidecars that came back without it.
+    pub restarts_without_record: u8,
+    /// Pods that stood still.
+    pub pauses: u8,
+    /// Machines that stood still, clock and all.
+    pub clock_stops: u8,
+    /// Asterisks that died by themselves.
+    pub asterisk_crashes: u8,
+    /// Switchovers that were ordered.
+    pub switchovers: u8,
+    /// Messages that arrived twice.
+    pub duplicates: u8,
+    /// Pods replaced by force.
+    pub replacements: u8,
+    /// Leases made anew.
+    pub lease_losses: u8,
+    /// Pods that were ordered to leave.
+    pub leaves: u8,
+    /// Changes of the number of seats.
+    pub resizes: u8,
+    /// Sidecars that started with the other timings.
+    pub timing_changes: u8,
+}
 
 /// From where the exploration starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +137,7 @@ const BASE: Scenario = Scenario {
 };
 
 /// All that is checked, smallest first.
-pub const SCENARIOS: [Scenario; 22] = [
+pub const SCENARIOS: [Scenario; 23] = [
     // Without messages the search goes deep enough to see a hold of the witness expire.
     Scenario {
         name: "two-cut",
@@ -233,6 +265,16 @@ pub const SCENARIOS: [Scenario; 22] = [
         limits: FaultCounts {
             replacements: 1,
             crashes: 1,
+            ..NO_FAULTS
+        },
+        ..BASE
+    },
+    Scenario {
+        name: "leave",
+        limits: FaultCounts {
+            leaves: 2,
+            restarts: 1,
+            replacements: 1,
             ..NO_FAULTS
         },
         ..BASE
