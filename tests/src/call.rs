@@ -229,6 +229,18 @@ impl Call {
         Ok(message)
     }
 
+    /// Accepts re-INVITEs until the other side ends the call. Hangs up and fails if nothing comes for `limit`.
+    pub fn wait_end(mut self, limit: Duration) -> Result<()> {
+        while let Ok((message, from)) = self.wait_for("INVITE or BYE", limit) {
+            if message.starts_with("BYE ") {
+                return self.agree(&message, from, "");
+            }
+            self.accept(&message, from)?;
+        }
+        self.hang_up()?;
+        bail!("no BYE came within {limit:?}")
+    }
+
     /// Waits for a re-INVITE that changes the media address and Contact, and accepts it.
     pub fn wait_reinvite(&mut self, limit: Duration) -> Result<()> {
         self.accept_reinvite(limit)?;
@@ -242,9 +254,13 @@ impl Call {
 
     fn accept_reinvite(&mut self, limit: Duration) -> Result<()> {
         let (message, from) = self.wait_for("INVITE", limit)?;
-        self.agree(&message, from, &self.session())?;
-        self.follow(&message);
-        let contact = header(&message, "Contact").context("the re-INVITE has no Contact")?;
+        self.accept(&message, from)
+    }
+
+    fn accept(&mut self, message: &str, from: SocketAddr) -> Result<()> {
+        self.agree(message, from, &self.session())?;
+        self.follow(message);
+        let contact = header(message, "Contact").context("the re-INVITE has no Contact")?;
         contact
             .trim_matches(['<', '>'])
             .clone_into(&mut self.callee);
@@ -261,7 +277,9 @@ impl Call {
                 continue;
             };
             let message = String::from_utf8_lossy(&buffer[..length]).into_owned();
-            let is_wanted = message.split(' ').next() == Some(method);
+            let is_wanted = method
+                .split(" or ")
+                .any(|one| message.split(' ').next() == Some(one));
             if is_wanted && header(&message, "Call-ID") == Some(&self.id) {
                 return Ok((message, from));
             }

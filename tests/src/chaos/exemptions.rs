@@ -14,7 +14,7 @@ use crate::troubles::Trait::{
 
 /// The changes that a crash may lose.
 const WINDOW: Ms = 2000;
-/// What Asterisk takes to save a message after it has answered the BYE, and the probe to notice.
+/// What Asterisk takes to write a call record after its BYE, and the probe to notice.
 const SAVING: Ms = 100;
 /// After the last vote is back: the Lease's longest hold, and the start of a node.
 const QUORUM_BACK: Ms = 25_000;

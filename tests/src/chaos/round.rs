@@ -21,7 +21,7 @@ use crate::site::{OfficeSite, Pods, Servers, Setup, Site, only};
 use crate::troubles::Trait;
 
 /// The office works for this long before the first trouble, and after the last.
-const MARGIN: Duration = Duration::from_millis(2000);
+const MARGIN: Duration = Duration::from_secs(2);
 /// Beyond the minute for which the sidecars remember a fault, and the two that kubelet may take to deliver a Secret.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(150);
 const COPY_LIMIT: Duration = Duration::from_millis(STALENESS_SHOWN);

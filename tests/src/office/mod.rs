@@ -26,7 +26,8 @@ use setup::OfficeNetwork;
 use write_load::WriteLoad;
 
 const KEYS_PER_SECOND: u32 = 5;
-const MESSAGE_LENGTH: Duration = Duration::from_millis(1500);
+const ROUNDS_PER_PHONE: usize = 10;
+const MESSAGE_LIMIT: Duration = Duration::from_secs(6);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The phones and programs of the office.
@@ -53,9 +54,11 @@ impl Office {
     /// The office of the PBX at this address, which has the files of [`setup::files`].
     pub fn new(network: &OfficeNetwork, pbx: Ipv4Addr) -> Result<Self> {
         let (desk, pbx) = (network.desk.clone(), SocketAddrV4::new(pbx, SIP_PORT));
+        let mut load = WriteLoad::new(&desk.path(), desk.address, pbx, KEYS_PER_SECOND)?;
+        load.rounds_per_phone = ROUNDS_PER_PHONE;
         Ok(Self {
             phones: Phones::new(network, pbx)?,
-            load: WriteLoad::new(&desk.path(), desk.address, pbx, KEYS_PER_SECOND)?,
+            load,
             desk,
             pbx,
         })
@@ -127,7 +130,7 @@ pub(crate) fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// One caller after the other leaves a message, a recording and a call record, all named by the caller's number.
+/// One caller after the other leaves a message, a recording and a call record, all named by the caller's number. Asterisk hangs up once it has saved them.
 fn leave_messages(desk: &Host, pbx: SocketAddrV4, is_over: &AtomicBool) -> Vec<Write> {
     let mut writes = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
@@ -137,10 +140,7 @@ fn leave_messages(desk: &Host, pbx: SocketAddrV4, is_over: &AtomicBool) -> Vec<W
             ..Caller::default()
         };
         let call = Call::begin_with_audio_as(caller, &desk.path(), desk.address, pbx, "700");
-        let is_done = call.is_ok_and(|mut call| {
-            call.accept_reinvites(MESSAGE_LENGTH);
-            call.hang_up().is_ok()
-        });
+        let is_done = call.and_then(|call| call.wait_end(MESSAGE_LIMIT)).is_ok();
         writes.extend(
             [Kind::Message, Kind::Recording, Kind::CallRecord].map(|kind| Write {
                 item: Item::new(kind, &sent),

@@ -70,7 +70,10 @@ pub fn files(bind: Ipv4Addr, provider: &str) -> Result<BTreeMap<&'static str, St
         .replace("BIND", &bind.to_string())
         .replace("PROVIDER", provider);
     Ok(BTreeMap::from([
-        ("pjsip.conf", pjsip + &write_load::phones()),
+        (
+            "pjsip.conf",
+            pjsip + &write_load::phones_for(super::ROUNDS_PER_PHONE),
+        ),
         (
             "extensions.conf",
             [

@@ -29,7 +29,15 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// For pjsip.conf, below the endpoint `anonymous`.
 pub fn phones() -> String {
-    let names: Vec<String> = (0..PHONES).map(|number| format!("p{number}")).collect();
+    phones_for(1)
+}
+
+/// Those that are needed if a phone registers only in one of this many rounds.
+pub(super) fn phones_for(rounds_per_phone: usize) -> String {
+    let names: Vec<String> = (0..PHONES)
+        .step_by(rounds_per_phone)
+        .map(|number| format!("p{number}"))
+        .collect();
     let mut text = format!("[anonymous](+)\naors={}\n", names.join(","));
     for name in names {
         let _ = writeln!(
@@ -48,6 +56,8 @@ pub struct WriteLoad {
     /// A round sets a key and registers a phone; every other one deletes a key.
     round_time: Duration,
     round: usize,
+    /// A phone registers in one of this many rounds, which must divide the number of phones.
+    pub(super) rounds_per_phone: usize,
     /// Whether each key must exist.
     keys: BTreeMap<usize, bool>,
     contacts: BTreeSet<usize>,
@@ -71,6 +81,7 @@ impl WriteLoad {
             target,
             round_time: Duration::from_secs(1) / keys_per_second,
             round: 1000,
+            rounds_per_phone: 1,
             keys: BTreeMap::new(),
             contacts: BTreeSet::new(),
             log: BTreeMap::new(),
@@ -169,6 +180,7 @@ impl WriteLoad {
         let to = format!("<sip:p{}@{}>", round % PHONES, self.target);
         let (method, stored, number) = match kind {
             's' => ("INVITE", Kind::Key, round),
+            'r' if round % self.rounds_per_phone > 0 => return Ok(()),
             'r' => {
                 self.contacts.remove(&(round - PHONES));
                 ("REGISTER", Kind::Registration, round)

@@ -1,5 +1,7 @@
 //! What administrators do. A verb may be refused, or be interrupted by another trouble; the one that undoes it must succeed in the end.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -9,16 +11,20 @@ use super::Trait::{
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::clock::now_ms;
+use crate::office::joined;
 use crate::office::setup::new_certificate;
 use crate::site::{Heal, Pods, Program, Servers, Site, console, only};
 use crate::test_cluster::NAME;
+
+const PATIENCE: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
     Trouble::new("switchover", &[Instant, Planned], |site, node| run(site, node, &["switchover"])),
     Trouble::new("switchover-move", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Move"])),
     Trouble::new("switchover-immediate", &[Instant, Planned], |site, node| run(site, node, &["switchover --strategy Immediate"])),
-    Trouble::new("drill", &[Instant, Planned], |site, node| run(site, node, &["drill"])),
+    Trouble::new("drill", &[Instant, Planned], |site, node| call_off(site, node, "drill")),
+    Trouble::new("switchover-when-idle", &[Instant, Planned], |site, node| call_off(site, node, "switchover --strategy WhenIdle")),
     Trouble::new("pause", &[OnAll, Planned, StopsNode], |site, node| until(site, node, "pause", "resume".into())),
     Trouble::new("fence", &[Planned, StopsNode], |site, node| until(site, node, &format!("fence {}", site.name(node)), format!("unfence {}", site.name(node)))),
     Trouble::new("diagnose", &[Instant, Planned], |site, node| run(site, node, &["check", "why", "history", "logs", "report", "trash", "console -- core show channels"])),
@@ -42,6 +48,24 @@ fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a
         ensure!(ran.code != 2, "{words}: {}", ran.errors);
     }
     Ok(by_dropping(()))
+}
+
+/// A move that waits for the last call would wait for ever, so the administrator loses patience.
+fn call_off<'a>(site: &'a dyn Site, node: usize, words: &str) -> Result<Heal<'a>> {
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| run(site, node, &[words]));
+        while !waiting.is_finished() {
+            std::thread::sleep(PATIENCE);
+            run(site, node, &["switchover --cancel"]).ok();
+        }
+        drop(joined(waiting)?);
+        Ok(Box::new(move || {
+            run(site, node, &["switchover --cancel"]).ok();
+            let status = site.ctl(node, "status -o json")?.json()?;
+            ensure!(status["switchover"].is_null(), "the move still waits");
+            Ok(())
+        }) as Heal)
+    })
 }
 
 fn until<'a>(site: &'a dyn Site, node: usize, begin: &str, heal: String) -> Result<Heal<'a>> {

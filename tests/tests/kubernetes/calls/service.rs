@@ -17,9 +17,10 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 mod extended {
     use super::*;
 
+    const NAMESPACE: &str = "pbx-calls";
+
     #[test]
     fn calls_through_the_service_survive_failover() {
-        const NAMESPACE: &str = "pbx-calls";
         let cluster = &test_cluster().cluster;
         remove_namespace(cluster, NAMESPACE).unwrap();
         create_namespace(cluster, NAMESPACE).unwrap();
