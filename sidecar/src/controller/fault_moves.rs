@@ -84,7 +84,12 @@ impl Controller {
                 tracing::error!(
                     "the standby's Asterisk is unresponsive or has lost a transport or module: restarting it"
                 );
-                self.asterisk.config.end_trial(RunEnd::Failed);
+                let is_hung = self.health.assessment().is_hung;
+                self.asterisk.config.end_trial(if is_hung {
+                    RunEnd::Hung
+                } else {
+                    RunEnd::Failed
+                });
                 self.context.send(ToCore::StopStandby);
             }
             Decision::Suppress(reason) => {

@@ -12,7 +12,8 @@
 //! A trial compares Asterisk's errors with those of a start with the current files, the *baseline*. A standby that has seen no such start (it is
 //! cold, or its sidecar has restarted) makes one first.
 //!
-//! An interrupted trial says nothing about the files: the standby returns to the previous ones, and tries again.
+//! An interrupted trial says nothing about the files: the standby returns to the previous ones, and tries again. One in which Asterisk stalls
+//! refuses them, but only for a time.
 //!
 //! So a configuration reaches a working active only after a standby has run it successfully. Standbys try it in seat order, so that one remains able
 //! to take over: the next starts when another has succeeded or used up its turn.
@@ -30,6 +31,8 @@ const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
 const TRIAL_STABLE_TIME: Duration = Duration::from_secs(3);
 /// Files are refused once this many of their trials have ended in [`RunEnd::Killed`].
 pub const MAX_KILLED_TRIALS: u32 = 3;
+/// Files with which Asterisk has stalled are tried again after this time, which doubles: a name server or a database may have been silent.
+const STALL_RETRY: Duration = Duration::from_mins(1);
 /// How long a peer's announcement is valid. Peers repeat it every few seconds.
 const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(30);
 /// How often a standby announces the configuration that it runs.
@@ -92,8 +95,10 @@ impl RolloutInputs {
 /// What ended a run of Asterisk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunEnd {
-    /// It crashed, exited with an error, or became unhealthy.
+    /// It crashed, or exited with an error.
     Failed,
+    /// It stopped answering.
+    Hung,
     /// The sidecar stopped it.
     Stopped,
     /// A signal, a command at its console, or the end of its guard. That is usually a person, but files that use up the memory end alike.
@@ -187,6 +192,9 @@ pub struct Rollout {
     /// A start for the baseline is made once for each candidate, since it may fail.
     has_tried_baseline: bool,
     killed_trials: u32,
+    /// How many trials of the rejected files have stalled, and when the next is due.
+    stalls: u32,
+    retry_at: Option<BootTime>,
     waiting_since: Option<BootTime>,
     applied_at: Option<BootTime>,
     verified_by: BTreeMap<String, (String, BootTime)>,
@@ -208,6 +216,10 @@ impl Rollout {
     pub fn on_files(&mut self, now: BootTime, hash: &str, running: &str) {
         if self.rejected.as_deref() != Some(hash) {
             self.rejected = None;
+            self.retry_at = None;
+            if self.candidate.as_deref() != Some(hash) {
+                self.stalls = 0;
+            }
         }
         let is_new = hash != running;
         if self.candidate.as_deref() != Some(hash) {
@@ -300,6 +312,10 @@ impl Rollout {
                 Some(RolloutAction::Interrupt) if trial.is_baseline => {
                     self.has_tried_baseline = false;
                 }
+                Some(RolloutAction::RollBack) if trial.has_stalled() => {
+                    self.retry_at = Some(now.after(STALL_RETRY * (1 << self.stalls.min(10))));
+                    self.stalls += 1;
+                }
                 // Those were no runs with the candidate.
                 Some(RolloutAction::EndBaseline) => self.killed_trials = 0,
                 _ => {}
@@ -308,6 +324,9 @@ impl Rollout {
                 self.trial = None;
             }
             return verdict;
+        }
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            self.rejected = None;
         }
         let candidate = self.candidate.as_deref()?;
         if state.is_busy || state.is_blocked || self.is_rejected(candidate) {
@@ -369,10 +388,17 @@ impl Rollout {
 }
 
 impl Trial {
+    fn has_stalled(&self) -> bool {
+        self.end
+            .map_or(self.booted_at.is_none(), |end| end == RunEnd::Hung)
+    }
+
     fn evaluate(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
         match self.end {
-            Some(RunEnd::Failed) if self.is_baseline => return Some(RolloutAction::EndBaseline),
-            Some(RunEnd::Failed) => return Some(RolloutAction::RollBack),
+            Some(RunEnd::Failed | RunEnd::Hung) if self.is_baseline => {
+                return Some(RolloutAction::EndBaseline);
+            }
+            Some(RunEnd::Failed | RunEnd::Hung) => return Some(RolloutAction::RollBack),
             None if !state.is_blocked => {}
             _ => return Some(RolloutAction::Interrupt),
         }
@@ -442,6 +468,32 @@ mod tests {
         assert_eq!(rollout.on_tick(at(4), STANDBY), Some(RolloutAction::Accept));
         rollout.on_applied();
         assert_eq!(rollout.on_tick(at(5), STANDBY), None);
+    }
+
+    #[test]
+    fn files_with_which_asterisk_stalls_are_tried_again_later_and_later() {
+        let mut rollout = with_new();
+        for (begins, end, refused_until) in [
+            (0, None, 89),
+            (90, Some(RunEnd::Hung), 239),
+            (240, Some(RunEnd::Failed), 9999),
+        ] {
+            assert_eq!(
+                rollout.on_tick(at(begins), STANDBY),
+                Some(RolloutAction::StartTrial)
+            );
+            rollout.on_exited(RunEnd::Stopped);
+            if let Some(end) = end {
+                rollout.end_trial(end);
+            }
+            assert_eq!(
+                rollout.on_tick(at(begins + 30), DOWN),
+                Some(RolloutAction::RollBack)
+            );
+            rollout.on_failed();
+            rollout.on_files(at(begins + 35), "new", "old");
+            assert_eq!(rollout.on_tick(at(refused_until), STANDBY), None);
+        }
     }
 
     #[test]
