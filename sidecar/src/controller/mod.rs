@@ -440,7 +440,7 @@ impl Controller {
             FromCore::ReadWitness => self.api.read_witness(&self.context),
             FromCore::Ledger(payload) => {
                 let is_handled = self.on_config_message(&payload)
-                    || vip_events::on_fence_message(&self.context, &payload)
+                    || self.traffic.vips.on_fence_message(&self.context, &payload)
                     || self.serving.on_fault_message(&self.context, &payload);
                 if !is_handled && self.history.on_part(&payload) {
                     self.context.update_ledger_metrics(&self.history);

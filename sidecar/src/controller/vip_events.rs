@@ -30,6 +30,8 @@ const SEND_DELAYS: [Duration; 3] = [
 
 /// How often an active that phones cannot reach asks for a handover, while a standby is ready.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(1);
+/// A network manager that restarts removes the machine's address for a moment. Calls outlast that better than a move.
+const READDRESSING_TIME: Duration = Duration::from_millis(500);
 
 /// Notifies the peers that this node's fence was reloaded, or its addresses removed. While the fence was missing, the node may have answered for a floating address.
 #[derive(Debug, Serialize, Deserialize)]
@@ -155,6 +157,13 @@ impl Vips {
                 context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
                 return Some(VipStep::AllowStart);
             }
+            VipEvent::NotReady(problem)
+                if problem.reason == "AddressNotOnLink" && context.is_active() =>
+            {
+                (vip.is_ready, vip.problem) = (false, Some(problem));
+                vip.hand_over_at
+                    .get_or_insert(now().after(READDRESSING_TIME));
+            }
             VipEvent::NotReady(problem) => {
                 vip.is_ready = false;
                 vip.problem = Some(problem);
@@ -262,15 +271,16 @@ impl Vips {
         vip.conflict = vip.claimants.problem();
         vip.hand_over_at.is_some_and(|at| at <= now())
     }
-}
 
-/// Handles a peer's `FenceReloaded` message; returns false if `json` is something else.
-pub(super) fn on_fence_message(context: &Context, json: &[u8]) -> bool {
-    let message = serde_json::from_slice::<FenceReloaded>(json);
-    if message.is_ok() {
-        context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
+    /// Handles a peer's `FenceReloaded` message; returns false if `json` is something else.
+    pub(super) fn on_fence_message(&mut self, context: &Context, json: &[u8]) -> bool {
+        let message = serde_json::from_slice::<FenceReloaded>(json);
+        if let (Ok(_), Some(vip)) = (&message, &mut self.state) {
+            vip.claimants.on_fence_reloaded(now());
+            context.send(ToCore::Reannounce(ReannounceReason::StaleNeighbours));
+        }
+        message.is_ok()
     }
-    message.is_ok()
 }
 
 /// Makes the active, whether this node or a peer, announce the addresses to the neighbours again.

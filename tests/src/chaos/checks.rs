@@ -44,6 +44,7 @@ const BLAME: &[(&[&str], &[Trait])] = &[
     ),
     (
         &[
+            "AddressConflict",
             "FenceChanged",
             "FenceNotLoaded",
             "FenceNotRenewed",
@@ -54,7 +55,6 @@ const BLAME: &[(&[&str], &[Trait])] = &[
     (&["GuardMissing"], &[StopsNode, OnKubernetes]),
     (
         &[
-            "AddressConflict",
             "AsteriskIncomplete",
             "ConfigOverwritten",
             "InvalidSpec",

@@ -79,7 +79,9 @@ impl HealthPolicy {
     pub fn decide(&mut self, now: BootTime, input: &PolicyInput<'_>) -> Option<Decision> {
         let hangs = input.assessment.is_hung && input.is_booted;
         self.hangs_since = hangs.then(|| self.hangs_since.unwrap_or(now));
-        let may_recover = self.hangs_since.is_some_and(|since| now.since(since) < HANG_PATIENCE);
+        let may_recover = self
+            .hangs_since
+            .is_some_and(|since| now.since(since) < HANG_PATIENCE);
         if input.is_boot_overdue && !input.is_paused {
             return self.request_handover(now, Cause::HealthFailed);
         }
@@ -129,7 +131,9 @@ impl HealthPolicy {
         let retry = self
             .requested_at
             .map(|at| at.after(HANDOVER_RETRY_INTERVAL));
-        let patience = self.hangs_since.filter(|_| self.suppressed == Some(MAY_RECOVER));
+        let patience = self
+            .hangs_since
+            .filter(|_| self.suppressed == Some(MAY_RECOVER));
         let restart = restart.or(patience.map(|since| since.after(HANG_PATIENCE)));
         // Take the later deadline: the earlier one may already have passed.
         self.repair_at.or(restart.into_iter().chain(retry).max())
@@ -306,8 +310,14 @@ mod tests {
 
     #[test]
     fn hung_active_without_a_successor_gets_ten_seconds_to_answer_again() {
-        let (hung, good) = (assessment(HealthLevel::Failure, true), Assessment::default());
-        let alone = |assessment| PolicyInput { has_successor: false, ..input(assessment) };
+        let (hung, good) = (
+            assessment(HealthLevel::Failure, true),
+            Assessment::default(),
+        );
+        let alone = |assessment| PolicyInput {
+            has_successor: false,
+            ..input(assessment)
+        };
         let mut policy = HealthPolicy::default();
         let waits = Some(Decision::Suppress("MayRecover"));
         assert_eq!(policy.decide(NOW, &alone(&hung)), waits);

@@ -52,6 +52,12 @@ impl Claimants {
         true
     }
 
+    /// A node's fence was missing for a moment, in which it may have claimed the address. A real claimant answers the announcement that follows.
+    pub fn on_fence_reloaded(&mut self, now: BootTime) {
+        self.by_mac
+            .retain(|_, claimant| now.since(claimant.first_at) >= DEFEND_INTERVAL);
+    }
+
     /// Forgets claimants that have gone silent.
     pub fn expire(&mut self, now: BootTime) {
         self.by_mac
@@ -109,6 +115,16 @@ mod tests {
             assert_eq!(problem.reason, "AddressConflict");
             problem.message
         })
+    }
+
+    #[test]
+    fn reloaded_fence_of_a_peer_explains_only_a_new_claimant() {
+        for (seconds, stays) in [(1, false), (60, true)] {
+            let mut claimants = Claimants::default();
+            claimants.on_claim(START, CLAIM);
+            claimants.on_fence_reloaded(START.after(Duration::from_secs(seconds)));
+            assert_eq!(claimants.problem().is_some(), stays);
+        }
     }
 
     #[test]
