@@ -15,7 +15,7 @@ pub enum Obstacle {
     NotReplicated,
     /// It may be one half of a move, and a source has yet to send its last batch.
     Listing,
-    /// It is a deletion that came without a position, and another node may know where the item has gone.
+    /// It is a deletion whose node's last changes came without a position, and another node may know where the item has gone.
     Uncovered,
     /// Another item lacks the content that the disk has for this one.
     Successor,

@@ -390,6 +390,7 @@ impl<V: Value> Index<V> {
     pub(super) fn forget_versions(&mut self, trusts_disk: bool) {
         self.header.position = Position::default();
         self.header.pruned = Position::default();
+        self.moves.newest = Position::default();
         self.header.is_writing = false;
         self.unversioned_changes += u64::from(trusts_disk);
         // Numbers begin at 1 again, and peers know those of the present timeline.

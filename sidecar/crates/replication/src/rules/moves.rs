@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a scan sees it first | the scan is repeated, and until then no batch is the last: [`Replica::on_scan_step`] |
 //! | it is in an earlier batch | it waits for the last batch: [`Obstacle::Listing`] |
-//! | its sender fails before the last batch | it waits for that node: [`Obstacle::Uncovered`] |
+//! | its sender fails before the last batch of this move, or of the successor's next one | it waits for that node: [`Obstacle::Uncovered`] |
 //! | the successor takes time, or cannot be stored | it waits for that: [`Obstacle::Successor`] |
 
 use std::cmp::{Ordering, Reverse};
@@ -15,6 +15,7 @@ use super::backlog::{Backlog, Obstacle};
 use super::index::Index;
 use super::item::{Entry, Key, Value};
 use super::replica::Replica;
+use super::version::Position;
 
 /// Of the items with one content ID, so many are looked at for a decision: an unpacked archive may have thousands.
 const MAX_COMPARED: usize = 64;
@@ -54,6 +55,8 @@ impl PartialOrd for BySuffix {
 pub(super) struct Moves {
     /// By [`State`].
     items: [BTreeSet<(u64, BySuffix)>; 4],
+    /// The newest change of each timeline that an entry has had. Unlike the index's position, it may have gaps.
+    pub newest: Position,
     /// The present scan has found a deletion.
     has_own_deletion: bool,
     pub rescans: u8,
@@ -85,6 +88,9 @@ impl Moves {
         after: Option<&Entry<V>>,
         backlog: &mut Backlog,
     ) {
+        if let Some(change) = after.and_then(|entry| entry.item.version.latest()) {
+            self.newest.add(change);
+        }
         let (before, after) = (states(before), states(after));
         for (state, id) in before.into_iter().flatten() {
             self.items[state as usize].remove(&(id, BySuffix(key.clone())));
@@ -96,6 +102,14 @@ impl Moves {
             after == [None, None] && before[0].is_some_and(|(state, _)| state != State::Deleted);
         if let Some((_, id)) = before[1].filter(|_| before[1] != after[1]) {
             self.resume(id, backlog);
+        }
+        // A successor that no peer supplies can now be made by a rename.
+        if let Some((State::Deleted, id)) = after[0].filter(|_| before[0] != after[0]) {
+            for (_, successor) in self.nearest(State::Lacking, id, key) {
+                if backlog.obstacle(successor) == Some(Obstacle::Unavailable) {
+                    backlog.push(successor.clone());
+                }
+            }
         }
     }
 
@@ -224,11 +238,10 @@ impl<V: Value> Replica<V> {
             if !entry.item.has_version() {
                 return entry.to_keep().is_empty() && !index.header.position.includes(&self.heard);
             }
-            !index.header.position.covers(version)
-                && (self.unheard().next().is_some()
-                    || self
-                        .data_peers()
-                        .any(|(_, peer)| peer.position.covers(version)))
+            // A later change of the same node may be half of the successor's next move.
+            let position = &index.header.position;
+            position.is_behind_in_timeline(&index.moves.newest, version)
+                && !self.is_level_with_all()
         };
         // A new content does not wait for a successor that may never come.
         let is_on_its_way = |key| index.backlog.obstacle(key).is_none_or(Obstacle::is_of_move);

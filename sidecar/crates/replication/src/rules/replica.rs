@@ -10,7 +10,7 @@ use super::cursor::Cursor;
 use super::index::{Index, Origin};
 use super::item::{Key, Value};
 use super::message::{Batch, Message, StoreState, Subscription, Summary};
-use super::version::Position;
+use super::version::{Position, Version};
 
 #[derive(Debug, Default)]
 struct Peer {
@@ -20,12 +20,45 @@ struct Peer {
     subscription: Option<Subscription>,
     /// The subscription has had its last batch.
     is_caught_up: bool,
+    /// Its full listing, until the last batch.
+    listed: Option<Listed>,
     /// The difference of the digests for which a full listing was last asked, and the position then: at another, conflicts may be decided differently.
     compared: Option<(u64, Position)>,
     /// The summary that it was last sent on the present stream.
     sent: Option<Summary>,
     /// Serves its subscription.
     cursor: Option<Cursor>,
+}
+
+/// The part of a full listing that has come.
+#[derive(Debug)]
+struct Listed {
+    /// The sender's, at the first batch.
+    position: Position,
+    /// `None`: all keys.
+    last: Option<Key>,
+}
+
+impl Peer {
+    fn on_batch<V>(&mut self, batch: &Batch<V>, position: &Position) {
+        self.is_caught_up = batch.is_last;
+        if batch.is_last {
+            self.listed = None;
+        } else if let Some(range) = &batch.range {
+            let begun = self.listed.take().filter(|_| range.after.is_some());
+            self.listed = Some(Listed {
+                position: begun.map_or_else(|| position.clone(), |begun| begun.position),
+                last: range.last.clone(),
+            });
+        }
+    }
+
+    /// Whether its unfinished listing would have brought this version, or a later one, unless the item was deleted.
+    fn has_listed_past(&self, key: &Key, version: &Version) -> bool {
+        self.listed.as_ref().is_some_and(|listed| {
+            listed.position.covers(version) && listed.last.as_ref().is_none_or(|last| key <= last)
+        })
+    }
 }
 
 #[allow(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -138,7 +171,7 @@ impl<V: Value> Replica<V> {
         self.follows_unversioned = !trusts_disk;
         self.heard = Position::default();
         for peer in self.peers.values_mut() {
-            (peer.subscription, peer.cursor) = (None, None);
+            (peer.subscription, peer.cursor, peer.listed) = (None, None, None);
         }
     }
 
@@ -169,7 +202,7 @@ impl<V: Value> Replica<V> {
         let subscription = peer.subscription.as_ref().map(|own| own.id);
         let batch = batch.filter(|batch| Some(batch.subscription) == subscription);
         if let Some(batch) = &batch {
-            peer.is_caught_up = batch.is_last;
+            peer.on_batch(batch, &summary.position);
         }
         if peer.summary.is_none() || batch.as_ref().is_some_and(|batch| batch.is_last) {
             self.index.backlog.retry(Obstacle::Uncovered);
@@ -183,11 +216,24 @@ impl<V: Value> Replica<V> {
         if !self.follows_unversioned {
             self.heard.merge(&summary.position);
         }
-        if let Some(batch) = batch {
+        if let Some(mut batch) = batch {
+            batch.items.retain(|(key, item)| {
+                item.is_deleted || !self.is_deleted_by_listing(seat, key, &item.version)
+            });
             merge_batch(&mut self.index, batch, &summary);
         }
-        peer.summary = Some(summary);
+        self.peers.entry(seat).or_default().summary = Some(summary);
         self.update();
+    }
+
+    /// Whether another peer's listing has shown that an item of `sender` was deleted. Until its last batch, neither a tombstone nor the position says so.
+    fn is_deleted_by_listing(&self, sender: usize, key: &Key, version: &Version) -> bool {
+        let mut others = self.peers.iter().filter(|(seat, _)| **seat != sender);
+        others.any(|(_, peer)| peer.has_listed_past(key, version))
+            && self
+                .index
+                .get(key)
+                .is_none_or(|own| !own.item.has_version())
     }
 
     /// Draws the conclusions from any input.
@@ -198,6 +244,7 @@ impl<V: Value> Replica<V> {
         for (seat, peer) in &mut self.peers {
             let Some(summary) = peer.summary.as_ref().filter(|_| sources.contains(seat)) else {
                 (peer.subscription, peer.is_caught_up, peer.compared) = (None, false, None);
+                peer.listed = None;
                 continue;
             };
             let difference = summary.digest ^ digest;
@@ -227,6 +274,9 @@ impl<V: Value> Replica<V> {
             self.data_peers()
                 .for_each(|(_, summary)| heard.merge(&summary.position));
             self.heard = heard;
+        }
+        if self.index.backlog.count(Obstacle::Uncovered) > 0 && self.is_level_with_all() {
+            self.index.backlog.retry(Obstacle::Uncovered);
         }
         // An active that cannot read its data may have what it does not list.
         let follows_active = self.active().is_some_and(|(seat, active)| {
@@ -328,6 +378,15 @@ impl<V: Value> Replica<V> {
         let peers = self.peers.range(..self.node_count);
         let peers = peers.filter(|(_, peer)| peer.summary.is_none());
         peers.map(|(seat, _)| *seat)
+    }
+
+    /// Whether no node can know more than this one. A summary that shows less does not prove that: it may be the last on a stream that has yet to time out.
+    pub(super) fn is_level_with_all(&self) -> bool {
+        let own = (&self.index.header.position, self.index.digest());
+        self.unheard().next().is_none()
+            && self
+                .data_peers()
+                .all(|(_, peer)| (&peer.position, peer.digest) == own)
     }
 
     /// The standbys that have all of this node's changes, and more.

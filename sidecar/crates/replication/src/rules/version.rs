@@ -67,6 +67,12 @@ impl Position {
         version.0.iter().all(|change| self.has(*change))
     }
 
+    /// Whether `other` is further in the timeline that made this version.
+    pub fn is_behind_in_timeline(&self, other: &Self, version: &Version) -> bool {
+        let timeline = version.latest().map(|change| change.timeline);
+        timeline.is_some_and(|timeline| self.number(timeline) < other.number(timeline))
+    }
+
     /// Whether `other` has no change that this position lacks.
     pub fn includes(&self, other: &Self) -> bool {
         let mut timelines = other.0.iter();

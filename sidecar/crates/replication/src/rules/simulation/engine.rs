@@ -154,13 +154,16 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
     }
 
     fn install(&mut self, seat: usize, fetch: &Fetch) {
+        let can_rename = self.can_rename(seat, fetch.item);
         let (sidecar, key) = (self.nodes[seat].sidecar(), key(fetch.item));
         let index = &mut sidecar.replica.index;
         let pending = index.get(&key).filter(|entry| entry.is_pending());
         if pending.and_then(Entry::wanted) != Some(&Indexed(fetch.content)) {
             return;
         }
-        if let Err(obstacle) = fetch.answer {
+        if let Err(obstacle) = fetch.answer
+            && !can_rename
+        {
             sidecar.asked[fetch.item] = fetch.sources;
             return index.defer(&key, obstacle);
         }
@@ -218,6 +221,17 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             }
         }
         truth.is_some()
+    }
+
+    /// The engine asks again for unavailable contents on a timer. Here that runs only if a mount may have hidden one for a while, which no message
+    /// tells: otherwise it would cover up for a rule that fails to ask at once.
+    pub fn retry_after_mounts(&mut self) {
+        if self.nodes.iter().any(|node| node.disk.mounts > 0) && self.settle() {
+            for node in &mut self.nodes {
+                let backlog = &mut node.sidecar().replica.index.backlog;
+                backlog.retry(Obstacle::Unavailable);
+            }
+        }
     }
 
     /// The first call has the peers asked again.

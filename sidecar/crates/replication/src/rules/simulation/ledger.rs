@@ -98,6 +98,7 @@ pub enum Exemption {
     GivenUp,
     OnlyOnStandby,
     ContentUnavailable,
+    NameReused,
 }
 
 impl Exemption {
@@ -105,6 +106,7 @@ impl Exemption {
     /// an exemption, and then shows only here.
     fn limit(self) -> u64 {
         match self {
+            Self::NameReused => 1,
             Self::DisksGone => 4200,
             Self::ContentUnavailable => 1900,
             Self::ReplacedBeforeStored | Self::IndexesGone => 800,

@@ -41,6 +41,7 @@
 //! | `GivenUp` | The active's older content takes the place of a write | No node has that write any more |
 //! | `OnlyOnStandby` | Nodes differ | A file without a version stays on a standby |
 //! | `ContentUnavailable` | A peer counts as durable without a content | The node that relies on it did not have that content when it was asked |
+//! | `NameReused` | A node removes its copy of a moved file, and fetches it again | The file was moved on during a scan, which found another under its name. That looks like an overwrite, and those never cease while a call is recorded, so they cannot have the scan repeated |
 
 mod claims;
 pub(super) mod content;
@@ -96,4 +97,19 @@ fn histories_keep_all_promises() {
     assert!(broken.is_empty(), "{broken:#?}");
     exemptions.retain(|exemption, used| *used > exemption.limit_in(count));
     assert!(exemptions.is_empty(), "used too often: {exemptions:?}");
+}
+
+#[test]
+fn seed_221222066162687_ignores_an_item_that_half_a_listing_has_shown_deleted() {
+    assert_eq!(world::run(221_222_066_162_687, false).violations, []);
+}
+
+#[test]
+fn seed_221222066183450_fetches_a_message_that_the_active_repaired_after_an_unmount() {
+    assert_eq!(world::run(221_222_066_183_450, false).violations, []);
+}
+
+#[test]
+fn seed_221222066185735_fetches_a_file_that_a_mount_brought_back() {
+    assert_eq!(world::run(221_222_066_185_735, false).violations, []);
 }

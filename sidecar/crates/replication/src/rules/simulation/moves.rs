@@ -6,7 +6,7 @@ use fastrand::Rng;
 use super::content::{Content, ITEMS, Kind, key};
 use super::disk::{Place, Writer};
 use super::faults::Fault;
-use super::ledger::{Ledger, Promise, Set, Write};
+use super::ledger::{Exemption, Ledger, Made, Promise, Set, Write};
 use super::node::Node;
 use super::world::World;
 use super::{HISTORIES, number_in};
@@ -170,11 +170,28 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             && !is_destroyed
             && !own.any(|own| own.first_write == removed.first_write)
         {
-            self.ledger.fail(
-                Promise::MovesKeepCopies,
-                format!("{seat} gives up {removed:?}"),
-            );
+            let exemption = self
+                .saw_move_as_overwrite(moves, seat, removed)
+                .then_some(Exemption::NameReused);
+            let what = || format!("{seat} gives up {removed:?}");
+            self.ledger
+                .excuse(exemption, Promise::MovesKeepCopies, what);
         }
+    }
+
+    /// Whether a node's position ends with the last successor that it covers being overwritten, with no deletion in between.
+    fn saw_move_as_overwrite(&self, moves: &Moves, seat: usize, removed: Content) -> bool {
+        let position = &self.nodes[seat].index().header.position;
+        let is_covered = |made: &Made| position.covers(&made.version);
+        let successors = moves.successors.iter().rev();
+        let mut successors = successors.filter(|(_, first)| Some(*first) == removed.first_write);
+        let next = successors.find_map(|(write, _)| {
+            let mut versions = self.ledger.versions[self.ledger.writes[*write].item].iter();
+            versions.find(|made| made.source == Ok(*write) && is_covered(made))?;
+            Some(versions.next().filter(|_| *write > removed.write))
+        });
+        next.flatten()
+            .is_some_and(|next| next.content.is_some() && is_covered(next))
     }
 }
 
@@ -204,14 +221,41 @@ fn histories_with_moves_keep_all_promises() {
         (None, Some(count)) => (fastrand::u64(..1 << 48), count / 3),
         (None, None) => (0, HISTORIES),
     };
+    let mut reused = 0;
     let broken = |seed| {
+        let ledger = run(seed, None, false);
+        reused += u64::from(ledger.exemptions.contains(&Exemption::NameReused));
         Some(format!(
             "PBX_MOVES_SEED={seed} breaks {:?}",
-            run(seed, None, false).violations.first()?
+            ledger.violations.first()?
         ))
     };
     let broken: Vec<String> = (first..first + count).filter_map(broken).collect();
+    println!("{count} histories from seed {first}; with NameReused: {reused}");
     assert!(broken.is_empty(), "{broken:#?}");
+    assert!(reused <= Exemption::NameReused.limit_in(count));
+}
+
+#[test]
+fn seed_159886646668888_keeps_a_file_while_the_summary_of_its_mover_is_stale() {
+    assert_eq!(run(159_886_646_668_888, None, false).violations, []);
+}
+
+#[test]
+fn seed_159886646689158_keeps_a_file_whose_second_move_is_half_announced() {
+    assert_eq!(run(159_886_646_689_158, None, false).violations, []);
+}
+
+#[test]
+fn seed_159886646694647_renames_a_predecessor_that_is_deleted_late() {
+    assert_eq!(run(159_886_646_694_647, None, false).violations, []);
+}
+
+#[test]
+fn seed_159886646685514_takes_a_move_from_a_reused_name_for_an_overwrite() {
+    let ledger = run(159_886_646_685_514, None, false);
+    assert_eq!(ledger.violations, []);
+    assert!(ledger.exemptions.contains(&Exemption::NameReused));
 }
 
 #[test]

@@ -299,6 +299,7 @@ impl<const IS_INLINE: bool> World<IS_INLINE> {
             node.stop_writing();
         }
         self.give_up(true);
+        self.retry_after_mounts();
         if self.settle() {
             self.check_end();
         } else {
