@@ -85,7 +85,8 @@ impl HealthPolicy {
         if input.is_boot_overdue && !input.is_paused {
             return self.request_handover(now, Cause::HealthFailed);
         }
-        let is_unhealthy = input.assessment.status.level == HealthLevel::Failure;
+        // The level outlasts its cause by `health.recovery`. A move in that time would mend nothing.
+        let is_unhealthy = input.assessment.status.level == HealthLevel::Failure && input.assessment.score > 0;
         let is_failed = is_unhealthy || input.readiness != SipReadiness::Complete;
         if input.readiness == SipReadiness::Complete && input.is_booted {
             self.repairs = 0;
@@ -202,7 +203,7 @@ mod tests {
 
     fn assessment(level: HealthLevel, is_hung: bool) -> Assessment {
         Assessment {
-            score: 0,
+            score: 100,
             status: HealthStatus {
                 level,
                 sensors: Vec::new(),
@@ -233,6 +234,13 @@ mod tests {
     fn below_failure_nothing_moves() {
         let critical = assessment(HealthLevel::Critical, false);
         assert_eq!(HealthPolicy::default().decide(NOW, &input(&critical)), None);
+    }
+
+    #[test]
+    fn active_whose_sensors_pass_again_keeps_the_role() {
+        let mut recovering = assessment(HealthLevel::Failure, false);
+        recovering.score = 0;
+        assert_eq!(HealthPolicy::default().decide(NOW, &input(&recovering)), None);
     }
 
     #[test]
