@@ -16,6 +16,8 @@ use crate::troubles::Trait::{
 const WINDOW: Ms = 2000;
 /// What Asterisk takes to write a call record after its BYE, and the probe to notice.
 const SAVING: Ms = 100;
+/// How long the sidecar watches for the rest of a snapshot, and its last scan.
+pub(super) const REPAIR_TIME: Ms = 11_000;
 /// After the last vote is back: the Lease's longest hold, and the start of a node.
 const QUORUM_BACK: Ms = 25_000;
 
@@ -42,6 +44,7 @@ exemptions! {
     FRESH_KEY "key deleted at a move" 10 "A key that is deleted in the first moment after a move can come back."
     ONLY_COPY "only copy" 10 "Data is lost if every disk that has it is lost."
     CANNOT_WRITE "cannot write" 15 "An active that cannot write loses what is saved until the role has moved."
+    REPAIR "deleted during a repair" 10 "A file that is deleted within ten seconds of a rollback or mount can come back."
     RESTORED "restored" 10 "A restore brings back what was deleted."
     NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
     TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
@@ -95,6 +98,9 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
         .count();
     // A file on a disk that comes back is merged, so only a deletion or an uncommitted key is lost without the disk.
     let is_volatile = is_in_astdb || *how == How::Returned;
+    let is_in_repair = history.with(LosesDisk).any(|event| {
+        !is_in_astdb && precedes(0, &(event.span.start..event.span.end + REPAIR_TIME))
+    });
     let plain_lost_too = !history.control.mismatches.is_empty();
     let follows_takeover = history
         .interruptions()
@@ -114,6 +120,7 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
             is_during(StopsWrites) && (plain_lost_too || history.events.len() > 1),
             CANNOT_WRITE,
         ),
+        (*how == How::Returned && is_in_repair, REPAIR),
         (*how == How::Returned && history.has(MovesData), RESTORED),
         (
             history.events.len() > 1

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::Run;
 use super::checks::{self, STALENESS_SHOWN};
+use super::exemptions::REPAIR_TIME;
 use super::history::{Event, History, Outcome};
 use super::schedule::{Layout, Step};
 use super::status::Status;
@@ -227,7 +228,12 @@ impl Scene<'_> {
                 .map(|step| scope.spawn(|| self.step(step)))
                 .collect();
             troubles.into_iter().try_for_each(joined)?;
-            sleep(MARGIN);
+            let is_repairing = self.history().has(Trait::LosesDisk);
+            sleep(if is_repairing {
+                Duration::from_millis(REPAIR_TIME)
+            } else {
+                MARGIN
+            });
             let healed = now_ms();
             retry(RECOVERY_LIMIT, || {
                 let status = self

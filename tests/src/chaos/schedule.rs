@@ -54,6 +54,9 @@ impl Layout {
     }
 
     fn can_have(self, trouble: &Trouble) -> bool {
+        if self == (Self::Kubernetes { has_volumes: false }) && trouble.is(Trait::LosesDisk) {
+            return false;
+        }
         !trouble.is(if self.is_kubernetes() {
             Trait::OnServers
         } else {
@@ -152,7 +155,7 @@ impl Schedule {
         for step in self.0.iter().flatten() {
             ensure!(
                 layout.can_have(step.trouble) && step.role < layout.nodes(),
-                "{step} needs the other value of --on"
+                "{step} needs the other value of --on, or --volumes"
             );
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! The role moves when its node fails, and two nodes never serve.
 
+mod chaos;
 mod fence;
 mod heartbeat_key;
 mod quorum;

@@ -1,0 +1,41 @@
+//! Fixed schedules of chaos (docs/chaos.md). Its limits are in seconds, so they run alone.
+
+use std::path::PathBuf;
+
+use pbx_tests::chaos::{Layout, Run};
+use pbx_tests::logs;
+
+fn assert_passes(name: &str, schedule: &str) {
+    let logs = std::env::var_os(logs::VARIABLE).map_or_else(std::env::temp_dir, PathBuf::from);
+    let run = Run {
+        name: name.into(),
+        layout: Layout::Servers { has_voter: true },
+        folder: logs.join(name),
+        soak: None,
+    };
+    let report = run.execute(&schedule.parse().unwrap()).unwrap();
+    assert!(report.has_passed(), "{report}");
+    assert_eq!(report.troubles(), schedule.split([',', '+']).count());
+}
+
+mod timing {
+    #[test]
+    fn office_fares_no_worse_than_with_a_plain_asterisk() {
+        super::assert_passes(
+            "chaos",
+            "restart-firewall@standby+partition@active:1500-3500,power-off@standby:0-5000+freeze-asterisk@active:1000-4000",
+        );
+    }
+}
+
+mod extended {
+    mod timing {
+        #[test]
+        fn schedules_that_once_failed_pass() {
+            super::super::assert_passes(
+                "chaosx",
+                "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000",
+            );
+        }
+    }
+}
