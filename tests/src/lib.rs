@@ -48,7 +48,6 @@ pub mod scenario;
 pub mod sidecar_log;
 pub mod sipp;
 pub mod site;
-pub mod slow_path;
 pub mod softphone;
 pub mod split_brain;
 pub mod spool;

@@ -24,7 +24,7 @@ use crate::http;
 use crate::images::{Profile, build_release, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::progress::{output_of, tail};
-use crate::slow_path::SlowPath;
+use crate::troubles::slow_path::SlowPath;
 use crate::{logs, packages, programs};
 
 mod callers;

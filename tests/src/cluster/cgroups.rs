@@ -9,14 +9,14 @@ use anyhow::{Context, Result};
 const CONTAINERS: &str = "k8s.io";
 
 /// Where the unified hierarchy is mounted.
-pub(super) fn unified_mount() -> Result<PathBuf> {
+pub(crate) fn unified_mount() -> Result<PathBuf> {
     mounts(&["cgroup2"])?
         .pop()
         .context("no cgroup2 file system is mounted: mount -t cgroup2 none /sys/fs/cgroup/unified")
 }
 
 /// Where the cgroup v1 freezer is mounted.
-pub(super) fn old_freezer_mount() -> Result<PathBuf> {
+pub(crate) fn old_freezer_mount() -> Result<PathBuf> {
     let is_freezer = |mount: &PathBuf| mount.ends_with("freezer");
     let found = mounts(&["cgroup"])?.into_iter().find(is_freezer);
     found.context("no freezer of cgroup v1 is mounted")

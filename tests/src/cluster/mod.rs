@@ -16,18 +16,18 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use crate::images::Image;
 use crate::progress::output_of;
+use crate::troubles::freeze;
 
 pub mod api_only;
 mod certificates;
-mod cgroups;
+pub(crate) mod cgroups;
 mod control_plane;
-pub mod freeze;
 mod layout;
 mod lifecycle;
 mod mounts;
 mod node;
 pub mod pods;
-mod process;
+pub(crate) mod process;
 mod runtime_images;
 
 pub(crate) use layout::BRIDGE;

@@ -117,7 +117,7 @@ pub(super) fn find(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
 }
 
 /// Content of `/proc/PID/cgroup`, empty when the process is gone.
-pub(super) fn cgroups(pid: u32) -> String {
+pub(crate) fn cgroups(pid: u32) -> String {
     fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default()
 }
 
@@ -140,7 +140,7 @@ fn arguments(pid: u32) -> Option<Vec<String>> {
 }
 
 /// Whether a process is stopped by a signal, or gone.
-pub(super) fn is_stopped(pid: u32) -> bool {
+pub(crate) fn is_stopped(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     let state = stat
         .rsplit_once(") ")

@@ -1,14 +1,13 @@
 //! Measures failovers of different HA systems with identical networks, faults and a client that probes every 2 ms.
 //!
-//! Reading order: [`probe_log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures), [`impairment`]
-//! (delay and reordering without netem), then the systems: [`pbx_ha`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`no_ha`] (a
+//! Reading order: [`probe_log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures),
+//! then the systems: [`pbx_ha`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`no_ha`] (a
 //! control that cannot fail over). [`responder`] is the other systems' service, `simple_hosts` has their hosts, and [`cost`] measures idle resource use.
 //!
 //! Kubernetes is measured separately, by `cargo xtask bench e2e`.
 
 pub mod cost;
 pub mod heartbeat;
-pub mod impairment;
 pub mod keepalived;
 pub mod no_ha;
 pub mod pacemaker;
@@ -24,14 +23,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use pbx_crds::names::HEARTBEAT_PORT;
 
-use self::impairment::{ActiveImpairment, Impairment};
 use self::probe::{VipProbe, VipProbeSettings};
 use self::probe_log::RequestLog;
 use crate::clock::Moment;
-use crate::cluster::freeze::{Freezer, freeze_by, stop};
 use crate::cluster::{Process, wait_until};
 use crate::netns::{HOST_LINK, Host, Lan};
 use crate::progress::output_of;
+use crate::troubles::freeze::{Freezer, freeze_by, stop};
+use crate::troubles::impairment::{ActiveImpairment, Impairment};
 
 /// The approximate size of a pbx-ha heartbeat.
 const HEARTBEAT_BYTES: usize = 115;

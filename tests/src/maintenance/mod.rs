@@ -4,11 +4,9 @@
 pub mod agi;
 pub mod call_load;
 pub mod config_sets;
-pub mod deadlock;
 pub mod kubernetes;
 pub mod listeners;
 pub mod sip_port;
-pub mod throttle;
 
 use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
@@ -23,7 +21,7 @@ use crate::bare_hosts::{BareHosts, BareSettings, VIP};
 use crate::call::{Call, refused_status};
 use crate::cluster::wait_until;
 use crate::maintenance::call_load::{CallLoad, CallLoadOutcome, Parties};
-use crate::maintenance::deadlock::BlockedThreads;
+use crate::troubles::deadlock::BlockedThreads;
 
 /// The dialplan of the test's calls: 100 answers and stays, 400 is the callee.
 pub const DIALPLAN: &str = "[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\nexten => 200,1,Answer()\n same => n,Hangup()\nexten => 400,1,Dial(PJSIP/callee)\n";

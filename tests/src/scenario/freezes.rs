@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use crate::cluster::freeze::{freeze, stop};
 use crate::test_cluster::TestCluster;
+use crate::troubles::freeze::{freeze, stop};
 use crate::watcher::View;
 
 /// How the processes are held.

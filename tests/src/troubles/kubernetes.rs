@@ -10,10 +10,10 @@ use super::Trait::{
     EndsPod, Instant, LosesDisk, OnKubernetes, Planned, StopsApi, StopsCopies, StopsNode,
     StopsTraffic, StopsVote,
 };
+use super::freeze::stop;
+use super::throttle::Throttle;
 use super::{Trouble, by_dropping};
-use crate::cluster::freeze::stop;
 use crate::cluster::{Cluster, Process};
-use crate::maintenance::throttle::Throttle;
 use crate::site::{Heal, Pods, Site, only};
 use crate::test_cluster::{NAME, OPERATOR_NAMESPACE};
 

@@ -1,5 +1,5 @@
 //! Every trouble that can befall a [`Site`], by name: how it begins, how a person heals it, and what it does to the nodes. Nothing is judged here.
-//! All stay inside the namespaces of the site.
+//! All stay inside the namespaces of the site. The public modules are the means, for a test that needs its own strength or the exact moment.
 
 use anyhow::{Context, Result};
 
@@ -11,6 +11,12 @@ mod kubernetes;
 mod machines;
 mod networks;
 mod processes;
+
+pub mod deadlock;
+pub mod freeze;
+pub mod impairment;
+pub mod slow_path;
+pub mod throttle;
 
 /// Begins a trouble at a node. It fails where the trouble cannot happen, as on a machine that is off.
 type Begin = for<'a> fn(&'a dyn Site, usize) -> Result<Heal<'a>>;

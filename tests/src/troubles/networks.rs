@@ -8,9 +8,9 @@ use super::Trait::{
     Instant, OnAll, OnKubernetes, OnPlain, OnServers, OpensFence, StopsCopies, StopsDns, StopsNode,
     StopsVote, Visible,
 };
+use super::impairment::{ActiveImpairment, Impairment};
 use super::{Trouble, by_dropping, by_scripts, on_all};
 use crate::clock::Moment;
-use crate::failover::impairment::{ActiveImpairment, Impairment};
 use crate::netns::command_in;
 use crate::progress::output_of;
 use crate::site::{Heal, Servers, Site, only};

@@ -9,10 +9,10 @@ use anyhow::Result;
 use rustix::process::Signal;
 
 use super::Trait::{Instant, OnPlain, StopsCopies, StopsNode, StopsVote};
+use super::freeze::stop;
+use super::throttle::Throttle;
 use super::{Trouble, by_dropping};
 use crate::cluster::Process;
-use crate::cluster::freeze::stop;
-use crate::maintenance::throttle::Throttle;
 use crate::progress::output_of;
 use crate::site::Program::{self, All, Asterisk, Guard, Sidecar};
 use crate::site::{Heal, Site};

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pbx_crds::cluster::FailoverSpec;
-use pbx_tests::cluster::freeze::Freezer;
 use pbx_tests::failover::heartbeat::{Heartbeat, Timing};
-use pbx_tests::failover::impairment::Impairment;
 use pbx_tests::failover::keepalived::Keepalived;
 use pbx_tests::failover::no_ha::NoHa;
 use pbx_tests::failover::pacemaker::Pacemaker;
 use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::failover::{Fault, HaSystem};
 use pbx_tests::images::Profile;
+use pbx_tests::troubles::freeze::Freezer;
+use pbx_tests::troubles::impairment::Impairment;
 
 /// The baseline system for outage goals.
 pub(super) const PEER: &str = "keepalived-10ms";

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pbx_crds::names;
-use pbx_tests::cluster::freeze::freeze;
 use pbx_tests::cluster::pods::RunningPod;
 use pbx_tests::cluster::{NodeId, NodeState};
 use pbx_tests::faults::on_cluster::{FaultContext, Steps};
 use pbx_tests::scenario::nodes::keep_operator_off;
 use pbx_tests::test_cluster::{NAME, NAMESPACE};
+use pbx_tests::troubles::freeze::freeze;
 use rustix::process::Signal;
 use serde_json::json;
 

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::failover::impairment::{ActiveImpairment, Impairment};
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::spool;
+use pbx_tests::troubles::impairment::{ActiveImpairment, Impairment};
 
 use super::WAIT_TIMEOUT;
 use super::files::{RSYNC, link_bytes};

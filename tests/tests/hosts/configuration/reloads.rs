@@ -8,11 +8,11 @@ use pbx_tests::bare_hosts::{BareHosts, TOKEN};
 use pbx_tests::certificate;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::maintenance::config_sets::{boot_with, files_of};
-use pbx_tests::maintenance::throttle::Throttle;
 use pbx_tests::maintenance::{
     DIALPLAN, begin_calls, end_calls, reload, settings, wait_files, wait_for_other, write_dialplan,
 };
 use pbx_tests::progress::output_of;
+use pbx_tests::troubles::throttle::Throttle;
 use rustix::process::Signal;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(40);

@@ -332,7 +332,7 @@ fn files_are_checked_without_a_cluster() {
 
 mod extended {
     use pbx_tests::bare_hosts::{BareSettings, Release};
-    use pbx_tests::cluster::freeze::freeze;
+    use pbx_tests::troubles::freeze::freeze;
 
     use super::*;
 

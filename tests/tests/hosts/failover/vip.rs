@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use pbx_crds::cluster::FailoverSpec;
 use pbx_tests::bare_hosts::{VIP, VIP6, check_file};
-use pbx_tests::cluster::freeze::Freezer;
 use pbx_tests::cluster::wait_until;
 use pbx_tests::failover::pbx_ha::PbxHa;
 use pbx_tests::failover::{Fault, HaSystem, Run, clients, measure};
@@ -14,6 +13,7 @@ use pbx_tests::neighbours::{claim, wait_answered, who_has};
 use pbx_tests::netns::{HOST_LINK, Host};
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
+use pbx_tests::troubles::freeze::Freezer;
 
 use crate::SHORT_TIMEOUT;
 

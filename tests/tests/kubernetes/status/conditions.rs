@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use pbx_crds::PbxClusterStatus;
 use pbx_crds::copies::{CopyLevel, names_at};
-use pbx_tests::cluster::{Cluster, Process, freeze, wait_until};
+use pbx_tests::cluster::{Cluster, Process, wait_until};
 use pbx_tests::scenario::storage::{SharedClaim, write_file};
 use pbx_tests::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE};
+use pbx_tests::troubles::freeze;
 use pbx_tests::watcher::{View, Watcher};
 use rustix::process::Signal;
 use serde_json::json;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
 
-use super::cgroups::{old_freezer_mount, unified_mount};
-use super::process::{Process, cgroups, is_stopped, wait_until};
+use crate::cluster::cgroups::{old_freezer_mount, unified_mount};
+use crate::cluster::process::{Process, cgroups, is_stopped, wait_until};
 
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 
