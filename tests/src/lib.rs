@@ -15,7 +15,6 @@ pub mod call_flows;
 pub mod chaos;
 pub mod clock;
 pub mod cluster;
-pub mod conversations;
 pub mod ctl;
 pub mod deb;
 pub mod failover;

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use pbx_crds::Cause;
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
-use pbx_tests::maintenance::call_load::CallLoadOutcome;
 use pbx_tests::maintenance::kubernetes::ForwardingPbx;
 use pbx_tests::maintenance::{Hang, drain_with_vip, hang, reload, settings, vip_settings};
+use pbx_tests::office::call_load::CallLoadOutcome;
 use pbx_tests::test_cluster;
 
 use super::Subject;

@@ -27,12 +27,13 @@ use crate::progress::{output_of, tail};
 use crate::troubles::slow_path::SlowPath;
 use crate::{logs, packages, programs};
 
-mod callers;
 mod setup;
 mod sidecar_status;
 
 pub use crate::images::Release;
-pub use callers::{INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section};
+pub use crate::office::callers::{
+    INBOX, MAILBOX, ONE_VOICEMAIL, PBX, TEN_THOUSAND_KEYS, phone_section,
+};
 pub use setup::{ARI_PATH, TOKEN};
 use setup::{HAAST_SOCKET, SMALL_DISK, mounts};
 pub(crate) use setup::{make_folder, mount_overlay};

@@ -7,14 +7,13 @@ use anyhow::Result;
 use pbx_crds::cluster::FailoverSpec;
 
 use super::{HaSystem, broadcast_neighbour};
-use crate::bare_hosts::{BareHosts, BareSettings, VIP};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX};
 use crate::cluster::Process;
 use crate::images::Profile;
 use crate::netns::Lan;
 
 const NODES: u8 = 3;
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(30);
-const SIP: u16 = 5060;
 
 /// A three-node pbx-ha cluster.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ impl PbxHa {
 
 impl HaSystem for PbxHa {
     fn target(&self) -> SocketAddrV4 {
-        SocketAddrV4::new(VIP, SIP)
+        PBX
     }
 
     fn lan(&self) -> &Lan {

@@ -8,10 +8,10 @@ use anyhow::{Context, Result, bail, ensure};
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus};
 use serde_json::json;
 
-use super::call_load::{CallLoad, CallLoadOutcome, FORWARDING_EXTENSION, Parties};
 use crate::asterisk_chroot;
 use crate::call::{Call, refused_status};
 use crate::clock::Moment;
+use crate::office::call_load::{CallLoad, CallLoadOutcome, FORWARDING_EXTENSION, Parties};
 use crate::scenario::pods::{pod_uids, wait_pods_replaced_within};
 use crate::scenario::role_change::{RoleChange, Steps, observe};
 use crate::sipp::CALLEE_PORT;

@@ -2,13 +2,11 @@
 //! the benchmark reports them.
 
 pub mod agi;
-pub mod call_load;
 pub mod config_sets;
 pub mod kubernetes;
 pub mod listeners;
 pub mod sip_port;
 
-use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -17,15 +15,14 @@ use pbx_crds::report::Report;
 use pbx_crds::switchover::{SwitchoverState, SwitchoverStatus};
 use rustix::process::Signal;
 
-use crate::bare_hosts::{BareHosts, BareSettings, VIP};
+use crate::bare_hosts::{BareHosts, BareSettings, PBX};
 use crate::call::{Call, refused_status};
 use crate::cluster::wait_until;
-use crate::maintenance::call_load::{CallLoad, CallLoadOutcome, Parties};
+use crate::office::call_load::{CallLoad, CallLoadOutcome, Parties};
 use crate::troubles::deadlock::BlockedThreads;
 
 /// The dialplan of the test's calls: 100 answers and stays, 400 is the callee.
 pub const DIALPLAN: &str = "[default]\nexten => 100,1,Answer()\n same => n,Wait(3600)\nexten => 200,1,Answer()\n same => n,Hangup()\nexten => 400,1,Dial(PJSIP/callee)\n";
-const SIP_PORT: u16 = 5060;
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(40);
 const DRAIN_HOLD: Duration = Duration::from_secs(12);
 
@@ -67,7 +64,7 @@ pub fn hang(hosts: &BareHosts, hang: Hang) -> Result<(Duration, Cause)> {
         }
         Hang::Blocked => {
             let host = hosts.host(active);
-            let target = SocketAddrV4::new(host.address, SIP_PORT);
+            let target = hosts.sip(active);
             Some(BlockedThreads::of(
                 asterisk.pid.cast_signed(),
                 &host.path(),
@@ -109,8 +106,8 @@ pub fn drain(hosts: &BareHosts, calls: usize) -> Result<Drained> {
     let moved_after = began.elapsed();
     wait_state(hosts, active, SwitchoverState::Draining)?;
     let new = begin_calls(hosts, successor, 1).context("a new call to the new active")?;
-    let caller = &hosts.lan().hosts()[hosts.count()];
-    let target = SocketAddrV4::new(hosts.host(active).address, SIP_PORT);
+    let caller = hosts.host(hosts.count());
+    let target = hosts.sip(active);
     let refusal = refused_status(&caller.path(), caller.address, target, "100")?;
     // Outlast every role timeout, so that only the drain can be keeping the calls up.
     std::thread::sleep(Duration::from_secs(3));
@@ -129,11 +126,11 @@ pub fn drain(hosts: &BareHosts, calls: usize) -> Result<Drained> {
 /// time until the new active, too.
 pub fn drain_with_vip(hosts: &BareHosts, calls: u32) -> Result<(CallLoadOutcome, Duration)> {
     let active = hosts.wait_healthy(HEALTHY_TIMEOUT)?;
-    let caller = &hosts.lan().hosts()[hosts.count()];
+    let caller = hosts.host(hosts.count());
     let parties = Parties {
         namespace: caller.path(),
         client: caller.address,
-        target: SocketAddrV4::new(VIP, SIP_PORT),
+        target: PBX,
     };
     let load = CallLoad::begin(&parties, calls, DRAIN_HOLD)?;
     let began = Instant::now();
@@ -158,8 +155,8 @@ pub fn reload(hosts: &BareHosts, calls: usize, mark: &str) -> Result<(usize, Dur
     write_dialplan(hosts, mark)?;
     wait_files(hosts, active, &before)?;
     let took = began.elapsed();
-    let caller = &hosts.lan().hosts()[hosts.count()];
-    let target = SocketAddrV4::new(hosts.host(active).address, SIP_PORT);
+    let caller = hosts.host(hosts.count());
+    let target = hosts.sip(active);
     wait_until("the new extension", Duration::from_secs(5), || {
         Ok(Call::begin(&caller.path(), caller.address, target, "300").is_ok())
     })?;
@@ -189,8 +186,8 @@ pub fn wait_files(hosts: &BareHosts, active: usize, before: &Report) -> Result<(
 
 /// Answered calls from the client to a host.
 pub fn begin_calls(hosts: &BareHosts, index: usize, count: usize) -> Result<Vec<Call>> {
-    let caller = &hosts.lan().hosts()[hosts.count()];
-    let target = SocketAddrV4::new(hosts.host(index).address, SIP_PORT);
+    let caller = hosts.host(hosts.count());
+    let target = hosts.sip(index);
     (0..count)
         .map(|_| Call::begin(&caller.path(), caller.address, target, "100"))
         .collect()

@@ -1,5 +1,7 @@
 //! An office at work on any PBX: phones over UDP, TCP and TLS, a trunk, queues, recordings, voicemail, keys of AstDB and an AMI client.
 //! It notes what it did and what was acknowledged, and judges nothing.
+//!
+//! For a test that needs one kind of work alone there are [`conversations`] with audio, a [`call_load`] and a [`write_load`].
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +16,9 @@ use crate::netns::Host;
 use crate::test_cluster::SIP_PORT;
 
 mod ami_user;
+pub mod call_load;
+pub(crate) mod callers;
+pub mod conversations;
 pub mod data;
 mod lasting_calls;
 pub mod setup;

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::{BareHosts, VIP};
+use crate::bare_hosts::{BareHosts, VIP};
 use crate::call::Call;
 use crate::cluster::wait_until;
 use crate::phone::Phone;
+use crate::test_cluster::SIP_PORT;
 
 /// For modules.conf: Debian has three voicemail modules, which conflict with each other.
 pub const ONE_VOICEMAIL: &str =
@@ -20,7 +21,6 @@ pub const INBOX: &str = "default/100/INBOX";
 /// For Asterisk's console: writes 10,000 keys at once. A dialplan would flood Asterisk with events for that.
 pub const TEN_THOUSAND_KEYS: &str = "database query \"WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i+1 FROM n WHERE i<10000) \
                     INSERT OR REPLACE INTO astdb SELECT '/N/'||i, 'PJSIP/'||i FROM n\"";
-const SIP_PORT: u16 = 5060;
 /// Where phones call the active, if the hosts have a floating address.
 pub const PBX: SocketAddrV4 = SocketAddrV4::new(VIP, SIP_PORT);
 /// How long a caller speaks.
