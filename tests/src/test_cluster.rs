@@ -14,7 +14,7 @@ pub use pbx_testkit::repository;
 use crate::cluster::pods::RunningPod;
 use crate::cluster::{Cluster, NodeId, NodeState, Process};
 use crate::images::{Profile, ProjectImages, build_project_images, images_of};
-use crate::probe::{INTERVAL, Probe, ProbeSettings};
+use crate::probe::{INTERVAL, ProbeSettings, ServiceProbe};
 use crate::progress::{Step, output_of};
 use crate::watcher::{View, Watcher};
 
@@ -400,9 +400,9 @@ impl TestCluster {
     }
 
     /// Starts a SIP probe of `target` on a node that stays on, preferably one without a PBX pod.
-    pub fn probe(&self, target: SocketAddrV4) -> Result<Probe> {
+    pub fn probe(&self, target: SocketAddrV4) -> Result<ServiceProbe> {
         let (namespace, client) = self.client()?;
-        Probe::start(ProbeSettings {
+        ServiceProbe::start(ProbeSettings {
             namespace,
             client,
             target,

@@ -1,6 +1,6 @@
 //! Measures failovers of different HA systems with identical networks, faults and a client that probes every 2 ms.
 //!
-//! Reading order: [`probe_log`] (results and analysis), [`probe`] (the clients), this file (fault injection and figures),
+//! Reading order: [`probe`] (the clients and their log), this file (fault injection and figures),
 //! then the systems: [`pbx_ha`], [`keepalived`], [`heartbeat`], [`pacemaker`], [`no_ha`] (a
 //! control that cannot fail over). [`responder`] is the other systems' service, `simple_hosts` has their hosts, and [`cost`] measures idle resource use.
 //!
@@ -12,8 +12,6 @@ pub mod keepalived;
 pub mod no_ha;
 pub mod pacemaker;
 pub mod pbx_ha;
-pub mod probe;
-pub mod probe_log;
 pub mod responder;
 mod simple_hosts;
 
@@ -23,11 +21,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use pbx_crds::names::HEARTBEAT_PORT;
 
-use self::probe::{VipProbe, VipProbeSettings};
-use self::probe_log::RequestLog;
 use crate::clock::Moment;
 use crate::cluster::{Process, wait_until};
 use crate::netns::{HOST_LINK, Host, Lan};
+use crate::probe::{self, ProbeLog, VipProbe, VipProbeSettings};
 use crate::progress::output_of;
 use crate::troubles::freeze::{Freezer, freeze_by, stop};
 use crate::troubles::impairment::{ActiveImpairment, Impairment};
@@ -132,12 +129,15 @@ pub fn measure(contender: &mut dyn HaSystem, fault: Fault) -> Result<Run> {
     Ok(run_of(&log, begun_at, active))
 }
 
-fn run_of(log: &RequestLog, begun_at: Moment, active: usize) -> Run {
+fn run_of(log: &ProbeLog<usize>, begun_at: Moment, active: usize) -> Run {
     Run {
         gap_ms: log.longest_gap_ms(begun_at),
         move_ms: log.longest_move_ms(begun_at),
         by_two: log.interleaved_answers(),
-        has_moved: log.answerers(begun_at).iter().any(|node| *node != active),
+        has_moved: log
+            .answerers_since(begun_at)
+            .iter()
+            .any(|node| *node != active),
         is_stalled: log.is_stalled(),
     }
 }

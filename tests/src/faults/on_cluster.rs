@@ -142,13 +142,7 @@ fn judge(
         .chain(statuses.iter().copied())
         .map(|(at, status)| (at, serving_in(status)))
         .collect();
-    let mut answers: Vec<(Moment, Ipv4Addr)> = log
-        .requests
-        .iter()
-        .flat_map(|request| &request.answers)
-        .map(|(by, at)| (*at, *by))
-        .collect();
-    answers.sort();
+    let answers: Vec<_> = log.answers.iter().map(|one| (one.at, one.by)).collect();
     let of_fault = answers.partition_point(|(at, _)| *at < begun_at);
     let (moves, reasons) = moves_and_causes(before, statuses.iter().map(|(_, status)| *status));
     #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]

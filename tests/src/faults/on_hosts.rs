@@ -18,11 +18,10 @@ use super::{FaultOutcome, note};
 use crate::bare_hosts::{BareHosts, BareSettings, VIP};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
-use crate::failover::probe::{VipProbe, VipProbeSettings};
-use crate::failover::probe_log::{RequestLog, RequestOrigin};
 use crate::failover::{broadcast_neighbour, probe_settings, wait_warm};
 use crate::http;
 use crate::images::Profile;
+use crate::probe::{ProbeLog, VipProbe, VipProbeSettings};
 use crate::test_cluster::SIP_PORT;
 
 const HOSTS: u8 = 3;
@@ -127,14 +126,13 @@ fn run_steps(
 }
 
 fn judge(
-    log: &RequestLog,
+    log: &ProbeLog<usize>,
     looks: &[StatusSample],
     begun_at: Moment,
     is_reported: bool,
 ) -> FaultOutcome {
     let claims: Vec<_> = looks.iter().map(|look| (look.at, look.serving())).collect();
-    let of_client = log.answers.iter();
-    let of_client = of_client.filter(|one| one.from == RequestOrigin::Client && one.at >= begun_at);
+    let of_client = log.to_client().filter(|one| one.at >= begun_at);
     let answers: Vec<_> = of_client.map(|answer| (answer.at, answer.by)).collect();
     let (moves, reasons) = moves_and_causes(looks, begun_at);
     FaultOutcome {

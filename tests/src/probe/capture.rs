@@ -24,17 +24,8 @@ pub(super) struct PacketCapture {
 impl PacketCapture {
     /// Opens the capture in this thread's network namespace.
     pub(super) fn open(run: u64) -> Result<Self> {
-        let protocol = Protocol::from(i32::from(IPV4));
-        let socket = Socket::new(Domain::PACKET, Type::DGRAM, Some(protocol))
-            .context("open a packet socket")?;
-        socket
-            .set_nonblocking(true)
-            .context("set up the packet socket")?;
-        socket
-            .set_recv_buffer_size(BUFFER_BYTES)
-            .context("enlarge the packet socket")?;
         Ok(Self {
-            socket,
+            socket: packet_socket(Type::DGRAM)?,
             run,
             buffer: vec![0; 65536],
         })
@@ -57,6 +48,20 @@ impl PacketCapture {
             }
         }
     }
+}
+
+/// A socket for all IPv4 packets in this thread's namespace. `Type::RAW` keeps their Ethernet headers.
+pub(super) fn packet_socket(kind: Type) -> Result<Socket> {
+    let protocol = Protocol::from(i32::from(IPV4));
+    let socket =
+        Socket::new(Domain::PACKET, kind, Some(protocol)).context("open a packet socket")?;
+    socket
+        .set_nonblocking(true)
+        .context("set up the packet socket")?;
+    socket
+        .set_recv_buffer_size(BUFFER_BYTES)
+        .context("enlarge the packet socket")?;
+    Ok(socket)
 }
 
 /// Source and payload of a UDP packet that is not a fragment.

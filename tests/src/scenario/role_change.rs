@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
 use crate::clock::Moment;
-use crate::probe::{Flow, Probe, ProbeLog};
+use crate::probe::{Flow, ProbeLog, ServiceProbe};
 use crate::sidecar_log::{CoreNotice, notices_since};
 use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
 use crate::watcher::{Change, ObservedChange, View};
@@ -88,7 +88,7 @@ fn run_steps(
     office: &TestCluster,
     steps: &Steps,
     before: &View,
-    probe: &Probe,
+    probe: &ServiceProbe,
 ) -> Result<(Moment, View)> {
     let started_at = (steps.cause)(office)?;
     let old = before.status.active.as_deref();

@@ -16,7 +16,7 @@ use crate::cluster::{Cluster, NodeId, NodeState, Process};
 use crate::ctl::{Ran, plugin_command};
 use crate::netns::{Host, Lan};
 use crate::office::setup::{self, OfficeNetwork};
-use crate::probe::{Probe, ProbeSettings};
+use crate::probe::{ProbeSettings, ServiceProbe};
 use crate::progress::output_of;
 use crate::test_cluster::{self, CONFIG_MAP, NAME, NAMESPACE, SIP_PORT, TestCluster};
 
@@ -234,7 +234,7 @@ impl OfficeSite for Pods {
     }
 
     fn probe(&self) -> Result<Answers> {
-        let probe = Probe::start(ProbeSettings {
+        let probe = ServiceProbe::start(ProbeSettings {
             namespace: self.router.host().path(),
             client: self.router.address(),
             target: SocketAddrV4::new(self.address, SIP_PORT),
@@ -242,12 +242,8 @@ impl OfficeSite for Pods {
             limit: PROBE_LIMIT,
         })?;
         Ok(Box::new(|| {
-            let answers = probe
-                .finish()?
-                .requests
-                .into_iter()
-                .flat_map(|request| request.answers);
-            Ok(answers.map(|(by, at)| (at, by.to_string())).collect())
+            let answers = probe.finish()?.answers.into_iter();
+            Ok(answers.map(|one| (one.at, one.by.to_string())).collect())
         }))
     }
 

@@ -12,10 +12,10 @@ use super::{
 };
 use crate::cluster::Process;
 use crate::ctl::Ran;
-use crate::failover::probe::{VipProbe, VipProbeSettings};
 use crate::failover::{broadcast_neighbour, probe_settings};
 use crate::netns::{Host, Lan, processes_in};
 use crate::office::setup::{self, OfficeNetwork};
+use crate::probe::{VipProbe, VipProbeSettings};
 use crate::systemd_server::{self, Server};
 use crate::test_cluster::SIP_PORT;
 

@@ -13,9 +13,9 @@ use pbx_crds::status::NodeState;
 use pbx_crds::{Cause, PbxClusterStatus, names};
 use pbx_tests::clock::Moment;
 use pbx_tests::cluster::{Cluster, NodeId, wait_until};
-use pbx_tests::failover::probe::{VipProbe, VipProbeSettings};
 use pbx_tests::http;
 use pbx_tests::netns::run_in;
+use pbx_tests::probe::{VipProbe, VipProbeSettings};
 use pbx_tests::test_cluster::{self, SIP_PORT, repository};
 use pbx_tests::watcher::Watcher;
 use rustix::process::Signal;
@@ -199,7 +199,7 @@ fn vip_fails_over_and_spec_changes_apply_in_host_mode() {
     );
     assert_eq!(log.interleaved_answers(), 0);
     let successor = usize::from(first == "desk-0");
-    assert_eq!(log.answerers(killed_at).last(), Some(&successor));
+    assert_eq!(log.answerers_since(killed_at).last(), Some(&successor));
     assert!(gap_ms < MAX_GAP_MS, "{gap_ms} ms");
     let states = watcher
         .view()
