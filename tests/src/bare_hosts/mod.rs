@@ -6,6 +6,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -25,7 +26,7 @@ use crate::images::{Profile, build_release, uses_first_release};
 use crate::netns::{Cable, HOST_LINK, Host, Lan, processes_in};
 use crate::progress::{output_of, tail};
 use crate::troubles::slow_path::SlowPath;
-use crate::{logs, packages, programs};
+use crate::{logs, packages, programs, troubles};
 
 mod setup;
 mod sidecar_status;
@@ -141,10 +142,10 @@ pub struct BareHosts {
     lan: Lan,
     folder: PathBuf,
     /// Per host, the folder with the sidecar and guard binaries.
-    programs: Vec<PathBuf>,
+    programs: Vec<Mutex<PathBuf>>,
     rootfs: PathBuf,
-    /// The guards of each host.
-    children: Vec<Vec<Child>>,
+    /// The guards of each host. Locked, since troubles share their site.
+    children: Vec<Mutex<Vec<Child>>>,
 }
 
 impl BareHosts {
@@ -177,7 +178,7 @@ impl BareHosts {
         Self::prepare_on(lan, settings)?.start_all()
     }
 
-    fn start_all(mut self) -> Result<Self> {
+    fn start_all(self) -> Result<Self> {
         for index in 0..self.count() {
             self.start_host(index)
                 .with_context(|| format!("start host {index}"))?;
@@ -215,7 +216,7 @@ impl BareHosts {
             certificate::self_signed(&folder, VIP.into())?;
         }
         let mut hosts = Self {
-            programs,
+            programs: programs.into_iter().map(Mutex::new).collect(),
             settings,
             lan,
             folder,
@@ -226,7 +227,7 @@ impl BareHosts {
             hosts.lan.add_cables(SECOND_NETWORK)?;
         }
         for index in 0..hosts.count() {
-            hosts.children.push(Vec::new());
+            hosts.children.push(Mutex::default());
             hosts
                 .prepare(index)
                 .with_context(|| format!("prepare host {index}"))?;
@@ -332,12 +333,12 @@ impl BareHosts {
 
     /// Kills the Asterisk of a host.
     pub fn kill_asterisk(&self, index: usize) -> Result<()> {
-        self.asterisk(index)?.signal(Signal::KILL)
+        troubles::begin("kill-asterisk", self, index).map(drop)
     }
 
     /// Kills Asterisk's guard, which takes Asterisk down with it.
-    pub fn kill_guard(&mut self, index: usize) -> Result<()> {
-        let mut guard = self.children[index].remove(0);
+    pub fn kill_guard(&self, index: usize) -> Result<()> {
+        let mut guard = locked(&self.children[index]).remove(0);
         let killed = guard.kill();
         guard.wait().context("wait for the end of the guard")?;
         killed.context("end the guard of Asterisk")
@@ -345,36 +346,36 @@ impl BareHosts {
 
     /// Stops Asterisk's guard gracefully, as for an upgrade; returns at once.
     pub fn stop_guard(&self, index: usize) -> Result<()> {
-        let pid = Pid::from_child(&self.children[index][0]);
+        let pid = Pid::from_child(&locked(&self.children[index])[0]);
         kill_process(pid, Signal::TERM).context("stop the guard of Asterisk")
     }
 
     /// Restarts Asterisk's guard.
-    pub fn revive_guard(&mut self, index: usize) -> Result<()> {
+    pub fn revive_guard(&self, index: usize) -> Result<()> {
         self.start_guard(index)
     }
 
     /// Stops both services of a host in systemd's order, Asterisk's first, and waits for their end.
-    pub fn shut_down(&mut self, index: usize) -> Result<()> {
-        let mut services = std::mem::take(&mut self.children[index]);
+    pub fn shut_down(&self, index: usize) -> Result<()> {
+        let mut services = std::mem::take(&mut *locked(&self.children[index]));
         services.iter_mut().try_for_each(stop_service)
     }
 
     /// Upgrades a host to the working tree: stops both services, Asterisk's last, and restarts them.
-    pub fn upgrade(&mut self, index: usize) -> Result<()> {
+    pub fn upgrade(&self, index: usize) -> Result<()> {
         self.restart_with(index, programs::folder(self.settings.profile)?)
     }
 
     /// The same, back to the release that the hosts started with.
-    pub fn downgrade(&mut self, index: usize) -> Result<()> {
+    pub fn downgrade(&self, index: usize) -> Result<()> {
         let programs = build_release(self.settings.release, self.settings.profile)?;
         self.restart_with(index, programs)
     }
 
-    fn restart_with(&mut self, index: usize, programs: PathBuf) -> Result<()> {
-        let mut services = std::mem::take(&mut self.children[index]);
+    fn restart_with(&self, index: usize, programs: PathBuf) -> Result<()> {
+        let mut services = std::mem::take(&mut *locked(&self.children[index]));
         services.iter_mut().rev().try_for_each(stop_service)?;
-        self.programs[index] = programs;
+        *locked(&self.programs[index]) = programs;
         self.start_host(index)
     }
 
@@ -400,7 +401,7 @@ impl BareHosts {
     }
 
     /// Simulates a power failure: cuts the link, then kills every process. `boot` starts the host again.
-    pub fn crash(&mut self, index: usize) -> Result<()> {
+    pub fn crash(&self, index: usize) -> Result<()> {
         self.host(index).cut()?;
         for process in self.processes(index)? {
             process.signal(Signal::KILL).ok();
@@ -409,7 +410,7 @@ impl BareHosts {
     }
 
     /// Boots a crashed host, without its earlier tmpfs records, floating addresses and firewall rules.
-    pub fn boot(&mut self, index: usize) -> Result<()> {
+    pub fn boot(&self, index: usize) -> Result<()> {
         let record = self.home(index).join("record");
         fs::remove_dir_all(&record).with_context(|| format!("empty {}", record.display()))?;
         make_folder(&record)?;
@@ -429,11 +430,6 @@ impl BareHosts {
         }
         host.heal()?;
         self.start_host(index)
-    }
-
-    /// All processes of the host, for simulating a pause of the machine.
-    pub fn all_processes(&self, index: usize) -> Result<Vec<Process>> {
-        self.processes(index)
     }
 
     /// The host's second link.
@@ -524,7 +520,7 @@ impl BareHosts {
     }
 
     /// The processes in the host's network namespace, which holds nothing else.
-    fn processes(&self, index: usize) -> Result<Vec<Process>> {
+    pub fn processes(&self, index: usize) -> Result<Vec<Process>> {
         processes_in(&self.lan.hosts()[index].namespace)
     }
 
@@ -549,8 +545,8 @@ impl BareHosts {
         format!("{}: {}", log.display(), tail(&log, 30))
     }
 
-    fn reap(&mut self, index: usize) -> Result<()> {
-        for mut child in self.children[index].drain(..) {
+    fn reap(&self, index: usize) -> Result<()> {
+        for mut child in locked(&self.children[index]).drain(..) {
             child.kill().context("end a guard")?;
             child.wait().context("end a guard")?;
         }
@@ -599,6 +595,10 @@ impl Drop for BareHosts {
     }
 }
 
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 fn stop_service(service: &mut Child) -> Result<()> {
     kill_process(Pid::from_child(service), Signal::TERM).context("stop a service")?;
     wait_until("a service to stop", STOP_TIMEOUT, || {
@@ -606,7 +606,7 @@ fn stop_service(service: &mut Child) -> Result<()> {
     })
 }
 
-fn name_of(index: usize) -> String {
+pub(crate) fn name_of(index: usize) -> String {
     format!("pbx-{index}")
 }
 

@@ -16,7 +16,7 @@ use pbx_crds::sidecar_doors::{
     AmiDoor, DoorsConfig, DroongaDoor, HaastDoor, HeartbeatDoor, SysadmDoor, TlsFiles, WebrtcDoor,
 };
 
-use super::{BareHosts, Release, VIP, VIP6, name_of, write};
+use super::{BareHosts, Release, VIP, VIP6, locked, name_of, write};
 use crate::certificate::{self, SelfSigned};
 use crate::netns::HOST_LINK;
 use crate::progress::output_of;
@@ -95,24 +95,24 @@ impl BareHosts {
         output_of(host.command("ip").args(add)).map(drop)
     }
 
-    pub(super) fn start_host(&mut self, index: usize) -> Result<()> {
+    pub(super) fn start_host(&self, index: usize) -> Result<()> {
         self.start_guard(index)?;
         let home = self.home(index);
         let sidecar = [
             "sidecar".to_owned(),
             "--".to_owned(),
-            text(&self.programs[index].join("pbx-sidecar")),
+            text(&locked(&self.programs[index]).join("pbx-sidecar")),
             "run".to_owned(),
             "--config".to_owned(),
             text(&home.join("sidecar.yaml")),
         ];
         let child = self.spawn(index, &sidecar, &home.join("sidecar.log"))?;
-        self.children[index].push(child);
+        locked(&self.children[index]).push(child);
         Ok(())
     }
 
     /// Starts Asterisk's guard, the first of a host's two services.
-    pub(super) fn start_guard(&mut self, index: usize) -> Result<()> {
+    pub(super) fn start_guard(&self, index: usize) -> Result<()> {
         let home = self.home(index);
         let asterisk = [
             "pbx".to_owned(),
@@ -127,12 +127,12 @@ impl BareHosts {
             text(&home.join("config/current/asterisk.conf")),
         ];
         let child = self.spawn(index, &asterisk, &home.join("asterisk.log"))?;
-        self.children[index].insert(0, child);
+        locked(&self.children[index]).insert(0, child);
         Ok(())
     }
 
     fn spawn(&self, index: usize, arguments: &[String], log: &Path) -> Result<Child> {
-        let guard = text(&self.programs[index].join("pbx-guard"));
+        let guard = text(&locked(&self.programs[index]).join("pbx-guard"));
         let mut output = File::options();
         let output = output.create(true).append(true).open(log);
         let output = output.with_context(|| format!("create {}", log.display()))?;

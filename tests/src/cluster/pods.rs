@@ -6,7 +6,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use pbx_crds::names::{HEARTBEAT_PORT, HTTP_PORT};
 use serde_json::Value;
 
 use super::layout::{Layout, NodeId};
@@ -84,20 +83,6 @@ impl RunningPod {
         self.heal_input()?;
         let chain = format!("chain input {{ type filter hook input priority 10; {rule} drop; }}");
         self.nft(&format!("table ip {INPUT_CUT} {{ {chain}; }}"))
-    }
-
-    /// Drops incoming heartbeats from other nodes.
-    pub fn cut_heartbeats(&self) -> Result<()> {
-        self.cut_input(&format!(
-            "meta l4proto {{ tcp, udp }} th dport {HEARTBEAT_PORT}"
-        ))
-    }
-
-    /// Drops HTTP requests to the sidecar, such as the operator's. kubelet's probes still pass: they come from the pod subnet's first address.
-    pub fn cut_reports(&self) -> Result<()> {
-        let network = self.node.pod_network();
-        let network = network.rsplit_once('.').context("it is no IPv4 network")?.0;
-        self.cut_input(&format!("ip saddr != {network}.1 tcp dport {HTTP_PORT}"))
     }
 
     /// Removes the input filter. Idempotent.

@@ -81,7 +81,7 @@ impl HaSystem for PbxHa {
     }
 
     fn processes(&self, node: usize) -> Result<Vec<Process>> {
-        self.hosts.all_processes(node)
+        self.hosts.processes(node)
     }
 
     fn failover_timeout(&self) -> Duration {

@@ -4,17 +4,15 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use pbx_crds::PbxClusterStatus;
 
 use super::status_accuracy::longest_mismatch_ms;
 use super::{FaultOutcome, note};
 use crate::clock::Moment;
-use crate::cluster::pods::RunningPod;
-use crate::probe::{FLOWS, ProbeLog};
-use crate::scenario::nodes::keep_operator_off;
+use crate::probe::ProbeLog;
 use crate::scenario::resize::resize;
-use crate::split_brain::interleaved_answers;
+use crate::site::seat;
 use crate::test_cluster::{TestCluster, is_healthy, is_healthy_and_current};
 use crate::watcher::{Change, ObservedChange, View};
 
@@ -28,50 +26,35 @@ const REPORTING_CONDITIONS: [&str; 2] = ["Available", "Redundant"];
 /// kube-proxy syncs once a second, so it has applied the last recovery within this time.
 const KUBE_PROXY_IDLE: Duration = Duration::from_millis(1500);
 
-/// The PBX, and its pods as they were when the fault began.
-#[derive(Debug)]
-pub struct FaultContext<'a> {
-    /// The system under test.
-    pub test_cluster: &'a TestCluster,
-    /// The pod that served.
-    pub active: RunningPod,
-    /// The standby pods.
-    pub standbys: Vec<RunningPod>,
-}
-
-/// How to inject and heal a fault.
-#[derive(Clone, Copy, Debug)]
-pub struct Steps {
-    /// Whether the fault takes down the active's machine. If so, the operator's only pod is moved off it first.
-    pub takes_machine: bool,
-    /// Injects the fault.
-    pub inject: fn(&FaultContext) -> Result<()>,
-    /// The wait between injecting and healing.
-    pub lasts: Duration,
-    /// Heals the fault; also called if `inject` fails.
-    pub heal: fn(&FaultContext) -> Result<()>,
-}
+/// The PBX and the roles of its nodes.
+pub type FaultContext<'a> = super::FaultContext<'a, TestCluster>;
+/// A fault of pods. It is prepared once the PBX has its size.
+pub type Steps = super::Steps<TestCluster, fn(&TestCluster) -> Result<()>>;
 
 /// Injects a fault into a healthy cluster of `nodes` nodes, and waits for full recovery.
 pub fn run_fault(office: &TestCluster, nodes: usize, steps: &Steps) -> Result<FaultOutcome> {
     if office.wait_healthy()?.status.nodes.len() != nodes {
         resize(office, nodes)?;
     }
-    if steps.takes_machine {
-        keep_operator_off(office, office.active_pod()?.node)?;
+    if let Some(prepare) = steps.prepare {
+        prepare(office)?;
     }
     let before = wait_complete(office)?;
     let standbys = office.standbys()?;
-    let standbys = standbys.iter().map(|name| office.pod(name));
-    let scene = FaultContext {
-        test_cluster: office,
-        active: office.active_pod()?,
-        standbys: standbys.collect::<Result<_>>()?,
-    };
+    let standbys = standbys
+        .iter()
+        .map(|name| seat(name))
+        .collect::<Result<_>>()?;
+    let active = seat(&office.active()?)?;
     let probe = office.probe(office.service()?)?;
     std::thread::sleep(KUBE_PROXY_IDLE);
     let begun_at = Moment::now();
-    let done = run_steps(&scene, steps).and_then(|is_reported| {
+    let done = steps.run(office, active, standbys, || {
+        let status = office.watcher.view().status;
+        is_troubled(&status) || has_remark(&status)
+    });
+    let done = done.and_then(|is_reported| {
+        wait_complete(office)?;
         let serving = office.serving_address()?;
         probe.wait_answered_by(serving, ANSWERS_AFTER, ANSWERED_WITHIN)?;
         Ok(is_reported)
@@ -107,22 +90,6 @@ fn has_remark(status: &PbxClusterStatus) -> bool {
     redundant.is_some_and(|one| one.reason != "StandbyReady")
 }
 
-/// Injects and heals the fault; returns whether the status reported a problem before the healing.
-fn run_steps(scene: &FaultContext, steps: &Steps) -> Result<bool> {
-    let inflicted = (steps.inject)(scene);
-    if inflicted.is_ok() {
-        std::thread::sleep(steps.lasts);
-    }
-    let status = scene.test_cluster.watcher.view().status;
-    let is_reported = is_troubled(&status) || has_remark(&status);
-    // Heal even after a failure: the next fault needs a healthy system.
-    let healed = (steps.heal)(scene);
-    inflicted.context("inflict the fault")?;
-    healed.context("end the fault")?;
-    wait_complete(scene.test_cluster)?;
-    Ok(is_reported)
-}
-
 fn judge(
     before: &View,
     seen: &[ObservedChange],
@@ -146,12 +113,9 @@ fn judge(
     let of_fault = answers.partition_point(|(at, _)| *at < begun_at);
     let (moves, reasons) = moves_and_causes(before, statuses.iter().map(|(_, status)| *status));
     #[allow(clippy::cast_precision_loss, reason = "some thousand answers")]
-    let dual = interleaved_answers(answers.iter().copied()) as f64;
+    let dual = log.interleaved_answers() as f64;
     FaultOutcome {
-        gap_ms: FLOWS
-            .map(|flow| log.longest_gap(flow).ms)
-            .into_iter()
-            .fold(0.0, f64::max),
+        gap_ms: log.worst_gap().ms,
         dual,
         moves,
         stale_status_ms: longest_mismatch_ms(&claims, &answers[of_fault..], log.ended_at),

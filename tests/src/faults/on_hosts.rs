@@ -33,29 +33,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of consecutive answers from one host that end a run.
 const ANSWERS_AFTER: usize = 500;
 
-/// The hosts, and their roles when the fault began.
-#[derive(Debug)]
-pub struct FaultContext<'a> {
-    /// The hosts, followed by the two clients.
-    pub hosts: &'a mut BareHosts,
-    /// Index of the active host.
-    pub active: usize,
-    /// Index of the next host, a standby.
-    pub standby: usize,
-}
-
-/// How to inject and heal a fault.
-#[derive(Clone, Copy, Debug)]
-pub struct Steps {
-    /// Custom host settings. Such hosts are not reused for other faults.
-    pub prepare: Option<fn(&mut BareSettings)>,
-    /// Injects the fault.
-    pub inject: fn(&mut FaultContext) -> Result<()>,
-    /// The wait between injecting and healing.
-    pub lasts: Duration,
-    /// Heals the fault.
-    pub heal: fn(&mut FaultContext) -> Result<()>,
-}
+/// The hosts and their roles. The first standby is the host after the active.
+pub type FaultContext<'a> = super::FaultContext<'a, BareHosts>;
+/// A fault of hosts. Those with prepared settings are not reused for other faults.
+pub type Steps = super::Steps<BareHosts, fn(&mut BareSettings)>;
 
 /// Starts hosts with the settings that a fault needs. `name` (at most 8 bytes) must be unique to the caller.
 pub fn start(
@@ -78,7 +59,7 @@ pub fn start(
 }
 
 /// Injects a fault into healthy hosts, and waits for full recovery.
-pub fn run_fault(hosts: &mut BareHosts, steps: &Steps) -> Result<FaultOutcome> {
+pub fn run_fault(hosts: &BareHosts, steps: &Steps) -> Result<FaultOutcome> {
     hosts.wait_healthy(HEALTHY_TIMEOUT)?;
     let asking = VipProbe::start(VipProbeSettings {
         limit: ASKED_AT_MOST,
@@ -87,42 +68,21 @@ pub fn run_fault(hosts: &mut BareHosts, steps: &Steps) -> Result<FaultOutcome> {
     let watch = StatusWatch::start(hosts)?;
     let begun = wait_warm(&asking).map(|active| (active, Moment::now()));
     let done = begun.and_then(|(active, begun_at)| {
-        let scene = FaultContext {
-            active,
-            standby: (active + 1) % hosts.count(),
-            hosts,
-        };
-        let is_reported = run_steps(scene, steps, &asking, &watch)?;
+        let standbys = (1..hosts.count()).map(|next| (active + next) % hosts.count());
+        let is_reported = steps.run(hosts, active, standbys.collect(), || {
+            watch.reports_problem()
+        })?;
+        hosts.wait_healthy(HEALTHY_TIMEOUT)?;
+        let answered = asking.answered();
+        wait_until("answers after the fault", HEALTHY_TIMEOUT, || {
+            Ok(asking.answered() > answered + ANSWERS_AFTER)
+        })?;
         Ok((begun_at, is_reported))
     });
     // Stop probing even after a failure.
     let (log, looks) = (asking.finish()?, watch.finish()?);
     let (begun_at, is_reported) = done?;
     Ok(judge(&log, &looks, begun_at, is_reported))
-}
-
-/// Injects and heals the fault; returns whether the status reported a problem before the healing.
-fn run_steps(
-    mut scene: FaultContext,
-    steps: &Steps,
-    asking: &VipProbe,
-    watch: &StatusWatch,
-) -> Result<bool> {
-    let inflicted = (steps.inject)(&mut scene);
-    if inflicted.is_ok() {
-        std::thread::sleep(steps.lasts);
-    }
-    let is_reported = watch.reports_problem();
-    // Heal even after a failure: the next fault needs healthy hosts.
-    let healed = (steps.heal)(&mut scene);
-    inflicted.context("inflict the fault")?;
-    healed.context("end the fault")?;
-    scene.hosts.wait_healthy(HEALTHY_TIMEOUT)?;
-    let answered = asking.answered();
-    wait_until("answers after the fault", HEALTHY_TIMEOUT, || {
-        Ok(asking.answered() > answered + ANSWERS_AFTER)
-    })?;
-    Ok(is_reported)
 }
 
 fn judge(

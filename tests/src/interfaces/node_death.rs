@@ -20,7 +20,7 @@ const LIFETIME: Duration = Duration::from_mins(30);
 
 /// Our hosts, with a client on the last one.
 pub struct PbxHaSetup<'h> {
-    hosts: &'h mut BareHosts,
+    hosts: &'h BareHosts,
     client: Client,
     deaths: usize,
 }
@@ -32,7 +32,7 @@ pub struct HeartbeatSetup {
 
 impl<'h> PbxHaSetup<'h> {
     /// Starts the client.
-    pub fn new(hosts: &'h mut BareHosts) -> Result<Self> {
+    pub fn new(hosts: &'h BareHosts) -> Result<Self> {
         let watcher = hosts.count() - 1;
         let program = compile_c_client()?;
         let program = program.to_str().context("the cache's path is text")?;

@@ -71,7 +71,7 @@ fn save_in_utf_16(text: &mut Vec<u8>) {
 
 /// Boots a standby with only `files` and waits for `outcome`: `runs` (all files are in use), `runs but: WORDS` (the status names a
 /// part that has no effect) or `refused: WORDS` (the status says what to change).
-pub fn boot_with(hosts: &mut BareHosts, index: usize, files: &Files, outcome: &str) -> Result<()> {
+pub fn boot_with(hosts: &BareHosts, index: usize, files: &Files, outcome: &str) -> Result<()> {
     hosts.crash(index)?;
     hosts.replace_files(index, files)?;
     hosts.boot(index)?;

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use pbx_crds::calls::CallsSpec;
-use rustix::process::Signal;
 use serde_yaml::Value;
 
 use super::observers::Observers;
@@ -16,6 +15,7 @@ use crate::bare_hosts::{BareHosts, BareSettings};
 use crate::images::Profile;
 use crate::netns::{Cable, Host, Lan};
 use crate::split_brain::interleaved_answers;
+use crate::troubles;
 
 /// The nodes' own addresses, each in a /24.
 pub const NODES: [Ipv4Addr; 3] = [in_site(0, 10), in_site(1, 10), in_site(2, 10)];
@@ -227,7 +227,7 @@ impl Sites {
     pub fn inflict(&mut self, fault: Fault, node: usize) -> Result<()> {
         match fault {
             Fault::Kill => self.hosts.kill_asterisk(node),
-            Fault::PodKilled => self.kill_pod(node),
+            Fault::PodKilled => troubles::begin("kill-all-at-once", &self.hosts, node).map(drop),
             Fault::MachineOff => self.hosts.crash(node),
             Fault::SiteCutOff => self.uplinks[node].silence(),
         }
@@ -301,18 +301,6 @@ impl Sites {
         let answers = observers.finish()?;
         let has_answered = |node: &usize| answers.iter().any(|(_, by)| by == node);
         Ok((0..NODES.len()).filter(has_answered).collect())
-    }
-
-    fn kill_pod(&self, node: usize) -> Result<()> {
-        let mut pod = self.hosts.all_processes(node)?;
-        pod.retain(|process| matches!(process.program(), "pbx-guard" | "pbx-sidecar" | "asterisk"));
-        // All are stopped first, so that none acts on the death of another. One may end with its guard.
-        for signal in [Signal::STOP, Signal::KILL] {
-            for process in &pod {
-                process.signal(signal).ok();
-            }
-        }
-        Ok(())
     }
 
     fn observe(&self, nodes: &[usize]) -> Result<Observers> {

@@ -14,7 +14,9 @@ use crate::call::Call;
 use crate::cluster::pods::RunningPod;
 use crate::cluster::wait_until;
 use crate::netns::run_in;
+use crate::site::seat;
 use crate::test_cluster::{NAME, NAMESPACE, SIP_PORT, TestCluster};
+use crate::troubles::{self, Ongoing};
 use crate::watcher::View;
 
 /// The time allowed for the status to report a blocked path.
@@ -40,12 +42,13 @@ pub fn heartbeats(office: &TestCluster) -> Result<()> {
         hooked.address
     );
     office.patch("pbxcluster", NAME, &hook)?;
-    let reported = block_heartbeats(office, &active, &standby, &hooked);
-    let healed = [&standby, &active].map(RunningPod::heal_input);
+    let troubles = Ongoing::at(office);
+    let reported = block_heartbeats(office, &troubles, &active, &standby, &hooked);
+    let healed = troubles.heal();
     // Clean up even after a failure.
     let whole = reported.and_then(|()| is_redundant_soon(office, &before, &hooked));
     office.patch("pbxcluster", NAME, r#"{"spec":{"hooks":null}}"#)?;
-    healed.into_iter().collect::<Result<()>>()?;
+    healed?;
     whole
 }
 
@@ -73,13 +76,9 @@ pub struct Impact {
 pub fn heartbeats_alone(office: &TestCluster, lost: Lost, length: Duration) -> Result<Impact> {
     let before = office.wait_healthy()?;
     let (active, address) = (office.active_pod()?, office.serving_address()?);
-    let standbys = office.standbys()?;
-    let mut cut: Vec<RunningPod> = standbys
-        .iter()
-        .map(|name| office.pod(name))
-        .collect::<Result<_>>()?;
+    let (troubles, mut cut) = (Ongoing::at(office), office.standbys()?);
     if lost == Lost::BothWays {
-        cut.push(active);
+        cut.push(active.name);
     }
     let (namespace, client) = office.client()?;
     let call = Call::begin(
@@ -89,13 +88,13 @@ pub fn heartbeats_alone(office: &TestCluster, lost: Lost, length: Duration) -> R
         CALLED,
     )?;
     let probe = office.probe(office.service()?)?;
-    let done = cut.iter().try_for_each(RunningPod::cut_heartbeats);
+    let done = cut
+        .iter()
+        .try_for_each(|pod| troubles.begin("block-peer-port", seat(pod)?));
     std::thread::sleep(length);
     let after = office.watcher.view();
     // Clean up even after a failure.
-    for pod in &cut {
-        pod.heal_input()?;
-    }
+    troubles.heal()?;
     let log = probe.finish()?;
     let calls_lost = usize::from(call.hang_up().is_err());
     done?;
@@ -116,19 +115,20 @@ pub fn heartbeats_alone(office: &TestCluster, lost: Lost, length: Duration) -> R
 
 fn block_heartbeats(
     office: &TestCluster,
+    troubles: &Ongoing,
     active: &RunningPod,
     standby: &RunningPod,
     hooked: &WebhookReceiver,
 ) -> Result<()> {
     let deaf = |by: &RunningPod, of: &RunningPod| format!("{} does not hear {}", by.name, of.name);
-    standby.cut_heartbeats()?;
+    troubles.begin("block-peer-port", seat(&standby.name)?)?;
     named(
         office,
         "Redundant",
         "HeartbeatsBlocked",
         &deaf(standby, active),
     )?;
-    active.cut_heartbeats()?;
+    troubles.begin("block-peer-port", seat(&active.name)?)?;
     named(
         office,
         "Redundant",
@@ -169,15 +169,15 @@ fn is_redundant_soon(office: &TestCluster, before: &View, hooked: &WebhookReceiv
 pub fn reports(office: &TestCluster) -> Result<()> {
     office.wait_healthy()?;
     let standby = office.pod(&office.standbys()?.remove(0))?;
-    let reported = block_reports(office, &standby);
+    let mut heal = troubles::begin("block-reports", office, seat(&standby.name)?)?;
+    let reported = kill_with_reports_blocked(office, &standby);
     // Clean up even after a failure.
-    standby.heal_input()?;
+    heal()?;
     reported?;
     office.wait_healthy().map(drop)
 }
 
-fn block_reports(office: &TestCluster, standby: &RunningPod) -> Result<()> {
-    standby.cut_reports()?;
+fn kill_with_reports_blocked(office: &TestCluster, standby: &RunningPod) -> Result<()> {
     let cannot = format!("cannot reach TCP {HTTP_PORT} of {}", standby.name);
     named(office, "Redundant", "SidecarUnreachable", &cannot)?;
     signal_asterisk(office)?;

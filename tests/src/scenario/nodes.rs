@@ -8,7 +8,9 @@ use super::pods::{pod_uids, wait_pods_replaced_within};
 use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::{NodeId, NodeState};
-use crate::test_cluster::{NAMESPACE, OPERATOR_NAMESPACE, TestCluster};
+use crate::site::seat;
+use crate::test_cluster::{OPERATOR_NAMESPACE, TestCluster};
+use crate::troubles::Ongoing;
 use crate::watcher::View;
 
 const SILENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,23 +73,16 @@ pub fn return_after_eviction(office: &TestCluster) -> Result<()> {
     let node = office.pod(&name)?.node;
     keep_operator_off(office, node)?;
     let all_ready = office.watcher.view().status.ready;
-    office.cluster.crash(node)?;
-    let deletion = [
-        "delete",
-        "pod",
-        &name,
-        "--namespace",
-        NAMESPACE,
-        "--wait=false",
-    ];
-    let deleted = office.cluster.kubectl(&deletion);
+    let (troubles, standby) = (Ongoing::at(office), seat(&name)?);
+    troubles.begin("power-off", standby)?;
+    let deleted = troubles.begin("delete-pod", standby);
     let missed = office
         .watcher
         .wait_until("the loss in the status", SILENT_TIMEOUT, |view| {
             view.status.ready != all_ready
         });
     // Restore the node even after a failure: the next scenario needs it.
-    office.cluster.start(node)?;
+    troubles.heal()?;
     deleted?;
     missed?;
     let what = format!("{name} in its seat, ready");
@@ -106,6 +101,11 @@ pub fn power_on(office: &TestCluster, node: NodeId) -> Result<()> {
             !crate::test_cluster::is_healthy(&view.status)
         })?;
     office.cluster.start(node)?;
+    wait_ready(office, node)
+}
+
+/// Waits until Kubernetes calls a node Ready.
+pub fn wait_ready(office: &TestCluster, node: NodeId) -> Result<()> {
     let ready = format!("node/{node}");
     office
         .cluster
@@ -116,25 +116,19 @@ pub fn power_on(office: &TestCluster, node: NodeId) -> Result<()> {
 
 /// Powers off the nodes of all PBX pods and deletes the pods. Once the nodes are back, service must resume without manual intervention.
 pub fn return_of_all_after_eviction(office: &TestCluster) -> Result<()> {
-    let (cluster, old) = (&office.cluster, pod_uids(office));
+    let (troubles, old) = (Ongoing::at(office), pod_uids(office));
     let names = office.standbys()?.into_iter().chain([office.active()?]);
-    let pods: Vec<_> = names.map(|name| office.pod(&name)).collect::<Result<_>>()?;
+    let seats: Vec<_> = names.map(|name| seat(&name)).collect::<Result<_>>()?;
     let before = office.watcher.view().status.active_since;
-    pods.iter().try_for_each(|pod| cluster.crash(pod.node))?;
-    let deleted = pods.iter().try_for_each(|pod| {
-        cluster
-            .kubectl(&[
-                "delete",
-                "pod",
-                &pod.name,
-                "--namespace",
-                NAMESPACE,
-                "--wait=false",
-            ])
-            .map(drop)
-    });
+    let on_all = |name| {
+        seats
+            .iter()
+            .try_for_each(|node| troubles.begin(name, *node))
+    };
+    on_all("power-off")?;
+    let deleted = on_all("delete-pod");
     // Restore the nodes even after a failure: the next scenario needs them.
-    pods.iter().try_for_each(|pod| cluster.start(pod.node))?;
+    troubles.heal()?;
     deleted?;
     wait_pods_replaced_within(office, &old, RETURN_TIMEOUT)?;
     let is_back = |view: &View| {

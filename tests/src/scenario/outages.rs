@@ -13,9 +13,11 @@ use super::kills::signal_asterisk;
 use super::role_change::{RoleChange, Steps, observe};
 use crate::call::Call;
 use crate::clock::Moment;
-use crate::cluster::{NodeId, wait_until};
+use crate::cluster::wait_until;
 use crate::sidecar_log::notices_since;
+use crate::site::seat;
 use crate::test_cluster::{NAME, NAMESPACE, OPERATOR_NAMESPACE, SIP_PORT, TestCluster};
+use crate::troubles::{self, Ongoing};
 use crate::watcher::View;
 
 const SLICE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,8 +83,8 @@ pub fn api_down(office: &TestCluster, length: Duration) -> Result<f64> {
     let gap_ms = restarted_in_place(
         office,
         &Outage {
-            begin: &|| office.cluster.stop_apiserver(),
-            end: &|| office.cluster.start_apiserver(),
+            trouble: "api-down-with-backoff",
+            node: 0,
             before_kill,
             after_kill: length.saturating_sub(before_kill),
         },
@@ -100,12 +102,11 @@ pub fn api_down(office: &TestCluster, length: Duration) -> Result<f64> {
 pub fn api_cut_from_standby(office: &TestCluster) -> Result<f64> {
     office.wait_healthy()?;
     let standby = office.standbys()?.remove(0);
-    let node = office.pod(&standby)?.node;
     restarted_in_place(
         office,
         &Outage {
-            begin: &|| office.cluster.cut_api(node),
-            end: &|| office.cluster.heal_api(node),
+            trouble: "api-cut",
+            node: seat(&standby)?,
             before_kill: CUT_NOTICED,
             after_kill: AFTER_KILL,
         },
@@ -116,23 +117,21 @@ pub fn api_cut_from_standby(office: &TestCluster) -> Result<f64> {
 /// moves the traffic.
 pub fn api_cut_from_active(office: &TestCluster) -> Result<RoleChange> {
     office.wait_healthy()?;
-    let node = office.active_pod()?.node;
+    let (troubles, active) = (Ongoing::at(office), seat(&office.active()?)?);
     let found = observe(
         office,
         &Steps {
-            cause: &|office| cut_and_kill(office, node),
-            repair: &|office| office.cluster.heal_api(node),
+            cause: &|office| {
+                troubles.begin("api-cut", active)?;
+                std::thread::sleep(CUT_NOTICED);
+                signal_asterisk(office)
+            },
+            repair: &|_| troubles.heal(),
         },
     );
     // Clean up even after a failure.
-    office.cluster.heal_api(node)?;
+    troubles.heal()?;
     found
-}
-
-fn cut_and_kill(office: &TestCluster, node: NodeId) -> Result<Moment> {
-    office.cluster.cut_api(node)?;
-    std::thread::sleep(CUT_NOTICED);
-    signal_asterisk(office)
 }
 
 /// Silently drops the sidecars' connections to the API server, and changes the objects that they watch: the EndpointSlice names
@@ -204,9 +203,9 @@ fn standby_address(view: &View) -> Result<String> {
 }
 
 /// An API outage during which the active's Asterisk is killed.
-struct Outage<'a> {
-    begin: &'a dyn Fn() -> Result<()>,
-    end: &'a dyn Fn() -> Result<()>,
+struct Outage {
+    trouble: &'static str,
+    node: usize,
     before_kill: Duration,
     after_kill: Duration,
 }
@@ -217,9 +216,10 @@ fn restarted_in_place(office: &TestCluster, outage: &Outage) -> Result<f64> {
     let before = office.wait_healthy()?;
     let restarts = restarts_of_active(&before)?;
     let probe = office.probe(office.service()?)?;
+    let mut heal = troubles::begin(outage.trouble, office, outage.node)?;
     let killed = kill_during(office, outage);
     // Clean up even after a failure.
-    (outage.end)()?;
+    heal()?;
     let log = probe.finish()?;
     let killed_at = killed?;
     let counted =
@@ -245,7 +245,6 @@ fn restarted_in_place(office: &TestCluster, outage: &Outage) -> Result<f64> {
 }
 
 fn kill_during(office: &TestCluster, outage: &Outage) -> Result<Moment> {
-    (outage.begin)()?;
     std::thread::sleep(outage.before_kill);
     let killed_at = signal_asterisk(office)?;
     std::thread::sleep(outage.after_kill);
@@ -284,9 +283,9 @@ fn blip(office: &TestCluster, before: &View, length: Duration) -> Result<f64> {
     let call = Call::begin(&namespace, client, target, CALLED)?;
     let probe = office.probe(target)?;
     let stopped_at = Moment::now();
-    office.cluster.stop_apiserver()?;
+    let mut heal = troubles::begin("api-down-with-backoff", office, 0)?;
     std::thread::sleep(length);
-    let restarted = office.cluster.start_apiserver();
+    let restarted = heal();
     let log = probe.finish()?;
     restarted?;
     call.hang_up().context("the call did not live through it")?;

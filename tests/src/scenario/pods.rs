@@ -8,7 +8,9 @@ use anyhow::{Context, Result};
 use super::role_change::{RoleChange, Steps, observe};
 use crate::clock::Moment;
 use crate::cluster::wait_until;
+use crate::site::seat;
 use crate::test_cluster::{NAME, NAMESPACE, TestCluster};
+use crate::troubles;
 
 const REPLACED_TIMEOUT: Duration = Duration::from_secs(90);
 const GONE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -18,15 +20,7 @@ pub fn delete_active(office: &TestCluster) -> Result<RoleChange> {
     let old = office.active_pod()?;
     let cause = |office: &TestCluster| {
         let at = Moment::now();
-        let delete = [
-            "delete",
-            "pod",
-            &old.name,
-            "--namespace",
-            NAMESPACE,
-            "--wait=false",
-        ];
-        office.cluster.kubectl(&delete)?;
+        drop(troubles::begin("delete-pod", office, seat(&old.name)?)?);
         Ok(at)
     };
     let repair =

@@ -1,5 +1,5 @@
 //! An installation that [troubles](crate::troubles) can befall: a cluster of [`Servers`], a plain Asterisk on one, or [`Pods`] on the local Kubernetes.
-//! Its nodes are numbered as their seats are.
+//! The tests' bare hosts and [`TestCluster`] are sites too, without the office. A site's nodes are numbered as their seats are.
 
 use std::any::Any;
 use std::net::Ipv4Addr;
@@ -16,12 +16,17 @@ use crate::netns::{Host, command_in};
 use crate::office::data::Inventory;
 use crate::office::setup::OfficeNetwork;
 use crate::progress::output_of;
+use crate::test_cluster::TestCluster;
 
+mod bare_hosts;
 mod pods;
 mod servers;
+mod test_cluster;
 
 pub use pods::Pods;
+pub(crate) use pods::kubectl;
 pub use servers::{Servers, Setup};
+pub use test_cluster::seat;
 
 /// Asterisk's spool.
 pub const SPOOL: &str = "/var/spool/asterisk";
@@ -126,6 +131,13 @@ pub fn only<T: Site>(site: &dyn Site) -> Result<&T> {
     (site as &dyn Any)
         .downcast_ref()
         .context("this kind of installation cannot have that trouble")
+}
+
+/// The PBX of either kind of site on Kubernetes.
+pub fn on_kubernetes(site: &dyn Site) -> Result<&TestCluster> {
+    only::<Pods>(site)
+        .map(|pods| &pods.pbx)
+        .or_else(|_| only(site))
 }
 
 /// Runs a command of the console of a node's Asterisk.

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{Answers, Heal, OfficeSite, PROBE_INTERVAL, PROBE_LIMIT, Site, collected_call_records};
 use crate::cluster::pods::RunningPod;
-use crate::cluster::{Cluster, NodeId, NodeState, Process};
+use crate::cluster::{Cluster, NodeId, Process};
 use crate::ctl::{Ran, plugin_command};
 use crate::netns::{Host, Lan};
 use crate::office::setup::{self, OfficeNetwork};
@@ -124,7 +124,7 @@ impl Pods {
 
     /// The running pod of a node.
     pub fn pod(&self, node: usize) -> Result<RunningPod> {
-        self.pbx.pod(&self.name(node))
+        self.pbx.pod_at(node)
     }
 
     /// Runs `kubectl WORDS`, in the PBX's namespace unless they name another.
@@ -133,7 +133,7 @@ impl Pods {
     }
 }
 
-fn kubectl(cluster: &Cluster, words: &str) -> Result<()> {
+pub(crate) fn kubectl(cluster: &Cluster, words: &str) -> Result<()> {
     let mut command = cluster.kubectl_command();
     output_of(
         command
@@ -167,7 +167,7 @@ impl Drop for Pods {
 
 impl Site for Pods {
     fn name(&self, node: usize) -> String {
-        format!("{NAME}-{node}")
+        self.pbx.name(node)
     }
 
     fn nodes(&self) -> usize {
@@ -175,24 +175,22 @@ impl Site for Pods {
     }
 
     fn machine(&self, node: usize) -> Result<Host> {
-        Ok(self.pod(node)?.node.host())
+        self.pbx.machine(node)
     }
 
     fn namespace(&self, node: usize) -> Result<PathBuf> {
-        Ok(self.pod(node)?.network_namespace())
+        self.pbx.namespace(node)
     }
 
     fn processes(&self, node: usize) -> Result<Vec<Process>> {
-        Ok(self.pod(node)?.processes())
+        self.pbx.processes(node)
     }
 
     fn power_off(&self, node: usize) -> Result<Heal<'_>> {
-        let (cluster, machine) = (&self.pbx.cluster, self.pod(node)?.node);
-        cluster.crash(machine)?;
+        let machine = self.pod(node)?.node;
+        let mut power_on = self.pbx.power_off(node)?;
         Ok(Box::new(move || {
-            if cluster.node_state(machine) == NodeState::Off {
-                cluster.start(machine)?;
-            }
+            power_on()?;
             self.add_route(machine)
         }))
     }
@@ -208,11 +206,7 @@ impl Site for Pods {
     }
 
     fn write_file(&self, name: &str, text: &str) -> Result<()> {
-        self.pbx.patch(
-            "configmap",
-            CONFIG_MAP,
-            &json!({"data": {name: text}}).to_string(),
-        )
+        self.pbx.write_file(name, text)
     }
 }
 

@@ -14,7 +14,7 @@ use super::freeze::stop;
 use super::throttle::Throttle;
 use super::{Trouble, by_dropping};
 use crate::cluster::{Cluster, Process};
-use crate::site::{Heal, Pods, Site, only};
+use crate::site::{Heal, Pods, Site, kubectl, on_kubernetes, only};
 use crate::test_cluster::{NAME, OPERATOR_NAMESPACE};
 
 /// What docs/backup.md asks for before etcd is restored.
@@ -26,7 +26,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("api-slow", &[OnKubernetes, StopsApi, StopsTraffic], |site, _| Ok(by_dropping(Throttle::begin(cluster(site)?.daemon("etcd")?, 100)))),
     Trouble::new("api-cut", &[OnKubernetes, StopsApi], cut_api),
     Trouble::new("etcd-restored", &[OnKubernetes, StopsApi, StopsTraffic], restore_etcd),
-    Trouble::new("freeze-kubelet", &[OnKubernetes, StopsNode], |site, node| freeze_daemon(site, &format!("kubelet-{}", only::<Pods>(site)?.pod(node)?.node))),
+    Trouble::new("freeze-kubelet", &[OnKubernetes, StopsNode], |site, node| freeze_daemon(site, &format!("kubelet-{}", on_kubernetes(site)?.pod_at(node)?.node))),
     Trouble::new("freeze-kube-proxy", &[OnKubernetes, StopsTraffic], |site, _| freeze_daemon(site, &format!("proxy-{}", only::<Pods>(site)?.router))),
     Trouble::new("freeze-operator", &[OnKubernetes], |site, _| stop(&operator(site)?).map(by_dropping)),
     Trouble::new("kill-operator", &[OnKubernetes, Instant], |site, _| operator(site)?.iter().try_for_each(|one| one.signal(Signal::KILL)).map(by_dropping)),
@@ -39,8 +39,14 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("delete-slice", &[OnKubernetes, Instant], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
 ];
 
+/// Nobody restarts kubelet and kube-proxy afterwards, so they may take a minute to reconnect.
+#[rustfmt::skip]
+pub(super) const VARIANTS: &[Trouble] = &[
+    Trouble::new("api-down-with-backoff", &[OnKubernetes, StopsApi, StopsTraffic], stop_api_alone),
+];
+
 fn cluster(site: &dyn Site) -> Result<&Cluster> {
-    Ok(&only::<Pods>(site)?.pbx.cluster)
+    Ok(&on_kubernetes(site)?.cluster)
 }
 
 fn operator(site: &dyn Site) -> Result<Vec<Process>> {
@@ -65,8 +71,14 @@ fn stop_api(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     }))
 }
 
+fn stop_api_alone(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    let cluster = cluster(site)?;
+    cluster.stop_apiserver()?;
+    Ok(Box::new(|| cluster.start_apiserver()))
+}
+
 fn cut_api(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    let (cluster, machine) = (cluster(site)?, only::<Pods>(site)?.pod(node)?.node);
+    let (cluster, machine) = (cluster(site)?, on_kubernetes(site)?.pod_at(node)?.node);
     cluster.cut_api(machine)?;
     Ok(Box::new(move || cluster.heal_api(machine)))
 }
@@ -83,23 +95,26 @@ fn restore_etcd(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
 }
 
 fn drain(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
-    let pods = only::<Pods>(site)?;
-    let machine = pods.pod(node)?.node;
-    pods.kubectl(&format!("cordon {machine}"))?;
+    let pbx = on_kubernetes(site)?;
+    let machine = pbx.pod_at(node)?.node;
+    kubectl(&pbx.cluster, &format!("cordon {machine}"))?;
     // The disruption budget may refuse.
-    pods.kubectl(&format!(
-        "drain {machine} --ignore-daemonsets --delete-emptydir-data --timeout=20s"
-    ))
+    kubectl(
+        &pbx.cluster,
+        &format!("drain {machine} --ignore-daemonsets --delete-emptydir-data --timeout=20s"),
+    )
     .ok();
     Ok(Box::new(move || {
-        pods.kubectl(&format!("uncordon {machine}"))
+        kubectl(&pbx.cluster, &format!("uncordon {machine}"))
     }))
 }
 
 fn delete<'a>(site: &'a dyn Site, kind: &str, name: &str) -> Result<Heal<'a>> {
-    only::<Pods>(site)?
-        .kubectl(&format!("delete {kind} {name} --wait=false"))
-        .map(by_dropping)
+    kubectl(
+        cluster(site)?,
+        &format!("delete {kind} {name} --wait=false"),
+    )
+    .map(by_dropping)
 }
 
 fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {

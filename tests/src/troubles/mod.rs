@@ -10,6 +10,7 @@ mod disks;
 mod kubernetes;
 mod machines;
 mod networks;
+mod ongoing;
 mod processes;
 
 pub mod deadlock;
@@ -17,6 +18,8 @@ pub mod freeze;
 pub mod impairment;
 pub mod slow_path;
 pub mod throttle;
+
+pub use ongoing::Ongoing;
 
 /// Begins a trouble at a node. It fails where the trouble cannot happen, as on a machine that is off.
 type Begin = for<'a> fn(&'a dyn Site, usize) -> Result<Heal<'a>>;
@@ -98,7 +101,7 @@ impl Trouble {
             })
     }
 
-    /// All troubles.
+    /// All troubles that chaos draws from.
     pub fn all() -> impl Iterator<Item = &'static Self> {
         [
             processes::ALL,
@@ -116,6 +119,19 @@ impl Trouble {
     pub fn is(&self, wanted: Trait) -> bool {
         self.traits.contains(&wanted)
     }
+}
+
+/// Begins the trouble of this name at a node. Beside [`Trouble::all`] it knows the variants that only tests and benchmarks use.
+///
+/// A trouble first looks for its processes or its pod, so a time that is measured from before this call includes that search.
+pub fn begin<'a>(name: &str, site: &'a dyn Site, node: usize) -> Result<Heal<'a>> {
+    let variants = [
+        processes::VARIANTS,
+        networks::VARIANTS,
+        kubernetes::VARIANTS,
+    ];
+    let variant = variants.into_iter().flatten().find(|one| one.name == name);
+    (variant.map_or_else(|| Trouble::named(name), Ok)?.begin)(site, node)
 }
 
 /// Heals by dropping what holds the trouble in place, which may be nothing.

@@ -35,6 +35,12 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("readd-address", &[OnServers, OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
 ];
 
+/// As a `NetworkPolicy` does it: the answers on the node's own connections pass.
+#[rustfmt::skip]
+pub(super) const VARIANTS: &[Trouble] = &[
+    Trouble::new("block-peer-port", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["input"], &PEERS[..1])),
+];
+
 fn drop_packets<'a>(
     site: &'a dyn Site,
     node: usize,

@@ -38,10 +38,28 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("starve-guard", &[], |site, node| starve(site, node, Guard)),
 ];
 
+/// All are stopped first, so that none acts on the death of another.
+#[rustfmt::skip]
+pub(super) const VARIANTS: &[Trouble] = &[
+    Trouble::new("kill-all-at-once", &[OnPlain, Instant, StopsNode, StopsVote], |site, node| send(site, node, All, &[Signal::STOP, Signal::KILL])),
+];
+
 fn kill(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
-    for process in program.on(site, node)? {
-        // It may have ended with the one before.
-        process.signal(Signal::KILL).ok();
+    send(site, node, program, &[Signal::KILL])
+}
+
+fn send<'a>(
+    site: &'a dyn Site,
+    node: usize,
+    program: Program,
+    signals: &[Signal],
+) -> Result<Heal<'a>> {
+    let processes = program.on(site, node)?;
+    for signal in signals {
+        for process in &processes {
+            // It may have ended with the one before.
+            process.signal(*signal).ok();
+        }
     }
     Ok(by_dropping(()))
 }
@@ -52,9 +70,8 @@ fn freeze(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
 
 fn starve(site: &dyn Site, node: usize, program: Program) -> Result<Heal<'_>> {
     let processes = program.on(site, node)?.into_iter();
-    Ok(by_dropping(Vec::from_iter(
-        processes.map(|process| Throttle::begin(process, PARTS)),
-    )))
+    let throttles = processes.map(|process| Throttle::begin(process, PARTS));
+    Ok(by_dropping(throttles.collect::<Vec<_>>()))
 }
 
 /// The kernel refuses further memory. What its OOM killer does is among the kills.

@@ -20,7 +20,6 @@ pub(super) struct Fault {
 }
 
 /// The fault's steps, by environment.
-#[derive(Clone, Copy)]
 pub(super) enum Steps {
     /// On three bare hosts with a floating address.
     Hosts(on_hosts::Steps),

@@ -197,8 +197,8 @@ fn request_latency(_: &Arguments) -> Result<Vec<Figure>> {
 }
 
 fn node_death_latency(arguments: &Arguments) -> Result<Vec<Figure>> {
-    let mut hosts = interfaces::start(HOSTS)?;
-    let mut ours = PbxHaSetup::new(&mut hosts)?;
+    let hosts = interfaces::start(HOSTS)?;
+    let mut ours = PbxHaSetup::new(&hosts)?;
     let mut peer = HeartbeatSetup::start(PEER, &responder()?)?;
     let found = repeat("death", arguments.runs, || ours.once());
     let others = repeat("death under heartbeat", arguments.runs, || peer.once());

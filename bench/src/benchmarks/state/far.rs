@@ -84,7 +84,7 @@ impl Sites {
     /// The third host is off, since rsync makes one copy too.
     fn with(measure: impl FnOnce(&Self) -> Result<Values>) -> Result<Values> {
         packages::ensure(&[RSYNC])?;
-        let mut hosts = BareHosts::start_with(BareSettings {
+        let hosts = BareHosts::start_with(BareSettings {
             has_ami_hub: false,
             copy_megabits_per_second: Some(0),
             ..BareSettings::plain("farBench", 3)

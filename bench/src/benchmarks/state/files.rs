@@ -28,7 +28,7 @@ pub(super) const RSYNC: PackageSet = PackageSet {
 
 pub(super) fn changed() -> Result<Values> {
     packages::ensure(&[RSYNC])?;
-    let (mut hosts, _) = start(0)?;
+    let (hosts, _) = start(0)?;
     // The hosts boot with the same gibibyte: replicating it at the limited rate would take minutes.
     let beside = hosts.folder(0).with_file_name("rsync").join("");
     let mut all = [record(&beside, 0..512)?, leave_messages(&beside, 0..512)?].concat();
@@ -125,7 +125,7 @@ pub(super) fn many() -> Result<Values> {
     // The images' own files count towards the limit.
     const FILES: usize = 199_900;
     const FULL_SCAN_INTERVAL: Duration = Duration::from_mins(5);
-    let (mut hosts, _) = start(0)?;
+    let (hosts, _) = start(0)?;
     for index in 0..hosts.count() {
         hosts.crash(index)?;
         fs::remove_dir_all(hosts.astdb(index).with_file_name("pbx-ha-index"))?;
@@ -163,7 +163,7 @@ pub(super) fn many() -> Result<Values> {
 }
 
 pub(super) fn after_absence() -> Result<Values> {
-    let (mut hosts, active) = start(0)?;
+    let (hosts, active) = start(0)?;
     let (standby, source) = (usize::from(active == 0), spool(&hosts, active));
     hosts.crash(standby)?;
     let before: Vec<f64> = (0..50)

@@ -221,7 +221,7 @@ fn wait_paused(office: &Office, is_paused: bool) {
 
 #[test]
 fn state_outlives_the_sidecar_a_restart_in_place_and_a_stopped_service() {
-    let mut office = Office::start("inplace", CallsSpec::default(), &FILES);
+    let office = Office::start("inplace", CallsSpec::default(), &FILES);
     let mut call = office.call("10");
     let first = office.wait_replicated();
     let sidecar = office.hosts.sidecar(first).unwrap();

@@ -212,7 +212,7 @@ fn ipv6_call_survives_failover_and_its_cdrs_share_the_linkedid() {
 
 #[test]
 fn linphone_tls_srtp_call_survives_asterisk_crash_and_host_crash() {
-    let mut hosts = hosts("tls", true, "rewrite_contact=yes\nmedia_encryption=sdes\n");
+    let hosts = hosts("tls", true, "rewrite_contact=yes\nmedia_encryption=sdes\n");
     let phone_host = hosts.host(hosts.count()).clone();
     let alice = Linphone::start(
         &phone_host,

@@ -10,7 +10,7 @@ use pbx_tests::maintenance::{DIALPLAN, settings, wait_files, write_dialplan};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-type Interruption = fn(&mut BareHosts, usize);
+type Interruption = fn(&BareHosts, usize);
 
 const FENCE: Interruption = |hosts, standby| stop_and_start(hosts, standby, ["fence", "unfence"]);
 const KILL: Interruption = |hosts, standby| hosts.kill_asterisk(standby).unwrap();
@@ -67,7 +67,7 @@ impl Pair {
                 })
                 .unwrap();
             }
-            interruption(&mut self.hosts, self.standby);
+            interruption(&self.hosts, self.standby);
         }
     }
 

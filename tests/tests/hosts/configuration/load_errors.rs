@@ -123,7 +123,7 @@ fn new_errors_refuse_a_change_until_its_owner_accepts_it() {
 
 /// The standby boots with the changed files, so it has never run the earlier ones.
 fn assert_booting_standby_refuses_a_typo(name: &str, mode: StandbyMode) {
-    let (mut hosts, active, standby) = start(name, mode, DIALPLAN);
+    let (hosts, active, standby) = start(name, mode, DIALPLAN);
     let before = hosts.report(active).unwrap().config_hash;
     hosts.crash(standby).unwrap();
     let typo = DIALPLAN.replace("exten => 100", "extem => 100");

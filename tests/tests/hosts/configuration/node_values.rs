@@ -81,7 +81,7 @@ fn assert_problem(hosts: &BareHosts, index: usize, reason: &str, words: &str) {
 
 #[test]
 fn each_host_runs_the_same_configuration_with_its_own_values() {
-    let mut hosts = start();
+    let hosts = start();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let hash = hosts.report(active).unwrap().config_hash.unwrap();
     for index in 0..hosts.count() {

@@ -84,7 +84,7 @@ fn wait_problem(hosts: &BareHosts, of: &[usize], reason: &str, words: &str) {
 /// A host's generated configuration is on tmpfs, so a reboot loses it.
 #[test]
 fn host_booting_with_invalid_configuration_gets_last_good_from_a_peer() {
-    let mut hosts = BareHosts::start_with(settings("lastgood")).unwrap();
+    let hosts = BareHosts::start_with(settings("lastgood")).unwrap();
     hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let good = hosts.report(0).unwrap().config_hash;
     write_everywhere(&hosts, "pjsip.conf", "[udp\ntype=transport\n");
@@ -313,12 +313,12 @@ mod extended {
 
     #[test]
     fn realistic_configurations_run_or_are_rejected_with_a_remedy() {
-        let mut hosts = BareHosts::start_with(settings("sets")).unwrap();
+        let hosts = BareHosts::start_with(settings("sets")).unwrap();
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         let standby = usize::from(active == 0);
         for [set, outcome, command, expected] in SETS {
             let began = std::time::Instant::now();
-            let booted = boot_with(&mut hosts, standby, &files_of(set).unwrap(), outcome);
+            let booted = boot_with(&hosts, standby, &files_of(set).unwrap(), outcome);
             booted.unwrap_or_else(|error| panic!("{set}: {error:#}"));
             println!("{set}: {outcome} after {:?}", began.elapsed());
             if !command.is_empty() {

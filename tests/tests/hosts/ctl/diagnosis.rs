@@ -339,12 +339,12 @@ mod extended {
     /// Breaks the active of new hosts, and asks another host why.
     fn assert_explained(
         settings: BareSettings,
-        fault: impl FnOnce(&mut BareHosts, usize),
+        fault: impl FnOnce(&BareHosts, usize),
         parts: &[&str],
     ) -> (BareHosts, usize) {
-        let mut hosts = BareHosts::start_with(settings).unwrap();
+        let hosts = BareHosts::start_with(settings).unwrap();
         let old = hosts.wait_healthy(TIMEOUT).unwrap();
-        fault(&mut hosts, old);
+        fault(&hosts, old);
         assert_why(&hosts, (old + 1) % 3, parts);
         (hosts, old)
     }
@@ -384,8 +384,8 @@ mod extended {
 
     #[test]
     fn a_dead_machine_is_named_and_a_paused_one_differs_from_it() {
-        let pause = |hosts: &mut BareHosts, old: usize| {
-            let _frozen = freeze(&hosts.all_processes(old).unwrap()).unwrap();
+        let pause = |hosts: &BareHosts, old: usize| {
+            let _frozen = freeze(&hosts.processes(old).unwrap()).unwrap();
             wait_until("another active", TIMEOUT, || {
                 Ok(hosts.report((old + 1) % 3)?.ledger.entries.len() > 1)
             })
@@ -396,7 +396,7 @@ mod extended {
             pause,
             &["its sidecar did not run for", "Find what paused"],
         );
-        let (mut hosts, old) = assert_explained(
+        let (hosts, old) = assert_explained(
             settings("whyoff"),
             |hosts, old| hosts.crash(old).unwrap(),
             &["for the last time", "had agreed", "cannot be asked"],
@@ -465,7 +465,7 @@ mod extended {
 
     #[test]
     fn a_lost_quorum_is_explained() {
-        let cut_all = |hosts: &mut BareHosts, old: usize| {
+        let cut_all = |hosts: &BareHosts, old: usize| {
             (0..3).for_each(|index| hosts.host(index).cut().unwrap());
             wait_until("no active", TIMEOUT, || {
                 Ok(Ran::of(pbxctl_command(hosts, old)?.arg("check"))?.code == 4)
@@ -485,7 +485,7 @@ mod extended {
         let mut settings = settings("whysick");
         let sensor = "{name: database, kind: Command, interval: 1s, points: 100, failures: 1, command: [sh, -c, '! ip link show lo | grep -q sick || exit 2']}";
         settings.health.sensors = vec![serde_yaml::from_str(sensor).unwrap()];
-        let sicken = |hosts: &mut BareHosts, old| {
+        let sicken = |hosts: &BareHosts, old| {
             drop(
                 output_of(
                     hosts

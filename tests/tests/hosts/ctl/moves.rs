@@ -111,7 +111,7 @@ fn a_switchover_does_what_its_dry_run_says_and_cuts_no_call_unasked() {
 
 #[test]
 fn pause_fence_and_a_dead_server_show_in_the_status_and_its_exit_code() {
-    let mut hosts = BareHosts::start_with(settings("ctlhold")).unwrap();
+    let hosts = BareHosts::start_with(settings("ctlhold")).unwrap();
     let active = hosts.wait_healthy(TIMEOUT).unwrap();
     let (own, other, name) = ((active + 1) % 3, (active + 2) % 3, format!("pbx-{active}"));
     let run = |words: &[&str]| pbxctl(&hosts, own, words).unwrap();

@@ -22,7 +22,7 @@ fn curl(hosts: &BareHosts, index: usize, path: &str, arguments: &[&str]) -> Stri
 
 #[test]
 fn folders_are_restored_on_all_nodes_and_a_voter_serves_no_backup() {
-    let mut hosts = BareHosts::start_with(BareSettings {
+    let hosts = BareHosts::start_with(BareSettings {
         // Whatever room the machine has.
         has_small_disks: true,
         ..BareSettings::plain("folders", 3)

@@ -88,7 +88,7 @@ fn every_node_serves_each_record_once_after_a_move_a_rotation_and_a_crash() {
             "[mappings]\nMaster.csv => ${eventtime},${CHANNEL(exten)}\n",
         ),
     ];
-    let (mut hosts, first) = start("records", &cel);
+    let (hosts, first) = start("records", &cel);
     let all = [0, 1, 2];
     hosts.console(first, ADD_MEMBER).unwrap();
     hosts.dial(first, "dest1").unwrap();

@@ -243,7 +243,7 @@ mod extended {
 
         #[test]
         fn corrupt_astdb_on_the_active_is_reported_and_standbys_keep_their_keys() {
-            let mut hosts = BareHosts::start_with(settings("corrupt")).unwrap();
+            let hosts = BareHosts::start_with(settings("corrupt")).unwrap();
             let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
             let standby = usize::from(active == 0);
             write_ten_thousand_keys(&hosts, active);

@@ -61,7 +61,7 @@ fn others(active: usize) -> (usize, usize) {
 
 #[test]
 fn successor_has_what_was_saved_right_before_a_planned_move() {
-    let mut hosts = BareHosts::start_with(settings("lastsave")).unwrap();
+    let hosts = BareHosts::start_with(settings("lastsave")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let phone = hosts.phone().unwrap();
     let files = record(&spool(&hosts, active), 0..3).unwrap();
@@ -83,7 +83,7 @@ fn successor_has_what_was_saved_right_before_a_planned_move() {
 fn node_that_ends_delivers_what_was_saved_during_its_drain() {
     let mut settings = settings("drainsav");
     settings.failover.switchover.strategy = SwitchoverStrategy::Drain;
-    let mut hosts = BareHosts::start_with(settings).unwrap();
+    let hosts = BareHosts::start_with(settings).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let _call = hosts.talk(active, "600").unwrap();
     hosts.shut_down(active).unwrap();
@@ -97,7 +97,7 @@ fn node_that_ends_delivers_what_was_saved_during_its_drain() {
 
 #[test]
 fn stale_node_does_not_take_over_beside_a_current_one() {
-    let mut hosts = BareHosts::start_with(settings("stale")).unwrap();
+    let hosts = BareHosts::start_with(settings("stale")).unwrap();
     let mut active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     for (value, were_all_off) in [("first", false), ("second", true)] {
         let (stale, current) = others(active);
@@ -127,7 +127,7 @@ fn stale_node_does_not_take_over_beside_a_current_one() {
 
 #[test]
 fn phone_that_moved_is_called_once_the_node_that_knows_it_returns() {
-    let mut hosts = BareHosts::start_with(settings("newregs")).unwrap();
+    let hosts = BareHosts::start_with(settings("newregs")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let (stale, emptied) = others(active);
     let old = hosts.phone().unwrap();
@@ -161,7 +161,7 @@ fn phone_that_moved_is_called_once_the_node_that_knows_it_returns() {
 
 #[test]
 fn node_whose_astdb_was_deleted_reports_that_and_is_ready() {
-    let mut hosts = BareHosts::start_with(settings("dbreset")).unwrap();
+    let hosts = BareHosts::start_with(settings("dbreset")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let (standby, _) = others(active);
     forward(&hosts, active, "saved");

@@ -129,7 +129,7 @@ mod extended {
 
     #[test]
     fn pin_changed_with_externpass_reaches_cold_standbys_and_outlives_all_hosts() {
-        let (mut hosts, first) = start(
+        let (hosts, first) = start(
             "coldpins",
             "externpass = cd /tmp && touch",
             StandbyMode::Cold,

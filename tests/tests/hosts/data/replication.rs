@@ -281,7 +281,7 @@ fn voicemail_survives_failover_and_deleted_message_stays_deleted() {
 
 #[test]
 fn crashed_nodes_last_message_and_key_are_merged_when_it_returns() {
-    let mut hosts = BareHosts::start_with(voicemail_settings("vmmerge")).unwrap();
+    let hosts = BareHosts::start_with(voicemail_settings("vmmerge")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.leave_message(active, "msg0000.txt").unwrap();
     wait_voicemail_replicated(&hosts, active, 1, SHORT_TIMEOUT);
@@ -334,7 +334,7 @@ fn crashed_nodes_last_message_and_key_are_merged_when_it_returns() {
 
 #[test]
 fn keys_removed_on_a_standby_or_with_a_database_come_back() {
-    let mut hosts = BareHosts::start_with(astdb_settings("repair")).unwrap();
+    let hosts = BareHosts::start_with(astdb_settings("repair")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.dial(active, "601").unwrap();
     wait_astdb_keys(&hosts, 3, SHORT_TIMEOUT);
@@ -478,7 +478,7 @@ fn assert_playable(recordings: &[(String, Vec<u8>)], count: usize) {
 
 #[test]
 fn recording_cut_off_by_a_power_failure_is_repaired_and_copied() {
-    let mut hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
+    let hosts = BareHosts::start_with(recording_settings("reckept")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let call = hosts.talk(active, "802").unwrap();
     wait_for_audio(
@@ -513,7 +513,7 @@ mod extended {
             for name in &names {
                 writeln!(phones, "[{name}](line)\naors={name}\n[{name}](place)").unwrap();
             }
-            let mut hosts = BareHosts::start_with(settings).unwrap();
+            let hosts = BareHosts::start_with(settings).unwrap();
             let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
             let memory = || -> Vec<u64> {
                 let sidecars = (0..hosts.count()).map(|index| hosts.sidecar(index).unwrap().pid);

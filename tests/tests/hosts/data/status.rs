@@ -14,7 +14,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[test]
 fn rejoining_node_has_all_recordings_before_it_is_ready() {
-    let mut hosts = BareHosts::start_with(settings("return")).unwrap();
+    let hosts = BareHosts::start_with(settings("return")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let standby = usize::from(active == 0);
     hosts.crash(standby).unwrap();

@@ -105,7 +105,7 @@ impl Office {
 fn old_and_new_nft_load_the_fence_beside_each_others_sets() {
     let mut settings = vip_settings("nftBoth");
     settings.calls.recover = true;
-    let (mut office, [active, server, _]) = Office::start(settings);
+    let (office, [active, server, _]) = Office::start(settings);
     let image = office.image.path().display();
     office.set_nft(
         active,

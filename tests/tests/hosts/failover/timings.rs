@@ -62,7 +62,7 @@ mod timing {
 
     #[test]
     fn shorter_timings_move_nothing_and_take_effect_once_all_hosts_have_them() {
-        let mut hosts = BareHosts::start_with(BareSettings {
+        let hosts = BareHosts::start_with(BareSettings {
             failover: slow_timings(),
             has_vip: true,
             ..BareSettings::plain("timings", 3)

@@ -29,7 +29,7 @@ fn reason(report: &Report) -> Option<&str> {
 
 #[test]
 fn standby_without_guard_is_reported_and_never_elected() {
-    let mut hosts = BareHosts::start_with(settings("noguard")).unwrap();
+    let hosts = BareHosts::start_with(settings("noguard")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     let (dead, healthy) = ((active + 1) % 3, (active + 2) % 3);
     hosts.kill_guard(dead).unwrap();
@@ -58,7 +58,7 @@ fn standby_without_guard_is_reported_and_never_elected() {
 
 #[test]
 fn active_without_guard_hands_over_and_service_survives_guard_restarts() {
-    let mut hosts = BareHosts::start_with(settings("guards")).unwrap();
+    let hosts = BareHosts::start_with(settings("guards")).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.kill_guard(active).unwrap();
     let successor = wait_for_other(&hosts, active, SHORT_TIMEOUT).unwrap();
@@ -169,7 +169,7 @@ mod timing {
 
     #[test]
     fn an_active_without_its_guard_is_replaced_within_deadtime_and_a_second() {
-        let mut hosts = BareHosts::start_with(settings("guardms")).unwrap();
+        let hosts = BareHosts::start_with(settings("guardms")).unwrap();
         let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
         hosts.kill_guard(active).unwrap();
         wait_for_other(&hosts, active, Duration::from_millis(1800)).unwrap();

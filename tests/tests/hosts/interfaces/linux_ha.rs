@@ -180,7 +180,7 @@ mod timing {
         linux_ha::ensure().unwrap();
         let failover = "{keepalive: 50ms, warntime: 150ms, deadtime: 300ms}";
         let failover: FailoverSpec = serde_yaml::from_str(failover).unwrap();
-        let mut hosts = BareHosts::start_with(BareSettings {
+        let hosts = BareHosts::start_with(BareSettings {
             failover,
             ..BareSettings::plain("linuxha", 3)
         })

@@ -13,7 +13,7 @@ const PHONE: [u32; 2] = [360, 1900];
 
 #[test]
 fn follows_a_failover_makes_a_switchover_and_outlives_its_node() {
-    let mut hosts = start("page");
+    let hosts = start("page");
     let mut page = Browser::start(hosts.host(3), &[]).unwrap();
     let first = hosts.wait_healthy(TIMEOUT).unwrap();
     // The page's own node, which is no active yet.

@@ -33,7 +33,7 @@ fn move_under_load(name: &str, keys_per_second: u32, moves: &[&str]) {
         )
     };
     settings.sections = (0..3).map(sensor).collect();
-    let mut hosts = BareHosts::start_with(settings).unwrap();
+    let hosts = BareHosts::start_with(settings).unwrap();
     let client = hosts.host(3);
     let mut load = WriteLoad::new(&client.path(), client.address, PBX, keys_per_second).unwrap();
     for (number, &how) in moves.iter().enumerate() {

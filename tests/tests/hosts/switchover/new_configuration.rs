@@ -13,7 +13,7 @@ const CHANGED: &str = "[options]\nmaxcalls = 500\n";
 /// A standby's announcement can arrive a moment before its readiness. Here a missing guard makes that moment long enough to be certain.
 #[test]
 fn switchover_waits_for_the_standby_that_has_just_tried_the_files() {
-    let mut hosts = BareHosts::start_with(BareSettings {
+    let hosts = BareHosts::start_with(BareSettings {
         standby: StandbyMode::Cold,
         ..settings("newconf")
     })

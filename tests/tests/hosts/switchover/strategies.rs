@@ -125,7 +125,7 @@ fn a_sidecar_that_restarts_during_a_drain_becomes_a_standby() {
 fn manual_mode_waits_for_promote_request_after_host_crash() {
     let mut settings = settings("manual");
     settings.failover.mode = FailoverMode::Manual;
-    let mut hosts = BareHosts::start_with(settings).unwrap();
+    let hosts = BareHosts::start_with(settings).unwrap();
     let active = hosts.wait_healthy(WAIT_TIMEOUT).unwrap();
     hosts.crash(active).unwrap();
     assert!(wait_for_other(&hosts, active, Duration::from_secs(3)).is_err());

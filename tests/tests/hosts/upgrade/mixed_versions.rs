@@ -136,7 +136,7 @@ fn move_data_and_a_call(name: &str, release: Release) {
 }
 
 fn upgrade_twice(name: &str, release: Release) {
-    let (mut hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
+    let (hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
     data.wait_compared(&hosts, OLD);
     // The index of the downgraded node still has what is deleted now.
     for _ in 0..2 {
@@ -163,7 +163,7 @@ fn upgrade_and_roll_back(
     release: Release,
     standby: StandbyMode,
 ) -> (BareHosts, Data, Vec<(u64, i64)>) {
-    let mut hosts = BareHosts::start_with(BareSettings {
+    let hosts = BareHosts::start_with(BareSettings {
         standby,
         release,
         upgraded: vec![2],

@@ -79,7 +79,7 @@ fn disk_and_backup_open_whole_and_all_metrics_are_still_there() {
 
 /// One host has the sample's disk, and the others are new.
 fn hosts_with_the_disk(today: &str) -> BareHosts {
-    let mut hosts = BareHosts::prepare_with(BareSettings {
+    let hosts = BareHosts::prepare_with(BareSettings {
         files: vec![
             ("voicemail.conf".into(), MAILBOX.into()),
             ("modules.conf".into(), ONE_VOICEMAIL.into()),
