@@ -270,7 +270,7 @@ impl Data {
     /// Adds a key, a recording and a greeting, and waits for them: the new active has then compared its data with the standbys'.
     ///
     /// After a move between the releases, nothing records that what is overwritten or deleted before then was the standbys' value, and they keep it
-    /// (docs/reference/upgrade_notes.md). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
+    /// (`docs/reference/upgrade_notes.md`). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
     fn wait_compared(&mut self, hosts: &BareHosts, active: usize) {
         let (name, spool) = (
             format!("from{active}"),
