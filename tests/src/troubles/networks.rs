@@ -8,9 +8,9 @@ use super::Trait::{
     Instant, OnAll, OnKubernetes, OnPlain, OnServers, OpensFence, StopsCopies, StopsDns, StopsNode,
     StopsVote, Visible,
 };
+use super::impairment::{ActiveImpairment, Impairment};
 use super::{Trouble, by_dropping, by_scripts, on_all};
 use crate::clock::Moment;
-use crate::failover::impairment::{ActiveImpairment, Impairment};
 use crate::netns::command_in;
 use crate::progress::output_of;
 use crate::site::{Heal, Servers, Site, only};
@@ -33,6 +33,12 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| site.machine(node)?.nft("flush ruleset").map(by_dropping)),
     Trouble::new("restart-network", &[OnServers, OnPlain, Instant, StopsNode, StopsVote], |site, node| remove_address(site, node, "flush")),
     Trouble::new("readd-address", &[OnServers, OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
+];
+
+/// As a `NetworkPolicy` does it: the answers on the node's own connections pass.
+#[rustfmt::skip]
+pub(super) const VARIANTS: &[Trouble] = &[
+    Trouble::new("block-peer-port", &[StopsNode, StopsVote, StopsCopies, Visible], |site, node| drop_packets(site, node, &["input"], &PEERS[..1])),
 ];
 
 fn drop_packets<'a>(

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use pbx_tests::bare_hosts::{BareHosts, BareSettings};
 use pbx_tests::cluster::wait_until;
-use pbx_tests::failover::impairment::{ActiveImpairment, Impairment};
 use pbx_tests::packages;
 use pbx_tests::progress::output_of;
 use pbx_tests::spool::spool;
+use pbx_tests::troubles::impairment::{ActiveImpairment, Impairment};
 
 use super::WAIT_TIMEOUT;
 use super::files::{RSYNC, link_bytes};
@@ -84,7 +84,7 @@ impl Sites {
     /// The third host is off, since rsync makes one copy too.
     fn with(measure: impl FnOnce(&Self) -> Result<Values>) -> Result<Values> {
         packages::ensure(&[RSYNC])?;
-        let mut hosts = BareHosts::start_with(BareSettings {
+        let hosts = BareHosts::start_with(BareSettings {
             has_ami_hub: false,
             copy_megabits_per_second: Some(0),
             ..BareSettings::plain("farBench", 3)

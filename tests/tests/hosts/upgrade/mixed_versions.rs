@@ -136,7 +136,7 @@ fn move_data_and_a_call(name: &str, release: Release) {
 }
 
 fn upgrade_twice(name: &str, release: Release) {
-    let (mut hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
+    let (hosts, mut data, inodes) = upgrade_and_roll_back(name, release, StandbyMode::Hot);
     data.wait_compared(&hosts, OLD);
     // The index of the downgraded node still has what is deleted now.
     for _ in 0..2 {
@@ -163,7 +163,7 @@ fn upgrade_and_roll_back(
     release: Release,
     standby: StandbyMode,
 ) -> (BareHosts, Data, Vec<(u64, i64)>) {
-    let mut hosts = BareHosts::start_with(BareSettings {
+    let hosts = BareHosts::start_with(BareSettings {
         standby,
         release,
         upgraded: vec![2],
@@ -270,7 +270,7 @@ impl Data {
     /// Adds a key, a recording and a greeting, and waits for them: the new active has then compared its data with the standbys'.
     ///
     /// After a move between the releases, nothing records that what is overwritten or deleted before then was the standbys' value, and they keep it
-    /// (docs/reference/upgrade_notes.md). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
+    /// (`docs/reference/upgrade_notes.md`). An active of 0.1.0 first reads its folders a second after its promotion, and standbys stay `Current` meanwhile.
     fn wait_compared(&mut self, hosts: &BareHosts, active: usize) {
         let (name, spool) = (
             format!("from{active}"),
