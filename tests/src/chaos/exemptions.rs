@@ -8,7 +8,7 @@ use crate::clock::Ms;
 use crate::office::CallOutcome;
 use crate::office::data::Kind;
 use crate::troubles::Trait::{
-    self, EndsPod, LosesDisk, MovesData, OpensFence, Planned, StopsApi, StopsCopies, StopsNode,
+    self, EndsPod, LosesDisk, OpensFence, Planned, RestoresData, StopsApi, StopsCopies, StopsNode,
     StopsTraffic, StopsVote, StopsWrites,
 };
 
@@ -121,7 +121,7 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
             CANNOT_WRITE,
         ),
         (*how == How::Returned && is_in_repair, REPAIR),
-        (*how == How::Returned && history.has(MovesData), RESTORED),
+        (*how == How::Returned && history.has(RestoresData), RESTORED),
         (
             history.events.len() > 1
                 && (erased == history.layout.asterisks() || (erased > 0 && is_during(StopsCopies))),

@@ -148,6 +148,14 @@ impl Experiment {
 
     fn inspect_cluster(&mut self, status: Status, history: &mut History) -> Result<()> {
         self.status = status;
+        // A move that has waited for the office's calls happens now.
+        retry(RECOVERY_LIMIT, || {
+            if self.status.switchover.is_some() {
+                self.status = whole(self.site(), Status::ask(self.site(), 0))?;
+            }
+            ensure!(self.status.switchover.is_none(), "a move does not end");
+            Ok(())
+        })?;
         let Subject {
             office,
             stored,

@@ -18,6 +18,7 @@ pub(super) struct Status {
     pub(super) state: String,
     pub(super) ready: bool,
     pub(super) active: Option<String>,
+    pub(super) switchover: Option<serde_json::Value>,
     pub(super) problems: Vec<Problem>,
 }
 

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Trait::{
-    ChangesFiles, EndsPod, Instant, MovesData, OnActive, OnAll, OnKubernetes, OnPlain, OnServers,
-    Planned, StopsCopies, StopsNode, StopsVote, Visible,
+    ChangesFiles, EndsPod, Instant, OnActive, OnAll, OnKubernetes, OnPlain, OnServers, Planned,
+    RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::clock::now_ms;
@@ -28,8 +28,8 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("pause", &[OnAll, Planned, StopsNode], |site, node| until(site, node, "pause", "resume".into())),
     Trouble::new("fence", &[Planned, StopsNode], |site, node| until(site, node, &format!("fence {}", site.name(node)), format!("unfence {}", site.name(node)))),
     Trouble::new("diagnose", &[Instant, Planned], |site, node| run(site, node, &["check", "why", "history", "logs", "report", "trash", "console -- core show channels"])),
-    Trouble::new("backup-restore", &[Planned, MovesData], back_up),
-    Trouble::new("restore-trash", &[Instant, Planned, MovesData], |site, node| run(site, node, &["trash restore --since 10s"])),
+    Trouble::new("backup-restore", &[Planned, RestoresData], back_up),
+    Trouble::new("restore-trash", &[Instant, Planned, RestoresData], |site, node| run(site, node, &["trash restore --since 10s"])),
     Trouble::new("rotate-key", &[Planned], rotate_key),
     Trouble::new("good-file", &[OnPlain, OnAll, Planned, ChangesFiles], edit_dialplan),
     Trouble::new("bad-file", &[OnPlain, OnAll, Planned, ChangesFiles], |site, _| Ok(edit(site, "mistyped.conf", "[mistyped\n", "[mistyped]\n".into()))),
@@ -81,7 +81,9 @@ fn succeed(site: &dyn Site, node: usize, words: &str) -> Result<()> {
 
 fn back_up(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     let file = format!("{}.tar.gz", now_ms());
-    succeed(site, node, &format!("backup --include all {file}"))?;
+    let ran = site.ctl(node, &format!("backup --include all {file}"))?;
+    // 3: it lacks what an earlier round has set aside.
+    ensure!([0, 3].contains(&ran.code), "no backup: {}", ran.errors);
     Ok(Box::new(move || {
         run(site, node, &[&format!("restore {file}")]).map(drop)
     }))

@@ -71,8 +71,8 @@ pub enum Trait {
     EndsPod,
     /// The rules of nftables are flushed.
     OpensFence,
-    /// Data is moved or put back on purpose.
-    MovesData,
+    /// Data is put back on purpose.
+    RestoresData,
     /// Asterisk's files change.
     ChangesFiles,
     /// While it lasts, the cluster is certainly not healthy.
