@@ -86,7 +86,8 @@ impl HealthPolicy {
             return self.request_handover(now, Cause::HealthFailed);
         }
         // The level outlasts its cause by `health.recovery`. A move in that time would mend nothing.
-        let is_unhealthy = input.assessment.status.level == HealthLevel::Failure && input.assessment.score > 0;
+        let is_unhealthy =
+            input.assessment.status.level == HealthLevel::Failure && input.assessment.score > 0;
         let is_failed = is_unhealthy || input.readiness != SipReadiness::Complete;
         if input.readiness == SipReadiness::Complete && input.is_booted {
             self.repairs = 0;
@@ -240,7 +241,10 @@ mod tests {
     fn active_whose_sensors_pass_again_keeps_the_role() {
         let mut recovering = assessment(HealthLevel::Failure, false);
         recovering.score = 0;
-        assert_eq!(HealthPolicy::default().decide(NOW, &input(&recovering)), None);
+        assert_eq!(
+            HealthPolicy::default().decide(NOW, &input(&recovering)),
+            None
+        );
     }
 
     #[test]
