@@ -473,6 +473,11 @@ fn merge_batch<V: Value>(index: &mut Index<V>, batch: Batch<V>, sender: &Summary
     }
     for (key, item) in batch.items {
         if item.has_version() {
+            // A sender that knows a later version and still has this tombstone has inferred that version's deletion.
+            let own = index.get(&key).map(|entry| &entry.item.version);
+            if item.is_deleted && own.is_some_and(|own| own.descends_from(&item.version)) {
+                index.merge_absence(&key, &sender.position);
+            }
             index.merge(&key, item, &sender.position);
         }
     }

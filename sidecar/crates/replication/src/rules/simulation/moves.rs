@@ -263,6 +263,11 @@ fn seed_47104351200616_keeps_a_file_whose_deletion_is_inferred_from_half_a_listi
     assert_eq!(run(47_104_351_200_616, None, false).violations, []);
 }
 
+#[test]
+fn seed_71289574171517_infers_a_deletion_behind_an_older_tombstone() {
+    assert_eq!(run(71_289_574_171_517, None, false).violations, []);
+}
+
 /// The search begins at a seed that has shown it before, which only saves time.
 #[test]
 fn without_any_one_rule_a_moved_file_is_given_up() {
