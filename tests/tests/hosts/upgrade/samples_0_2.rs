@@ -59,7 +59,14 @@ fn disk_and_backup_open_whole_and_all_metrics_are_still_there() {
     assert_eq!(hosts.new_messages(active).unwrap(), "1");
     let trash = fs::read_to_string(sample("trash-expected.json")).unwrap();
     let listed: serde_json::Value = serde_json::from_str(&get(UPGRADED, "/v1/trash")).unwrap();
-    let trash: serde_json::Value = serde_json::from_str(&trash.replace(WRITTEN, &today)).unwrap();
+    let mut trash: serde_json::Value = serde_json::from_str(&trash).unwrap();
+    // A file has the time of its renamed folder, and a key its own.
+    for item in trash["items"].as_array_mut().unwrap() {
+        if item["path"].is_string() {
+            let time = item["deletedAt"].as_str().unwrap().replace(WRITTEN, &today);
+            item["deletedAt"] = time.into();
+        }
+    }
     assert_serializes(&trash["items"].to_string(), &listed["items"]);
 
     // The backup has the same message, and one more recording.
