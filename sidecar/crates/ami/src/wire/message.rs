@@ -78,6 +78,10 @@ impl<'a> Message<'a> {
             out.extend_from_slice(b"\r\n");
         }
         out.extend_from_slice(&self.bytes[end..]);
+        // Some of Asterisk's texts end with a line break of their own. The reader took that for the line's end, and skips the real empty line.
+        if self.kind == Kind::Response && out.ends_with(b"\n\r\n") && !out.ends_with(b"\r\n\r\n") {
+            out.extend_from_slice(b"\r\n");
+        }
     }
 }
 
@@ -286,6 +290,17 @@ mod tests {
         assert!(found[2].starts_with("Event Some(End) "));
         assert!(
             found[3].ends_with("Event: Hangup\r\nPrivilege: call,all\r\nChannel: Local/1\r\n\r\n")
+        );
+    }
+
+    /// The answer of Asterisk 22.10.1 to `VoicemailRemove`.
+    #[test]
+    fn response_whose_text_ends_with_a_line_break_keeps_its_end() {
+        let sent =
+            "Response: Success\r\nActionID: own\r\nMessage: Message remove successful\n\r\n\r\n";
+        assert_eq!(
+            read(&[sent.as_bytes()]).unwrap(),
+            [format!("Response None {sent}")]
         );
     }
 
