@@ -20,7 +20,7 @@ const MAX_HANG_BACKOFF: Duration = Duration::from_secs(10);
 const MIN_REPAIR_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_REPAIR_BACKOFF: Duration = Duration::from_mins(10);
 /// How long an active without a successor may hang before it is restarted. It may only be short of processor time, and still carry its calls.
-const HANG_PATIENCE: Duration = Duration::from_secs(10);
+const HANG_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The reason counted meanwhile.
 const MAY_RECOVER: &str = "MayRecover";
 /// The reason counted while a restart is held back.
@@ -81,7 +81,7 @@ impl HealthPolicy {
         self.hangs_since = hangs.then(|| self.hangs_since.unwrap_or(now));
         let may_recover = self
             .hangs_since
-            .is_some_and(|since| now.since(since) < HANG_PATIENCE);
+            .is_some_and(|since| now.since(since) < HANG_GRACE_PERIOD);
         if input.is_boot_overdue && !input.is_paused {
             return self.request_handover(now, Cause::HealthFailed);
         }
@@ -136,7 +136,7 @@ impl HealthPolicy {
         let patience = self
             .hangs_since
             .filter(|_| self.suppressed == Some(MAY_RECOVER));
-        let restart = restart.or(patience.map(|since| since.after(HANG_PATIENCE)));
+        let restart = restart.or(patience.map(|since| since.after(HANG_GRACE_PERIOD)));
         // Take the later deadline: the earlier one may already have passed.
         self.repair_at.or(restart.into_iter().chain(retry).max())
     }
