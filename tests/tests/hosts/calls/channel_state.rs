@@ -148,6 +148,8 @@ fn agent_on_a_mobile_stays_busy_and_queue_log_has_one_story_for_each_call(office
     office.wait_printed("queue show mobile", &["in call"]);
     let mut second = office.call("14");
     office.wait_printed("queue show mobile", &["has 1 calls"]);
+    // A caller keeps only an ID of an earlier second, which the next Asterisk cannot make again.
+    std::thread::sleep(Duration::from_secs(1));
     for invites in [2, 3] {
         office.fail_over(&mut [&mut first, &mut second], 2);
         office.wait_printed("queue show mobile", &["has 1 calls", "In use"]);
