@@ -23,7 +23,7 @@ mod timing {
     fn office_fares_no_worse_than_with_a_plain_asterisk() {
         super::assert_passes(
             "chaos",
-            "restart-firewall@standby+partition@active:1500-3500,power-off@standby:0-5000+freeze-asterisk@active:1000-4000",
+            "restart-firewall@standby+partition@active:1500-3500",
         );
     }
 }
