@@ -84,11 +84,13 @@ async fn run_sensor<E>(
     let mut probe = Probe::new(sensor.clone());
     let is_vital = sensors::is_vital(sensor.kind);
     let mut before = Verdict::Skipped;
+    let mut is_first_timeout = false;
     let mut last_exported = None;
     loop {
         let current = context.borrow_and_update().clone();
         let started_at = tokio::time::Instant::now();
-        let is_retry = is_vital && before == Verdict::Silent;
+        // Later probes get the whole timeout again, or a slow Asterisk would never count as recovered.
+        let is_retry = std::mem::take(&mut is_first_timeout);
         let timeout_divisor = if is_retry { RETRY_TIMEOUT_DIVISOR } else { 1 };
         let reading = read(&mut probe, &sensor, &current, timeout_divisor).await;
         let cost = started_at.elapsed();
@@ -115,9 +117,9 @@ async fn run_sensor<E>(
         if should_report && event_tx.send(report).await.is_err() {
             return;
         }
-        before = verdict;
         // Retry an unanswered vital probe at once: a second timeout means a hang.
-        let is_first_timeout = is_vital && verdict == Verdict::Silent && !is_retry;
+        is_first_timeout = is_vital && verdict == Verdict::Silent && before != Verdict::Silent;
+        before = verdict;
         if !is_first_timeout {
             let pause = pause_after(&sensor, &current, verdict, cost);
             tokio::select! {
@@ -157,6 +159,10 @@ fn pause_after(
     verdict: Verdict,
     cost: Duration,
 ) -> Duration {
+    if verdict == Verdict::Silent && sensors::is_vital(sensor.kind) {
+        // Until the next reading, an Asterisk that has recovered still counts as hung, and may be killed for it.
+        return sensor.timeout / RETRY_TIMEOUT_DIVISOR;
+    }
     let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
     // The active must know whether a standby has its own fault before it hands over.
     let is_slow = !context.is_active && sensor.kind != SensorKind::Writable || is_idle;

@@ -133,10 +133,10 @@ impl HealthPolicy {
         let retry = self
             .requested_at
             .map(|at| at.after(HANDOVER_RETRY_INTERVAL));
-        let patience = self
+        let waiting = self
             .hangs_since
             .filter(|_| self.suppressed == Some(MAY_RECOVER));
-        let restart = restart.or(patience.map(|since| since.after(HANG_GRACE_PERIOD)));
+        let restart = restart.or(waiting.map(|since| since.after(HANG_GRACE_PERIOD)));
         // Take the later deadline: the earlier one may already have passed.
         self.repair_at.or(restart.into_iter().chain(retry).max())
     }
