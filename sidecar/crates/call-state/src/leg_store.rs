@@ -50,6 +50,9 @@ pub struct Batch {
     /// How often the sender's legs have changed. `None` if it cannot see its PBX's calls, and before release 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
+    /// In a greeting: the sender has just given up the role, and these were the legs of its PBX.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_predecessor: bool,
 }
 
 /// A channel's call and state, as reported by the PBX.

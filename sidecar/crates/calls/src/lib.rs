@@ -468,7 +468,7 @@ impl CallTask {
             Event::Sent(seat) => self.tracker.on_sent(seat),
             Event::Closed(seat) => self.tracker.on_closed(seat),
             // The requester may have stopped waiting.
-            Event::GreetingRequested(reply) => drop(reply.send(self.tracker.greeting())),
+            Event::GreetingRequested(reply) => drop(reply.send(self.tracker.greeting_at(now()))),
             Event::Batch(batch) => self.tracker.on_batch(now(), batch),
             Event::Asterisk(process_number, asterisk_event) if is_current(process_number) => {
                 match asterisk_event {

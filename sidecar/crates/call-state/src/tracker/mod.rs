@@ -8,6 +8,7 @@
 //!
 //! Only the active sends to phones: another node may own their calls by now. See [`recovery`] and [`teardown`].
 
+mod predecessor;
 mod relaying;
 mod restart;
 mod traffic_wait;
@@ -19,6 +20,7 @@ use std::time::Duration;
 
 use pbx_core::BootTime;
 
+use self::predecessor::Succession;
 use self::restart::Restoration;
 use self::traffic_wait::TrafficWait;
 use crate::cdr::{Cdr, build_cdrs};
@@ -187,6 +189,7 @@ pub struct Tracker {
     /// When the fence last began to hold back the PBX's 481 responses.
     held_481_at: Option<BootTime>,
     restoration: Restoration,
+    succession: Succession,
     traffic_wait: TrafficWait,
     steps: VecDeque<Step>,
 }
@@ -247,6 +250,7 @@ impl Tracker {
 
     /// The role or the epoch may have changed.
     pub fn on_role_change(&mut self, now: BootTime, role: RoleState) {
+        self.note_succession(now, role);
         let before = std::mem::replace(&mut self.role, role);
         if role.is_active {
             self.store.begin_epoch(role.epoch);
@@ -524,6 +528,7 @@ impl Tracker {
             return;
         }
         self.source_epoch = batch.epoch;
+        self.succession = Succession::None;
         self.source_revision = batch
             .revision
             .filter(|_| batch.is_complete)

@@ -13,6 +13,7 @@ mod dialog;
 mod external_address;
 mod mute;
 mod plan;
+mod predecessor;
 mod privacy;
 mod route;
 mod traffic_wait;
