@@ -181,7 +181,18 @@ impl Node {
     }
 
     fn leave_deadline(&self, leaving: &Leaving) -> BootTime {
-        leaving.since.after(self.longest().deadtime * 5)
+        leaving.since.after(self.leave_limit())
+    }
+
+    /// How long a leaver waits for its dismissal. The other node of two stops without this vote, and may first have to watch the Lease (R9).
+    pub(crate) fn leave_limit(&self) -> Duration {
+        let timing = self.longest();
+        let watch = if self.node_count() == 2 && self.grant.is_some() {
+            timing.observed_hold(timing.witness_hold_alone)
+        } else {
+            Duration::ZERO
+        };
+        timing.deadtime * 5 + watch
     }
 
     fn depart(&mut self, now: BootTime) {

@@ -76,8 +76,9 @@ impl Node {
         self.rebase_witness(rebase, &timing);
         self.asterisk
             .rebase(rebase, timing.kill_margin * 2, MAX_TIMEOUT);
+        let leave_limit = self.leave_limit();
         if let Some(leaving) = &mut self.leaving {
-            leaving.rebase(rebase, timing.deadtime * 5 + MAX_TIMEOUT);
+            leaving.rebase(rebase, leave_limit + MAX_TIMEOUT);
         }
     }
 

@@ -4,6 +4,9 @@ use pbx_core::{Holder, Notice};
 use pbx_model::world::faults::Fault;
 use pbx_model::world::{MS, SECOND, World};
 
+/// That of the operator's pods.
+const GRACE_PERIOD: u64 = 30 * SECOND;
+
 /// A steady pair, its active and its standby.
 fn pair(seed: u64) -> (World, usize, usize) {
     let mut world = World::new(2, seed);
@@ -77,8 +80,8 @@ fn without_the_api_the_standby_leaves_at_its_limit_and_the_active_stops() {
     let (mut world, active, standby) = pair(1);
     let for_ns = 60 * SECOND;
     world.inject(Fault::ApiDown { for_ns });
-    world.roll(standby);
-    world.run_for(3_900);
+    world.roll_within(standby, GRACE_PERIOD);
+    world.run_for(19_050);
     assert_eq!(world.active(), Some(active));
     world.run_for(4_100);
     assert_eq!((left_count(&world), world.active()), (1, None));
@@ -99,4 +102,15 @@ fn two_pods_deleted_together_wait_for_nobody_and_leave_no_hold_behind() {
             assert_eq!(world.overlap, None);
         }
     }
+}
+
+#[test]
+fn the_standby_waits_while_the_active_watches_a_recreated_lease() {
+    let (mut world, active, standby) = pair(1);
+    world.inject(Fault::LeaseDeleted { for_ns: 100 * MS });
+    world.run_for(1_000);
+    world.roll_within(standby, GRACE_PERIOD);
+    world.run_for(30_000);
+    let outcome = (world.active(), world.longest_gap, left_count(&world));
+    assert_eq!(outcome, (Some(active), 0, 1));
 }

@@ -315,13 +315,18 @@ impl World {
 
     /// As kubelet does: the pod is ordered to leave, and ended when it has left or its grace is over.
     pub fn roll(&mut self, pod: usize) {
+        self.roll_within(pod, 12 * SECOND);
+    }
+
+    /// The same with this grace period.
+    pub fn roll_within(&mut self, pod: usize, grace_ns: u64) {
         if self.pods[pod].is_terminating || self.pods[pod].dead_since.is_some() {
             return;
         }
         self.pods[pod].is_terminating = true;
         self.departures += 1;
         self.command(pod, Command::Leave);
-        self.schedule(self.now + 12 * SECOND, Event::EndPod { pod });
+        self.schedule(self.now + grace_ns, Event::EndPod { pod });
     }
 
     /// Replaces pods in only one seat at a time, because the strike rule needs a remaining node.
