@@ -77,6 +77,8 @@ pub(super) struct ConfigState<C = BuiltConfig> {
     previous: Option<C>,
     /// Files that changed during a trial or reload. They wait for its end, whose verdict is not about them.
     queued: Option<Result<C, Problem>>,
+    /// The hash of the candidate, if all of it that needs no restart is in the current configuration.
+    partly_applied: Option<String>,
     rollout: Rollout,
     is_reloading: bool,
     problem: Option<Problem>,
@@ -96,6 +98,7 @@ impl<C: ConfigVersion> ConfigState<C> {
             candidate: None,
             previous: None,
             queued: None,
+            partly_applied: None,
             rollout: Rollout::default(),
             is_reloading: false,
             problem: None,
@@ -198,6 +201,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         }
         tracing::info!(hash, running, "the configuration has changed");
         self.rollout.on_files(now, hash, running);
+        self.partly_applied.take_if(|applied| applied != hash);
         let was_accepted = self.candidate.as_ref().is_some_and(C::is_accepted);
         if built.is_accepted() && !was_accepted {
             self.rollout.forget_rejection();
@@ -221,6 +225,20 @@ impl<C: ConfigVersion> ConfigState<C> {
             self.candidate = Some(built);
             self.refusal.clone_from(&self.problem);
         }
+    }
+
+    /// Makes what `part_of` derives from the candidate and the running configuration the current one; returns whether there is such a part.
+    /// The caller reloads Asterisk, and builds the candidate again.
+    pub(super) fn apply_part(&mut self, part_of: impl FnOnce(&C, &C) -> Option<C>) -> bool {
+        let both = self.candidate.as_ref().zip(self.current.as_ref());
+        let part =
+            both.filter(|(candidate, _)| self.partly_applied.as_deref() != Some(candidate.hash()));
+        let Some(part) = part.and_then(|(candidate, current)| part_of(candidate, current)) else {
+            return false;
+        };
+        self.partly_applied = self.candidate_hash().map(str::to_owned);
+        self.previous = self.current.replace(part);
+        true
     }
 
     /// A peer announced that it runs `hash` successfully.
@@ -418,6 +436,7 @@ impl<C: ConfigVersion> ConfigState<C> {
         );
         self.rejection = Some(rejected(hash, &why));
         self.problem.clone_from(&self.rejection);
+        self.partly_applied = None;
         self.rollout.on_failed();
         true
     }
@@ -426,11 +445,14 @@ impl<C: ConfigVersion> ConfigState<C> {
         if let Some(hash) = self.rollout.overdue(now)
             && self.problem.is_none()
         {
+            let why = if self.rollout.awaits_switchover() {
+                "it needs a restart of Asterisk, which follows a switchover and may wait for the last call; to apply it now, cancel the waiting switchover and ask for one"
+            } else {
+                "no standby runs it yet; see the problems of the other nodes, and on servers save the same files on each"
+            };
             self.problem = Some(problem(
                 "ConfigWaiting",
-                format!(
-                    "configuration {hash} waits: no standby runs it yet; see the problems of the other nodes, and on servers save the same files on each"
-                ),
+                format!("configuration {hash} waits: {why}"),
             ));
         }
     }
@@ -532,6 +554,31 @@ mod tests {
             );
             assert_eq!(configs.current(), Some(&FakeConfig("newer")));
         }
+    }
+
+    #[test]
+    fn part_of_a_candidate_is_reloaded_once_and_the_rest_still_moves_the_role() {
+        let mut configs = with_old();
+        for is_first in [true, false] {
+            configs.on_built(NOW, FakeConfig("new^"));
+            configs.on_peer_verified(NOW, "pbx-b", "new^");
+            let action = configs.on_tick(NOW, ACTIVE, None);
+            assert!(matches!(action, Some(ConfigAction::Switchover { .. })));
+            assert_eq!(
+                configs.apply_part(|_, _| Some(FakeConfig("part"))),
+                is_first
+            );
+            configs.on_reload_finished(&ReloadOutcome::Read, true);
+            assert_eq!(configs.settled(), Some(&FakeConfig("part")));
+        }
+        configs.on_tick(at(121), ACTIVE, None);
+        assert!(
+            configs
+                .problem()
+                .unwrap()
+                .message
+                .contains("needs a restart")
+        );
     }
 
     #[test]

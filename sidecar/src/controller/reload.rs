@@ -160,7 +160,7 @@ impl Controller {
                 == pbx_crds::health::HealthLevel::Failure
                 || self.serving.trial_fault().is_some(),
             has_no_sip,
-            is_busy: self.switchover.is_busy()
+            is_busy: self.switchover.is_moving()
                 || self.shutdown.is_started()
                 || self.asterisk.graceful_stop.refuses_calls()
                 || self.asterisk.config.is_reloading()
@@ -214,9 +214,29 @@ impl Controller {
                     None => SwitchoverStrategy::Drain,
                     Some(_) => SwitchoverStrategy::WhenIdle,
                 });
-                self.switch_over_for_config(hash, strategy);
+                let may_wait_long =
+                    strategy == Some(SwitchoverStrategy::WhenIdle) || self.switchover.is_busy();
+                let is_reloading = may_wait_long && self.reload_except_certificates();
+                if !is_reloading && !self.switchover.is_busy() {
+                    self.switch_over_for_config(hash, strategy);
+                }
             }
         }
+    }
+
+    /// A busy PBX may never be idle, and other changes must not wait behind a new certificate. Returns whether there are any.
+    fn reload_except_certificates(&mut self) -> bool {
+        let settings = self.context.config.asterisk_settings();
+        let has_changes = self
+            .asterisk
+            .config
+            .apply_part(|new, running| new.with_certificates_of(running, &settings));
+        if has_changes {
+            tracing::info!("reloading Asterisk with all changes but the new certificate");
+            self.apply_config_action(Some(ConfigAction::Reload));
+            self.on_config_built(pbx_asterisk::configure(&settings));
+        }
+        has_changes
     }
 
     /// Announces the configuration that this standby runs successfully; the active and the other standbys wait for that. The active announces nothing.

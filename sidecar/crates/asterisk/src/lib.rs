@@ -194,6 +194,22 @@ impl BuiltConfig {
         })
     }
 
+    /// See [`config::with_certificates_of`].
+    pub fn with_certificates_of(&self, running: &Self, settings: &Settings) -> Option<Self> {
+        let snapshot = config::with_certificates_of(
+            &running.snapshot,
+            &self.snapshot,
+            &build_inputs(settings),
+        );
+        let snapshot = snapshot.inspect_err(|error| {
+            tracing::warn!(%error, "all changes of the configuration wait for Asterisk's restart");
+        });
+        Some(Self {
+            snapshot: snapshot.ok()??,
+            secret: self.secret.clone(),
+        })
+    }
+
     /// Whether the link that Asterisk reads through exists. A restarted sidecar leaves an existing link unchanged.
     pub fn is_linked(&self) -> bool {
         self.snapshot.config_dir.exists()

@@ -304,6 +304,11 @@ impl Rollout {
         (now.since(since) >= WAITING_LIMIT).then_some(self.candidate.as_deref()?)
     }
 
+    /// A standby has proven the candidate, and the active has asked for the switchover that it needs.
+    pub fn awaits_switchover(&self) -> bool {
+        self.applied_at.is_some()
+    }
+
     /// The action that is due, which the caller must carry out at once.
     pub fn on_tick(&mut self, now: BootTime, state: RolloutInputs) -> Option<RolloutAction> {
         if let Some(trial) = &mut self.trial {

@@ -17,6 +17,7 @@ use super::ari::AriEndpoint;
 use super::error::ConfigError;
 use super::log_channel::LogChannel;
 use super::overwritten::Checksums;
+use super::restart::certificates_to_keep;
 use super::snapshot::{self, Analysis, Snapshot};
 use super::sources::{self, Files};
 use super::trunks::{RoleFiles, TrunkPlan};
@@ -84,6 +85,32 @@ pub fn unpack(bytes: &[u8], inputs: &BuildInputs) -> Result<Snapshot, ConfigErro
     unpack_snapshot(bytes, &inputs.out_dir)
 }
 
+/// Writes a snapshot of `new` with the certificates of `old`, which a running Asterisk can take by a reload; `None` if that would not help.
+/// `new` itself makes room for it on the disk.
+pub fn with_certificates_of(
+    old: &Snapshot,
+    new: &Snapshot,
+    inputs: &BuildInputs,
+) -> Result<Option<Snapshot>, ConfigError> {
+    let Some(kept) = certificates_to_keep(old, new)? else {
+        return Ok(None);
+    };
+    let packed = pack(new)?;
+    let built = if new.has_values() {
+        let mut sources = template::unpack(&packed)?;
+        sources.files.extend(kept);
+        build_from(sources, inputs)
+    } else {
+        unpack_replacing(&packed, &inputs.out_dir, kept)
+    };
+    Ok(Some(Snapshot {
+        warnings: new.warnings.clone(),
+        invalid_files: new.invalid_files.clone(),
+        is_accepted: new.is_accepted,
+        ..built?
+    }))
+}
+
 /// Whether a file of this name stays inside its folder.
 pub(super) fn is_safe_name(name: &str) -> bool {
     let mut parts = Path::new(name).components();
@@ -91,6 +118,14 @@ pub(super) fn is_safe_name(name: &str) -> bool {
 }
 
 pub(super) fn unpack_snapshot(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, ConfigError> {
+    unpack_replacing(bytes, out_dir, Files::new())
+}
+
+fn unpack_replacing(
+    bytes: &[u8],
+    out_dir: &Path,
+    replacements: Files,
+) -> Result<Snapshot, ConfigError> {
     let bundle: Bundle = postcard::from_bytes(bytes).map_err(|_| ConfigError::InvalidBundle)?;
     if bundle.version != VERSION
         || !bundle
@@ -112,7 +147,7 @@ pub(super) fn unpack_snapshot(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, 
     let active = relocate(bundle.active);
     let mut standby: BTreeMap<_, _> = active.clone();
     standby.extend(relocate(bundle.standby));
-    let role_files = RoleFiles {
+    let mut role_files = RoleFiles {
         active,
         standby,
         plan: bundle.plan,
@@ -121,6 +156,8 @@ pub(super) fn unpack_snapshot(bytes: &[u8], out_dir: &Path) -> Result<Snapshot, 
     if snapshot::hash_of(&role_files, out_dir) != bundle.hash {
         return Err(ConfigError::InvalidBundle);
     }
+    role_files.active.extend(replacements.clone());
+    role_files.standby.extend(replacements);
     let (transports, _) = super::read_pjsip(&role_files.active).unwrap_or_default();
     let analysis = Analysis {
         transports,

@@ -80,7 +80,7 @@ use pbx_crds::node_values::Values;
 
 pub use affected_modules::ChangedFiles;
 pub use ari::AriEndpoint;
-pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack};
+pub use bundle::{MAX_BUNDLE_BYTES, compress, decompress, pack, unpack, with_certificates_of};
 pub use dialplan::Dialplan;
 pub use drain_check::drain_blocker;
 pub use error::ConfigError;

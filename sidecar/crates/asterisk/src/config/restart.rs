@@ -85,15 +85,33 @@ fn needs_restart_for(
     if func_odbc_declines(old) && !func_odbc_declines(new) {
         return Ok(restart("func_odbc.conf", true));
     }
-    let mut keys = now.iter().flat_map(|(_, variables)| keys(variables));
-    let is_renewed = keys.any(|path| {
-        let name = Path::new(path).strip_prefix(config_dir).ok();
-        let name = name.and_then(Path::to_str).unwrap_or_default();
-        old.get(name) != new.get(name)
-    });
+    let is_renewed = certificate_files(&now, config_dir).any(|name| old.get(name) != new.get(name));
     Ok(is_renewed
         .then(|| restart("a certificate of pjsip.conf", true))
         .flatten())
+}
+
+/// The certificates and keys of `old`, if `new` with those in it has changes, and a reload applies all of them.
+pub(super) fn certificates_to_keep(
+    old: &Snapshot,
+    new: &Snapshot,
+) -> Result<Option<Files>, ConfigError> {
+    let config_dir = &new.config_dir;
+    let (old, mut new) = (read(&old.path)?, read(&new.path)?);
+    let kept: Files = certificate_files(&startup_only_sections(&old)?, config_dir)
+        .filter_map(|name| Some((name.to_owned(), old.get(name)?.clone())))
+        .collect();
+    new.extend(kept.clone());
+    Ok((new != old && needs_restart_for(&old, &new, config_dir)?.is_none()).then_some(kept))
+}
+
+/// The names of the TLS transports' files that are a part of the configuration.
+fn certificate_files<'a>(
+    sections: &'a [Content],
+    config_dir: &Path,
+) -> impl Iterator<Item = &'a str> {
+    let paths = sections.iter().flat_map(|(_, variables)| keys(variables));
+    paths.filter_map(move |path| Path::new(path).strip_prefix(config_dir).ok()?.to_str())
 }
 
 /// The files of a TLS transport.
