@@ -160,6 +160,7 @@ impl Controller {
             replication: &replication,
             data_problems: &data_problems,
             data: data::data_report(context),
+            is_on_trial: self.asterisk.config.is_on_trial(),
             is_catching_up: context.replication().is_catching_up(now()),
             phase: self.asterisk.supervisor.phase(),
             is_ready: self.is_ready() && !self.traffic.address.awaits_first_check(),
@@ -284,6 +285,7 @@ fn refused_path_problem() -> Option<Problem> {
 /// The report of a node of which nothing is known yet.
 pub fn initial_report(config: &ValidatedConfig, history: &History) -> Report {
     let inputs = ReportInputs {
+        is_on_trial: false,
         view: crate::daemon::view_before_start(),
         replication: &[],
         data_problems: &[],

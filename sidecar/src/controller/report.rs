@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use pbx_asterisk::sip_readiness::SipReadiness;
 use pbx_asterisk::supervisor::Phase;
 use pbx_core::{MAX_NODES, Role, Seat};
-use pbx_crds::copies::{CopyStatus, DataProblemStatus};
+use pbx_crds::copies::{CopyLevel, CopyStatus, DataProblemStatus};
 use pbx_crds::data_holders::DataReport;
 use pbx_crds::health::HealthStatus;
 use pbx_crds::ledger::Ledger;
@@ -44,6 +44,8 @@ pub struct ReportInputs<'a> {
     pub is_terminating: bool,
     pub is_paused: bool,
     pub is_fenced: bool,
+    /// Its Asterisk tries changed files.
+    pub is_on_trial: bool,
     /// The status of Asterisk, apart from its state.
     pub asterisk: &'a AsteriskStatus,
     /// Hash of its configuration.
@@ -102,7 +104,7 @@ pub fn build_report(
         },
         config_hash: inputs.config_hash.map(Into::into),
         health: inputs.health.clone(),
-        copies: inputs.replication.to_vec(),
+        copies: copies(inputs),
         data_problems: inputs.data_problems.to_vec(),
         data: inputs.data.clone(),
         switchover: inputs.switchover.cloned(),
@@ -121,6 +123,22 @@ pub fn build_report(
         problem: inputs.problem.cloned(),
         ledger: inputs.ledger.clone(),
     }
+}
+
+/// A draining Asterisk refuses AMI, so its AstDB falls behind however good the network is.
+fn copies(inputs: &ReportInputs<'_>) -> Vec<CopyStatus> {
+    let mut copies = inputs.replication.to_vec();
+    for copy in &mut copies {
+        if inputs.phase == Phase::Draining
+            && copy.name == "astdb"
+            && copy.level == CopyLevel::Behind
+        {
+            copy.message = Some(
+                "a draining Asterisk takes no changes: they follow after its last call".into(),
+            );
+        }
+    }
+    copies
 }
 
 fn key_rotation(config: &ValidatedConfig, awaited: [bool; MAX_NODES]) -> KeyRotation {
@@ -158,6 +176,7 @@ fn detail(inputs: &ReportInputs<'_>) -> &'static str {
         (Role::Leaving | Role::Left, _) => "Leaving",
         (Role::Standby | Role::Bidding, _) if inputs.is_ready && lacks_quorum(inputs) => "Alone",
         (Role::Standby, _) if inputs.is_ready && inputs.is_catching_up => "Copying",
+        (Role::Standby, Phase::Booted) if inputs.is_on_trial => "Starting",
         (Role::Standby, Phase::Stopped) if inputs.is_cold && inputs.is_ready => "Cold",
         (Role::Standby | Role::Bidding | Role::Stopping, Phase::Booted) => "Ready",
         (Role::Standby | Role::Bidding | Role::Stopping, Phase::Starting) => "Starting",
