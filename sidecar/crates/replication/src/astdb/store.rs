@@ -220,7 +220,9 @@ impl AstDbStore {
         // Asterisk shows what it has not committed yet. Were it killed before that, the older values would look like new ones.
         let commits = has_changes && marker.lineage(&index.header) == Lineage::Same;
         let written = if commits {
-            Some(write_with_marker(session, index, &[], Vec::new()).await?)
+            let committed = write_with_marker(session, index, &[], Vec::new()).await;
+            // What was read may have been rolled back, and SQLite counts no change for a row that returns.
+            Some(committed.inspect_err(|_| session.reader.position = ReadPosition::START)?)
         } else {
             None
         };
