@@ -47,6 +47,8 @@ pub struct Caller {
     pub number: String,
     /// The user in Contact.
     pub contact: String,
+    /// It sends the rest of the call to the Contact of the answer, and not to the address that it has dialled.
+    pub follows_contact: bool,
 }
 
 impl Default for Caller {
@@ -55,6 +57,7 @@ impl Default for Caller {
             name: String::new(),
             number: "caller".into(),
             contact: "caller".into(),
+            follows_contact: false,
         }
     }
 }
@@ -164,6 +167,9 @@ impl Call {
         let to = header(&answer, "To").context("the answer has no To")?;
         to.clone_into(&mut call.to);
         call.follow(&answer);
+        if call.caller.follows_contact {
+            call.follow_contact(&answer)?;
+        }
         call.send(&call.request("ACK", 1, ""))?;
         Ok(call)
     }
@@ -260,12 +266,19 @@ impl Call {
     fn accept(&mut self, message: &str, from: SocketAddr) -> Result<()> {
         self.agree(message, from, &self.session())?;
         self.follow(message);
-        let contact = header(message, "Contact").context("the re-INVITE has no Contact")?;
+        self.follow_contact(message)
+    }
+
+    fn follow_contact(&mut self, message: &str) -> Result<()> {
+        let contact = header(message, "Contact").context("the message has no Contact")?;
         contact
             .trim_matches(['<', '>'])
             .clone_into(&mut self.callee);
         let place = self.callee.rsplit('@').next().unwrap_or_default();
-        self.target = place.parse().context("read the new Contact")?;
+        self.target = place
+            .trim_start_matches("sip:")
+            .parse()
+            .context("read the new Contact")?;
         Ok(())
     }
 

@@ -1,10 +1,11 @@
 //! The five checks of a history. They know nothing of how pbx-ha should react to a trouble. No IO.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::exemptions::{self, Exemption};
-use super::history::{History, length};
+use super::history::{History, Outcome, length};
 use crate::clock::Ms;
+use crate::office::data::Kind;
 use crate::split_brain::overlaps;
 use crate::troubles::Trait::{
     self, ChangesFiles, EndsPod, LosesDisk, OnKubernetes, OpensFence, StopsCopies, StopsDns,
@@ -180,7 +181,29 @@ fn never_worse(history: &History) -> Vec<Objection> {
         );
         found.push((text, exemptions::of_outage(history, &gap)));
     }
+    // What is never acknowledged escapes the second check.
+    let plain = unserved_requests(&history.control);
+    for (kind, exists) in unserved_requests(&history.cluster).difference(&plain) {
+        let verb = if *exists { "store" } else { "delete" };
+        let text = format!("no request to {verb} a {kind:?} was acknowledged");
+        found.push((text, exemptions::of_outage(history, &gap)));
+    }
     found
+}
+
+/// The kinds of writes that were tried several times, and never acknowledged.
+fn unserved_requests(outcome: &Outcome) -> BTreeSet<(Kind, bool)> {
+    let mut acknowledgements = BTreeMap::<_, Vec<_>>::new();
+    for write in &outcome.activity.writes {
+        acknowledgements
+            .entry((write.item.kind, write.exists))
+            .or_default()
+            .push(write.acknowledged);
+    }
+    // Recordings are deleted on the disk, and not by the PBX.
+    acknowledgements.remove(&(Kind::Recording, false));
+    acknowledgements.retain(|_, all| all.len() > 2 && all.iter().all(Option::is_none));
+    acknowledgements.into_keys().collect()
 }
 
 fn false_health(history: &History) -> Vec<Objection> {

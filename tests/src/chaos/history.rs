@@ -85,6 +85,18 @@ impl History {
         events.any(|event| event.node == node || event.trouble.is(Trait::OnAll))
     }
 
+    /// The recordings of the calls that began during a trouble with this trait.
+    pub(super) fn recorded_during(&self, wanted: Trait) -> impl Iterator<Item = &Item> {
+        let writes = self.cluster.activity.writes.iter();
+        writes
+            .filter(|write| write.exists && write.item.kind == Kind::Recording)
+            .filter(move |write| {
+                self.with(wanted)
+                    .any(|event| event.span.contains(&write.sent))
+            })
+            .map(|write| &write.item)
+    }
+
     /// From the last answer of one Asterisk to the first of the next.
     pub(super) fn interruptions(&self) -> impl Iterator<Item = Range<Ms>> {
         let pairs = self.answers.array_windows();

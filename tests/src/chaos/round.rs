@@ -1,5 +1,6 @@
 //! Runs one round on the cluster and on the control at the same time: the troubles, their healing, and the wait until all is whole.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ use super::schedule::{Layout, Step};
 use super::status::Status;
 use crate::clock::now_ms;
 use crate::cluster::Cluster;
-use crate::office::data::{Inventory, Kind};
+use crate::office::data::{Inventory, Item, Kind};
 use crate::office::{Office, StopOnDrop, joined};
 use crate::site::{OfficeSite, Pods, Servers, Setup, Site, only};
 use crate::troubles::Trait;
@@ -35,6 +36,8 @@ pub(super) struct Experiment {
     control: Subject,
     /// The last status, in which the cluster was whole.
     status: Status,
+    /// Recordings of calls that a stalled kube-proxy led to a standby. They stay there until it serves, and are judged once, as lost.
+    misrouted: BTreeSet<Item>,
 }
 
 /// An installation with its office, whose calls are up.
@@ -88,6 +91,7 @@ impl Experiment {
             cluster,
             control,
             status: status.context("start the cluster")?,
+            misrouted: BTreeSet::new(),
         })
     }
 
@@ -150,7 +154,7 @@ impl Experiment {
         self.status = status;
         // A move that has waited for the office's calls happens now.
         retry(RECOVERY_LIMIT, || {
-            if self.status.switchover.is_some() {
+            if self.status.switchover.is_some() || self.status.has("Draining") {
                 self.status = whole(self.site(), Status::ask(self.site(), 0))?;
             }
             ensure!(self.status.switchover.is_none(), "a move does not end");
@@ -165,9 +169,18 @@ impl Experiment {
         let mut last = None;
         // What is still wrong after the limit is in the history.
         let settled = retry(COPY_LIMIT, || {
-            let copies = (0..site.asterisks())
+            let mut copies = (0..site.asterisks())
                 .map(|node| site.inventory(node))
                 .collect::<Result<Vec<_>>>()?;
+            let recorded = history.recorded_during(Trait::StopsTraffic);
+            self.misrouted.extend(
+                recorded
+                    .filter(|item| copies[active].count(item) == 0)
+                    .cloned(),
+            );
+            for copy in &mut copies {
+                copy.0.retain(|item, _| !self.misrouted.contains(item));
+            }
             let found = last.insert(copies[active].clone());
             history.cluster.compare(stored, found, now_ms());
             let differences = copies.iter().enumerate().filter_map(|(node, copy)| {
@@ -212,7 +225,7 @@ impl Scene<'_> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the status once the cluster is whole again.
+    /// Returns the status once the cluster is whole again, or a drain waits for the office's calls.
     fn play(&self, steps: &[Step]) -> Result<Status> {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -250,7 +263,11 @@ impl Scene<'_> {
                     .last()
                     .filter(|status| status.asked > healed)
                     .cloned();
-                whole(self.site, status.context("the status does not answer")?)
+                let status = status.context("the status does not answer")?;
+                if status.has("Draining") {
+                    return Ok(status);
+                }
+                whole(self.site, status)
             })
         })
     }

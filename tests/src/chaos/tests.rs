@@ -230,3 +230,18 @@ fn a_leak_is_growth_and_a_cache_that_fills_is_not() {
         [false, true, false, false]
     );
 }
+
+#[test]
+fn a_client_that_is_never_answered_fares_worse_than_with_the_control() {
+    let mut history = history(&["core-reload"]);
+    let unanswered = |sent| Write {
+        item: Item::new(Kind::Message, &sent),
+        exists: false,
+        sent,
+        acknowledged: None,
+    };
+    history.cluster.activity.writes = [1000, 2000, 3000].map(unanswered).into();
+    assert_eq!(violations(&history), [Check::NeverWorse]);
+    history.control = history.cluster.clone();
+    assert_eq!(violations(&history), []);
+}

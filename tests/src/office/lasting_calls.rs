@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 
 use super::joined;
 use super::setup::OfficeNetwork;
-use crate::call::Call;
+use crate::call::{Call, Caller};
 use crate::cluster::wait_until;
 use crate::linphone::Linphone;
 use crate::netns::Host;
@@ -88,7 +88,12 @@ impl Phones {
             .map_or_else(|| Linphone::start(remote, "103", &server, ""), Ok)?;
         self.remote.insert(linphone).ask("call 100")?;
         for (host, number) in [(desk, "101"), (desk, "400"), (outside, "900")] {
-            self.callers.push(Call::begin_with_audio(
+            let caller = Caller {
+                follows_contact: true,
+                ..Caller::default()
+            };
+            self.callers.push(Call::begin_with_audio_as(
+                caller,
                 &host.path(),
                 host.address,
                 pbx,

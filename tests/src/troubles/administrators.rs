@@ -16,7 +16,7 @@ use crate::office::setup::new_certificate;
 use crate::site::{Heal, Pods, Program, Servers, Site, console, only};
 use crate::test_cluster::NAME;
 
-const PATIENCE: Duration = Duration::from_secs(2);
+const CANCEL_AFTER: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
@@ -50,12 +50,12 @@ fn run<'a>(site: &'a dyn Site, node: usize, commands: &[&str]) -> Result<Heal<'a
     Ok(by_dropping(()))
 }
 
-/// A move that waits for the last call would wait for ever, so the administrator loses patience.
+/// A move that waits for the last call would wait for ever, so the administrator cancels it.
 fn call_off<'a>(site: &'a dyn Site, node: usize, words: &str) -> Result<Heal<'a>> {
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| run(site, node, &[words]));
         while !waiting.is_finished() {
-            std::thread::sleep(PATIENCE);
+            std::thread::sleep(CANCEL_AFTER);
             run(site, node, &["switchover --cancel"]).ok();
         }
         drop(joined(waiting)?);

@@ -34,7 +34,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("delete-pod", &[OnKubernetes, Instant, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod", &site.name(node))),
     Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod --force", &site.name(node))),
     Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies], delete_claim),
-    Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi], |site, _| delete(site, "lease", &names::lease(NAME))),
+    Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi], delete_lease),
     Trouble::new("delete-secret", &[OnKubernetes, Instant], |site, _| delete(site, "secret", &names::heartbeat_secret(NAME))),
     Trouble::new("delete-slice", &[OnKubernetes, Instant], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
 ];
@@ -121,4 +121,13 @@ fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     only::<Pods>(site)?.add_volume()?;
     drop(delete(site, "pvc", &names::claim(NAME, node as u8))?);
     delete(site, "pod", &site.name(node))
+}
+
+/// It is over once the new Lease has a vote: a standby notices it within 5 s, and watches it for the longest hold.
+fn delete_lease(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
+    drop(delete(site, "lease", &names::lease(NAME))?);
+    Ok(Box::new(|| {
+        std::thread::sleep(Duration::from_secs(5) + LONGEST_HOLD);
+        Ok(())
+    }))
 }

@@ -9,7 +9,7 @@ use super::Trait::{
     StopsVote, Visible,
 };
 use super::impairment::{ActiveImpairment, Impairment};
-use super::{Trouble, by_dropping, by_scripts, on_all};
+use super::{Trouble, by_scripts, on_all};
 use crate::clock::Moment;
 use crate::netns::command_in;
 use crate::progress::output_of;
@@ -30,7 +30,8 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("delay", &[OnServers], |site, node| impair(site, node, Impairment::Distance(Duration::from_millis(40)))),
     Trouble::new("link-down", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
     Trouble::new("dns-silent", &[OnPlain, OnAll, StopsDns], |site, node| on_all(site, node, |site, node| drop_packets(site, node, &["input"], &["udp sport 53"]))),
-    Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| site.machine(node)?.nft("flush ruleset").map(by_dropping)),
+    Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| by_scripts(site, node, "systemctl restart nftables", "")),
+    Trouble::new("restart-networkd", &[OnServers, OnPlain, Instant], restart_networkd),
     Trouble::new("restart-network", &[OnServers, OnPlain, Instant, StopsNode, StopsVote], |site, node| remove_address(site, node, "flush")),
     Trouble::new("readd-address", &[OnServers, OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
 ];
@@ -97,4 +98,16 @@ fn remove_address<'a>(site: &'a dyn Site, node: usize, verb: &str) -> Result<Hea
         &remove,
         &format!("ip address replace {own} dev eth0"),
     )
+}
+
+/// It removes the addresses that its files do not name. Afterwards it is stopped, or it would undo other troubles.
+fn restart_networkd(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    let own = site.machine(node)?.address;
+    let restart = format!(
+        "mkdir -p /run/systemd/network
+        printf '[Match]\\nName=eth0\\n[Network]\\nAddress={own}/24\\nLinkLocalAddressing=no\\n' > /run/systemd/network/eth0.network
+        systemctl restart systemd-networkd
+        /usr/lib/systemd/systemd-networkd-wait-online --timeout=5"
+    );
+    by_scripts(site, node, &restart, "systemctl stop systemd-networkd")
 }

@@ -23,7 +23,7 @@ mod timing {
     fn office_fares_no_worse_than_with_a_plain_asterisk() {
         super::assert_passes(
             "chaos",
-            "restart-firewall@standby+partition@active:1500-3500",
+            "restart-firewall@standby+partition@active:1500-3500,power-off@standby:0-5000+freeze-asterisk@active:1000-4000",
         );
     }
 }
@@ -34,7 +34,7 @@ mod extended {
         fn schedules_that_once_failed_pass() {
             super::super::assert_passes(
                 "chaosx",
-                "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000",
+                "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000,renew-certificate+good-file:9000",
             );
         }
     }
