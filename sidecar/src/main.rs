@@ -85,6 +85,7 @@ fn main() -> ExitCode {
         }
         Ok(validated) if is_check => print_check_result(&path, &validated),
         Ok(checked) => {
+            pbx_guard::memory::limit_free_heap();
             startup::confinement::build(&checked, &path).apply();
             exit_code(startup::run(Arc::new(checked)))
         }

@@ -13,6 +13,20 @@ pub fn trim_heap() {
     unsafe { libc::malloc_trim(0) };
 }
 
+/// Keeps the free memory at the top of each thread's arena small: [`trim_heap`] does not reach it, and glibc raises its own limit with each
+/// large block that is freed. Call it before any thread is started.
+#[allow(unsafe_code, reason = "nothing wraps mallopt")]
+pub fn limit_free_heap() {
+    #[cfg(target_env = "gnu")]
+    for (option, bytes) in [
+        (libc::M_TRIM_THRESHOLD, 256 << 10),
+        (libc::M_MMAP_THRESHOLD, 256 << 10),
+    ] {
+        // SAFETY: it takes two numbers and the allocator's own lock.
+        unsafe { libc::mallopt(option, bytes) };
+    }
+}
+
 /// Other allocators give back by themselves, or cannot.
 #[cfg(not(target_env = "gnu"))]
 pub fn trim_heap() {}
