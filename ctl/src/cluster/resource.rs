@@ -166,7 +166,11 @@ impl Resource {
         let secret: Value = self
             .kubectl
             .json(&["get", "secret", &name])
-            .context("cannot read the token")?;
+            .context(if own.is_some() {
+                "cannot read the token"
+            } else {
+                "cannot read the token (if its Secret was deleted, delete a standby's pod: the operator then makes a new Secret)"
+            })?;
         let entry = secret["data"][names::TOKEN_ENTRY]
             .as_str()
             .with_context(|| {

@@ -64,6 +64,8 @@ pub(super) enum ConfigAction {
     /// The configuration with this hash needs a restart, so the role moves to a standby that already runs it.
     Switchover {
         hash: String,
+        /// The change that needs it.
+        what: String,
         /// The move can wait for calls to end.
         can_wait: bool,
     },
@@ -404,8 +406,12 @@ impl<C: ConfigVersion> ConfigState<C> {
                     what = start.what,
                     "the new configuration needs a restart: switching over"
                 );
-                let can_wait = start.can_wait;
-                Some(ConfigAction::Switchover { hash, can_wait })
+                let RestartReason { what, can_wait } = start;
+                Some(ConfigAction::Switchover {
+                    hash,
+                    what,
+                    can_wait,
+                })
             }
             Err(error) => {
                 tracing::error!(reason = error.reason(), %error, "cannot compare the configuration snapshots");

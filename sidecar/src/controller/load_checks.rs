@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot};
+use pbx_asterisk::config::{LoadReport, LogChannel, Snapshot, summarize};
 use pbx_asterisk::rollout::ANNOUNCE_INTERVAL;
 use pbx_asterisk::supervisor::Supervisor;
-use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial};
+use pbx_asterisk::{BootedAsterisk, BuiltConfig, trial, unresolved_hosts};
 use pbx_core::BootTime;
-use pbx_crds::report::Problem;
+use pbx_crds::report::{CONFIG_IGNORED, Problem};
 use serde::{Deserialize, Serialize};
 use tokio::task::AbortHandle;
 
@@ -45,6 +45,8 @@ pub(super) struct LoadChecks {
     awaited_at: Option<BootTime>,
     /// Asks the peers.
     fetch_task: Option<AbortHandle>,
+    /// The hosts that the running Asterisk could not resolve, and the task that has it try again.
+    unresolved: Option<(Problem, AbortHandle)>,
 }
 
 /// The report on one configuration.
@@ -72,6 +74,8 @@ pub enum LoadEvent {
     Started(BootedAsterisk, Load),
     /// Asterisk has reloaded.
     Reloaded(Load),
+    /// Asterisk has resolved the hosts that it could not before.
+    HostsResolved,
     /// The configuration that a peer runs, if one has told.
     OfPeers(Option<Box<BuiltConfig>>),
 }
@@ -133,6 +137,35 @@ impl LoadChecks {
         self.insert(load, previous);
     }
 
+    /// Has Asterisk resolve again what it could not at this start or reload.
+    pub(super) fn resolve_hosts(&mut self, context: &Context, configs: &ConfigState, load: &Load) {
+        let hosts = &load.report.unresolved_hosts;
+        self.forget_unresolved_hosts();
+        let Some(config) = configs.current().filter(|_| !hosts.is_empty()) else {
+            return;
+        };
+        let messages: Vec<_> = hosts
+            .iter()
+            .map(|host| host.message(&context.config.node))
+            .collect();
+        let problem = Problem {
+            reason: CONFIG_IGNORED.into(),
+            message: summarize(&messages),
+        };
+        let restored = unresolved_hosts::restore(config.clone(), hosts.clone());
+        let task = context.spawn(async move {
+            restored.await;
+            TaskEvent::LoadChecked(LoadEvent::HostsResolved.into())
+        });
+        self.unresolved = Some((problem, task));
+    }
+
+    pub(super) fn forget_unresolved_hosts(&mut self) {
+        if let Some((_, task)) = self.unresolved.take() {
+            task.abort();
+        }
+    }
+
     /// The pause before the peers are asked again, while they are being asked.
     pub(super) fn next_pause(&self) -> Option<Duration> {
         let Trust::AskingPeers(pause) = self.trust else {
@@ -145,6 +178,7 @@ impl LoadChecks {
     pub(super) fn expect_start(&mut self, context: &Context) {
         LogChannel::new(&context.config.file.asterisk.config_dir).mark_load();
         self.has_seen_stop = true;
+        self.forget_unresolved_hosts();
         self.is_pending = false;
     }
 
@@ -208,9 +242,10 @@ impl LoadChecks {
             Some(load) => load.problem.clone(),
             None => configs.current().and_then(|built| built.snapshot.problem()),
         };
-        of_asterisk.or_else(|| {
+        let unresolved = self.unresolved.as_ref().map(|(problem, _)| problem.clone());
+        unresolved.or(of_asterisk).or_else(|| {
             Some(Problem {
-                reason: pbx_crds::report::CONFIG_IGNORED.into(),
+                reason: CONFIG_IGNORED.into(),
                 message: context.config.unknown_fields.clone()?,
             })
         })

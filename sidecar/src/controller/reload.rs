@@ -209,7 +209,11 @@ impl Controller {
             Some(ConfigAction::UseAtNextStart) => {
                 self.asterisk.link_config(&self.context, true);
             }
-            Some(ConfigAction::Switchover { hash, can_wait }) => {
+            Some(ConfigAction::Switchover {
+                hash,
+                what,
+                can_wait,
+            }) => {
                 let strategy = can_wait.then(|| match self.asterisk.drain_blocker(&self.context) {
                     None => SwitchoverStrategy::Drain,
                     Some(_) => SwitchoverStrategy::WhenIdle,
@@ -218,7 +222,7 @@ impl Controller {
                     strategy == Some(SwitchoverStrategy::WhenIdle) || self.switchover.is_busy();
                 let is_reloading = may_wait_long && self.reload_except_certificates();
                 if !is_reloading && !self.switchover.is_busy() {
-                    self.switch_over_for_config(hash, strategy);
+                    self.switch_over_for_config(hash, what, strategy);
                 }
             }
         }
@@ -338,6 +342,11 @@ impl Controller {
             LoadEvent::Started(booted, load) => {
                 let running = self.asterisk.booted();
                 if running.is_some_and(|running| Arc::ptr_eq(&running.ami, &booted.ami)) {
+                    self.asterisk.load_checks.resolve_hosts(
+                        &self.context,
+                        &self.asterisk.config,
+                        &load,
+                    );
                     self.asterisk
                         .load_checks
                         .on_started(load, self.asterisk.config.previous());
@@ -345,10 +354,17 @@ impl Controller {
                         .check_trial(&self.context, &self.asterisk.config, &booted);
                 }
             }
-            LoadEvent::Reloaded(load) => self
-                .asterisk
-                .load_checks
-                .insert(load, self.asterisk.config.previous()),
+            LoadEvent::Reloaded(load) => {
+                self.asterisk.load_checks.resolve_hosts(
+                    &self.context,
+                    &self.asterisk.config,
+                    &load,
+                );
+                self.asterisk
+                    .load_checks
+                    .insert(load, self.asterisk.config.previous());
+            }
+            LoadEvent::HostsResolved => self.asterisk.load_checks.forget_unresolved_hosts(),
             LoadEvent::OfPeers(config) => self.on_config_of_peers(config.map(|config| *config)),
         }
     }

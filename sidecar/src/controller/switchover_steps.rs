@@ -121,9 +121,10 @@ impl Controller {
     pub(super) fn switch_over_for_config(
         &mut self,
         hash: String,
+        what: String,
         strategy: Option<SwitchoverStrategy>,
     ) {
-        self.successor_wait.await_verifier(hash, strategy);
+        self.successor_wait.await_verifier(hash, what, strategy);
         self.tick_config_switchover();
     }
 

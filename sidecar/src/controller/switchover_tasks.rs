@@ -38,6 +38,7 @@ const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// A move to a standby that runs a changed configuration.
 struct ConfigSwitchover {
     hash: String,
+    what: String,
     strategy: Option<SwitchoverStrategy>,
     /// Until when such a standby is waited for.
     until: BootTime,
@@ -81,9 +82,15 @@ impl SuccessorWait {
         }
     }
 
-    pub(super) fn await_verifier(&mut self, hash: String, strategy: Option<SwitchoverStrategy>) {
+    pub(super) fn await_verifier(
+        &mut self,
+        hash: String,
+        what: String,
+        strategy: Option<SwitchoverStrategy>,
+    ) {
         self.config_switchover = Some(ConfigSwitchover {
             hash,
+            what,
             strategy,
             until: now().after(SUCCESSOR_TIMEOUT),
         });
@@ -111,7 +118,7 @@ impl SuccessorWait {
             self.config_switchover = Some(pending);
             return None;
         }
-        let who = format!("configuration {}", pending.hash);
+        let who = format!("configuration {}, for {}", pending.hash, pending.what);
         Some((to, pending.strategy, who))
     }
 

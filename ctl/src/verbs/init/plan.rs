@@ -151,7 +151,7 @@ impl Plan {
     /// The text of sidecar.yaml for `node`, whose interfaces these are.
     pub fn sidecar_file(&self, node: &Node, interfaces: &[Interface]) -> Result<String> {
         let mut text = format!(
-            "# The fields are in standalone.md of the manual. After a change: systemctl reload pbx-ha-sidecar\n\
+            "# The fields are in reference/standalone.md of the manual. After a change: systemctl reload pbx-ha-sidecar\n\
              cluster: {}\nnode: {}\nnodes:\n",
             self.cluster, node.name
         );

@@ -107,6 +107,16 @@ impl Overview {
         let mut switchovers = facts
             .reports()
             .filter_map(|report| report.switchover.clone());
+        let switchover = switchovers.find(|switchover| !switchover.state.is_final());
+        // The nodes' files differ until such a move is done.
+        let requester = switchover
+            .as_ref()
+            .map(|switchover| &switchover.requested_by);
+        let of_files = requester
+            .filter(|who| who.starts_with("configuration "))
+            .map(|who| {
+                format!("The switchover applies the {who}. If you cancel it, it begins again.")
+            });
         Self {
             cluster: facts.cluster.to_owned(),
             namespace: facts
@@ -121,7 +131,7 @@ impl Overview {
             is_ready: serves && nodes.iter().all(|node| node.ready) && facts.is_reconciled(),
             active: active.map(|node| node.name.clone()),
             calls: None,
-            switchover: switchovers.find(|switchover| !switchover.state.is_final()),
+            switchover,
             problems,
             notes: facts
                 .why_none_answers()
@@ -131,7 +141,7 @@ impl Overview {
                     )
                 })
                 .into_iter()
-                .chain(differing_configuration(&nodes))
+                .chain(of_files.or_else(|| differing_configuration(&nodes)))
                 .chain(facts.operator_note())
                 .collect(),
             last_moves: ledger

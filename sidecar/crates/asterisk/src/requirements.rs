@@ -82,6 +82,7 @@ pub const REQUIREMENTS: &[(Feature, Provider, &[Interface])] = &[
         Application(&["Wait"]),
     ]),
     (F::Supervision, Optional("res_pjsip"), &[Action(&["PJSIPShowContacts"]), Command(&["pjsip show transports"])]),
+    (F::Supervision, Optional("res_pjsip_endpoint_identifier_ip"), &[Command(&["pjsip show identifies"])]),
     (F::Trial, Core, &[Action(&["Getvar"]), Command(&["core show applications"])]),
     (F::Trial, Module("func_dialplan"), &[Function(&["DIALPLAN_EXISTS"])]),
     (F::Trial, Optional("res_pjsip"), &[Action(&["PJSIPShowEndpoints"])]),

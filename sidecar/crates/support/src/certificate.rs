@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rustls::ServerConfig;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use rustls::{InconsistentKeys, ServerConfig};
 
 /// The minimum time between two reloads of the files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,6 +75,25 @@ impl Certificate {
         }
         self.config.clone()
     }
+}
+
+/// What is certainly wrong with these PEM files. They may be meant for OpenSSL, which reads forms that rustls does not.
+pub fn fault_of_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
+    let private_key = PrivateKeyDer::from_pem_slice(key);
+    let is_cut_off = |text: &[u8], error| {
+        text.trim_ascii().is_empty() || matches!(error, Some(&pem::Error::MissingSectionEnd { .. }))
+    };
+    if is_cut_off(certificate, chain.as_ref().err()) {
+        return Some("the certificate is empty or cut off");
+    }
+    if is_cut_off(key, private_key.as_ref().err()) {
+        return Some("the key is empty or cut off");
+    }
+    let provider = rustls::crypto::ring::default_provider();
+    let error = CertifiedKey::from_der(chain.ok()?, private_key.ok()?, &provider).err()?;
+    (error == InconsistentKeys::KeyMismatch.into())
+        .then_some("the key is not that of the first certificate")
 }
 
 impl Source {

@@ -2,8 +2,13 @@
 //!
 //! Asterisk would still start, without a dialplan or without queues, and report that only in its log.
 
+use std::path::Path;
+
+use pbx_support::certificate::fault_of_pair;
+
 use super::extconfig::RealtimeMappings;
 use super::sources::Files;
+use super::transports::Transport;
 use super::tree::{OnUnresolved, Tree};
 
 /// The files that Asterisk's own modules read with main/config.c, in releases 20 to 23. Other files may be included fragments or belong to another
@@ -124,9 +129,77 @@ pub(super) fn invalid(files: &Files) -> Vec<InvalidFile> {
     invalid.collect()
 }
 
+/// Asterisk reads a transport's certificate only when a phone connects, so a trial shows nothing.
+pub(super) fn invalid_certificates(
+    transports: &[Transport],
+    files: &Files,
+    config_dir: &Path,
+) -> Vec<InvalidFile> {
+    let file = |path: &String| {
+        files.get_key_value(Path::new(path).strip_prefix(config_dir).ok()?.to_str()?)
+    };
+    let invalid = transports.iter().filter_map(|transport| {
+        let (certificate, key) = transport.key_pair.as_ref()?;
+        let ((name, certificate), (key_name, key)) = file(certificate).zip(file(key))?;
+        let fault = fault_of_pair(certificate, key)?;
+        Some(InvalidFile {
+            name: name.clone(),
+            why: format!("{name} with the key in {key_name}: {fault}, so no phone could connect to the transport {}; copy both again", transport.name),
+        })
+    });
+    invalid.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_certificate_is_refused_if_it_is_cut_off_or_has_another_key() {
+        let [[certificate, key], [_, other_key]] = [(); 2].map(|()| {
+            let folder = tempfile::tempdir().unwrap();
+            let made = pbx_testkit::certificate::self_signed(folder.path(), [127, 0, 0, 1].into())
+                .unwrap();
+            [made.certificate, made.key].map(|path| std::fs::read_to_string(path).unwrap())
+        });
+        let transports = [Transport {
+            key_pair: Some(("/c/crt".into(), "/c/key".into())),
+            ..Transport::default()
+        }];
+        let why = |certificate: &str, key: &str| {
+            let files = Files::from([
+                ("crt".into(), certificate.into()),
+                ("key".into(), key.into()),
+            ]);
+            invalid_certificates(&transports, &files, Path::new("/c"))
+                .pop()
+                .map(|file| file.why)
+        };
+        let both = format!("{key}{certificate}");
+        for text in [
+            both.replace('\n', "\r\n"),
+            format!("\u{feff}{both}"),
+            both.replace('\n', " \n"),
+            both.trim().into(),
+        ] {
+            assert_eq!(why(&text, &text), None);
+        }
+        assert_eq!(
+            why(&certificate, &key.replace("PRIVATE", "ENCRYPTED PRIVATE")),
+            None
+        );
+        assert!(
+            why(&certificate, &other_key)
+                .unwrap()
+                .contains("not that of")
+        );
+        assert!(
+            why(&certificate[..200], &key)
+                .unwrap()
+                .contains("certificate is empty or cut off")
+        );
+        assert!(why(&certificate, "").unwrap().contains("key is empty"));
+    }
 
     fn errors_of(list: &[(&str, &str)]) -> Vec<String> {
         let pairs = list

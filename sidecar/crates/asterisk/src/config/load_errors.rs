@@ -124,6 +124,16 @@ pub(super) fn find(log: &str, files: &Files, config_dir: &Path) -> Vec<LoadError
     located.chain(unlogged_errors(files)).collect()
 }
 
+/// Asterisk's source file and the text of a warning or error that belongs to no call.
+pub(super) fn source_and_message(line: &str) -> Option<(&str, &str)> {
+    let levels = ["] WARNING[", "] ERROR["].into_iter();
+    let start = levels
+        .filter_map(|it| Some(line.find(it)? + it.len()))
+        .min()?;
+    let rest = line[start..].trim_start_matches(|char: char| char.is_ascii_digit());
+    rest.strip_prefix("] ")?.split_once(": ")
+}
+
 pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
     let tree = Tree::load(files, "pjsip.conf", OnUnresolved::Ignore).unwrap_or_default();
     let headers = tree
@@ -146,12 +156,7 @@ pub(super) fn unlogged_errors(files: &Files) -> Vec<LoadError> {
 
 /// The default file and the message of a line such as `[Jan  1 10:00:00] WARNING[7] pbx.c: text`. A line of a call has its ID after the thread's.
 fn listed_message(line: &str) -> Option<(&'static str, &str)> {
-    let levels = ["] WARNING[", "] ERROR["].into_iter();
-    let start = levels
-        .filter_map(|it| Some(line.find(it)? + it.len()))
-        .min()?;
-    let rest = line[start..].trim_start_matches(|char: char| char.is_ascii_digit());
-    let (source, message) = rest.strip_prefix("] ")?.split_once(": ")?;
+    let (source, message) = source_and_message(line)?;
     let is_listed = |(of, _, parts): &&(&str, &str, &[&str])| {
         *of == source && parts.iter().any(|part| message.contains(part))
     };

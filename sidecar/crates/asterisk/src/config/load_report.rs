@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::load_errors::{self, LoadError};
 use super::snapshot::{ACTIVE, Snapshot};
 use super::{applications, sources};
+use crate::unresolved_hosts::UnresolvedHost;
 
 /// The faults of a snapshot that Asterisk has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,6 +16,8 @@ pub struct LoadReport {
     pub errors: Option<Vec<LoadError>>,
     /// Messages for the status that never refuse a configuration.
     warnings: Vec<String>,
+    /// These depend on the moment, and not on the files.
+    pub unresolved_hosts: Vec<UnresolvedHost>,
 }
 
 impl LoadReport {
@@ -48,6 +51,9 @@ impl LoadReport {
         Self {
             errors: (!log.is_empty()).then_some(errors),
             warnings,
+            unresolved_hosts: UnresolvedHost::all_in(
+                log.lines().filter_map(load_errors::source_and_message),
+            ),
         }
     }
 

@@ -215,7 +215,12 @@ fn build_from(
     if transports.is_empty() && sources.user_files.contains("sip.conf") {
         warnings.push(ignored_settings::CHAN_SIP_WARNING.into());
     }
-    let invalid_files = invalid_files::invalid(&files);
+    let mut invalid_files = invalid_files::invalid(&files);
+    invalid_files.extend(invalid_files::invalid_certificates(
+        &transports,
+        &files,
+        &settings.config_dir,
+    ));
     warnings.extend(invalid_files.iter().map(|file| file.why.clone()));
     for remark in &warnings {
         tracing::warn!(remark, "a part of the configuration has no effect");

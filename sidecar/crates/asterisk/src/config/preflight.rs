@@ -49,6 +49,9 @@ pub fn preflight(inputs: &BuildInputs, fenced: Option<&[FencedPorts]>) -> Prefli
     match build(inputs) {
         Ok(snapshot) => {
             let unfenced = fenced.and_then(|fenced| snapshot.unfenced_ports(fenced));
+            found
+                .errors
+                .extend(snapshot.invalid_files.into_iter().map(|file| file.why));
             found.warnings = snapshot.warnings;
             found
                 .warnings

@@ -21,6 +21,8 @@ pub struct Transport {
     pub external_media_address: Option<String>,
     /// Where other machines reach it; `None` on loopback, and without a socket of its own.
     pub port: Option<(Protocol, u16)>,
+    /// The paths of its certificate and its key, if it is for TLS.
+    pub key_pair: Option<(String, String)>,
 }
 
 /// The transports in the files. Those in a database are not known here.
@@ -38,6 +40,9 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
         external_signaling_address: option(section, "external_signaling_address"),
         external_media_address: option(section, "external_media_address"),
         port: port_of(section),
+        key_pair: option(section, "protocol")
+            .filter(|protocol| protocol.eq_ignore_ascii_case("tls"))
+            .and_then(|_| option(section, "cert_file").zip(option(section, "priv_key_file"))),
     });
     transports.collect()
 }
