@@ -8,8 +8,8 @@ use crate::clock::Ms;
 use crate::office::CallOutcome;
 use crate::office::data::Kind;
 use crate::troubles::Trait::{
-    self, EndsPod, LosesDisk, OpensFence, Planned, RestoresData, StopsApi, StopsCopies, StopsNode,
-    StopsTraffic, StopsVote, StopsWrites,
+    self, EndsPod, EndsSidecar, LosesDisk, OpensFence, Planned, RestoresData, StopsApi,
+    StopsCopies, StopsNode, StopsTraffic, StopsVote, StopsWrites,
 };
 
 /// The changes that a crash may lose.
@@ -41,6 +41,7 @@ exemptions! {
     FLUSHED_RULES "flushed rules" 5 "After its nftables rules were flushed, a standby can answer for up to a second."
     LAST_SECONDS "last seconds" 50 "A crash can lose the last two seconds of changes."
     UNFINISHED "unfinished call" 70 "A call that a takeover interrupts may leave no message, two messages, or a further call record."
+    UNSEEN_END "end not replicated" 5 "A call that ends while the standby is cut off gets a second call record, if that standby then takes over."
     FRESH_KEY "key deleted at a move" 10 "A key that is deleted in the first moment after a move can come back."
     ONLY_COPY "only copy" 10 "Data is lost if every disk that has it is lost."
     CANNOT_WRITE "cannot write" 15 "An active that cannot write loses what is saved until the role has moved."
@@ -101,6 +102,12 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
     let is_in_repair = history.with(LosesDisk).any(|event| {
         !is_in_astdb && precedes(0, &(event.span.start..event.span.end + REPAIR_TIME))
     });
+    let is_end_unseen = history.with(StopsCopies).any(|event| {
+        precedes(0, &event.span)
+            && history
+                .interruptions()
+                .any(|span| reaches(&event.span, WINDOW, &span))
+    });
     let plain_lost_too = !history.control.mismatches.is_empty();
     let follows_takeover = history
         .interruptions()
@@ -110,6 +117,14 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
         (
             *how != How::Doubled
                 && (precedes_erasure || (is_crash && is_volatile && precedes_takeover(WINDOW))),
+            LAST_SECONDS,
+        ),
+        (
+            *how == How::Doubled && item.kind == Kind::CallRecord && is_end_unseen,
+            UNSEEN_END,
+        ),
+        (
+            *how == How::Returned && is_during(EndsSidecar),
             LAST_SECONDS,
         ),
         (

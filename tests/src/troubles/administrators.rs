@@ -34,6 +34,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("good-file", &[OnPlain, OnAll, Planned, ChangesFiles], edit_dialplan),
     Trouble::new("bad-file", &[OnPlain, OnAll, Planned, ChangesFiles], |site, _| Ok(edit(site, "mistyped.conf", "[mistyped\n", "[mistyped]\n".into()))),
     Trouble::new("renew-certificate", &[OnAll, Planned, ChangesFiles], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text.clone(), text))),
+    Trouble::new("bad-certificate", &[OnAll, Planned, ChangesFiles, Visible], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text[..text.len() / 2], text.clone()))),
     Trouble::new("core-reload", &[OnPlain, OnActive, Instant, Planned], |site, node| console(site, node, "core reload").map(by_dropping)),
     Trouble::new("reload-sidecar", &[OnServers, Instant, Planned], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
     Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible], stop_service),

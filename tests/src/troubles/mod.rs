@@ -69,6 +69,8 @@ pub enum Trait {
     LosesDisk,
     /// The node's pod ends, and without a volume its data.
     EndsPod,
+    /// The sidecar ends while its Asterisk goes on.
+    EndsSidecar,
     /// The rules of nftables are flushed.
     OpensFence,
     /// Data is put back on purpose.

@@ -28,12 +28,12 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("block-reports", &[OnKubernetes], |site, node| drop_packets(site, node, &["input"], &["ip saddr & 0.0.0.255 != 0.0.0.1 tcp dport 8081"])),
     Trouble::new("packet-loss", &[OnPlain], |site, node| drop_packets(site, node, &["input"], &["iifname != lo numgen random mod 20 0"])),
     Trouble::new("delay", &[OnServers], |site, node| impair(site, node, Impairment::Distance(Duration::from_millis(40)))),
-    Trouble::new("link-down", &[OnPlain, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
+    Trouble::new("link-down", &[OnPlain, StopsDns, StopsNode, StopsVote, StopsCopies, Visible], cut_link),
     Trouble::new("dns-silent", &[OnPlain, OnAll, StopsDns], |site, node| on_all(site, node, |site, node| drop_packets(site, node, &["input"], &["udp sport 53"]))),
     Trouble::new("restart-firewall", &[OnServers, OnPlain, Instant, OpensFence], |site, node| by_scripts(site, node, "systemctl restart nftables", "")),
     Trouble::new("restart-networkd", &[OnServers, OnPlain, Instant], restart_networkd),
-    Trouble::new("restart-network", &[OnServers, OnPlain, Instant, StopsNode, StopsVote], |site, node| remove_address(site, node, "flush")),
-    Trouble::new("readd-address", &[OnServers, OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
+    Trouble::new("restart-network", &[OnServers, OnPlain, StopsDns, Instant, StopsNode, StopsVote], |site, node| remove_address(site, node, "flush")),
+    Trouble::new("readd-address", &[OnServers, OnPlain, StopsDns, StopsNode, StopsVote, StopsCopies], |site, node| remove_address(site, node, "delete OWN")),
 ];
 
 /// As a `NetworkPolicy` does it: the answers on the node's own connections pass.

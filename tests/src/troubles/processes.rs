@@ -8,7 +8,7 @@ use anyhow::Result;
 
 use rustix::process::Signal;
 
-use super::Trait::{Instant, OnPlain, StopsCopies, StopsNode, StopsVote};
+use super::Trait::{EndsSidecar, Instant, OnPlain, StopsCopies, StopsNode, StopsVote};
 use super::freeze::stop;
 use super::throttle::Throttle;
 use super::{Trouble, by_dropping};
@@ -23,7 +23,7 @@ const PARTS: u32 = 10;
 #[rustfmt::skip]
 pub(super) const ALL: &[Trouble] = &[
     Trouble::new("kill-asterisk", &[OnPlain, Instant], |site, node| kill(site, node, Asterisk)),
-    Trouble::new("kill-sidecar", &[Instant], |site, node| kill(site, node, Sidecar)),
+    Trouble::new("kill-sidecar", &[Instant, EndsSidecar], |site, node| kill(site, node, Sidecar)),
     Trouble::new("kill-guard", &[Instant, StopsNode], |site, node| kill(site, node, Guard)),
     Trouble::new("kill-all", &[OnPlain, Instant, StopsNode, StopsVote], |site, node| kill(site, node, All)),
     Trouble::new("freeze-asterisk", &[OnPlain], |site, node| freeze(site, node, Asterisk)),
@@ -31,7 +31,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("freeze-guard", &[StopsNode], |site, node| freeze(site, node, Guard)),
     Trouble::new("freeze-all", &[OnPlain, StopsNode, StopsVote, StopsCopies], |site, node| freeze(site, node, All)),
     Trouble::new("no-memory-asterisk", &[OnPlain], |site, node| deny_memory(site, node, Asterisk)),
-    Trouble::new("no-memory-sidecar", &[], |site, node| deny_memory(site, node, Sidecar)),
+    Trouble::new("no-memory-sidecar", &[EndsSidecar], |site, node| deny_memory(site, node, Sidecar)),
     Trouble::new("no-memory-guard", &[StopsNode], |site, node| deny_memory(site, node, Guard)),
     Trouble::new("starve-asterisk", &[OnPlain], |site, node| starve(site, node, Asterisk)),
     Trouble::new("starve-sidecar", &[], |site, node| starve(site, node, Sidecar)),

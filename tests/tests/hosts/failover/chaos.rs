@@ -34,7 +34,8 @@ mod extended {
         fn schedules_that_once_failed_pass() {
             super::super::assert_passes(
                 "chaosx",
-                "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000,renew-certificate+good-file:9000",
+                "restart-network@active:0-200,renew-certificate@active+dns-silent@active:0-40000,renew-certificate+good-file:9000,\
+                 readd-address:0-5000,switchover",
             );
         }
     }
