@@ -119,6 +119,13 @@ impl Node {
                 let is_busy =
                     self.bid.is_some() || !self.asterisk.is_idle() || self.successor.is_some();
                 let is_holding = self.witness.may_own && self.has_witness();
+                if is_needed
+                    && self.node_count() == 2
+                    && now >= leaving.since.after(self.longest().deadtime)
+                {
+                    // This node's first read of a recreated Lease notes its boot there, which restarts the active's watch. That must not come late.
+                    self.witness.request_seat_map_read(now);
+                }
                 if !is_busy && (is_overdue || !(is_needed || is_holding)) {
                     self.depart(now);
                     self.save_record(effects);
