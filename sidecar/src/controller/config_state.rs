@@ -347,6 +347,9 @@ impl<C: ConfigVersion> ConfigState<C> {
                 );
                 self.roll_back(&why).then_some(ConfigAction::RollBack)
             }
+            Some(RolloutAction::RollBack) if fault.is_none() && self.rollout.will_retry() => self
+                .roll_back("its Asterisk stalled, perhaps for a silent name server or database, so the trial will be repeated")
+                .then_some(ConfigAction::RollBack),
             Some(RolloutAction::RollBack) => self
                 .roll_back(fault.unwrap_or("its Asterisk did not live with it"))
                 .then_some(ConfigAction::RollBack),
@@ -709,7 +712,14 @@ mod tests {
         let action = configs.on_tick(NOW, ACTIVE, None);
         let hash = "new^".to_owned();
         let can_wait = true;
-        assert_eq!(action, Some(ConfigAction::Switchover { hash, can_wait }));
+        assert_eq!(
+            action,
+            Some(ConfigAction::Switchover {
+                hash,
+                what: "modules.conf".into(),
+                can_wait
+            })
+        );
         assert_eq!(configs.current(), Some(&FakeConfig("old")));
     }
 

@@ -288,6 +288,11 @@ impl Rollout {
         });
     }
 
+    /// Whether the trial that has failed is repeated later.
+    pub fn will_retry(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
     /// Whether [`MAX_KILLED_TRIALS`] is reached.
     pub fn is_killed_too_often(&self) -> bool {
         self.killed_trials >= MAX_KILLED_TRIALS
@@ -331,7 +336,7 @@ impl Rollout {
             return verdict;
         }
         if self.retry_at.take_if(|at| *at <= now).is_some() {
-            self.rejected = None;
+            self.candidate = self.rejected.take().or(self.candidate.take());
         }
         let candidate = self.candidate.as_deref()?;
         if state.is_busy || state.is_blocked || self.is_rejected(candidate) {
@@ -496,7 +501,9 @@ mod tests {
                 Some(RolloutAction::RollBack)
             );
             rollout.on_failed();
-            rollout.on_files(at(begins + 35), "new", "old");
+            if end.is_some() {
+                rollout.on_files(at(begins + 35), "new", "old");
+            }
             assert_eq!(rollout.on_tick(at(refused_until), STANDBY), None);
         }
     }
