@@ -35,8 +35,8 @@ const REPLICATED: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 /// How long to wait for audio to resume.
 const AUDIO_CHECK_TIME: Duration = Duration::from_millis(500);
-/// Number of concurrent two-party calls.
-pub const PAIRS: u16 = 50;
+/// The most two-party calls at a time.
+const MAX_PAIRS: u16 = 100;
 /// `dial7` has Asterisk place seven calls between two legs of the phone.
 const DIALPLAN: &str = "[default]\nexten => 500,1,Dial(PJSIP/100,5)\nexten => 102,1,Dial(PJSIP/102,5)\n\
     exten => _dialZ!,1,Originate(PJSIP/100,exten,default,500,1,30,a)\n same => n,Goto(dial$[${EXTEN:4}-1],1)\n\
@@ -76,13 +76,15 @@ pub enum FailoverTrigger {
     Move,
 }
 
-/// The result for [`PAIRS`] conversations.
+/// The result for many conversations.
 #[derive(Clone, Copy, Debug)]
 pub struct ConversationsOutcome {
     /// Number of calls cut.
     pub cut: usize,
     /// The longest audio gap in the surviving calls.
     pub pause: Duration,
+    /// The median of those calls' gaps.
+    pub median_pause: Duration,
 }
 
 /// The result of recovering many calls.
@@ -140,7 +142,7 @@ impl Recovery {
                     ["100", "101", "102"]
                         .map(|number| phone_section(number, "") + "remove_existing=yes\n")
                         .concat()
-                        + &endpoints(PAIRS),
+                        + &endpoints(MAX_PAIRS),
                 ),
             ],
             ..BareSettings::plain(name, 3)
@@ -321,10 +323,10 @@ impl Recovery {
         Ok(promoted_at.ms_since(killed_at))
     }
 
-    /// [`PAIRS`] calls with audio; the role leaves the active.
-    pub fn crowd(&self, end: FailoverTrigger) -> Result<ConversationsOutcome> {
+    /// So many calls with audio; the role leaves the active.
+    pub fn crowd(&self, pairs: u16, end: FailoverTrigger) -> Result<ConversationsOutcome> {
         let active = self.hosts.wait_healthy(WAIT_TIMEOUT)?;
-        let people = self.people(PAIRS)?;
+        let people = self.people(pairs)?;
         let talks = people.begin()?;
         let count = talks.len();
         self.wait_calls(count)?;
@@ -332,7 +334,8 @@ impl Recovery {
             FailoverTrigger::Kill => self.hosts.kill_asterisk(active),
             FailoverTrigger::Move => self.hosts.request_switchover(active, "any Move"),
         })?;
-        let pause = moved.audio_gaps.iter().max().copied();
+        let mut gaps = moved.audio_gaps;
+        gaps.sort_unstable();
         let cut = count - moved.conversations.len();
         for (index, talk) in moved.conversations.into_iter().enumerate() {
             talk.end(index % 2 == 0)?;
@@ -340,7 +343,8 @@ impl Recovery {
         self.wait_calls(0)?;
         Ok(ConversationsOutcome {
             cut,
-            pause: pause.context("no call went on")?,
+            pause: *gaps.last().context("no call went on")?,
+            median_pause: gaps[gaps.len() / 2],
         })
     }
 

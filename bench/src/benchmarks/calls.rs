@@ -13,7 +13,7 @@ use super::output::Output;
 
 /// Name of the network namespaces; at most 8 bytes.
 const HOSTS: &str = "calBench";
-const FIGURES: [Definition; 29] = [
+const FIGURES: [Definition; 32] = [
     figure(
         "calls.one.back_ms",
         "one call, `kill -9` of the active's Asterisk → both phones have agreed to go on through the new one",
@@ -79,6 +79,24 @@ const FIGURES: [Definition; 29] = [
         "… the one divided by the other",
         "×",
         Goal::Median(1.3),
+    ),
+    figure(
+        "calls.audio.cut",
+        "100 calls with sound, `kill -9`: calls cut",
+        "calls",
+        Goal::Max(0.0),
+    ),
+    figure(
+        "calls.audio.median_ms",
+        "… the pause of the median call",
+        "ms",
+        Goal::None,
+    ),
+    figure(
+        "calls.audio.longest_ms",
+        "… the longest pause",
+        "ms",
+        Goal::None,
     ),
     figure(
         "calls.planned.cut",
@@ -222,11 +240,12 @@ type Group = (
     fn(&mut Recovery) -> Result<Values>,
 );
 
-const GROUPS: [Group; 11] = [
+const GROUPS: [Group; 12] = [
     ("one", |asked| asked.runs, single_call),
     ("baresip", |asked| asked.runs / 2, baresip),
     ("linphone", |asked| asked.runs / 2, linphone),
     ("hundred", |asked| asked.hundreds, hundred),
+    ("audio", |asked| asked.hundreds, hundred_with_audio),
     ("planned", |asked| asked.planned, planned),
     ("node_off", |asked| 3 * asked.long, node_off),
     ("twice", |asked| 3 * asked.long, two_failovers),
@@ -289,10 +308,19 @@ fn hundred(recovery: &mut Recovery) -> Result<Values> {
     ])
 }
 
+fn hundred_with_audio(recovery: &mut Recovery) -> Result<Values> {
+    let killed = recovery.crowd(100, FailoverTrigger::Kill)?;
+    Ok(vec![
+        ("calls.audio.cut", count(killed.cut)),
+        ("calls.audio.median_ms", ms(killed.median_pause)),
+        ("calls.audio.longest_ms", ms(killed.pause)),
+    ])
+}
+
 fn planned(recovery: &mut Recovery) -> Result<Values> {
     let (killed, moved) = (
-        recovery.crowd(FailoverTrigger::Kill)?,
-        recovery.crowd(FailoverTrigger::Move)?,
+        recovery.crowd(50, FailoverTrigger::Kill)?,
+        recovery.crowd(50, FailoverTrigger::Move)?,
     );
     let (pause, beside) = (ms(moved.pause), ms(killed.pause));
     Ok(vec![
