@@ -53,7 +53,13 @@ pub(crate) fn violations(root: &Path, code: &[(String, String)]) -> Result<Vec<S
 
 fn documents(root: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = DOCUMENTS.map(str::to_owned).to_vec();
-    for folder in ["bench/results", "decisions", "docs", "docs/reference"] {
+    for folder in [
+        "bench/results",
+        "decisions",
+        "docs",
+        "docs/networks",
+        "docs/reference",
+    ] {
         for entry in fs::read_dir(root.join(folder)).context("list docs")? {
             let path = Path::new(folder).join(entry.context("list docs")?.file_name());
             if path.extension().is_some_and(|kind| kind == "md") {

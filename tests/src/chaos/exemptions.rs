@@ -8,9 +8,10 @@ use crate::clock::Ms;
 use crate::office::CallOutcome;
 use crate::office::data::Kind;
 use crate::troubles::Trait::{
-    self, EndsPod, EndsSidecar, LosesDisk, OpensFence, Planned, RestoresData, StopsApi,
-    StopsCopies, StopsNode, StopsTraffic, StopsVote, StopsWrites,
+    self, EndsPod, EndsSidecar, LosesDisk, MovesFiles, OpensFence, Planned, RestoresData, StopsApi,
+    StopsCopies, StopsDns, StopsNode, StopsTraffic, StopsVote, StopsWrites,
 };
+use crate::troubles::Trouble;
 
 /// The changes that a crash may lose.
 const WINDOW: Ms = 2000;
@@ -45,7 +46,8 @@ exemptions! {
     FRESH_KEY "key deleted at a move" 10 "A key that is deleted in the first moment after a move can come back."
     ONLY_COPY "only copy" 10 "Data is lost if every disk that has it is lost."
     CANNOT_WRITE "cannot write" 15 "An active that cannot write loses what is saved until the role has moved."
-    REPAIR "deleted during a repair" 10 "A file that is deleted within ten seconds of a rollback or mount can come back."
+    REPAIR "deleted during a repair" 10 "A file that is deleted or moved within ten seconds of a rollback or mount can come back in its old place."
+    SIDECAR_RESTART "deleted at a restart" 5 "A file that is deleted within two seconds before the active's sidecar is killed or reloaded can come back."
     RESTORED "restored" 10 "A restore brings back what was deleted."
     NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
     TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
@@ -78,10 +80,11 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
             .any(|event| precedes(WINDOW, &event.span))
     };
     let is_in_astdb = matches!(item.kind, Kind::Key | Kind::Registration);
+    let is_only_dns = |trouble: &Trouble| trouble.is(StopsDns) && !trouble.is(StopsNode);
     let is_crash = history
         .events
         .iter()
-        .any(|event| !event.trouble.is(Planned));
+        .any(|event| !event.trouble.is(Planned) && !is_only_dns(event.trouble));
     let erasing: &[Trait] = match history.layout {
         Layout::Kubernetes { has_volumes: false } => &[LosesDisk, EndsPod],
         _ => &[LosesDisk],
@@ -124,8 +127,8 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
             UNSEEN_END,
         ),
         (
-            *how == How::Returned && is_during(EndsSidecar),
-            LAST_SECONDS,
+            *how == How::Returned && !is_in_astdb && is_during(EndsSidecar),
+            SIDECAR_RESTART,
         ),
         (
             *how == How::Returned && is_in_astdb && follows_takeover,
@@ -136,6 +139,13 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
             CANNOT_WRITE,
         ),
         (*how == How::Returned && is_in_repair, REPAIR),
+        (
+            *how == How::Doubled
+                && item.kind == Kind::Recording
+                && history.has(MovesFiles)
+                && history.has(LosesDisk),
+            REPAIR,
+        ),
         (*how == How::Returned && history.has(RestoresData), RESTORED),
         (
             history.events.len() > 1

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::Trait::{
-    ChangesFiles, EndsPod, Instant, OnActive, OnAll, OnKubernetes, OnPlain, OnServers, Planned,
-    RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
+    ChangesFiles, EndsPod, EndsSidecar, Instant, OnActive, OnAll, OnKubernetes, OnPlain, OnServers,
+    Planned, RestoresData, StopsCopies, StopsNode, StopsVote, Visible,
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::clock::now_ms;
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("renew-certificate", &[OnAll, Planned, ChangesFiles], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text.clone(), text))),
     Trouble::new("bad-certificate", &[OnAll, Planned, ChangesFiles, Visible], |site, _| new_certificate().map(|text| edit(site, "tls.pem", &text[..text.len() / 2], text.clone()))),
     Trouble::new("core-reload", &[OnPlain, OnActive, Instant, Planned], |site, node| console(site, node, "core reload").map(by_dropping)),
-    Trouble::new("reload-sidecar", &[OnServers, Instant, Planned], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
+    Trouble::new("reload-sidecar", &[OnServers, Instant, Planned, EndsSidecar], |site, node| by_scripts(site, node, "systemctl reload pbx-ha-sidecar", "")),
     Trouble::new("stop-service", &[OnServers, OnPlain, Planned, StopsNode, StopsVote, StopsCopies, Visible], stop_service),
     Trouble::new("upgrade", &[OnServers, OnActive, OnAll, Instant, Planned, StopsNode, StopsVote], upgrade),
     Trouble::new("rollout", &[OnKubernetes, OnAll, Instant, Planned, EndsPod, StopsNode, StopsVote], roll_out),

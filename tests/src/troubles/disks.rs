@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use super::Trait::{
-    Instant, LosesDisk, OnActive, OnPlain, OnServers, Planned, StopsCopies, StopsNode, StopsVote,
-    StopsWrites, Visible,
+    Instant, LosesDisk, MovesFiles, OnActive, OnPlain, OnServers, Planned, StopsCopies, StopsNode,
+    StopsVote, StopsWrites, Visible,
 };
 use super::{Trouble, by_dropping, by_scripts};
 use crate::site::{Heal, Program, SPOOL, Servers, Site, only, path_of};
@@ -17,7 +17,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("late-mount", &[OnServers, OnPlain, LosesDisk], |site, node| mount(site, node, "-t tmpfs -o mode=777 disk", "/monitor")),
     Trouble::new("spool-snapshot", &[OnServers, OnPlain, LosesDisk], roll_spool_back),
     Trouble::new("machine-snapshot", &[OnServers, OnPlain, LosesDisk, StopsNode, StopsVote], roll_machine_back),
-    Trouble::new("move-folder", &[OnPlain, OnActive, Instant, Planned], move_folder),
+    Trouble::new("move-folder", &[OnPlain, OnActive, Instant, Planned, MovesFiles], move_folder),
 ];
 
 /// Lowers a limit of the disk to what is in use, which `df` tells.

@@ -123,11 +123,11 @@ fn delete_claim(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
     delete(site, "pod", &site.name(node))
 }
 
-/// It is over once the new Lease has a vote: a standby notices it within 5 s, and watches it for the longest hold.
+/// It is over once the new Lease has a vote: all nodes read it within 20 s, and then watch it for the longest hold.
 fn delete_lease(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     drop(delete(site, "lease", &names::lease(NAME))?);
     Ok(Box::new(|| {
-        std::thread::sleep(Duration::from_secs(5) + LONGEST_HOLD);
+        std::thread::sleep(Duration::from_secs(20) + LONGEST_HOLD);
         Ok(())
     }))
 }

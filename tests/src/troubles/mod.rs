@@ -73,6 +73,8 @@ pub enum Trait {
     EndsSidecar,
     /// The rules of nftables are flushed.
     OpensFence,
+    /// Recordings get another path.
+    MovesFiles,
     /// Data is put back on purpose.
     RestoresData,
     /// Asterisk's files change.
