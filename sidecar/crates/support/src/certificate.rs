@@ -85,15 +85,27 @@ pub fn fault_of_pair(certificate: &[u8], key: &[u8]) -> Option<&'static str> {
         text.trim_ascii().is_empty() || matches!(error, Some(&pem::Error::MissingSectionEnd { .. }))
     };
     if is_cut_off(certificate, chain.as_ref().err()) {
-        return Some("the certificate is empty or cut off");
+        return Some("the certificate is empty or cut off: copy it again");
     }
     if is_cut_off(key, private_key.as_ref().err()) {
-        return Some("the key is empty or cut off");
+        return Some("the key is empty or cut off: copy it again");
+    }
+    let [certificate, key] = [certificate, key].map(String::from_utf8_lossy);
+    if !certificate.contains("CERTIFICATE-----") || !key.contains("PRIVATE KEY-----") {
+        return Some(
+            "these are no certificate and key in the format PEM: convert them, or see whether they are swapped",
+        );
+    }
+    if [certificate, key]
+        .iter()
+        .any(|text| text.contains("----------BEGIN"))
+    {
+        return Some("a block begins on the line on which another ends: add a line break there");
     }
     let provider = rustls::crypto::ring::default_provider();
     let error = CertifiedKey::from_der(chain.ok()?, private_key.ok()?, &provider).err()?;
     (error == InconsistentKeys::KeyMismatch.into())
-        .then_some("the key is not that of the first certificate")
+        .then_some("the key is not that of the first certificate: copy both again, and in a chain put your own certificate first")
 }
 
 impl Source {

@@ -141,10 +141,14 @@ pub(super) fn invalid_certificates(
     let invalid = transports.iter().filter_map(|transport| {
         let (certificate, key) = transport.key_pair.as_ref()?;
         let ((name, certificate), (key_name, key)) = file(certificate).zip(file(key))?;
-        let fault = fault_of_pair(certificate, key)?;
+        let fault = fault_of_pair(certificate, key).or_else(|| {
+            let markers = ["BEGIN ENCRYPTED ", "Proc-Type: 4,ENCRYPTED"];
+            let is_encrypted = markers.iter().any(|marker| String::from_utf8_lossy(key).contains(marker));
+            (is_encrypted && !transport.has_password).then_some("the key has a passphrase: remove it, or set the transport's password")
+        })?;
         Some(InvalidFile {
             name: name.clone(),
-            why: format!("{name} with the key in {key_name}: {fault}, so no phone could connect to the transport {}; copy both again", transport.name),
+            why: format!("{name}: no phone could connect to the transport {} with it and the key in {key_name}, since {fault}", transport.name),
         })
     });
     invalid.collect()
@@ -184,9 +188,17 @@ mod tests {
         ] {
             assert_eq!(why(&text, &text), None);
         }
-        assert_eq!(
-            why(&certificate, &key.replace("PRIVATE", "ENCRYPTED PRIVATE")),
-            None
+        let encrypted = key.replace("PRIVATE", "ENCRYPTED PRIVATE");
+        assert!(
+            why(&certificate, &encrypted)
+                .unwrap()
+                .contains("passphrase")
+        );
+        assert!(why(&key, &certificate).unwrap().contains("swapped"));
+        assert!(
+            why(&certificate.trim().repeat(2), &key)
+                .unwrap()
+                .contains("line break")
         );
         assert!(
             why(&certificate, &other_key)

@@ -23,6 +23,8 @@ pub struct Transport {
     pub port: Option<(Protocol, u16)>,
     /// The paths of its certificate and its key, if it is for TLS.
     pub key_pair: Option<(String, String)>,
+    /// It has the passphrase of that key.
+    pub has_password: bool,
 }
 
 /// The transports in the files. Those in a database are not known here.
@@ -40,6 +42,7 @@ pub(super) fn transports(pjsip: &Tree) -> Vec<Transport> {
         external_signaling_address: option(section, "external_signaling_address"),
         external_media_address: option(section, "external_media_address"),
         port: port_of(section),
+        has_password: option(section, "password").is_some(),
         key_pair: option(section, "protocol")
             .filter(|protocol| protocol.eq_ignore_ascii_case("tls"))
             .and_then(|_| option(section, "cert_file").zip(option(section, "priv_key_file"))),
