@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::site::{OfficeSite, Program, path_of};
 
-/// Each measure, and by how much its median may rise from the second quarter of the run to the last. In the first, caches fill.
+/// Each measure, and by how much it may rise from the second quarter of the run to the last. In the first, caches fill.
 const MEASURES: [(&str, u64); 4] = [
     ("KiB of memory", 4096),
     ("descriptors", 4),
@@ -64,16 +64,19 @@ impl Usage {
         let mut trends = Vec::new();
         for (node, samples) in self.0.iter().filter(|(_, samples)| samples.len() >= 4) {
             for (index, (unit, slack)) in MEASURES.into_iter().enumerate() {
-                let medians = [0, 1, 2, 3].map(|quarter| {
+                // The active has six more than a standby, so the median would follow the role.
+                let is_by_role = unit == "descriptors";
+                let which = if is_by_role { "least" } else { "median" };
+                let quarters = [0, 1, 2, 3].map(|quarter| {
                     let part =
                         &samples[quarter * samples.len() / 4..(quarter + 1) * samples.len() / 4];
                     let mut values: Vec<_> = part.iter().map(|sample| sample[index]).collect();
                     values.sort_unstable();
-                    values[values.len() / 2]
+                    values[if is_by_role { 0 } else { values.len() / 2 }]
                 });
                 trends.push((
-                    format!("{node}, median of each quarter: {medians:?} {unit}"),
-                    medians[3] > medians[1] + slack,
+                    format!("{node}, {which} of each quarter: {quarters:?} {unit}"),
+                    quarters[3] > quarters[1] + slack,
                 ));
             }
         }

@@ -74,7 +74,7 @@ fn until<'a>(site: &'a dyn Site, node: usize, begin: &str, heal: String) -> Resu
     Ok(Box::new(move || succeed(site, node, &heal)))
 }
 
-fn succeed(site: &dyn Site, node: usize, words: &str) -> Result<()> {
+pub(super) fn succeed(site: &dyn Site, node: usize, words: &str) -> Result<()> {
     let ran = site.ctl(node, &format!("--yes {words}"))?;
     ensure!(ran.code == 0, "{words}: {}{}", ran.output, ran.errors);
     Ok(())

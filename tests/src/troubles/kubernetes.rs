@@ -35,7 +35,7 @@ pub(super) const ALL: &[Trouble] = &[
     Trouble::new("force-delete-pod", &[OnKubernetes, Instant, EndsPod, StopsNode, StopsVote, StopsCopies], |site, node| delete(site, "pod --force", &site.name(node))),
     Trouble::new("delete-claim", &[OnKubernetes, Instant, Planned, LosesDisk, EndsPod, StopsNode, StopsVote, StopsCopies], delete_claim),
     Trouble::new("delete-lease", &[OnKubernetes, Instant, StopsApi], delete_lease),
-    Trouble::new("delete-secret", &[OnKubernetes, Instant], |site, _| delete(site, "secret", &names::heartbeat_secret(NAME))),
+    Trouble::new("delete-secret", &[OnKubernetes, Planned, EndsPod, StopsNode, StopsVote, StopsCopies], delete_secret),
     Trouble::new("delete-slice", &[OnKubernetes, Instant], |site, _| delete(site, "endpointslice", &names::endpoint_slice(NAME))),
 ];
 
@@ -129,5 +129,18 @@ fn delete_lease(site: &dyn Site, _: usize) -> Result<Heal<'_>> {
     Ok(Box::new(|| {
         std::thread::sleep(Duration::from_secs(20) + LONGEST_HOLD);
         Ok(())
+    }))
+}
+
+/// Healed by the step of `docs/heartbeat_key.md`. It is over once the active takes the new token.
+fn delete_secret(site: &dyn Site, node: usize) -> Result<Heal<'_>> {
+    drop(delete(site, "secret", &names::heartbeat_secret(NAME))?);
+    let mut is_replaced = false;
+    Ok(Box::new(move || {
+        if !is_replaced {
+            drop(delete(site, "pod", &site.name(node))?);
+            is_replaced = true;
+        }
+        super::administrators::succeed(site, node, &format!("unfence {}", site.name(node)))
     }))
 }
