@@ -24,6 +24,9 @@ const MAX_PAUSE_INTERVALS: u32 = 10;
 const SETTLE_DIVISOR: u32 = 10;
 /// Divides the timeout of the retry after silence: Asterisk has already had the full timeout once.
 const RETRY_TIMEOUT_DIVISOR: u32 = 4;
+/// A hung Asterisk gets this many probes in quick succession: until one is answered it may be killed, even if it has recovered. Each may leave
+/// a blocked thread there, hence the limit.
+const RECOVERY_PROBES: u32 = 30;
 
 /// The running sensors. They end when it is dropped.
 pub struct HealthMonitor {
@@ -84,13 +87,14 @@ async fn run_sensor<E>(
     let mut probe = Probe::new(sensor.clone());
     let is_vital = sensors::is_vital(sensor.kind);
     let mut before = Verdict::Skipped;
-    let mut is_first_timeout = false;
+    let mut timeouts = 0;
+    let awaits_recovery =
+        u32::from(sensor.failures.max(2))..u32::from(sensor.failures) + RECOVERY_PROBES;
     let mut last_exported = None;
     loop {
         let current = context.borrow_and_update().clone();
         let started_at = tokio::time::Instant::now();
-        // Later probes get the whole timeout again, or a slow Asterisk would never count as recovered.
-        let is_retry = std::mem::take(&mut is_first_timeout);
+        let is_retry = timeouts > 0 && !awaits_recovery.contains(&timeouts);
         let timeout_divisor = if is_retry { RETRY_TIMEOUT_DIVISOR } else { 1 };
         let reading = read(&mut probe, &sensor, &current, timeout_divisor).await;
         let cost = started_at.elapsed();
@@ -117,11 +121,19 @@ async fn run_sensor<E>(
         if should_report && event_tx.send(report).await.is_err() {
             return;
         }
-        // Retry an unanswered vital probe at once: a second timeout means a hang.
-        is_first_timeout = is_vital && verdict == Verdict::Silent && before != Verdict::Silent;
         before = verdict;
-        if !is_first_timeout {
-            let pause = pause_after(&sensor, &current, verdict, cost);
+        timeouts = if is_vital && verdict == Verdict::Silent {
+            timeouts + 1
+        } else {
+            0
+        };
+        // Retry an unanswered vital probe at once: a second timeout means a hang.
+        if timeouts != 1 {
+            let pause = if awaits_recovery.contains(&timeouts) {
+                sensor.timeout / RETRY_TIMEOUT_DIVISOR
+            } else {
+                pause_after(&sensor, &current, verdict, cost)
+            };
             tokio::select! {
                 () = coalescing_timer::sleep_coalesced(pause) => {}
                 // The error needs no handling: dropping the `HealthMonitor` aborts this task.
@@ -159,10 +171,6 @@ fn pause_after(
     verdict: Verdict,
     cost: Duration,
 ) -> Duration {
-    if verdict == Verdict::Silent && sensors::is_vital(sensor.kind) {
-        // Until the next reading, an Asterisk that has recovered still counts as hung, and may be killed for it.
-        return sensor.timeout / RETRY_TIMEOUT_DIVISOR;
-    }
     let is_idle = verdict == Verdict::Skipped && !sensors::is_vital(sensor.kind);
     // The active must know whether a standby has its own fault before it hands over.
     let is_slow = !context.is_active && sensor.kind != SensorKind::Writable || is_idle;
