@@ -82,7 +82,8 @@ fn dead_links(root: &Path, name: &str, text: &str) -> Result<std::vec::IntoIter<
     for link in text.split("](").skip(1) {
         let link = link.split(')').next().unwrap_or_default();
         // Asterisk's template and append sections, and regular expressions, look like Markdown links.
-        if link.contains("://") || link.starts_with(['!', '+', '[']) {
+        let is_template = text.contains(&format!("[{link}](!)"));
+        if is_template || link.contains("://") || link.starts_with(['!', '+', '[']) {
             continue;
         }
         let (path, heading) = link.split_once('#').unwrap_or((link, ""));

@@ -1,3 +1,5 @@
+//! The calls that a successor gets from the greeting of its predecessor.
+
 use super::*;
 
 /// How many phones the successor addresses, once it has the greeting of a node that lost the role at 100 ms.
