@@ -45,8 +45,8 @@ pub(super) struct LoadChecks {
     awaited_at: Option<BootTime>,
     /// Asks the peers.
     fetch_task: Option<AbortHandle>,
-    /// The hosts that the running Asterisk could not resolve, and the task that has it try again.
-    unresolved: Option<(Problem, AbortHandle)>,
+    /// A message on the hosts that the running Asterisk could not resolve, and the task that has it try again.
+    unresolved: Option<(String, AbortHandle)>,
 }
 
 /// The report on one configuration.
@@ -148,16 +148,12 @@ impl LoadChecks {
             .iter()
             .map(|host| host.message(&context.config.node))
             .collect();
-        let problem = Problem {
-            reason: CONFIG_IGNORED.into(),
-            message: summarize(&messages),
-        };
         let restored = unresolved_hosts::restore(config.clone(), hosts.clone());
         let task = context.spawn(async move {
             restored.await;
             TaskEvent::LoadChecked(LoadEvent::HostsResolved.into())
         });
-        self.unresolved = Some((problem, task));
+        self.unresolved = Some((summarize(&messages), task));
     }
 
     pub(super) fn forget_unresolved_hosts(&mut self) {
@@ -242,12 +238,15 @@ impl LoadChecks {
             Some(load) => load.problem.clone(),
             None => configs.current().and_then(|built| built.snapshot.problem()),
         };
-        let unresolved = self.unresolved.as_ref().map(|(problem, _)| problem.clone());
-        unresolved.or(of_asterisk).or_else(|| {
-            Some(Problem {
-                reason: CONFIG_IGNORED.into(),
-                message: context.config.unknown_fields.clone()?,
-            })
+        let unresolved = self.unresolved.as_ref().map(|(message, _)| message.clone());
+        let messages = of_asterisk
+            .map(|problem| problem.message)
+            .into_iter()
+            .chain(unresolved);
+        let message = messages.reduce(|first, second| format!("{first}; {second}"));
+        Some(Problem {
+            reason: CONFIG_IGNORED.into(),
+            message: message.or_else(|| context.config.unknown_fields.clone())?,
         })
     }
 

@@ -80,7 +80,11 @@ fn old_errors_and_missing_applications_are_reported_and_refuse_nothing() {
         "'Hnagup'",
     ];
     let message = wait_problem(&hosts, active, "ConfigIgnored", &parts);
-    assert!(!message.contains("itsp"), "{message}");
+    // The name is reported, but not as an error of the file.
+    assert!(
+        message.contains("identify itsp") && !message.contains("phones.conf"),
+        "{message}"
+    );
 }
 
 #[test]
