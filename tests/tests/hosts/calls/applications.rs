@@ -126,6 +126,8 @@ fn queue_callers_keep_their_positions_after_failover_and_reach_an_agent() {
             .eq(["5519", "5511", "5512", "5513"]),
         "{before:?}"
     );
+    // A caller keeps only an ID of an earlier second, which the next Asterisk cannot make again.
+    std::thread::sleep(Duration::from_secs(1));
     for _ in 0..2 {
         active = fail_over(&hosts, &mut calls);
         wait_until("all to wait again", SHORT_TIMEOUT, || {

@@ -177,7 +177,7 @@ fn upgrade(servers: [&Server; 2], voter: &Server) {
         assert!(said.contains("nothing was restarted"), "{said}");
         assert_eq!(processes(), before);
     }
-    let restart = documented("pbxctl status --wait");
+    let restart = documented("pbxctl status --wait &&");
     for server in [voter, servers[1]] {
         server.run(&restart).unwrap();
         // systemctl returns before the guard has started the sidecar.
