@@ -51,6 +51,7 @@ exemptions! {
     RESTORED "restored" 10 "A restore brings back what was deleted."
     NO_QUORUM "no quorum" 20 "No node serves while no majority of the votes is up, or no node is fit to serve."
     TRAFFIC "traffic does not follow" 15 "A Service follows the role only while the API server and kube-proxy work."
+    INTERRUPTED_RECOVERY "interrupted recovery" 2 "If the new active's sidecar ends during a takeover, the calls that it has not yet recovered are lost."
     CONNECTION "TCP and TLS" 50 "A call over TCP or TLS ends if its phone is not back within five seconds of a takeover."
 }
 
@@ -158,7 +159,14 @@ pub(super) fn of_mismatch(history: &History, mismatch: &Mismatch) -> Option<&'st
 
 pub(super) fn of_lost_call(history: &History, call: &CallOutcome) -> Option<&'static Exemption> {
     let is_taken_over = history.interruptions().next().is_some();
+    let is_interrupted = history.events.len() > 1
+        && history.with(EndsSidecar).any(|event| {
+            history
+                .interruptions()
+                .any(|span| reaches(&span, WINDOW, &event.span))
+        });
     of_outage(history, &history.cluster.longest_gap())
+        .or(is_interrupted.then_some(INTERRUPTED_RECOVERY))
         .or((call.has_connection && is_taken_over).then_some(CONNECTION))
 }
 
