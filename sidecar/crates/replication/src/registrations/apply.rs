@@ -141,6 +141,10 @@ impl Applier {
     ) -> Option<ContactRequest> {
         let entry = change_log.get(id)?;
         let state = entry.state;
+        // The phone has registered at this very Asterisk.
+        if is_active && state == ContactState::Current && entry.fields.is_some() {
+            return None;
+        }
         if self.is_wanted(id, entry, is_active) {
             let registration = entry.registration(id, service_time)?;
             if state == ContactState::Current {

@@ -119,14 +119,15 @@ impl RegistrationReplica {
         let Some(applier) = &self.applier else { return };
         let is_busy = !applier.is_idle();
         let service_time = self.clock.seconds(now);
-        let is_first = std::mem::replace(&mut self.listing, Listing::Current) != Listing::Current;
+        let before = std::mem::replace(&mut self.listing, Listing::Current);
+        let is_first = before != Listing::Current;
         let found: BTreeSet<Box<str>> = list.iter().map(|entry| entry.id.clone()).collect();
         self.unmatched_contacts.clear();
         if is_first {
             self.merger.on_asterisk_list(service_time, &list);
         }
         for registration in list {
-            if is_first {
+            if is_first && !self.is_new(before, &registration) {
                 self.compare(service_time, registration);
             } else {
                 self.on_registration(now, &registration.id.clone(), Some(registration));
@@ -147,6 +148,15 @@ impl RegistrationReplica {
         if is_first {
             self.enqueue_all(now);
         }
+    }
+
+    /// Whether a contact in the active's first list is newer than all that the change log has of it. A standby's Asterisk has only what this replica
+    /// has written, and a connection outlives no Asterisk.
+    fn is_new(&self, before: Listing, found: &Registration) -> bool {
+        let known = self.change_log.get(&found.id);
+        let was_absent = before == Listing::BeforePromotion
+            && known.is_some_and(|it| it.state == ContactState::Absent);
+        self.role.is_active && (was_absent || is_connection_bound(&found.fields))
     }
 
     /// Compares a contact found in Asterisk after a boot or role change with the change log. Asterisk's database may lack the last moments before a crash, and

@@ -492,3 +492,36 @@ fn limit_is_reported_until_there_is_room() {
     active.run(at(1));
     assert!(!active.replica.is_full());
 }
+
+#[test]
+fn what_phones_register_before_the_first_list_of_an_active_is_kept() {
+    let mut node = Node::booted(STANDBY, &[]);
+    let (same_port, returned) = (bound("100"), phone("101", ""));
+    let batches = [
+        (vec![same_port.clone(), returned.clone()], vec![]),
+        (vec![], vec![returned.id.clone()]),
+    ];
+    for (registrations, ended) in batches {
+        let batch = Batch {
+            registrations,
+            ended,
+            ..Batch::default()
+        };
+        node.replica.on_batch(at(0), batch);
+        node.run(at(0));
+    }
+    node.replica.on_role_change(at(1), ACTIVE);
+    node.register(at(1), &bound("102"));
+    for without_event in [same_port, returned] {
+        node.asterisk
+            .insert(without_event.id.to_string(), without_event);
+    }
+    node.list(at(1));
+    assert_eq!(node.asterisk.len(), 3);
+
+    // The sidecar restarts, and its Asterisk goes on.
+    node.replica = RegistrationReplica::default();
+    node.replica.on_role_change(at(2), ACTIVE);
+    node.boot(at(2), &[]);
+    assert_eq!(node.asterisk.len(), 3);
+}
