@@ -1,11 +1,24 @@
 //! The handling of answered calls whose Asterisk has died.
 
-use schemars::JsonSchema;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::duration::ShortDuration;
+
+/// The values that `reconnectTimeout` may have.
+pub const RECONNECT_TIMEOUTS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_mins(5);
+const DEFAULT_RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The handling of answered calls whose Asterisk has died.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[x_kube(
+    validation = Rule::new("!has(self.reconnectTimeout) || (duration(self.reconnectTimeout) >= duration('1s') && duration(self.reconnectTimeout) <= duration('5m'))").message("reconnectTimeout is not between 1s and 5m: correct it, or leave it out")
+)]
 pub struct CallsSpec {
     /// Answered calls go on through the new active, after a tenth of a second: conversations, and callers in queues, conferences, parking
     /// spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
@@ -17,7 +30,8 @@ pub struct CallsSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 80)))]
     pub exclude_variables: Vec<String>,
-    /// A dialplan context whose extension `s` gets each answered caller who cannot be put back, as from AGI or Stasis. Without it such calls end.
+    /// A dialplan context whose extension `s` gets each answered caller who cannot be put back, as from AGI or Stasis, or whose partner
+    /// does not connect again. Without it such calls end.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[A-Za-z0-9_.-]{1,79}$"))]
     pub fallback_context: Option<String>,
@@ -25,6 +39,18 @@ pub struct CallsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[A-Za-z0-9_.-]{1,79}$"))]
     pub gosub_context: Option<String>,
+    /// How long a call waits for a phone over TCP, TLS or websocket to connect again (1s to 5m). Default: 30s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reconnect_timeout: Option<ShortDuration>,
+    /// A dialplan context whose extension `s` runs by Gosub for the party that waits meanwhile, to play an announcement or music. Without it,
+    /// and after its Return, that party hears a tone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = r"^[A-Za-z0-9_.-]{1,79}$"))]
+    pub waiting_context: Option<String>,
+    /// A phone that connects again and cannot continue its call by Replaces is rung, and gets the call back when it answers. With false its call
+    /// ends. Default: false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ring_again: bool,
 }
 
 impl CallsSpec {
@@ -33,11 +59,18 @@ impl CallsSpec {
         *self == Self::default()
     }
 
+    /// `reconnectTimeout`, or its default.
+    pub fn reconnect_timeout(&self) -> Duration {
+        self.reconnect_timeout
+            .map_or(DEFAULT_RECONNECT_TIMEOUT, ShortDuration::get)
+    }
+
     /// The dialplan contexts that are named, each with its field.
     pub fn contexts(&self) -> impl Iterator<Item = (&'static str, &str)> {
         let fields = [
             ("calls.fallbackContext", &self.fallback_context),
             ("calls.gosubContext", &self.gosub_context),
+            ("calls.waitingContext", &self.waiting_context),
         ];
         let fields = fields.into_iter();
         fields.filter_map(|(field, context)| Some((field, context.as_deref()?)))

@@ -3040,7 +3040,9 @@ spec:
                     maxItems: 64
                     type: array
                   fallbackContext:
-                    description: A dialplan context whose extension `s` gets each answered caller who cannot be put back, as from AGI or Stasis. Without it such calls end.
+                    description: |-
+                      A dialplan context whose extension `s` gets each answered caller who cannot be put back, as from AGI or Stasis, or whose partner
+                      does not connect again. Without it such calls end.
                     nullable: true
                     pattern: ^[A-Za-z0-9_.-]{1,79}$
                     type: string
@@ -3049,6 +3051,12 @@ spec:
                     nullable: true
                     pattern: ^[A-Za-z0-9_.-]{1,79}$
                     type: string
+                  reconnectTimeout:
+                    description: 'How long a call waits for a phone over TCP, TLS or websocket to connect again (1s to 5m). Default: 30s.'
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^([0-9]{1,6}(ms|s|m|h))+$
+                    type: string
                   recover:
                     default: false
                     description: |-
@@ -3056,7 +3064,22 @@ spec:
                       spaces and menus. With false they end, and the phones are told at once. In network.mode Pod, phones and pods must reach each other
                       directly. Not every phone takes it: try yours first. A change replaces the pods one after the other. Default: false.
                     type: boolean
+                  ringAgain:
+                    description: |-
+                      A phone that connects again and cannot continue its call by Replaces is rung, and gets the call back when it answers. With false its call
+                      ends. Default: false.
+                    type: boolean
+                  waitingContext:
+                    description: |-
+                      A dialplan context whose extension `s` runs by Gosub for the party that waits meanwhile, to play an announcement or music. Without it,
+                      and after its Return, that party hears a tone.
+                    nullable: true
+                    pattern: ^[A-Za-z0-9_.-]{1,79}$
+                    type: string
                 type: object
+                x-kubernetes-validations:
+                - message: 'reconnectTimeout is not between 1s and 5m: correct it, or leave it out'
+                  rule: '!has(self.reconnectTimeout) || (duration(self.reconnectTimeout) >= duration(''1s'') && duration(self.reconnectTimeout) <= duration(''5m''))'
               doors:
                 default:
                   ami:
