@@ -74,6 +74,9 @@ pub struct UserConfig {
     /// each call that was up.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub close_on_crash: bool,
+    /// Send `AgentComplete` or `QueueCallerAbandon` at the end of a queue's call that began on a dead Asterisk.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_queue_calls: bool,
 }
 
 /// Action files.
@@ -203,6 +206,7 @@ fn user(config: &UserConfig, problems: &mut Vec<String>) -> Option<User> {
         permit,
         filters,
         close_on_crash: config.close_on_crash,
+        end_queue_calls: config.end_queue_calls,
     })
 }
 

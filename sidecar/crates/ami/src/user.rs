@@ -27,6 +27,8 @@ pub struct User {
     pub filters: Filters,
     /// Close the user's connections when Asterisk crashes, as direct connections would be.
     pub close_on_crash: bool,
+    /// Send the last event of a queue's call that began on a dead Asterisk.
+    pub end_queue_calls: bool,
 }
 
 /// A secret, which no log shows.
@@ -197,6 +199,7 @@ mod tests {
             ],
             filters: Filters::default(),
             close_on_crash: false,
+            end_queue_calls: false,
         }])
     }
 

@@ -1,4 +1,5 @@
-//! Tracks Asterisk's channels, so that the hub can send their Hangup events if Asterisk dies.
+//! Tracks Asterisk's channels, so that the hub can send their Hangup events if Asterisk dies, and the Newchannel events that the next Asterisk
+//! raised before the hub had connected.
 
 use std::collections::HashMap;
 
@@ -23,6 +24,8 @@ pub(super) struct Channels {
     known: HashMap<Vec<u8>, Channel>,
     /// Counts connections to Asterisk.
     generation: u64,
+    /// The hub has connected again, and Asterisk has not listed its channels yet.
+    is_catching_up: bool,
 }
 
 #[derive(Debug)]
@@ -36,6 +39,7 @@ struct Channel {
 impl Channels {
     /// Starts a new connection: known channels count as gone unless they are seen again.
     pub(super) fn next_generation(&mut self) {
+        self.is_catching_up = self.generation > 0;
         self.generation += 1;
     }
 
@@ -43,8 +47,8 @@ impl Channels {
         self.known.is_empty()
     }
 
-    /// Updates the known channels from an event.
-    pub(super) fn on_event(&mut self, event: &Message<'_>) {
+    /// Updates the known channels from an event. Returns the Newchannel event of its channel, if clients have missed that.
+    pub(super) fn on_event(&mut self, event: &Message<'_>) -> Option<Vec<u8>> {
         if event.name == b"Hangup" {
             if let Some(id) = event.get("Uniqueid") {
                 self.known.remove(id);
@@ -54,8 +58,20 @@ impl Channels {
         } else if STATE_EVENTS.contains(&event.name)
             && let Some((id, headers)) = headers_of(event.bytes)
         {
+            let before = self.known.len();
             self.remember(id, headers);
+            if self.is_catching_up && self.known.len() > before && event.name != b"Newchannel" {
+                return Some(
+                    [
+                        b"Event: Newchannel\r\nPrivilege: call,all\r\n",
+                        headers,
+                        b"\r\n",
+                    ]
+                    .concat(),
+                );
+            }
         }
+        None
     }
 
     fn remember(&mut self, id: &[u8], headers: &[u8]) {
@@ -84,6 +100,7 @@ impl Channels {
 
     /// Removes the channels not seen on this connection, and returns their Hangup events.
     pub(super) fn take_gone(&mut self) -> Vec<Vec<u8>> {
+        self.is_catching_up = false;
         let generation = self.generation;
         let gone = self
             .known

@@ -14,6 +14,7 @@ mod failed_login;
 mod originate;
 mod originated;
 mod output;
+mod recovery_events;
 mod routing;
 mod session;
 mod session_actions;

@@ -343,6 +343,7 @@ mod tests {
             permit: Vec::new(),
             filters: Filters::default(),
             close_on_crash: false,
+            end_queue_calls: false,
         };
         let keyed = |name: &str| {
             arrival("Action: Ping")

@@ -35,6 +35,7 @@ fn user(name: &str, read: &str, write: &str) -> User {
         permit: Vec::new(),
         filters: Filters::default(),
         close_on_crash: name == "closed",
+        end_queue_calls: false,
     }
 }
 
